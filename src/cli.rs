@@ -234,17 +234,17 @@ mod tests {
     }
 
     #[test]
-    fn clap_finds_no_contradiction() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn the_console_names_only_commands_and_arguments_that_exist() {
+    fn console_references_only_existing_commands_and_arguments() {
         assert_eq!(operate::missing_arguments(&Cli::command()), Vec::<String>::new());
     }
 
     #[test]
-    fn every_verb_teaches_by_one_sentence_and_an_example_that_parses() {
+    fn every_command_has_description_and_valid_example() {
         let mut found = Vec::new();
         commands(&Cli::command(), &[], &mut found);
         assert!(found.iter().any(|(words, _)| words == "config check"));

@@ -10,7 +10,7 @@ use postroad_test_support::{
 use serde_json::Value;
 
 #[test]
-fn two_relays_die_one_is_drained_and_nothing_is_lost() {
+fn demo_loses_nothing_when_two_relays_die_and_one_is_drained() {
     let temporary = tempfile::tempdir().unwrap();
     let output = demo(temporary.path(), &["--once", "--json"]).output().unwrap();
     let story = String::from_utf8_lossy(&output.stderr);

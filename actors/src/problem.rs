@@ -196,12 +196,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_thing_is_singular() {
+    fn plural_uses_the_singular_for_one() {
         assert_eq!(plural(1, "relay", "relays"), "1 relay");
     }
 
     #[test]
-    fn a_condition_that_returns_is_new() {
+    fn problem_age_resets_when_a_forgotten_condition_returns() {
         let seen = ProblemAges::default();
         assert_eq!(seen.since("relay par-1 is silent", WallTime(1_000)), WallTime(1_000));
         assert_eq!(seen.since("relay par-1 is silent", WallTime(9_000)), WallTime(1_000));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn causes_survive_a_flood_of_their_consequences() {
+    fn root_causes_are_kept_beyond_the_problem_limit() {
         let seen = ProblemAges::default();
         let mut collector = ProblemCollector::new(&seen, WallTime(0));
         for code in ["NODE_SILENT", "RELAY_PENDING", "RELAY_UNREACHABLE"] {

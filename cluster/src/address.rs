@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused_with_the_reason() {
+    fn rejects_invalid_addresses() {
         for text in [
             "",
             ":9443",
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn localhost_is_the_loopback_address_of_both_families() {
+    fn localhost_expands_to_ipv4_and_ipv6_loopback() {
         let all = |text| listen_addresses(text).unwrap().map(|address| address.to_string()).collect::<Vec<_>>();
         assert_eq!(all("LocalHost:5432"), ["127.0.0.1:5432", "[::1]:5432"]);
         assert_eq!(all("127.0.0.1:5432"), ["127.0.0.1:5432"]);

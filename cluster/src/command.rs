@@ -435,7 +435,7 @@ mod tests {
 
     // Every control node runs a local relay, and every relay's host is a node.
     #[test]
-    fn roles_include_those_that_they_imply() {
+    fn implied_roles_are_included() {
         let implied = |roles: &[Role]| implied_roles(&roles.iter().copied().collect()).into_iter().collect::<Vec<_>>();
         assert_eq!(implied(&[Role::Control]), [Role::Control, Role::Relay, Role::Node]);
         assert_eq!(implied(&[Role::Relay]), [Role::Relay, Role::Node]);
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verifier_is_never_shown() {
+    fn verifier_is_redacted_in_debug_output() {
         let action = Action::TokenCreate {
             token: TokenId(1),
             verifier: VerifierBytes([77; 32]),

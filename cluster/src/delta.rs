@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn an_insertion_costs_the_chunks_around_it_whatever_the_size() {
+    fn delta_for_an_insertion_is_small_regardless_of_message_size() {
         for rows in [400, 40_000] {
             let (mut encoder, before) = (DeltaEncoder::coarse(), table(rows));
             assert_eq!(new_bytes(&encoder.encode(&before)), before.len());
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delta_does_not_apply_to_another_message_or_beyond_the_limit() {
+    fn apply_rejects_a_wrong_base_or_an_oversized_result() {
         let (mut encoder, message) = (DeltaEncoder::fine(), table(100));
         encoder.encode(&message);
         let delta = encoder.encode(&message);
@@ -159,7 +159,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_receiver_gets_every_message_of_a_series(messages in vec(vec(0_u8..3, 0..600), 1..5)) {
+        fn message_series_round_trips_through_deltas(messages in vec(vec(0_u8..3, 0..600), 1..5)) {
             let (mut encoder, mut previous) = (DeltaEncoder::fine(), Vec::new());
             for message in messages {
                 prop_assert_eq!(encoder.encode(&message).apply(&previous, usize::MAX), Some(message.clone()));

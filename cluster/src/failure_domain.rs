@@ -234,7 +234,7 @@ mod tests {
 
     // Independent only if all three are given and differ.
     #[test]
-    fn independence_needs_three_different_names() {
+    fn independence_needs_different_host_power_and_network() {
         let fra = domain("h1", "p1", "n1");
         assert!(fra.independence(&domain("h2", "p2", "n2")).is_independent());
         assert_eq!(fra.independence(&domain("h2", "p1", "n2")).to_string(), "share power p1");
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn failure_domains_are_joined_by_any_chain() {
+    fn failure_domains_are_grouped_transitively() {
         // Each of two power supplies feeds hosts of both uplinks.
         let grid = [("h1", "p1", "n1"), ("h2", "p2", "n1"), ("h3", "p1", "n2"), ("h4", "p2", "n2")];
         let domains = grid.into_iter().chain([("h5", "p5", "n5"), ("h6", "", "n6"), ("h5", "p5", "n5")]);
@@ -268,7 +268,7 @@ mod tests {
 
     // A node claims to share one name with each of three other nodes. Its position in the list must not matter.
     #[test]
-    fn no_single_domain_makes_others_dependent() {
+    fn single_bridging_domain_does_not_merge_independent_groups() {
         let honest = [domain("h1", "p1", "n1"), domain("h2", "p2", "n2"), domain("h3", "p3", "n3")];
         for place in 0..=honest.len() {
             let mut domains = honest.to_vec();

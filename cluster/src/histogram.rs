@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_counted_at_their_bounds() {
+    fn bucket_upper_bounds_are_inclusive() {
         const BOUNDS: [u64; 3] = [10, 25, 100];
         let mut histogram = Histogram::default();
         assert_eq!((histogram.count(), histogram.median_ms(&BOUNDS)), (0, None));

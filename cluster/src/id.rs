@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_have_bounds() {
+    fn validates_name_length_and_characters() {
         for good in ["a", "web-1", "0", &"x".repeat(63)] {
             assert_eq!(good.parse::<Name>().unwrap().as_str(), good);
         }

@@ -159,13 +159,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_lists_are_cut() {
+    fn long_lists_are_truncated() {
         assert_eq!(some(["a", "b", "c"]), "a, b, c");
         assert_eq!(some(["a", "b", "c", "d", "e"]), "a, b, c and 2 more");
     }
 
     #[test]
-    fn a_long_reason_keeps_its_beginning_its_last_words_and_its_remedy() {
+    fn shortened_reason_keeps_its_start_end_and_hint() {
         let cause =
             format!("this host cannot get the image app:1: {}access denied", "the registry says so, ".repeat(9));
         let hint = ". If the image is private, run `docker login docker.io` on this host";
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn no_reason_exceeds_its_bound() {
+    fn shortened_text_never_exceeds_the_limit() {
         for text in ["東京".repeat(60), "é. É; ".repeat(40), format!("a. B{}", "\n".repeat(150)), " ".repeat(300)] {
             for max in 0..250 {
                 assert!(shortened(&text, max).len() <= max, "{text} in {max}");
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn tabs_stay_and_colours_go_whole() {
+    fn keeps_tabs_and_strips_colour_sequences() {
         for (written, shown) in [
             ("a\tb \x1b[32mINFO\x1b[0m 東京", "a\tb INFO 東京"),
             ("\x1b[38;2;1;2;3m\x1b[Kmatch\x1b[m\x1b[4:3m", "match"),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_controls_a_terminal_is_left() {
+    fn replaces_terminal_control_characters() {
         assert_eq!(printable("4.1 ms · é 東京"), "4.1 ms · é 東京");
         assert_eq!(printable("\u{1b}[2J\u{9b}31mall\r\nis well\u{202e}"), "·[2J·31mall··is well·");
     }

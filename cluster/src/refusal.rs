@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_code_of_a_newer_release_is_a_plain_refusal_that_people_can_read() {
+    fn unknown_code_from_a_newer_release_becomes_a_readable_generic_error() {
         let received =
             |code: &str| Refusal::from(Received { code: code.into(), message: "no room".into(), hint: "Wait".into() });
         assert_eq!(received("TOO_MANY"), Refusal::new(code::TOO_MANY, "no room", "Wait"));

@@ -141,7 +141,7 @@ mod tests {
     use crate::limits::{REPORT_CIRCUITS_MAX, SESSIONS_MAX};
 
     #[test]
-    fn a_full_report_is_kept_and_a_flood_is_not() {
+    fn accepts_a_full_report_and_rejects_an_oversized_report() {
         let last = NodeId(u64::MAX);
         let circuit = CircuitReport { peer: last, circuit: CircuitId(u64::MAX), relay: Some(last), flows: u64::MAX };
         let reason = |length: usize| Err("x".repeat(length));

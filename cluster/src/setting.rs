@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renamed_setting_has_both_names() {
+    fn renamed_setting_parses_under_both_names() {
         for name in ["health_knock_seconds", "health_probe_seconds"] {
             assert_eq!(Setting::parse(name, "10"), Ok(Setting::HealthProbeSeconds(10)));
             assert_eq!((stored_name(name), shown_name(name)), ("health_knock_seconds", "health_probe_seconds"));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn every_description_is_that_of_its_setting() {
+    fn every_setting_matches_its_description_and_bounds() {
         for known in &ALL {
             let setting = Setting::parse(known.name, &known.default.to_string()).unwrap();
             assert_eq!(setting.describe().0.name, known.name);

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_timer_ends_no_earlier_than_its_moment_on_a_fast_and_on_a_slow_clock() {
+    async fn timer_never_fires_early_on_fast_or_slow_clock() {
         let world = Instant::now();
         for rate_ppm in [-300, 0, 300] {
             let clock =
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_suspended_node_wakes_later_by_its_own_clock() {
+    async fn suspend_advances_the_nodes_clock() {
         let clock = SimClock::new(Instant::now(), Skew { boot_offset_ns: 7, wall_offset_ms: 0, rate_ppm: 100 });
         let (moment, wall, world) = (clock.now(), clock.wall(), Instant::now());
         clock.suspend(Duration::from_hours(70));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_paused_node_gets_its_timers_when_it_goes_on() {
+    async fn timers_of_paused_node_fire_when_it_resumes() {
         let clock = SimClock::new(Instant::now(), Skew { boot_offset_ns: 0, wall_offset_ms: 0, rate_ppm: 0 });
         clock.pause_until(Instant::now() + Duration::from_secs(5));
         clock.sleep_until(MonotonicTime(1_000_000_000)).await;

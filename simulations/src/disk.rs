@@ -367,7 +367,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_keeps_what_was_synced_and_any_sectors_of_the_rest() {
+    fn crash_keeps_synced_data_and_any_subset_of_unsynced_sectors() {
         let mut outcomes = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let disk = SimDisk::new();
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_is_not_made_good_by_a_later_one() {
+    fn later_sync_does_not_persist_writes_of_a_failed_sync() {
         let disk = SimDisk::new();
         let file = disk.open("a").unwrap();
         file.write(0, &[1; 512]).unwrap();

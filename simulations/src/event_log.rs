@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_different_line_is_found_also_where_one_log_ends() {
+    fn finds_first_differing_line_even_if_one_log_is_shorter() {
         assert_eq!(difference(&lines(&["a", "b"]), &lines(&["a", "b"])), None);
         assert_eq!(difference(&lines(&["a", "b"]), &lines(&["a", "c"])), Some((2, Some("b"), Some("c"))));
         assert_eq!(difference(&lines(&["a"]), &lines(&["a", "c"])), Some((2, None, Some("c"))));

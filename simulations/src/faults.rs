@@ -415,7 +415,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn faults_of_one_path_add_up_and_end_one_by_one() {
+    async fn faults_on_one_path_stack_and_end_independently() {
         let world = World::new(1, PathCondition::default(), None);
         let fabric = &world.fabric;
         let mut faults = ActiveFaults::default();

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recording_plays_as_it_was_and_a_change_is_found() {
+    fn replay_matches_recording_and_detects_changes() {
         let good = recorded();
         let text = serde_json::to_string(&file(&good)).unwrap();
         let played = play(&read(&text).unwrap()).unwrap();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_recording_is_refused() {
+    fn rejects_invalid_recordings() {
         assert_eq!(read("{}"), None);
         let good = file(&recorded());
         assert!(play(&RecordingFile { recording: 9, ..good.clone() }).unwrap_err().contains("version 9"));

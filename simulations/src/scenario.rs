@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scenario_survives_its_file_and_a_bad_file_is_refused() {
+    fn scenario_round_trips_and_invalid_file_is_rejected() {
         for seed in 0..50 {
             let scenario = Scenario::draw(seed, None);
             assert_eq!(Scenario::read(&scenario.text()), Ok(scenario.clone()));

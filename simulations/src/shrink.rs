@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_matter_is_left_out() {
+    fn removes_irrelevant_faults() {
         let whole = Scenario::draw(3, None);
         let matters = whole.faults[1].clone();
         let min = smallest(&whole, |scenario| scenario.faults.contains(&matters), &mut |_| {});
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_also_when_everything_matters() {
+    fn terminates_when_every_fault_is_needed() {
         let mut whole = Scenario::draw(3, None);
         whole.faults = vec![whole.faults[0].clone(); 60];
         let mut runs = 0;

@@ -37,7 +37,7 @@ async fn read(stream: &mut TcpStream, count: usize) -> Vec<u8> {
 }
 
 #[test]
-fn bytes_go_through_a_relay_and_on_when_it_dies() {
+fn flow_passes_through_relay_and_survives_its_failure() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
         let mut world = World::new(1, PathCondition::default(), None);
@@ -75,7 +75,7 @@ fn bytes_go_through_a_relay_and_on_when_it_dies() {
 }
 
 #[test]
-fn a_calm_world_is_healthy_and_its_trace_repeats() {
+fn run_without_faults_is_healthy_and_deterministic() {
     let scenario = Scenario { flows: 5, ..Scenario::without_faults(1, 5) };
     let one = run(&scenario, true);
     let other = run(&scenario, true);
@@ -90,7 +90,7 @@ fn a_calm_world_is_healthy_and_its_trace_repeats() {
 }
 
 #[test]
-fn flows_outlive_their_relay_and_the_leader_comes_back() {
+fn flows_survive_relay_crash_and_leader_election() {
     let faults = vec![
         ScheduledFault { at_ms: 1_000, fault: Fault::Crash { host: 3, for_ms: 2_000 } },
         ScheduledFault { at_ms: 4_000, fault: Fault::Election { for_ms: 1_500, voter_for_ms: 500 } },

@@ -85,82 +85,82 @@ fn advise(mutation: Mutation, seed: u64, known: u64) {
 }
 
 #[test]
-fn an_unguarded_goodbye_is_found() {
+fn detects_stale_goodbye_removing_new_registrations() {
     assert_found(Mutation::OldGoodbye, 7, &["sessions", "convergence"]);
 }
 
 #[test]
-fn an_order_that_no_leader_ends_is_found() {
+fn detects_certificate_order_that_never_ends() {
     assert_found_in_orders(Mutation::EndlessOrder, 32, "certificates");
 }
 
 #[test]
-fn two_orders_at_a_time_are_found() {
+fn detects_concurrent_certificate_orders() {
     assert_found_in_orders(Mutation::HastyOrder, 2, "orders");
 }
 
 #[test]
-fn an_unsynced_vote_is_found() {
+fn detects_unsynced_vote() {
     assert_found(Mutation::UnsyncedVote, 1, &["raft"]);
 }
 
 #[test]
-fn a_ring_that_goes_last_is_found() {
+fn detects_new_packets_sent_before_retransmissions() {
     assert_found(Mutation::RingLast, 155, &["circuits"]);
 }
 
 #[test]
-fn a_nonce_that_is_used_twice_is_found() {
+fn detects_nonce_reuse() {
     assert_found(Mutation::NonceTwice, 1, &["lanes"]);
 }
 
 #[test]
-fn an_unsealed_end_of_a_lane_is_found() {
+fn detects_lane_disconnect_mistaken_for_end_of_flow() {
     assert_found(Mutation::UnsealedEnd, 1, &["flows"]);
 }
 
 #[test]
-fn an_early_acknowledgement_is_found() {
+fn detects_early_acknowledgement() {
     assert_found(Mutation::EarlyAck, 20, &["flows"]);
 }
 
 #[test]
-fn pending_bytes_that_a_handover_drops_are_found() {
+fn detects_pending_bytes_dropped_in_handover() {
     assert_found(Mutation::PendingDropped, 4, &["flows"]);
 }
 
 #[test]
-fn an_attach_that_compares_no_counters_is_found() {
+fn detects_attach_that_ignores_counters() {
     assert_found(Mutation::CountersIgnored, 74, &["flows"]);
 }
 
 #[test]
-fn an_end_of_file_that_a_handover_loses_is_found() {
+fn detects_eof_lost_in_handover() {
     assert_found(Mutation::EndLost, 4, &["flows"]);
 }
 
 #[test]
-fn a_rollout_that_takes_too_many_replicas_is_found() {
+fn detects_rollout_that_replaces_too_many_replicas() {
     assert_found_in_rollouts(Mutation::HastyRollout, 10, "rollout-availability");
 }
 
 #[test]
-fn a_rollout_that_never_ends_is_found() {
+fn detects_rollout_that_never_ends() {
     assert_found_in_rollouts(Mutation::EndlessRollout, 10, "rollout-end");
 }
 
 #[test]
-fn a_rollback_to_an_unproven_revision_is_found() {
+fn detects_rollback_to_unproven_revision() {
     assert_found_in_rollouts(Mutation::BlindRollback, 10, "rollback");
 }
 
 #[test]
-fn a_rollout_with_two_strict_replicas_is_found() {
+fn detects_rollout_with_two_strict_replicas() {
     assert_found_in_rollouts(Mutation::UnleasedUpdate, 10, "strict");
 }
 
 #[test]
-fn a_placement_that_ignores_capacity_is_found() {
+fn detects_placement_that_ignores_capacity() {
     assert_found_in_rollouts(Mutation::CapacityIgnored, 10, "room");
 }
 
@@ -181,7 +181,7 @@ fn outage(seed: u64, controls: [usize; 2]) -> Scenario {
 // than ten of the 200 seeds have an outage, which is too few to rely on. Any code change may move the spares to other
 // nodes, so the test tries several seeds, each with every pair of control nodes.
 #[test]
-fn a_second_stand_in_for_one_replica_is_found() {
+fn detects_two_spares_replacing_one_replica() {
     let is_found = |scenario: &Scenario| {
         let mutated = Scenario { mutation: Some(Mutation::StandInOverlooked), ..scenario.clone() };
         run(&mutated, false).findings.iter().any(|finding| finding.check == "stand-ins")
@@ -205,36 +205,36 @@ fn assert_found_after(accident: Accident, mutation: Mutation, by: &str) {
 }
 
 #[test]
-fn a_deletion_that_reaches_the_only_copy_is_found() {
+fn detects_deletion_propagated_to_the_only_copy() {
     assert_found_after(Accident::Emptied, Mutation::NothingKept, "data-accident");
 }
 
 #[test]
-fn a_listed_copy_without_its_blocks_is_found() {
+fn detects_listed_copy_with_missing_blocks() {
     assert_found_after(Accident::Emptied, Mutation::BlocksNotSaved, "data-listed");
 }
 
 #[test]
-fn old_files_that_overwrite_a_newer_copy_are_found() {
+fn detects_old_files_overwriting_newer_copy() {
     assert_found_after(Accident::SetBack { is_accepted: true }, Mutation::SetBackUnnoticed, "data-set-back");
 }
 
 #[test]
-fn a_request_to_a_replica_without_its_lease_is_found() {
+fn detects_request_to_replica_without_lease() {
     assert_found_in_rollouts(Mutation::UnguardedReuse, 65, "request-lease");
 }
 
 #[test]
-fn an_unsafe_request_that_is_repeated_is_found() {
+fn detects_retry_of_unsafe_request() {
     assert_found_in_rollouts(Mutation::ResentWrite, 10, "request-repeated");
 }
 
 #[test]
-fn a_false_promise_of_survival_is_found() {
+fn detects_false_prediction_of_survival() {
     assert_found_in_verdicts(Mutation::LostVotersCounted, 3, FaultKind::FalsePromise);
 }
 
 #[test]
-fn a_warning_about_a_harmless_loss_is_found() {
+fn detects_warning_about_harmless_loss() {
     assert_found_in_verdicts(Mutation::EveryVoterNeeded, 2, FaultKind::NeedlessWarning);
 }

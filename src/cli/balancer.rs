@@ -332,7 +332,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_never_cuts_an_address() {
+    fn status_never_truncates_address() {
         for address in ["127.0.0.1:45432", "orders-1.cluster-abcdefghijkl.eu-central-1.databases.example.com:5432"] {
             let node = json!({
                 "node": "orders-1", "address": address, "writable": false, "epoch": 1, "healthy": true,

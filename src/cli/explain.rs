@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollback_and_a_failed_replica_are_named() {
+    fn explains_rollback_and_failed_replica() {
         let rollout = json!({
             "id": 7, "state": "rolled-back", "revision": 3, "fallback": 2, "is_manual_rollback": false, "began": 0,
             "since": 0, "rollback_began": 0, "has_failed": true, "is_dismissed": false,

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn the_overview_says_what_is_bad_and_why() {
+    fn overview_shows_failing_servers_and_cause() {
         let (missed, reached) = (Some(Opinion::Missed), Some(Opinion::Reached));
         let page = page(vec![
             server("b", ServerState::Unreachable, &[missed, missed, reached, None]),
@@ -307,7 +307,7 @@ To see each node's probe results: postroad health explain b";
     }
 
     #[test]
-    fn slow_servers_are_told() {
+    fn reports_slow_servers() {
         let mut server = server("a", ServerState::Ok, &[Some(Opinion::Reached); 3]);
         assert!(!overview(&page(vec![server.clone()]), Style::default()).contains("slow"));
         server.probers.get_mut("n1").unwrap().took_ms = Some(1_012);
@@ -323,7 +323,7 @@ To see each node's probe results: postroad health explain b";
     }
 
     #[test]
-    fn too_few_probers_are_told() {
+    fn warns_about_too_few_probers() {
         let with = |name, independent| ServerHealth {
             independent: Some(independent),
             ..server(name, ServerState::Ok, &[Some(Opinion::Reached)])
@@ -341,7 +341,7 @@ To see each node's probe results: postroad health explain b";
 
     // MH-24, MH-26
     #[test]
-    fn the_explanation_has_every_prober_also_silent_ones() {
+    fn explanation_lists_every_prober_including_unresponsive_ones() {
         let mut bad = server("b", ServerState::Unreachable, &[None, Some(Opinion::Reached), Some(Opinion::Missed)]);
         (bad.node, bad.no_data) = (Some("b".to_owned()), true);
         let figures = HostFigures { load_percent: 340, memory_free_bytes: 100, memory_bytes: 900 };

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stolen_host_costs_the_backups_that_it_could_open() {
+    fn removing_stolen_host_warns_about_backups_it_can_decrypt() {
         let of_host = ForcedRemoval { backups: ["shop".parse().unwrap()].into(), ..ForcedRemoval::default() };
         let of_control = ForcedRemoval { has_backup_key: true, ..ForcedRemoval::default() };
         for (removal, expected) in [(of_host, "decrypt the backups of shop"), (of_control, "decrypt every backup")] {

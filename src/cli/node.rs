@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_never_cuts_an_address() {
+    fn list_never_truncates_address() {
         let address = "ec2-203-0-113-25.eu-central-1.compute.internal.example.com:9443";
         let node = json!({
             "id": 1, "name": "ams", "roles": ["control", "relay", "node"], "domain": FailureDomain::default(),
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_names_the_nodes_that_are_behind() {
+    fn list_shows_nodes_with_older_level() {
         let node = |(name, level): (&str, u8)| {
             let node = json!({
                 "id": 1, "name": name, "roles": [], "domain": FailureDomain::default(), "joined": 0, "level": level,

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_without_its_last_line_end_and_never_empty() {
+    fn passphrase_file_strips_trailing_newline_and_must_not_be_empty() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("passphrase");
         std::fs::write(&path, "four random words \n").unwrap();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_opens_with_and_without_a_byte_order_mark_on_either_side() {
+    fn authority_passphrase_ignores_byte_order_mark() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("passphrase");
         let authority = Authority::create(&"harbour".parse().unwrap(), &SystemEntropy, now()).unwrap();

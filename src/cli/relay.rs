@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_never_cuts_an_address() {
+    fn list_never_truncates_address() {
         let address = "ec2-203-0-113-25.eu-central-1.compute.internal.example.com:9443";
         let relay = json!({
             "id": 2, "name": "fra-1", "address": address, "state": "ready", "reason": "", "local": false,

@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_gives_one_command_for_a_new_link_and_says_whether_it_is_accepted() {
+    fn report_shows_one_command_per_new_link_and_acceptance_state() {
         let findings = [
             ("link late", "was added: --from web=127.0.0.1:1"),
             ("link late", "was added: --to db=db:2"),

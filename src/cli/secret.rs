@@ -205,14 +205,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_value_with_the_mark_of_utf16_gets_a_warning() {
+    fn warns_only_about_values_with_utf16_bom() {
         assert!(utf16_warning(b"\xff\xfea\0").unwrap().contains("iconv -f UTF-16 -t UTF-8"));
         assert!(utf16_warning(b"\xfe\xff\0a").is_some());
         assert_eq!(utf16_warning(b"\xef\xbb\xbfa"), None);
     }
 
     #[test]
-    fn the_first_rollout_that_did_not_succeed_gives_the_outcome() {
+    fn first_unsuccessful_rollout_determines_outcome() {
         let results = ["done", "detached", "failed", "timed-out"].map(|outcome| json!({ "outcome": outcome }));
         assert_eq!(
             [4, 2, 1, 0].map(|count| outcome(&results[..count], true)),

@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lifetimes_are_read_within_bounds() {
+    fn parses_lifetimes_within_bounds() {
         for (text, seconds) in
             [("90s", 90), ("30min", 1_800), ("5m", 300), ("1h", 3_600), ("7d", 604_800), ("2 Days", 172_800)]
         {

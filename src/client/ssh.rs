@@ -300,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_login_shows_that_the_host_is_on_unless_nothing_or_another_machine_has_answered() {
+    fn failed_login_proves_host_is_up_only_if_that_host_responded() {
         let changed = "@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\nHost key verification failed.";
         for (said, expected) in [
             ("root@fra-1: Permission denied (publickey).", true),
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn the_advice_for_a_lost_host_quotes_its_address() {
+    fn lost_connection_hint_quotes_the_address() {
         let target: Target = "ssh://[2001:db8::1]".parse().unwrap();
         let status = std::os::unix::process::ExitStatusExt::from_raw(SSH_FAILED << 8);
         let failure = target.lost(status, b"").unwrap();
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_never_an_option_or_shell_code() {
+    fn target_cannot_inject_options_or_shell_code() {
         for (text, expected) in [
             ("ams-1", "-- ams-1"),
             ("root@ams-1.example.org", "-l root -- ams-1.example.org"),
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_reads_back_each_word() {
+    fn quoted_words_round_trip_through_a_shell() {
         for word in ["", "a b", "it's", "$(echo x)", "`echo x`", "a\nb", "~", "*", "a=b", "\\'", "!1", "#", "東京"] {
             let output = Command::new("sh").args(["-c", &format!("printf '<%s>' {}", quoted(word))]).output().unwrap();
             assert_eq!(String::from_utf8_lossy(&output.stdout), format!("<{word}>"));

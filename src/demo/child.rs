@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_answers_by_status_and_both_streams() {
+    async fn run_captures_exit_status_stdout_and_stderr() {
         let directory = tempfile::tempdir().unwrap();
         let place = directory.path().join("step");
         let answer = run(shell("echo yes; echo no >&2; exit 3"), place, Duration::from_secs(30)).await.unwrap();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_child_is_killed_on_timeout_and_ends_with_its_parent() {
+    async fn child_is_killed_on_timeout_and_exits_with_its_parent() {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("log");
         let place = directory.path().join("step");
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_is_the_last_lines() {
+    fn tail_returns_the_last_lines() {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("log");
         assert_eq!(tail(&log, 3), "", "it is not there");

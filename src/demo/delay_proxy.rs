@@ -167,7 +167,7 @@ mod tests {
 
     // A fleet whose nodes restart has more addresses over time than nodes.
     #[tokio::test]
-    async fn a_node_that_comes_after_many_others_is_served() {
+    async fn serves_new_node_after_node_limit_is_exceeded() {
         let relay = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let proxy = DelayProxy::start(relay.local_addr().unwrap(), Duration::from_millis(1)).unwrap();
         let mut buffer = [0; 100];

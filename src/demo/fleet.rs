@@ -415,7 +415,7 @@ mod tests {
     use postroad_host::config::{self, Sources};
 
     #[test]
-    fn the_directory_is_private_with_valid_configurations_and_is_removed() {
+    fn directory_is_private_has_valid_configs_and_is_removed_on_drop() {
         let fleet = Fleet::make(false).unwrap();
         let directory = fleet.directory.clone();
         assert_eq!(fs::metadata(&directory).unwrap().permissions().mode() & 0o777, 0o700);
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_name_the_log_and_keep_it() {
+    fn failure_points_to_the_log_and_keeps_it() {
         let mut fleet = Fleet::make(false).unwrap();
         let log = fleet.member("fra").unwrap().log.clone();
         fs::write(&log, "one\ntwo\n").unwrap();

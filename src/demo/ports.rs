@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_differ_and_are_unused() {
+    fn ports_are_distinct_and_unused() {
         // Another test may take a port between the probe and the bind.
         let hold = |port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok();
         let held = free(6, 7).unwrap().into_iter().find_map(hold).unwrap();

@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_endings_and_stalls_decide() {
+    fn fails_on_corrupt_bytes_unclean_closes_or_stalls() {
         assert_eq!(code(|_| {}), None);
         assert_eq!(code(|it| it.download.equal = false).as_deref(), Some("DEMO_BYTES_WRONG"));
         assert_eq!(code(|it| it.clean_ends = 2).as_deref(), Some("DEMO_ENDINGS_WRONG"));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn many_faults_are_counted_not_listed() {
+    fn truncates_long_fault_list_with_a_count() {
         let mut report = good();
         report.faults = (0..9).map(|number| Fault::Ending(format!("flow {number}"))).collect();
         let message = report.verdict().unwrap_err().message;
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn scripts_read_figures() {
+    fn json_report_includes_measurements() {
         let json = good().json(&json!({ "directory": "d" }));
         assert_eq!((json["ok"].as_bool(), json["endings"]["clean"].as_u64()), (Some(true), Some(3)));
         assert_eq!(json["transfer"]["upload"]["sent_sha256"].as_str().map(str::len), Some(64));

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_pause_counts_even_if_it_still_lasts() {
+    fn longest_pause_includes_an_ongoing_stall() {
         let meter = StallMeter::new();
         for now_us in [10, 500, 510] {
             meter.progress_at(now_us);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_forgets_earlier_pauses_and_an_ended_flow_has_none() {
+    fn new_window_resets_pauses_and_finished_flow_does_not_stall() {
         let meter = StallMeter::new();
         meter.progress_at(900);
         meter.begin_window();

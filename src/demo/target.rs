@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everything_arrives_and_ends_cleanly() {
+    async fn all_data_arrives_and_flows_close_cleanly() {
         let (listener, address) = listener().await;
         let traffic = Traffic::new(3 << 20, 3);
         let serving = tokio::spawn(serve(listener, Arc::clone(&traffic)));

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_one_stream_and_another_seed_another() {
+    fn content_is_deterministic_and_differs_by_seed() {
         let piece = |seed| {
             let mut piece = [0; 1_000];
             Content::new(seed).fill(&mut piece);
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_messages_are_alike() {
+    fn messages_are_unique() {
         assert_ne!(message(1, 2), message(2, 1));
         assert_ne!(message(1, 2), message(1, 3));
         assert_eq!(message(7, 9)[..16], [0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 9]);

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_the_same_from_every_editor() {
+    fn secret_is_independent_of_encoding_and_line_ending() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
         let utf16 = |unit: fn(u16) -> [u8; 2]| "\u{feff} hüsh \r\n".encode_utf16().flat_map(unit).collect::<Vec<_>>();
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fingerprint_is_the_same_from_every_tool() {
+    fn normalizes_fingerprint_formats() {
         for text in ["ab01", "AB:01", "sha256 Fingerprint=AB:01\n", "SHA256:ab01", "\u{feff}AB 01 "] {
             assert_eq!(fingerprint_digits(text), "ab01", "{text:?}");
         }

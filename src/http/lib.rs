@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_connection_closes_wherever_the_caller_gives_up() {
+    async fn connection_closes_when_caller_aborts_at_any_stage() {
         let (answer, server) = ask("");
         assert!(timeout(LIMIT, answer).await.is_err());
         timeout(LIMIT, server).await.expect("it closes before the head").unwrap();

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_claim_another_address() {
+    fn client_cannot_spoof_its_address() {
         let claimed = [
             ("x-forwarded-for", "6.6.6.6, 192.0.2.8, 10.0.0.2"),
             ("x-forwarded-proto", "https"),
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn chained_proxies_are_understood() {
+    fn parses_forwarded_headers_from_chained_proxies() {
         for (lines, expected) in [
             (&["192.0.2.8:51234"][..], "192.0.2.8"),
             (&["[2001:db8::1]:443, 10.0.0.2:80"], "2001:db8::1"),
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_of_the_connection_end_here() {
+    fn strips_hop_by_hop_headers() {
         let sent = [
             ("connection", "close, X-Secret, Host, TE"),
             ("x-secret", "1"),
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn cookies_are_one_line_in_their_order() {
+    fn joins_cookies_into_one_header_in_order() {
         for (fields, expected) in [
             (&[][..], &[][..]),
             (&["a=1; b=2"], &["a=1; b=2"]),

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_names_one_host_in_one_spelling() {
+    fn request_host_is_validated_and_normalized() {
         for (version, target, lines, name, with_port) in [
             (Version::HTTP_11, "/", &["a.org:80"][..], "a.org", "a.org:80"),
             (Version::HTTP_11, "/", &["A.Org.:80"], "a.org", "a.org:80"),

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_idle_connection_holds_nothing_of_what_was_read_from_a_replica() {
+    async fn idle_connection_retains_no_replica_read_buffers() {
         assert!(holds_memory(|_| ()).await, "the crate copies fields now, so they may get into its table");
         assert!(!holds_memory(keep_out_of_table).await);
     }

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_setting_and_the_version_say_who_gets_them() {
+    fn interim_responses_depend_on_setting_and_http_version() {
         for (setting, expected) in
             [(InterimAnswers::On, [0, 1, 1]), (InterimAnswers::Http2, [0, 0, 1]), (InterimAnswers::Off, [0, 0, 0])]
         {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_concerns_the_client_is_passed_on() {
+    fn forwards_only_interim_responses_and_headers_meant_for_the_client() {
         let interims = Interims::new(InterimAnswers::On, Version::HTTP_2);
         for status in [100, 101, 102, 103] {
             interims.of_try().add(answer(status, 1)).unwrap();
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn their_number_is_bounded_for_a_try_and_their_size_for_a_request() {
+    fn limits_interim_response_count_per_attempt_and_size_per_request() {
         let interims = Interims::new(InterimAnswers::On, Version::HTTP_2);
         for expected in [3, 0] {
             let mut count = interims.of_try();

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_has_its_own_page_or_the_default_and_a_useless_directory_is_refused() {
+    fn falls_back_to_default_error_page_and_rejects_invalid_directory() {
         let directory = tempfile::tempdir().unwrap();
         let with = |file: &str| {
             fs::write(directory.path().join(file), file).unwrap();

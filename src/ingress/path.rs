@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn every_spelling_of_a_path_reaches_its_workload() {
+    fn equivalent_paths_route_to_the_same_workload() {
         let addresses = addresses("http://* http://*/shop http://*/shop/cart http://*/@kim http://*/a//b");
         for (path, address, passed) in [
             ("/", "", "/"),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn no_program_reads_a_path_as_that_of_another_workload() {
+    fn forwarded_path_cannot_be_interpreted_as_another_workloads() {
         const PIECES: [&str; 16] =
             ["/", "/", "/", "/", "a", "a", "%61", "b", "b", ".", "..", "%2e", "%2F", "\\", "%5c", "%"];
         let addresses = addresses("http://* http://*/a http://*/a/b http://*/b/a/a");

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_keeps_the_case_of_names_that_hide_nothing() {
+    fn preserves_case_of_safe_header_names() {
         let read = |mut head: &[u8]| Spelling::of_head(&mut head);
         assert_eq!(
             names(read(b"POST / HTTP/1.1\r\nHOST: a:1\r\nContent-Length: 5\r\n\r\nA: b\n")),
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn hyper_gives_its_extension_whatever_the_names_mean_in_a_request() {
+    fn builds_hyper_case_extension_even_for_special_header_names() {
         let written = ["Content-Length", "Transfer-Encoding", "Upgrade", "Connection", "Expect", "Set-Cookie", "ETag"];
         for count in [1, 2, 7, 200] {
             let spelling = Spelling::of(written.iter().cycle().take(count).map(|name| name.as_bytes())).unwrap();

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_close_frame_follows_the_frame_that_is_under_way() {
+    async fn close_frame_waits_for_the_frame_in_progress() {
         let all = frames().concat();
         let mut ends = vec![0];
         for frame in frames() {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_writes_to_a_replica_that_has_ended_gets_its_last_frames() {
+    async fn client_writing_to_closed_replica_still_gets_its_last_frames() {
         let ((mut client, near), (mut replica, far)) = (duplex(64), duplex(1 << 20));
         let cohort = watch::Sender::new(Stage::Serving);
         let member = Member::of(&cohort);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_close_frame_follows_another_or_a_frame_that_never_ends() {
+    async fn sends_no_close_frame_after_a_close_or_incomplete_frame() {
         for sent in [&[0x88, 0][..], &[0x82, 9, 1]] {
             assert_eq!(closed_between(sent, &[]).await.0, sent);
         }

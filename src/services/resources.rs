@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_has_its_memory_its_processors_and_its_load() {
+    fn parses_host_memory_cpus_and_load() {
         let (meminfo, stat) = ("MemTotal: 100 kB\nMemAvailable: 30 kB\n", "cpu  1\ncpu0 1\ncpu1 1\nintr 7\n");
         let load = "9.00 0.50 0.10 1/80 7\n";
         let [total, taken] =
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_use_of_cpu_is_an_average_of_the_last_seconds() {
+    fn cpu_usage_is_averaged_over_recent_seconds() {
         let mut known = Measurements::default();
         let used = [(0, 0), (4, 8), (5, 9), (6, 9), (10, 10), (100, 190)];
         let found = used.map(|(second, cpu)| known.cpu_percent(at(second), Duration::from_secs(cpu), 2.0));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_strictest_cgroup_counts_and_caches_are_free() {
+    fn uses_strictest_cgroup_limit_and_counts_cache_as_free() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("slice/unit")).unwrap();
         for (name, content) in [

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_in_which_the_supervisor_stood_still_does_not_count() {
+    fn ignores_time_while_the_supervisor_was_suspended() {
         for (waited, was_continued, expected) in
             [(20, false, 20), (5_010, false, 5_010), (20, true, 0), (60_000, false, 0)]
         {
@@ -37,7 +37,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_restart_is_immediate_and_the_pause_doubles_up_to_15_s() {
+    fn first_restart_is_immediate_and_backoff_doubles_up_to_15_s() {
         let pauses = [1, 2, 3, 9, 10, u32::MAX].map(|failures| backoff(failures).as_millis());
         assert_eq!(pauses, [0, 100, 200, 12_800, 15_000, 15_000]);
     }

@@ -67,7 +67,7 @@ fn ids(nodes: &Value, key: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_node_runs_a_balancer_by_the_clusters_list() {
+fn node_runs_balancer_from_the_cluster_list() {
     let mut hosts = Hosts::new(2);
     let ports = RolePorts::free();
     fs::write(hosts.path("orders.toml"), ports.file("")).unwrap();

@@ -25,7 +25,7 @@ fn servers_of(route: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn a_vote_finds_a_server_unreachable_and_its_route_leaves_it_out() {
+fn server_voted_unreachable_is_removed_from_its_route() {
     let mut hosts = Hosts::new(NAMES.len());
     for host in 0..NAMES.len() {
         hosts.configure(host, "[domain]\nzone = \"eu\"\n");

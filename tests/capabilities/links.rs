@@ -25,7 +25,7 @@ fn can_use_both_relays(status: &Value) -> bool {
 }
 
 #[test]
-fn an_open_connection_outlives_its_relay() {
+fn open_connection_survives_relay_failure() {
     let mut hosts = Hosts::new(4);
     hosts.init_cluster();
     hosts.join_as(1, RELAYS[1], "relay");

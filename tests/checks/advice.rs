@@ -110,7 +110,7 @@ pub(crate) fn wrong(line: &str) -> Option<String> {
 }
 
 #[test]
-fn every_advised_command_exists_and_is_complete() {
+fn every_suggested_command_exists_and_is_complete() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let product = ["src/", "actors/src/", "cluster/"];
     let sources = source::all(root).into_iter().filter(source::Source::is_rust);
@@ -133,7 +133,7 @@ fn every_advised_command_exists_and_is_complete() {
 }
 
 #[test]
-fn what_does_not_exist_or_is_incomplete_is_found() {
+fn detects_unknown_or_incomplete_commands() {
     let wrongs = ["relay reinstall x", "node remov x", "join --advertise x:1", "token create --role operator"];
     for line in wrongs.into_iter().chain(["explain link NAME"]) {
         assert!(wrong(line).is_some(), "{line}");

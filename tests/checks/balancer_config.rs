@@ -30,12 +30,12 @@ fn check(text: &str, mode: u32) -> (String, Option<i32>) {
 
 // DB-40: only `rw`, `[nodes]` and `user` are required.
 #[test]
-fn the_least_configuration_is_enough() {
+fn minimal_configuration_is_valid() {
     assert_eq!(check(MINIMAL, 0o600), ("proxy.toml: no problems found; 1 nodes\n".to_owned(), Some(0)));
 }
 
 #[test]
-fn a_check_with_warnings_does_not_say_that_nothing_is_wrong() {
+fn check_with_warnings_does_not_report_no_problems() {
     let (said, status) = check(&format!("[proxy]\nengine = \"mysql\"\n{}", &MINIMAL[8..]).replace("db-1", "1"), 0o600);
     assert!(said.contains("MySQL does not support PROXY headers"), "{said}");
     assert!(said.ends_with("proxy.toml: no errors, 1 warning; 1 nodes\n") && status == Some(0), "{said}");
@@ -87,7 +87,7 @@ fn errors_have_line_and_column() {
 
 // DB-40, DB-45
 #[test]
-fn a_wrong_file_or_log_stops_the_start() {
+fn invalid_config_or_log_path_prevents_startup() {
     let directory = tempfile::tempdir().unwrap();
     for (more, expected) in [("period_ms = 50", "proxy.toml:7:13: monitor.period_ms is 50"), ("", "absent/log")] {
         fs::write(directory.path().join("proxy.toml"), format!("{MINIMAL}{more}")).unwrap();
@@ -100,7 +100,7 @@ fn a_wrong_file_or_log_stops_the_start() {
 
 // DB-40: a password that others can read causes a warning, and is never shown.
 #[test]
-fn passwords_are_kept() {
+fn warns_about_readable_passwords_and_never_prints_them() {
     let text = format!("{MINIMAL}password = \"hush\"\n");
     assert!(
         check(&text, 0o644).0.contains("contains a password and is readable by other users: run chmod 600 proxy.toml")
@@ -114,7 +114,7 @@ fn passwords_are_kept() {
 }
 
 #[test]
-fn files_are_read_as_people_save_them() {
+fn accepts_bom_crlf_utf_16_and_home_paths() {
     let (directory, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     fs::write(home.path().join("password"), "\u{feff}hush\r\n").unwrap();
     let text = format!("\u{feff}{MINIMAL}password_file = \"~/password\"\n").replace('\n', "\r\n");
@@ -128,12 +128,12 @@ fn files_are_read_as_people_save_them() {
 }
 
 #[test]
-fn mysql_is_told_of_the_setting_that_it_needs() {
+fn suggests_disabling_proxy_protocol_for_mysql() {
     let (said, status) = check(&MINIMAL.replace("[nodes]", "engine = \"mysql\"\n[nodes]"), 0o600);
     assert!(said.contains("Set [routing] proxy_protocol = false") && status == Some(0), "{said}");
 }
 
-// DB-35, together with `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`.
+// DB-35, together with `mariadb_sees_client_address_and_balancer_follows_failover_by_epoch`.
 #[test]
 fn missing_proxy_headers_cause_a_warning() {
     let text = format!("{MINIMAL}[routing]\nproxy_protocol = false\n");
@@ -148,7 +148,7 @@ fn missing_proxy_headers_cause_a_warning() {
 // Every key is in the example, which is valid once its lines are uncommented.
 // DB-45 is covered by three tests: the keys and defaults (here); the options; limits of 0.
 #[test]
-fn the_example_is_a_configuration() {
+fn example_configuration_is_valid() {
     let directory = tempfile::tempdir().unwrap();
     let output = postroad(directory.path(), &["balancer", "example"]);
     let text = String::from_utf8(output.stdout).unwrap();
@@ -172,7 +172,7 @@ fn the_example_is_a_configuration() {
 
 // No balancer is listening on this address.
 #[test]
-fn a_balancer_that_does_not_run_is_reported() {
+fn reports_when_balancer_is_not_running() {
     let directory = tempfile::tempdir().unwrap();
     let output = postroad(directory.path(), &["balancer", "status", "--admin", "127.0.0.1:1"]);
     let said = String::from_utf8(output.stderr).unwrap();
@@ -186,7 +186,7 @@ fn a_balancer_that_does_not_run_is_reported() {
 
 // DB-47: the balancer's limits are documented in the manual and in the command's help.
 #[test]
-fn its_limits_are_documented() {
+fn balancer_limitations_are_documented() {
     let directory = tempfile::tempdir().unwrap();
     let help = postroad(directory.path(), &["balancer", "database", "--help"]);
     let help = String::from_utf8(help.stdout).unwrap();

@@ -22,7 +22,7 @@ fn crates(selection: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_tests_compile_no_library_of_the_demo_again() {
+fn tests_do_not_recompile_the_demos_dependencies() {
     let of_demo = crates(&["--edges", "normal,build"]);
     let of_tests = crates(&["--edges", "normal,build,dev", "--workspace"]);
     assert!(of_demo.iter().any(|line| line.starts_with("tokio v")), "{of_demo:?}");
@@ -32,7 +32,7 @@ fn the_tests_compile_no_library_of_the_demo_again() {
 
 // `tests/release/package.rs` inspects the packaged binaries themselves.
 #[test]
-fn nothing_turns_planted_defects_on_in_a_release_build() {
+fn planted_defects_are_disabled_in_release_builds() {
     let all = crates(&["--edges", "normal,build,dev", "--workspace"]);
     let core = all.iter().find(|line| line.starts_with("postroad-core v")).unwrap();
     assert!(core.ends_with(" with []"), "{core}");
@@ -63,7 +63,7 @@ fn top_level_names(source: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_test_that_cargo_leaves_out_is_in_one_area() {
+fn every_test_skipped_by_cargo_is_in_exactly_one_ci_area() {
     let areas = read(".ci/areas");
     let rows = areas.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let rows: Vec<Vec<&str>> = rows.map(|line| line.split_whitespace().collect()).collect();

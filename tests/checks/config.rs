@@ -56,7 +56,7 @@ fn the_output_of_each_case_is_as_expected() {
 }
 
 #[test]
-fn an_environment_variable_overrides_the_file_and_a_flag_both() {
+fn flag_overrides_environment_and_environment_overrides_file() {
     let text = "[link]\nflow_wait_seconds = 5\n[node]\ndata = \"/from/file\"\n[log]\nformat = \"json\"\n";
     let loaded =
         load(text, &[("POSTROAD_LINK_FLOW_WAIT_SECONDS", "7"), ("POSTROAD_NODE_DATA", "/from/variable")]).unwrap();
@@ -84,7 +84,7 @@ fn an_environment_variable_overrides_the_file_and_a_flag_both() {
 }
 
 #[test]
-fn a_bad_variable_is_named_with_its_bound() {
+fn out_of_range_variable_is_reported_with_its_limit() {
     let failure = load("", &[("POSTROAD_LINK_FLOW_WAIT_SECONDS", "7200")]).unwrap_err();
     assert_eq!(
         failure.to_string(),
@@ -96,7 +96,7 @@ fn a_bad_variable_is_named_with_its_bound() {
 }
 
 #[test]
-fn a_variable_that_sets_nothing_causes_a_warning() {
+fn warns_about_unknown_variable() {
     let loaded = load("", &[("POSTROAD_LINK_FLOW_WAIT_SECOND", "7"), ("POSTROAD_RELAY_RUN_USER", "relay")]).unwrap();
     let expected =
         "POSTROAD_LINK_FLOW_WAIT_SECOND is not a configuration variable; did you mean POSTROAD_LINK_FLOW_WAIT_SECONDS?";
@@ -104,7 +104,7 @@ fn a_variable_that_sets_nothing_causes_a_warning() {
 }
 
 #[test]
-fn many_errors_are_cut_at_twenty_and_counted() {
+fn shows_first_twenty_errors_and_counts_the_rest() {
     let keys: Vec<String> = (0..50).map(|number| format!("zzz{number} = 1")).collect();
     let text = format!("[link]\n{}", keys.join("\n"));
     let failure = load(&text, &[]).unwrap_err();
@@ -113,7 +113,7 @@ fn many_errors_are_cut_at_twenty_and_counted() {
 }
 
 #[test]
-fn files_that_are_no_configuration_change_nothing_and_never_panic() {
+fn malformed_files_never_panic() {
     let long = format!("[log]\nlevel = \"{}\"\n", "ä".repeat(500));
     let deep = format!("x = {}", "[".repeat(10_000));
     for text in [
@@ -135,7 +135,7 @@ fn files_that_are_no_configuration_change_nothing_and_never_panic() {
 }
 
 #[test]
-fn a_named_file_must_exist_and_the_default_one_need_not() {
+fn explicit_file_must_exist_but_default_file_is_optional() {
     let missing = Sources { file: Some("/nonexistent/postroad.toml".into()), root: true, ..Sources::default() };
     assert_eq!(config::load(&missing).unwrap_err().code, "CONFIG_UNREADABLE");
 
@@ -175,7 +175,7 @@ fn the_example_is_valid_as_printed_and_with_every_key_set() {
 }
 
 #[test]
-fn scripts_get_one_envelope_on_standard_output_and_the_right_status() {
+fn json_mode_prints_one_envelope_to_stdout_with_correct_exit_status() {
     let json = |arguments: &[&str]| {
         let output = postroad(arguments);
         assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -208,7 +208,7 @@ fn a_usage_error_exits_with_2_and_help_with_0() {
 }
 
 #[test]
-fn completions_and_the_manual_page_know_the_commands() {
+fn completions_and_man_page_include_the_commands() {
     let bash = String::from_utf8(postroad(&["completions", "bash"]).stdout).unwrap();
     assert!(bash.contains("config") && bash.contains("completions"), "{bash}");
     let page = String::from_utf8(postroad(&["man"]).stdout).unwrap();

@@ -111,7 +111,7 @@ fn messages_of_every_protocol() {
 
 // A few bytes may claim to be a list of billions of elements. No memory may be allocated for the missing elements.
 #[test]
-fn lengths_are_only_claims() {
+fn survives_forged_length_prefixes() {
     let mut seeds = Vec::new();
     for kind in 0..wire::READERS.len() as u8 {
         for variant in 0..24 {
@@ -140,13 +140,13 @@ fn packets_at_relays_and_nodes() {
 }
 
 #[test]
-fn greetings_records_and_messages_of_lanes() {
+fn lane_greetings_records_and_messages() {
     let messages = (1..=6).flat_map(|kind| [0, kind, 0, 0, 0, 0, 0, 0, 0]).collect();
     fuzz(lane::run, &[b"\x03postroad lane v112345678".to_vec(), vec![0; 100], messages], 10_000);
 }
 
 #[test]
-fn tokens_certificates_and_what_is_signed() {
+fn tokens_certificates_and_signed_data() {
     fuzz(token::run, &[vec![0; 8]], 4_000);
     fuzz(certificate::run, &[vec![0, 9, 0, 0, 5], vec![1, 9, 0, 0, 5]], 3_000);
     fuzz(snapshot::run, &[vec![9, 0, 0, 5]], 4_000);
@@ -154,7 +154,7 @@ fn tokens_certificates_and_what_is_signed() {
 }
 
 #[test]
-fn proxy_headers_and_beginnings_of_clients() {
+fn proxy_headers_and_client_handshakes() {
     let seeds: Vec<Vec<u8>> = (0..8).map(|kind| vec![kind, 10, 2, 3, 77, 8, 9, 1, 255]).collect();
     fuzz(proxy_header::run, &seeds, 20_000);
     fuzz(refusal::run, &[vec![0, 3, 9], b"\0\0\0\x08\x04\xd2\x16\x2f".to_vec()], 20_000);
@@ -173,33 +173,33 @@ fn configuration_and_stored_identities() {
 }
 
 #[test]
-fn answers_of_replicas_and_requests_of_ingresses() {
+fn replica_responses_and_ingress_requests() {
     fuzz(http::run, &http::seeds(), 10_000);
 }
 
 #[test]
-fn requests_over_dns() {
+fn dns_requests() {
     fuzz(dns::run, &dns::requests(), 20_000);
 }
 
 #[test]
-fn messages_and_streams_of_media() {
+fn media_messages_and_streams() {
     fuzz(media::run, &media::seeds(), 20_000);
 }
 
 #[test]
-fn frames_of_owners_and_standbys() {
+fn owner_and_standby_frames() {
     fuzz(copier_frames::run, &copier_frames::seeds(), 3_000);
 }
 
 #[test]
-fn journals_of_standbys() {
+fn standby_journals() {
     fuzz(copier_journal::run, &copier_journal::seeds(), 1_500);
 }
 
 // `fuzz` runs only the first hundred seeds unmodified, so run all of them here.
 #[test]
-fn a_journal_is_recovered_or_refused_at_every_moment() {
+fn journal_is_recovered_or_rejected_at_every_crash_point() {
     for seed in copier_journal::seeds() {
         copier_journal::run(&seed);
     }

@@ -3,7 +3,7 @@
 use postroad_test_support::source::{Source, blank, test_modules};
 
 #[test]
-fn comments_and_texts_are_no_code() {
+fn blanks_out_comments_and_string_literals() {
     let text = "let a = \"HashMap\"; // HashMap\n/* x\n/* y */ */let b = r#\"unsafe\"#; let c = '\"'; 'a: loop {}";
     let code = blank(text);
     assert!(!code.contains("HashMap") && !code.contains("unsafe") && !code.contains('y'), "{code}");
@@ -12,7 +12,7 @@ fn comments_and_texts_are_no_code() {
 }
 
 #[test]
-fn test_items_are_told_from_others() {
+fn distinguishes_test_items_from_other_code() {
     let text = "fn a() {}\n#[cfg(test)]\nmod tests {\n    fn b() {}\n}\nfn c() {}\n#[cfg(test)]\nmod d;\nfn e() {}\n";
     let source = Source::new("cluster/src/x.rs", text, &[]);
     let tests: Vec<usize> = source.lines.iter().filter(|line| line.test).map(|line| line.number).collect();

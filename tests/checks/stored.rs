@@ -50,7 +50,7 @@ fn console_tokens_of_earlier_releases_stay_valid() {
 
 /// A host that cannot read this file has lost the workload's data.
 #[tokio::test]
-async fn the_records_of_the_copier_of_earlier_releases_are_read() {
+async fn reads_copier_records_from_earlier_releases() {
     let mut read = 0;
     for (_, nodes) in releases() {
         for (node, is_standby) in [("db-1", false), ("web-1", true)] {
@@ -70,7 +70,7 @@ async fn the_records_of_the_copier_of_earlier_releases_are_read() {
 }
 
 #[tokio::test]
-async fn a_copy_that_an_earlier_release_held_is_restored() {
+async fn restores_copy_held_by_an_earlier_release() {
     let mut restored = 0;
     for (release, nodes) in releases() {
         // Earlier copies came with the same release as backups.
@@ -102,7 +102,7 @@ async fn a_copy_that_an_earlier_release_held_is_restored() {
 
 /// An upgraded node uses these files to find the replicas that are still running.
 #[test]
-fn the_records_of_keepers_of_earlier_releases_are_read() {
+fn reads_keeper_records_from_earlier_releases() {
     let releases = releases();
     let nodes = releases.iter().flat_map(|(_, nodes)| entries(nodes.path()));
     let files = nodes.map(|node| node.join("workloads")).filter(|path| path.is_dir()).flat_map(|path| entries(&path));

@@ -286,7 +286,7 @@ fn the_workspace_is_tidy() {
 }
 
 #[test]
-fn every_crate_has_a_clippy_file_of_its_own() {
+fn every_crate_has_its_own_clippy_toml() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for source in source::all(root).iter().filter(|source| source.path.ends_with("Cargo.toml")) {
         let directory = source.path.trim_end_matches("Cargo.toml");
@@ -298,7 +298,7 @@ fn every_crate_has_a_clippy_file_of_its_own() {
 }
 
 #[test]
-fn each_rule_catches_its_fault() {
+fn each_rule_detects_its_violation() {
     let wide = format!("//! A.\nstruct AContext {{\n{}}}\n", "    a: u8,\n".repeat(CONTEXT_FIELDS_MAX + 1));
     let long = format!("//! Long.\n{}", "fn a() {}\n".repeat(LINES_MAX));
     let faults = [
@@ -373,7 +373,7 @@ fn each_rule_catches_its_fault() {
 }
 
 #[test]
-fn what_is_allowed_passes() {
+fn allowed_code_passes() {
     let fine = [
         ("cluster/transport/src/a.rs", "//! A.\nuse rustls::crypto::ring;\nuse quinn::Endpoint;\n"),
         ("simulations/src/network.rs", "//! A.\nuse quinn::udp::{RecvMeta, Transmit};\n"),
@@ -403,7 +403,7 @@ fn what_is_allowed_passes() {
 }
 
 #[test]
-fn the_actors_of_a_capability_name_the_decisions_of_no_other() {
+fn actors_cannot_import_another_capabilitys_decision_logic() {
     for (path, text, is_breach) in [
         ("actors/src/relays/flow/a.rs", "use postroad_cluster::workload::lease::Wanted;", true),
         ("actors/src/relays.rs", "use postroad_cluster::{\n    id::Name,\n    workload::{a::B, c::D},\n};", true),

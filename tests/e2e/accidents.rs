@@ -71,7 +71,7 @@ fn end_of(mut stream: TcpStream) -> io::Result<u64> {
 
 // A truncated backup must not look complete, regardless of which node is killed.
 #[test]
-fn a_killed_node_ends_no_stream_cleanly() {
+fn killing_a_node_resets_streams_instead_of_closing_them_cleanly() {
     for killed in [1, 2] {
         let (mut hosts, listen) = linked(endless);
         let mut reading = connect(listen);
@@ -97,7 +97,7 @@ fn a_killed_node_ends_no_stream_cleanly() {
 // Each of eight hosts has its own network namespace. One is killed under load, and another loses its network.
 // Monitoring on any other host reports both failures, and later their recovery.
 #[test]
-fn a_dead_and_a_cut_off_host_of_eight_are_named_on_another_one() {
+fn dead_and_partitioned_hosts_are_reported_on_another_host() {
     const NAMES: [&str; 8] = ["ams-1", "fra-1", "web-1", "db-1", "cph-1", "nyc-1", "osl-1", "par-1"];
     let [relay, web, db, cut, observer] = [1, 2, 3, 4, 5];
     let Some(mut hosts) = Hosts::apart(NAMES.len()) else { return };
@@ -144,7 +144,7 @@ fn a_dead_and_a_cut_off_host_of_eight_are_named_on_another_one() {
 
 // Opens as many concurrent connections as an application's connection pool does after a restart.
 #[test]
-fn a_burst_of_connections_waits_and_none_is_reset() {
+fn connection_burst_is_queued_without_resets() {
     let (hosts, listen) = linked(echo);
     let mut streams: Vec<TcpStream> = (0..1_000).map(|_| connect(listen)).collect();
     for (number, stream) in streams.iter_mut().enumerate() {
@@ -159,7 +159,7 @@ fn a_burst_of_connections_waits_and_none_is_reset() {
 
 // Certificates are valid for eight days. After the restart, the clock that counts from boot is three weeks ahead.
 #[test]
-fn a_fleet_that_was_off_for_weeks_comes_back_by_itself() {
+fn fleet_recovers_automatically_after_weeks_offline() {
     let (mut hosts, listen) = linked(echo);
     for host in [0, 1, 2] {
         hosts.signal(host, Signal::TERM);
@@ -181,7 +181,7 @@ fn a_fleet_that_was_off_for_weeks_comes_back_by_itself() {
 
 // The other nodes send to the old address, so this node never hears from a leader and has to ask for one.
 #[test]
-fn a_control_node_that_nobody_can_reach_corrects_its_address() {
+fn unreachable_control_node_can_correct_its_address() {
     let mut hosts = Hosts::new(3);
     hosts.init_cluster();
     for (host, name) in [(1, "ams-2"), (2, "ams-3")] {
@@ -206,7 +206,7 @@ fn a_control_node_that_nobody_can_reach_corrects_its_address() {
 }
 
 #[test]
-fn a_node_joins_through_a_seed_that_stands_still_for_some_seconds() {
+fn node_joins_through_a_seed_that_is_paused_for_several_seconds() {
     let mut hosts = Hosts::new(2);
     hosts.init_cluster();
     let (line, seed) = (Hosts::join(&hosts.token("node"), "web-1"), hosts.worker(0));

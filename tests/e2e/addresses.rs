@@ -51,7 +51,7 @@ fn connect(hosts: &Hosts, host: usize, address: &str) -> TcpStream {
 }
 
 #[test]
-fn links_and_dns_work_by_a_second_address_a_name_with_several_and_localhost() {
+fn links_and_dns_work_with_secondary_ip_multi_address_name_and_localhost() {
     let Some(mut hosts) = Hosts::apart(3) else { return };
     shell(&hosts, AMS, &format!("ip address add {SECOND}/24 dev eth0"));
     shell(&hosts, DB, &format!("ip neighbour add {SILENT} lladdr 02:00:00:00:00:01 dev eth0"));
@@ -91,7 +91,7 @@ fn links_and_dns_work_by_a_second_address_a_name_with_several_and_localhost() {
 }
 
 #[test]
-fn the_media_balancer_answers_from_the_address_that_was_dialled() {
+fn media_balancer_replies_from_the_dialled_address() {
     let Some(mut hosts) = Hosts::apart(2) else { return };
     shell(&hosts, AMS, &format!("ip address add {SECOND}/24 dev eth0"));
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
@@ -115,7 +115,7 @@ fn the_media_balancer_answers_from_the_address_that_was_dialled() {
 }
 
 #[test]
-fn a_node_is_not_made_for_an_address_or_reloaded_into_a_directory_that_it_cannot_use() {
+fn init_rejects_unusable_address_and_reload_rejects_changed_data_directory() {
     let mut hosts = Hosts::new(1);
     let [authority, passphrase] = ["authority", "passphrase"].map(|name| hosts.path(name).display().to_string());
     let init = format!("init a --name b --advertise [::1]:9443 --authority {authority} --passphrase-file {passphrase}");

@@ -17,7 +17,7 @@ fn assert_no_id(text: &str) {
 }
 
 #[test]
-fn advice_leads_from_one_host_to_three_voters_and_never_to_two() {
+fn hints_lead_from_one_host_to_three_voters_and_never_to_two() {
     let mut hosts = Hosts::new(3);
     hosts.init_cluster();
     let advises =
@@ -40,7 +40,7 @@ fn advice_leads_from_one_host_to_three_voters_and_never_to_two() {
 }
 
 #[test]
-fn errors_and_problems_name_hosts() {
+fn errors_and_problems_use_host_names_instead_of_ids() {
     let mut hosts = Hosts::new(2);
     hosts.init_cluster();
     hosts.join_as(1, "web-1", "node");
@@ -60,7 +60,7 @@ fn errors_and_problems_name_hosts() {
 }
 
 #[test]
-fn without_a_majority_no_advice_blames_the_alerts_or_needs_a_leader() {
+fn without_quorum_hints_do_not_blame_alerts_or_require_a_leader() {
     let mut hosts = Hosts::new(2);
     let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
     hosts.configure(0, &format!("[alert]\nheartbeat = \"http://{}/\"\n", receiver.local_addr().unwrap()));

@@ -159,7 +159,7 @@ fn until<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
 }
 
 #[test]
-fn a_problem_and_its_end_are_notified_through_every_integration() {
+fn problem_and_resolution_are_sent_through_every_integration() {
     // The first delivery of an alert for a new problem fails.
     let attempts = AtomicUsize::new(0);
     let web = Server::start(move |stream| {
@@ -241,7 +241,7 @@ fn a_problem_and_its_end_are_notified_through_every_integration() {
 }
 
 #[test]
-fn what_does_not_arrive_is_said() {
+fn reports_undelivered_alerts() {
     let web = Server::start(|stream| answer(stream, |_| "302 Found"));
     let mut hosts = Hosts::new(1);
     hosts.configure(0, "[alert]\nmail_to = \"ops@example.com\"\n");
@@ -275,7 +275,7 @@ fn what_does_not_arrive_is_said() {
 }
 
 #[tokio::test]
-async fn each_recipient_gets_a_mail_once_whatever_becomes_of_the_others() {
+async fn each_recipient_gets_one_email_even_if_others_fail() {
     let greylisted = AtomicUsize::new(0);
     let mail = Server::start(move |stream| {
         take_mail_unless(stream, |command| match command {
@@ -326,7 +326,7 @@ async fn each_recipient_gets_a_mail_once_whatever_becomes_of_the_others() {
 }
 
 #[test]
-fn addresses_are_used_as_curl_uses_them_and_each_service_gets_its_format() {
+fn urls_are_handled_like_curl_and_each_service_gets_its_format() {
     let web = Server::start(|stream| {
         answer(stream, |request| if request.line.starts_with("GET") { "200 OK|OK (not found)" } else { "200 OK" })
     });
@@ -373,7 +373,7 @@ fn addresses_are_used_as_curl_uses_them_and_each_service_gets_its_format() {
 }
 
 #[test]
-fn receivers_prove_who_they_are_by_the_systems_authorities() {
+fn verifies_receiver_certificates_against_system_cas() {
     let Some(found) = programs::find(&["openssl"]) else { return };
     let mut hosts = Hosts::new(1);
     let (certificate, key) = (hosts.path("web.pem"), hosts.path("web.key"));

@@ -59,7 +59,7 @@ fn session(port: u16) -> Child {
 // DB-6, DB-7, DB-12, DB-13, DB-23, DB-31, DB-34
 // DB-17 takes two tests: MariaDB's privileges and the source address of probes (here); `pg_monitor`.
 #[test]
-fn mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed() {
+fn mariadb_sees_client_address_and_balancer_follows_failover_by_epoch() {
     let Some(mut cluster) = Mariadb::start(1) else { return };
     let balancer = balance(&cluster, "en");
     balancer.settle("1", &["2"]);
@@ -173,7 +173,7 @@ fn two_writable_nodes_are_refused_until_one_has_a_higher_epoch(cluster: &Mariadb
 
 // Servers with MariaDB's defaults: no TLS, host names, and a replica that accepts writes.
 #[test]
-fn default_servers_keep_their_roles_through_the_monitors_trouble_and_a_replica_gets_no_writes() {
+fn default_servers_keep_roles_during_monitor_errors_and_replicas_get_no_writes() {
     const DEFAULTS: [&str; 4] = ["--skip-ssl", "--skip-name-resolve=0", "--read-only=0", "--performance-schema=1"];
     let Some(mut cluster) = Mariadb::installed(2) else { return };
     cluster.launch(0, &DEFAULTS);
@@ -249,7 +249,7 @@ fn trouble_of_the_monitor_stays_unnoticed(cluster: &Mariadb, balancer: &Balancer
 }
 
 #[test]
-fn transactions_of_another_source_do_not_hide_a_replicas_lag() {
+fn transactions_from_another_source_do_not_hide_replica_lag() {
     let Some(mut cluster) = Mariadb::installed(3) else { return };
     for node in 0..3 {
         cluster.launch(node, &[]);

@@ -8,7 +8,7 @@ use postroad_test_support::{balancer::Balancer, mysql_node::MysqlNode, paths, se
 // 8.0.22 renamed the statement that lists replicas. 8.4 removed the old names and renamed the statement for the binary
 // log status.
 #[test]
-fn mysql_is_probed_with_the_statements_of_each_release() {
+fn probes_each_mysql_version_with_its_own_statements() {
     for version in ["5.7.44-log", "8.0.21", "8.0.36", "8.4.3"] {
         let first = MysqlNode::start_as(Some(version), "1", "PRIMARY", "2");
         let second = MysqlNode::start_as(Some(version), "2", "SECONDARY", "");
@@ -30,7 +30,7 @@ fn mysql_is_probed_with_the_statements_of_each_release() {
 
 // `POSTROAD_CONFIG` applies to all commands, so it may point to a node's configuration file.
 #[test]
-fn the_status_is_found_through_a_nodes_configuration() {
+fn status_finds_balancer_through_node_configuration() {
     let node = MysqlNode::start_as(Some("8.4.3"), "1", "PRIMARY", "");
     let balancer = Balancer::start("engine = \"mysql\"", &node.line(), "user = \"monitor\"", "");
     balancer.settle("1", &[]);

@@ -74,11 +74,11 @@ fn address(stream: &TcpStream) -> String {
 }
 
 // Custom engines report their roles by variables.
-// DB-30, with `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`,
-// `headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others`,
-// `a_link_takes_proxy_headers_from_trusted_machines_alone` and `only_named_balancers_say_who_the_visitor_is`.
+// DB-30, with `mariadb_sees_client_address_and_balancer_follows_failover_by_epoch`,
+// `proxy_headers_are_required_from_trusted_addresses_and_not_parsed_from_others`,
+// `link_accepts_proxy_headers_only_from_trusted_hosts` and `only_trusted_proxies_can_set_client_address`.
 #[test]
-fn a_custom_engine_is_routed_by_its_epoch_and_sees_the_clients() {
+fn custom_engine_is_routed_by_epoch_and_sees_client_addresses() {
     let first = MysqlNode::start("n1", "PRIMARY", "n2");
     let second = MysqlNode::start("n2", "SECONDARY", "");
     let balancer = balance("", &format!("{}{}", first.line(), second.line()));
@@ -117,7 +117,7 @@ fn assert_refused(port: u16, bytes: &[u8]) {
 // Sends every kind of valid and invalid PROXY header, from a trusted and an untrusted address.
 // DB-34 takes two tests: the rejection (here); a direct session when `source` is set.
 #[test]
-fn headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others() {
+fn proxy_headers_are_required_from_trusted_addresses_and_not_parsed_from_others() {
     let node = MysqlNode::start("n1", "NONE", "");
     let balancer = balance("proxy_protocol_from = \"127.0.0.1, 10.0.0.0/8\"", &node.line());
     leads(&balancer, "n1");
@@ -231,7 +231,7 @@ fn haproxy_in_front_sends_the_clients_address() {
 
 // HAProxy receives the balancer's PROXY headers.
 #[test]
-fn haproxy_before_the_node_reads_our_header() {
+fn haproxy_in_front_of_the_node_accepts_our_proxy_header() {
     let node = MysqlNode::start("n1", "NONE", "");
     let Some(haproxy) = Haproxy::start("accept-proxy", "send-proxy", node.address) else { return };
     let line = format!("n1 = \"127.0.0.1:{}\"\n", haproxy.port);
@@ -294,7 +294,7 @@ fn receive(mut stream: &TcpStream) -> (Vec<u8>, u64) {
 
 // Sends random data in random chunks. The sizes are chosen so that the data ends at every class of offset.
 #[test]
-fn a_random_gigabyte_is_echoed_unchanged_and_leaves_no_work_behind() {
+fn random_gigabyte_is_echoed_unchanged_and_balancer_returns_to_idle() {
     let node = MysqlNode::start("n1", "NONE", "");
     let balancer = balance("", &node.line());
     leads(&balancer, "n1");
@@ -358,7 +358,7 @@ fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {
 
 // A reload applies the node list and all other keys. An invalid file changes nothing.
 #[test]
-fn a_reload_applies_the_list_and_the_other_keys() {
+fn reload_applies_node_list_and_other_settings() {
     let node = MysqlNode::start("n1", "PRIMARY", "n2");
     let balancer = balance("language = \"en\"", &node.line());
     leads(&balancer, "n1");
@@ -402,11 +402,11 @@ fn assert_half_close_passes(mut closing: &TcpStream, mut answering: &TcpStream) 
     assert_eq!(answer, "answer");
 }
 
-// DB-33, with `a_half_closed_path_is_reaped_after_a_silence_that_any_byte_ends`,
-// `a_client_that_stays_silent_after_the_nodes_end_is_reaped_too`, `a_host_that_no_longer_answers_is_given_up` and
-// `without_descriptors_accepting_pauses_and_probes_continue`.
+// DB-33, with `half_closed_path_is_reaped_after_idle_timeout_that_any_byte_resets`,
+// `idle_client_is_reaped_after_eof_from_node`, `aborts_path_to_unresponsive_host` and
+// `descriptor_exhaustion_pauses_accepts_but_not_probes`.
 #[test]
-fn both_legs_have_keepalives_and_a_half_close_passes_either_way() {
+fn both_connections_use_keepalives_and_half_close_propagates_both_ways() {
     // The tests for these two timeouts use shorter values, so check the defaults here.
     let limits = SpliceTimeouts { silent: Duration::from_mins(30), unanswered: Duration::from_secs(30) };
     assert_eq!(SpliceTimeouts::default(), limits);
@@ -436,7 +436,7 @@ fn both_legs_have_keepalives_and_a_half_close_passes_either_way() {
 
 // 300 clients connect to a balancer that is limited to 128 file descriptors.
 #[test]
-fn without_descriptors_accepting_pauses_and_probes_continue() {
+fn descriptor_exhaustion_pauses_accepts_but_not_probes() {
     let Some(_) = programs::find(&["prlimit"]) else { return };
     let node = MysqlNode::start("n1", "NONE", "");
     let proxy = "engine = \"custom\"";
@@ -461,7 +461,7 @@ fn without_descriptors_accepting_pauses_and_probes_continue() {
 }
 
 #[test]
-fn without_a_node_the_client_gets_an_error_at_once() {
+fn client_gets_an_error_immediately_when_no_node_is_available() {
     let closed = ports::free_address();
     let balancer = balance("", &format!("n1 = \"{closed}\"\n"));
     let mut all = Vec::new();

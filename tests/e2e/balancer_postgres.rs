@@ -120,7 +120,7 @@ impl Session {
 // roles and epochs.
 // DB-46 takes two tests: the status (here); loopback.
 #[test]
-fn a_cluster_is_served_through_pauses_read_only_and_losses() {
+fn handles_paused_replay_read_only_primary_and_node_failures() {
     let Some(mut cluster) = PostgresCluster::start(2, false) else { return };
     let balancer = balance(&cluster, &[0, 1, 2], "max_lag_seconds = 2\nmax_lag_bytes = 4194304");
     balancer.settle("db-1", &["db-2", "db-3"]);
@@ -300,10 +300,10 @@ fn two_of_three_down(cluster: &mut PostgresCluster, balancer: &Balancer) {
 
 // DB-20: a failover, followed by two standbys that are promoted to the same timeline.
 // DB-1 takes two tests: writes, and a read connection that stays open (here); the choice of node for reads.
-// DB-16, with `a_cluster_is_served_through_pauses_read_only_and_losses` and
-// `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`.
+// DB-16, with `handles_paused_replay_read_only_primary_and_node_failures` and
+// `mariadb_sees_client_address_and_balancer_follows_failover_by_epoch`.
 #[test]
-fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
+fn follows_failovers_and_rejects_writes_with_two_primaries() {
     let Some(mut cluster) = PostgresCluster::start(2, false) else { return };
     let mut balancer = balance(&cluster, &[0, 1, 2], "");
     balancer.settle("db-1", &["db-2", "db-3"]);
@@ -374,7 +374,7 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
 
 // Problems that only affect the monitoring account do not close any application connections.
 #[test]
-fn clients_stay_connected_while_the_monitoring_account_is_refused() {
+fn clients_stay_connected_while_the_monitoring_account_is_rejected() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let balancer = balance(&cluster, &[0, 1], "");
     balancer.settle("db-1", &["db-2"]);
@@ -450,7 +450,7 @@ fn clients_stay_connected_while_the_monitoring_account_is_refused() {
 
 // A balancer that was paused has no fresh probe results, so it probes its nodes before it closes anything.
 #[test]
-fn a_balancer_that_was_paused_closes_nothing_at_a_healthy_primary() {
+fn paused_balancer_keeps_connections_to_a_healthy_primary() {
     let Some(cluster) = PostgresCluster::start(0, false) else { return };
     let balancer = balance(&cluster, &[0], "");
     until("db-1 as primary", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
@@ -467,7 +467,7 @@ fn a_balancer_that_was_paused_closes_nothing_at_a_healthy_primary() {
 // DB-20: the network to the primary is cut without closing any connection. Its clients are disconnected within the
 // bound, and it serves again once the network is restored.
 #[test]
-fn a_primary_that_is_cut_off_is_excluded_within_the_bound() {
+fn partitioned_primary_is_excluded_within_the_time_limit() {
     let Some(cluster) = PostgresCluster::start_apart() else { return };
     let balancer = balance(&cluster, &[0], "");
     until("db-1 as primary", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
@@ -486,7 +486,7 @@ fn a_primary_that_is_cut_off_is_excluded_within_the_bound() {
 // DB-40: TLS passes through unchanged from client to server, SCRAM channel binding works, and probes verify the CA.
 // DB-13 takes four tests: TLS and authentication (here); TCP; the source; the handshake.
 #[test]
-fn tls_passes_from_end_to_end_and_scram_binds_to_it() {
+fn tls_is_end_to_end_and_scram_channel_binding_works() {
     let Some(cluster) = PostgresCluster::start(0, true) else { return };
     let ca = cluster.path("ca.pem");
     let with_ca = format!("{}tls_ca = \"{}\"\n", monitor(), ca.display());
@@ -555,7 +555,7 @@ fn a_balancer_starts_before_its_nodes() {
 
 // DB-17
 #[test]
-fn common_set_ups_work_and_missing_rights_are_named() {
+fn common_setups_work_and_missing_privileges_are_reported() {
     let Some(cluster) = PostgresCluster::start(2, true) else { return };
     // db-3 streams from db-2 under its own application name.
     let source = format!("host=127.0.0.1 port={} user=admin application_name=far", cluster.port(1));
@@ -633,7 +633,7 @@ fn trouble_with_the_account_closes_nothing(cluster: &PostgresCluster, balancer: 
 }
 
 #[test]
-fn read_connections_of_a_standby_that_stays_behind_are_closed_on_request() {
+fn closes_read_connections_to_a_lagging_standby_when_configured() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let options = ["close_ro_after_lag_seconds = 1", "close_ro_after_lag_seconds = 600", ""];
     let balancers = options.map(|option| balance(&cluster, &[0, 1], &format!("max_lag_seconds = 2\n{option}")));

@@ -7,7 +7,7 @@ use postroad_test_support::{balancer::RolePorts, hosts::Hosts};
 
 // `config check` also checks the files of the node's balancers.
 #[test]
-fn the_files_of_a_nodes_balancers_are_checked_with_its_configuration() {
+fn config_check_validates_the_nodes_balancer_files() {
     let hosts = Hosts::new(1);
     let ports = RolePorts::free();
     let check = |files: &str| {

@@ -96,7 +96,7 @@ fn resolved(networks: Networks) -> Vec<String> {
 
 // MH-13: a firewall in front of one server blocks a zone.
 #[test]
-fn a_server_that_one_zone_does_not_reach_leaves_its_route_until_it_is_reached_again() {
+fn server_unreachable_from_one_zone_leaves_its_route_until_it_recovers() {
     let Some(_) = programs::find(&["haproxy", "dig", "nft", "ip", "curl"]) else { return };
     let Some(mut hosts) = Hosts::apart(HOSTS) else { return };
     let networks = hosts.networks();

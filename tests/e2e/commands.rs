@@ -44,7 +44,7 @@ fn until_status_exits(hosts: &Hosts, host: usize, exit: i32) {
 
 // RP-9, with `a_service_is_installed_and_removed`.
 #[test]
-fn from_nothing_to_bytes_through_a_link() {
+fn new_cluster_carries_bytes_through_a_link() {
     let mut hosts = Hosts::new(4);
     let passphrase = hosts.path("empty");
     fs::write(&passphrase, "\n").unwrap();
@@ -328,7 +328,7 @@ fn retarget(hosts: &Hosts, listen: SocketAddr) {
 }
 
 #[test]
-fn three_control_nodes_lose_one_and_take_it_back() {
+fn three_control_nodes_survive_losing_one_and_it_rejoins() {
     let mut hosts = Hosts::new(4);
     hosts.init_cluster();
     for (host, name) in [(1, "ams-2"), (2, "ams-3")] {
@@ -380,7 +380,7 @@ fn three_control_nodes_lose_one_and_take_it_back() {
 
 /// Checks what monitoring and an operator see on any node when a node dies, and what happens to a removed node.
 #[test]
-fn a_dead_node_is_a_problem_from_any_node_and_a_removed_one_ends() {
+fn dead_node_is_reported_on_any_node_and_removed_node_exits() {
     let mut hosts = Hosts::new(4);
     hosts.init_cluster();
     // Use a token that is tied to a name, and a seed address with a typo.
@@ -472,9 +472,9 @@ fn a_changed_address_and_domain_reach_the_cluster_when_the_node_restarts() {
 }
 
 // The seed responds, but the control node advertises a port on which nothing listens.
-// RP-6, with `from_nothing_to_bytes_through_a_link`.
+// RP-6, with `new_cluster_carries_bytes_through_a_link`.
 #[test]
-fn a_relay_that_joins_and_never_connects_ends_with_the_reason() {
+fn joined_relay_that_never_connects_exits_with_the_reason() {
     let mut hosts = Hosts::new(3);
     let [real, own, wrong] = [0, 1, 2].map(|host| hosts.address(host));
     let [authority, passphrase] = ["authority", "passphrase"].map(|name| hosts.path(name).display().to_string());

@@ -56,7 +56,7 @@ fn audit(hosts: &Hosts) -> String {
 }
 
 #[test]
-fn only_an_operator_runs_operations_and_the_audit_names_who() {
+fn only_operators_run_operations_and_the_audit_log_records_who() {
     let mut cluster = cluster(2, "--on any");
     let hosts = &mut cluster.0;
     hosts.join_as(1, "fra-1", "node");
@@ -201,7 +201,7 @@ fn a_question_is_declined_and_confirmed(hosts: &Hosts, operator: &Caller, other:
 }
 
 #[test]
-fn save_asks_before_it_adds_a_standby_that_cannot_be_relied_on() {
+fn save_asks_for_confirmation_before_adding_unreliable_standby() {
     let mut cluster = cluster(2, "--on ams-1");
     cluster.0.join_as(1, "fra-1", "node");
     let data = cluster.0.path("rows");
@@ -221,7 +221,7 @@ fn save_asks_before_it_adds_a_standby_that_cannot_be_relied_on() {
 }
 
 #[test]
-fn an_operator_works_by_keyboard_alone_on_a_narrow_screen() {
+fn console_is_usable_by_keyboard_on_narrow_screen() {
     if !there("chromedriver") {
         return;
     }

@@ -10,12 +10,13 @@ use serde_json::json;
 
 // AV-10, AV-17
 // AV-11, AV-12, AV-16, AV-63, AV-65, with `the_original_stays_until_another_node_serves`,
-// `nothing_stops_before_the_images_are_there_and_a_slow_registry_fails_nothing`,
+// `replicas_keep_running_and_the_rollout_waits_during_a_slow_pull`,
 // `a_deployment_is_replaced_on_its_host_and_a_container_on_another`,
-// `av17_containers_reach_links_by_name_on_every_host_and_keep_their_network`, `a_disabled_workload_stays_on_its_node`
-// and `the_original_is_given_back_and_nothing_else_runs_meanwhile`.
+// `av17_containers_reach_links_by_name_on_every_host_and_keep_their_network`,
+// `workload_with_failover_disabled_stays_on_its_node`
+// and `nothing_else_runs_while_the_original_is_given_back`.
 #[test]
-fn av10_each_kind_is_adopted_fails_over_is_rolled_back_and_is_given_back() {
+fn av10_each_kind_supports_adoption_failover_rollback_and_disable() {
     let Some(mut bed) = compose_tool().and_then(|_| EngineBed::fleet()) else { return };
     // No other host has the images, and there is no registry.
     bed.engine(PRIMARY).load(&Image::web("web:1", "one"));

@@ -8,7 +8,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn the_named_node_is_removed_and_never_the_one_with_that_id() {
+fn remove_selects_node_by_name_never_by_id() {
     let mut hosts = Hosts::new(5);
     hosts.init_cluster();
     // Their IDs are n2 to n5 and ams-1 has the ID n1, so each node is named after the previous node's ID.

@@ -64,7 +64,7 @@ fn add_workload(hosts: &Hosts) -> u16 {
 }
 
 #[test]
-fn check_names_the_hosts_that_should_become_relays() {
+fn check_lists_hosts_that_should_become_relays() {
     let hosts = five_hosts();
     add_workload(&hosts);
     let text = until_printed(&hosts, 0, "workload check api", "postroad node role web-4 relay");
@@ -73,7 +73,7 @@ fn check_names_the_hosts_that_should_become_relays() {
 }
 
 #[test]
-fn av50_a_strict_replica_outlives_three_control_nodes() {
+fn av50_strict_replica_survives_loss_of_all_control_nodes() {
     let mut hosts = five_hosts();
     for host in [3, 4] {
         hosts.say(0, &format!("node role web-{host} relay --advertise {}", hosts.address(host))).done();
@@ -93,7 +93,7 @@ fn av50_a_strict_replica_outlives_three_control_nodes() {
 }
 
 #[test]
-fn a_plain_node_counts_only_its_links_and_says_that_no_control_node_answers() {
+fn plain_node_counts_only_own_links_and_reports_control_plane_outage() {
     let mut hosts = five_hosts();
     add_workload(&hosts);
     let listen = free_port();
@@ -109,7 +109,7 @@ fn a_plain_node_counts_only_its_links_and_says_that_no_control_node_answers() {
 }
 
 #[test]
-fn mh24_every_view_says_how_old_stale_verdicts_are() {
+fn mh24_every_view_shows_age_of_stale_health_results() {
     let mut hosts = five_hosts();
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     hosts.say(0, &format!("health server add shop --address {} --route web", server.local_addr().unwrap())).done();

@@ -41,7 +41,7 @@ fn begun(temporary: &Path) -> Child {
 }
 
 #[test]
-fn ctrl_c_leaves_nothing() {
+fn ctrl_c_cleans_up_everything() {
     let temporary = tempfile::tempdir().unwrap();
     let child = begun(temporary.path());
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
@@ -54,7 +54,7 @@ fn ctrl_c_leaves_nothing() {
 }
 
 #[test]
-fn even_a_killed_demonstration_leaves_no_process() {
+fn killed_demo_leaves_no_processes() {
     let temporary = tempfile::tempdir().unwrap();
     let mut child = begun(temporary.path());
     child.kill().unwrap();
@@ -63,7 +63,7 @@ fn even_a_killed_demonstration_leaves_no_process() {
 }
 
 #[test]
-fn after_a_long_stall_it_says_so_goes_on_and_fails_at_the_end() {
+fn demo_reports_long_stall_continues_and_fails_at_end() {
     let temporary = tempfile::tempdir().unwrap();
     let steps = ["--once", "--deaths", "1", "--drains", "0", "--reloads", "0", "--blocks", "0", "--takeovers", "0"];
     let mut child = demo(temporary.path(), &steps).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

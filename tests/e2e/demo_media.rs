@@ -47,7 +47,7 @@ fn assert_picture_moves(browser: &mut Browser) {
 }
 
 #[test]
-fn once_it_measures_the_silence_and_leaves_nothing() {
+fn once_flag_measures_playback_gap_and_cleans_up() {
     let temporary = tempfile::tempdir().unwrap();
     let output = demo(temporary.path()).args(["--once", "--json"]).output().unwrap();
     let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -59,7 +59,7 @@ fn once_it_measures_the_silence_and_leaves_nothing() {
 
 // The page uses WebTransport and has no code to reconnect or resubscribe.
 #[test]
-fn the_picture_moves_in_a_browser_before_and_after_its_relay_is_killed() {
+fn video_plays_in_browser_before_and_after_relay_is_killed() {
     let Some(_) = programs::find(&["chromedriver"]) else { return };
     let (temporary, mut browser) = (tempfile::tempdir().unwrap(), Browser::start());
     let mut running = Process::start("the demo", &mut demo(temporary.path()), &temporary.path().join("log")).unwrap();

@@ -12,7 +12,7 @@ use postroad_test_support::hosts::Hosts;
 use serde_json::Value;
 
 #[test]
-fn a_deploy_key_reaches_no_other_route_and_no_other_workload() {
+fn deploy_key_cannot_access_other_routes_or_workloads() {
     let mut hosts = Hosts::new(1);
     hosts.configure(0, "[workload]\nrun = \"on\"\n");
     hosts.init_cluster();

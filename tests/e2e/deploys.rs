@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 #[test]
-fn a_version_that_turns_unhealthy_is_rolled_back_although_the_leader_dies() {
+fn unhealthy_version_is_rolled_back_even_if_leader_dies() {
     let Some(_) = programs::find(&["python3", "ip"]) else { return };
     let case = Case { version: Version::Unhealthy, kills_leader: true, unhealthy_after: 1, flags: "--drain 1" };
     let Some(deploy) = case.run() else { return };
@@ -52,7 +52,7 @@ fn ended(output: CommandOutput, exit: i32, outcome: &str) -> Value {
 }
 
 #[test]
-fn a_failed_rollout_says_what_went_wrong_until_the_operator_accepts_it() {
+fn failed_rollout_is_reported_until_operator_accepts_it() {
     let (hosts, console) = proven();
     hosts.say(0, "workload rollback api").failed(3, "WORKLOAD_NO_PROVEN_REVISION");
     let failed = hosts.command(0, &["workload", "set", "api", "--env", "VERSION=bad", "--prove-after", "600"]).output();
@@ -112,11 +112,11 @@ fn a_failed_rollout_says_what_went_wrong_until_the_operator_accepts_it() {
 }
 
 // AV-6
-// AV-61, AV-62, with `a_restart_waits_for_the_rollout_and_a_stop_holds_it`,
-// `a_stop_right_after_an_adoption_follows_the_takeover`, `av10_no_other_node_starts_before_the_original_is_taken_over`
-// and `few_workloads_change_at_a_time`.
+// AV-61, AV-62, with `restart_waits_for_the_rollout_and_stop_pauses_the_rollout`,
+// `stop_right_after_adoption_waits_for_the_takeover`, `av10_no_other_node_starts_before_the_original_is_taken_over`
+// and `concurrent_workload_changes_are_limited`.
 #[test]
-fn a_timeout_an_interruption_a_later_change_and_a_stop_are_told_apart() {
+fn distinguishes_timeout_interruption_later_change_and_stop() {
     let (hosts, _) = proven();
     let is_on_trial = |revision: u32| hosts.until(0, "workload show api", |it| it["status"]["revision"] == revision);
     let detached = ended(hosts.say(0, "workload set api --env VERSION=2 --prove-after 600 --detach"), 0, "detached");

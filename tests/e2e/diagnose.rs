@@ -25,7 +25,7 @@ fn bundle(hosts: &Hosts, host: usize) -> (Option<i32>, Value) {
 
 // The logs and the known details of the node's identity are saved before any restart.
 #[test]
-fn a_bundle_has_the_logs_of_the_affected_nodes_and_is_written_where_the_node_is_down() {
+fn bundle_includes_logs_of_affected_nodes_and_works_when_node_is_down() {
     let mut hosts = Hosts::new(3);
     let journal = hosts.path("bin/journalctl");
     fs::create_dir(hosts.path("bin")).unwrap();

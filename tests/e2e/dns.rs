@@ -54,7 +54,7 @@ fn answered(zone: &Zone, request: &Message, room: Room) -> Message {
 }
 
 #[test]
-fn names_have_the_records_of_routes_and_servers() {
+fn zone_serves_records_for_routes_and_servers() {
     use RecordType::{A, AAAA, ANY, NS, SOA, SRV, TXT};
     use ResponseCode::{NXDomain, NoError, Refused, ServFail};
     const AUTHORITY: &str = "fleet.example. hostmaster.fleet.example. 1 3600 600 86400 5";
@@ -105,7 +105,7 @@ fn names_have_the_records_of_routes_and_servers() {
 }
 
 #[test]
-fn address_records_have_each_address_once_and_none_that_nobody_reaches() {
+fn address_records_omit_duplicate_and_unreachable_addresses() {
     let records = |zone: &Zone, name: &str| {
         let answer = answered(zone, &request(&format!("{name}.fleet.example."), RecordType::A), Room::Udp);
         answer.answers.iter().map(|record| record.data.to_string()).collect::<Vec<_>>()
@@ -128,7 +128,7 @@ fn address_records_have_each_address_once_and_none_that_nobody_reaches() {
 }
 
 #[tokio::test]
-async fn a_busy_client_keeps_its_connection_and_an_idle_one_does_not() {
+async fn closes_idle_connections_and_keeps_busy_ones() {
     let dns = DnsServer::start(ports::free_address(), "fleet.example", Vec::new).await.unwrap();
     let question = request("fleet.example.", RecordType::NS).to_vec().unwrap();
     let mut idle = TcpStream::connect(dns.address()).await.unwrap();
@@ -148,7 +148,7 @@ async fn a_busy_client_keeps_its_connection_and_an_idle_one_does_not() {
 }
 
 #[test]
-fn what_is_no_question_for_the_zone_is_declined() {
+fn rejects_messages_that_are_not_queries_for_zone() {
     let zone = zone();
     let good = request("shop.fleet.example.", RecordType::A);
     let changed = |change: fn(&mut Message)| {
@@ -188,7 +188,7 @@ fn what_is_no_question_for_the_zone_is_declined() {
 }
 
 #[test]
-fn answers_fit_the_client_or_send_it_to_tcp() {
+fn responses_fit_client_buffer_or_are_truncated() {
     let mut zone = zone();
     let addresses: Vec<IpAddr> = (0..200).map(|number| [10, 0, 0, number].into()).collect();
     zone.servers.insert("web-1".parse().unwrap(), Server { addresses, port: 443, marked: false });
@@ -222,7 +222,7 @@ fn dig(server: SocketAddr, arguments: &[&str]) -> Vec<String> {
 
 // A server that is removed from its routes no longer appears in responses.
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_follow_the_routes() {
+async fn responses_follow_route_changes() {
     if programs::find(&["dig"]).is_none() {
         return;
     }
@@ -262,7 +262,7 @@ async fn clients_follow_the_routes() {
 }
 
 #[tokio::test]
-async fn one_network_leaves_room_for_others() {
+async fn flood_from_one_network_does_not_starve_others() {
     let dns = DnsServer::start(ports::free_address(), "fleet.example", Vec::new).await.unwrap();
     let question = request("fleet.example.", RecordType::NS).to_vec().unwrap();
     // Sends `count` queries from one client, and counts the responses that are not truncated.
@@ -302,7 +302,7 @@ async fn one_network_leaves_room_for_others() {
 }
 
 #[test]
-fn a_node_answers_for_its_zone() {
+fn node_serves_its_zone() {
     if programs::find(&["dig"]).is_none() {
         return;
     }

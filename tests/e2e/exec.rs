@@ -30,7 +30,7 @@ fn two_hosts() -> Processes {
 }
 
 #[test]
-fn a_command_runs_as_a_part_of_a_process_replica() {
+fn exec_runs_command_in_context_of_process_replica() {
     let mut cluster = two_hosts();
     let (hosts, directory) = (&cluster.0, tempfile::tempdir().unwrap());
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -99,7 +99,7 @@ finally:
 ";
 
 #[test]
-fn a_chatty_command_waits_for_a_reader_that_pauses() {
+fn paused_reader_applies_backpressure_to_command_output() {
     if programs::find(&["python3"]).is_none() {
         return;
     }

@@ -120,7 +120,7 @@ fn configuration(hosts: &Hosts) -> Value {
 }
 
 #[test]
-fn an_exported_fleet_is_the_same_on_a_new_cluster_and_a_second_apply_changes_nothing() {
+fn export_recreates_fleet_on_new_cluster_and_apply_is_idempotent() {
     let (old, new) = (fleet(), fleet());
     let [db, cache, api] = free_ports(3)[..] else { unreachable!() };
     set_secret(&old, "password");
@@ -202,7 +202,7 @@ fn link(name: &str, port: u16) -> String {
 }
 
 #[test]
-fn a_plan_is_applied_only_as_it_was_reviewed_and_removes_only_when_asked() {
+fn apply_runs_only_reviewed_plan_and_removes_only_on_request() {
     let (hosts, port) = (fleet(), free_ports(1)[0]);
     set_secret(&hosts, "password");
     write(&hosts, "f/links/db.toml", link("db", port));
@@ -258,7 +258,7 @@ fn write_workload(hosts: &Hosts, name: &str, run: &str) {
 }
 
 #[test]
-fn new_workloads_start_side_by_side_and_nothing_is_begun_after_a_failure() {
+fn new_workloads_start_concurrently_and_nothing_starts_after_failure() {
     let hosts = fleet();
     write_workload(&hosts, "a", "/bin/sleep 600");
     write_workload(&hosts, "b", "/bin/sleep 600");
@@ -297,7 +297,7 @@ fn new_workloads_start_side_by_side_and_nothing_is_begun_after_a_failure() {
 }
 
 #[test]
-fn an_error_in_any_file_names_its_line_and_key_and_nothing_is_applied() {
+fn error_in_any_file_reports_line_and_key_and_nothing_is_applied() {
     let (hosts, port) = (fleet(), free_ports(1)[0]);
     write(&hosts, "f/links/a.toml", link("a", port));
     let before = audit(&hosts);
@@ -347,7 +347,7 @@ fn an_error_in_any_file_names_its_line_and_key_and_nothing_is_applied() {
 }
 
 #[test]
-fn files_are_read_as_people_save_them_and_an_export_keeps_their_edits() {
+fn accepts_manually_edited_files_and_export_preserves_edits() {
     let (hosts, port) = (fleet(), free_ports(1)[0]);
     let plain = link("db", port);
     write(&hosts, "f/links/db.toml", &plain);

@@ -248,7 +248,7 @@ impl Drop for Reader {
 }
 
 #[test]
-fn the_page_leads_to_a_connection_that_survives_its_relay() {
+fn tutorial_creates_connection_that_survives_relay_loss() {
     let Some(_) = programs::find(&["ip", "unshare", "hostname", "script", "socat"]) else { return };
     let Some(namespaces) = Networks::make(NAMES.len()) else { return };
     let directory = tempfile::tempdir().unwrap();
@@ -273,7 +273,7 @@ fn the_page_leads_to_a_connection_that_survives_its_relay() {
 }
 
 #[test]
-fn output_that_differs_from_the_page_is_noticed() {
+fn detects_output_that_differs_from_tutorial() {
     let shown = ["harbour · at risk · …", "…", "  count: … (1 by fra-1)"].map(str::to_owned);
     assert!(shows("harbour · at risk · can lose 1\n\n      count: 1 flow (1 by fra-1)\nwatch", &shown));
     assert!(!shows("harbour · at risk · can lose 1\ncount: 1 flow (1 by ams-1)", &shown));

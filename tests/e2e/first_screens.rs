@@ -105,7 +105,7 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
 }
 
 #[test]
-fn a_workload_that_is_down_is_not_said_to_survive() {
+fn down_workload_is_not_reported_as_fault_tolerant() {
     let hosts = fleet();
     std::fs::write(hosts.path("api"), "#!/bin/sh\nexit 1\n").unwrap();
     hosts.say(0, "workload restart shop");
@@ -118,7 +118,7 @@ fn a_workload_that_is_down_is_not_said_to_survive() {
 }
 
 #[test]
-fn a_dead_host_is_one_problem() {
+fn dead_host_is_reported_as_single_problem() {
     let mut hosts = fleet();
     let shop = hosts.say(0, "workload show shop").done();
     let dead = if node_of(&shop) == "par-1" { 1 } else { 2 };
@@ -136,7 +136,7 @@ fn a_dead_host_is_one_problem() {
 }
 
 #[test]
-fn a_failed_rollout_stands_on_the_line_of_its_workload() {
+fn failed_rollout_is_shown_on_workload_line() {
     let hosts = fleet();
     assert_eq!(hosts.say(0, "workload set shop --env DEMO_BROKEN=1 --prove-after 600").exit, 1);
     let (exit, text) = screen(&hosts, &["status"], |text| problem_count(text) == 1 && text.contains(" running "));

@@ -66,7 +66,7 @@ fn a_replica_is_not_stopped_for_a_move_to_a_node_that_cannot_write() {
 }
 
 #[test]
-fn a_move_of_data_to_such_a_node_is_given_up_before_the_replica_stops() {
+fn data_move_to_full_disk_aborts_before_replica_stops() {
     let Some(fleet) = fleet() else { return };
     let hosts = fleet.hosts();
     let run = fleet.program("app", SLEEPER);

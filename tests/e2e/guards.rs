@@ -25,7 +25,7 @@ fn two_controls() -> (Hosts, Value) {
 }
 
 #[test]
-fn the_forced_removal_of_a_demoted_node_names_every_secret_and_revokes_tokens() {
+fn forced_removal_of_demoted_node_lists_all_secrets_and_revokes_tokens() {
     let (hosts, token) = two_controls();
     hosts.say(0, "node role fra-1 relay").done();
     assert_eq!(hosts.say(0, "node remove fra-1 --force --yes").done()["secrets"], json!(["db"]));
@@ -33,7 +33,7 @@ fn the_forced_removal_of_a_demoted_node_names_every_secret_and_revokes_tokens() 
 }
 
 #[test]
-fn a_recovery_revokes_tokens_and_the_forced_removal_of_a_lost_node_names_every_secret() {
+fn recovery_revokes_tokens_and_forced_removal_of_lost_node_lists_all_secrets() {
     let (mut hosts, token) = two_controls();
     let ends = format!("--from fra-1=127.0.0.1:{} --to ams-1=127.0.0.1:{}", free_port(), free_port());
     hosts.say(0, &format!("link add db {ends}")).done();
@@ -48,7 +48,7 @@ fn a_recovery_revokes_tokens_and_the_forced_removal_of_a_lost_node_names_every_s
 }
 
 #[test]
-fn restarts_from_the_console_never_end_the_worker() {
+fn console_restarts_never_terminate_worker() {
     let mut hosts = Hosts::new(1);
     let address = format!("127.0.0.1:{}", free_port());
     hosts.configure(0, &format!("[console]\nlisten = \"{address}\"\nact = \"on\"\n"));

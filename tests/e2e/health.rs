@@ -43,7 +43,7 @@ fn until_written(hosts: &Hosts, file: &str, expected: &str) {
 }
 
 #[test]
-fn servers_are_described_explained_and_followed_while_one_fails() {
+fn health_commands_configure_explain_and_track_servers_during_failure() {
     let mut hosts = Hosts::new(1);
     let console = ports::free_address();
     hosts.configure(0, &format!("[console]\nlisten = \"{console}\"\n"));

@@ -119,7 +119,7 @@ fn cluster_with_http([first, second]: [&str; 2]) -> Option<Hosts> {
 
 // AV-40: requests reach a workload's replicas through its address, and go to another replica if the first one fails.
 #[test]
-fn requests_reach_a_replica_that_answers() {
+fn requests_are_routed_to_responsive_replica() {
     let Some(mut hosts) = cluster_with_http(["fra-1", "par-1"]) else { return };
     let networks = hosts.networks();
     let curl = move |arguments: &[&str]| curl(networks, arguments);

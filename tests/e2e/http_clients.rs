@@ -23,7 +23,7 @@ fn rest(mut tcp: TcpStream) -> Answer {
 }
 
 #[test]
-fn requests_reach_their_workload_however_clients_write_them() {
+fn all_request_forms_reach_their_workload() {
     let patient = "idle_timeout_seconds = 600\nclient_timeout_seconds = 600\nredirect_port = 443";
     let Some(mut site) = programs::find(&["nghttp"]).and_then(|_| IngressSite::start(patient)) else { return };
     let other = site.add("other", &["http://*", "http://www.b.test"]);
@@ -107,7 +107,7 @@ fn requests_reach_their_workload_however_clients_write_them() {
 }
 
 #[test]
-fn a_request_past_a_limit_gets_the_status_of_that_limit() {
+fn request_over_limit_gets_matching_status_code() {
     let limits = "trusted_proxies = \"127.0.0.1\"\nbody_bytes_max = 100\nheader_bytes_max = 2048\n\
                   client_requests_max = 2\nclient_timeout_seconds = 2";
     let Some(site) = IngressSite::start(limits) else { return };

@@ -165,7 +165,7 @@ fn paths_pass_however_http2_encodes_them(port: u16) {
 }
 
 #[test]
-fn only_named_balancers_say_who_the_visitor_is() {
+fn only_trusted_proxies_can_set_client_address() {
     let Some(site) = IngressSite::start("proxy_protocol_from = \"127.0.0.9\"\nclient_requests_max = 2") else { return };
     site.add("site", &["http://*"]);
     for (version, visitor) in [("send-proxy", "127.0.0.21"), ("send-proxy-v2 proxy-v2-options crc32c", "127.0.0.22")] {

@@ -47,7 +47,7 @@ fn listed(site: &IngressSite, state: &str, why: &str) -> Value {
 }
 
 #[test]
-fn a_link_shows_the_operators_page_until_its_service_runs() {
+fn link_serves_custom_error_page_until_service_runs() {
     let Some((site, port)) = published() else { return };
     listed(&site, "failing", "target was not reached");
     for answer in [ask(&site, "POST /"), ask(&site, "GET /")] {

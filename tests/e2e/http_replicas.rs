@@ -284,7 +284,7 @@ fn interim_answers_arrive_before_the_final_one(program: &Path, port: u16) {
 }
 
 #[test]
-fn hints_and_cancelled_answers_of_a_replica_with_http2_arrive_as_they_were_meant() {
+fn forwards_early_hints_and_cancelled_responses_from_http2_replica() {
     let Some(found) = programs::find(&["curl", "python3"]) else { return };
     let (hosts, port) = site(HINTING);
     hosts.say(0, "workload set api --protocol h2c").done();
@@ -310,7 +310,7 @@ fn hints_and_cancelled_answers_of_a_replica_with_http2_arrive_as_they_were_meant
 }
 
 #[test]
-fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant() {
+fn reuses_replica_connections_and_forwards_responses_faithfully() {
     let Some(found) = programs::find(&["curl", "python3"]) else { return };
     let (hosts, port) = site(SERVER);
     let get = |path: &str| ask(port, &format!("GET {path}"), "\r\n");
@@ -349,7 +349,7 @@ fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant
 }
 
 #[test]
-fn grpc_needs_no_setting_and_other_http2_needs_one() {
+fn grpc_works_by_default_and_other_http2_needs_setting() {
     let Some(found) = programs::find(&["nginx"]) else { return };
     if !Command::new(PYTHON).args(["-c", "import grpc"]).output().is_ok_and(|output| output.status.success()) {
         return skip("python3-grpcio is not on this machine");

@@ -213,7 +213,7 @@ async fn kinds() -> Vec<ContainmentKind> {
 }
 
 #[tokio::test]
-async fn a_replica_that_forks_and_ignores_sigterm_is_gone_before_its_lease() {
+async fn forking_replica_that_ignores_sigterm_is_killed_before_lease_expires() {
     for kind in kinds().await {
         let host = Host::new();
         let spec = host.spec(kind, within(ms(4_000)), STUBBORN);
@@ -231,7 +231,7 @@ async fn a_replica_that_forks_and_ignores_sigterm_is_gone_before_its_lease() {
 }
 
 #[tokio::test]
-async fn a_keeper_confirms_a_shorter_deadline_and_takes_no_revoked_one() {
+async fn keeper_confirms_shortened_deadline_and_ignores_revoked_extension() {
     for kind in kinds().await {
         let host = Host::new();
         let lifetime = Duration::from_mins(10);
@@ -256,7 +256,7 @@ async fn a_keeper_confirms_a_shorter_deadline_and_takes_no_revoked_one() {
 
 // AV-52
 #[tokio::test]
-async fn a_replica_knows_its_epoch_and_is_asked_to_stop_when_its_grace_begins() {
+async fn replica_gets_its_epoch_and_stop_signal_at_start_of_grace_period() {
     for kind in kinds().await {
         let host = Host::new();
         let script = "trap 'date +%s%N; exit 0' TERM; echo $POSTROAD_EPOCH; sleep 600 & wait";
@@ -277,7 +277,7 @@ async fn a_replica_knows_its_epoch_and_is_asked_to_stop_when_its_grace_begins() 
 }
 
 #[tokio::test]
-async fn a_replica_stops_as_it_is_told() {
+async fn replica_stops_on_request() {
     for kind in kinds().await {
         let host = Host::new();
         let replica = host.replicas.start(&host.spec(kind, imminent(), STUBBORN)).await.unwrap();
@@ -342,7 +342,7 @@ async fn a_planned_stop_waits_for_all_processes_and_reports_a_kill() {
 }
 
 #[tokio::test]
-async fn a_replica_is_gone_before_its_lease_though_its_keeper_stands_still() {
+async fn replica_is_killed_before_lease_expires_even_if_keeper_is_suspended() {
     for kind in kinds().await {
         let host = Host::new();
         let deadline = Deadline { kill: ms(2_000), ..within(ms(4_000)) };
@@ -360,7 +360,7 @@ async fn a_replica_is_gone_before_its_lease_though_its_keeper_stands_still() {
 }
 
 #[tokio::test]
-async fn a_replica_that_stops_by_itself_takes_what_it_started_along() {
+async fn replica_exit_kills_its_child_processes() {
     for kind in kinds().await {
         let host = Host::new();
         let replica = host.start(kind, PATIENCE, "setsid sleep 600 & exit 7").await;
@@ -373,7 +373,7 @@ async fn a_replica_that_stops_by_itself_takes_what_it_started_along() {
 }
 
 #[tokio::test]
-async fn a_replica_does_not_start_when_it_would_have_to_stop_or_cannot_run() {
+async fn replica_does_not_start_if_deadline_is_too_close_or_exec_fails() {
     for kind in kinds().await {
         let host = Host::new();
         let started = host.data.join("started");
@@ -424,7 +424,7 @@ async fn a_replica_does_not_start_for_a_node_that_has_stopped() {
 }
 
 #[tokio::test]
-async fn a_keeper_refuses_to_be_a_mere_reaper() {
+async fn keeper_rejects_reaper_only_containment() {
     let host = Host::new();
     let spec = host.spec(ContainmentKind::Reaper, within(PATIENCE), "echo started");
     let error = host.replicas.start(&spec).await.unwrap_err();
@@ -464,7 +464,7 @@ fn missing_controllers() -> Vec<&'static str> {
 
 /// A node enforces every limit for which the host has a controller, and reports no other limit.
 #[tokio::test]
-async fn limits_hold_where_there_are_controllers() {
+async fn limits_are_enforced_where_cgroup_controllers_exist() {
     let host = Host::new();
     let wanted = Limits { memory_bytes: Some(64 << 20), cpu_percent: Some(50), tasks: Some(4) };
     let missing = missing_controllers();
@@ -499,7 +499,7 @@ impl Node {
     /// Starts the node with a replica.
     fn start(host: &Host, kind: ContainmentKind, lifetime: Duration) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "keeper::the_node_that_others_kill", "--nocapture"]);
+        command.args(["--exact", "keeper::helper_node_process", "--nocapture"]);
         let spec = host.spec(kind, within(lifetime), STUBBORN);
         command.env("TEST_NODE", &host.data).env("TEST_SPEC", serde_json::to_string(&spec).unwrap());
         Self(command.spawn().unwrap())
@@ -523,7 +523,7 @@ impl Node {
 
 /// This is not a real test. See [`Node`].
 #[tokio::test]
-async fn the_node_that_others_kill() {
+async fn helper_node_process() {
     let (Some(data), Ok(spec)) = (std::env::var_os("TEST_NODE"), std::env::var("TEST_SPEC")) else { return };
     let spec: ReplicaSpec = serde_json::from_str(&spec).unwrap();
     let host = Host::at(data.as_ref(), spec.label.policy.to_string());
@@ -552,7 +552,7 @@ async fn a_replica_stops_in_time_when_its_node_is_dead() {
 
 // A node is stopped and then started again, as in an upgrade. Its replica is not restarted.
 #[tokio::test]
-async fn the_next_node_adopts_a_replica_that_goes_on() {
+async fn restarted_node_adopts_running_replica() {
     for kind in kinds().await {
         let host = Host::new();
         let (node, lease_end) = (Node::start(&host, kind, ms(6_000)), tokio::time::Instant::now() + ms(6_000));
@@ -599,7 +599,7 @@ async fn a_replica_stops_with_its_keeper() {
 }
 
 #[tokio::test]
-async fn a_process_with_the_number_of_a_dead_keeper_is_left_alone() {
+async fn process_that_reuses_pid_of_dead_keeper_is_not_killed() {
     for kind in kinds().await {
         let host = Host::new();
         let node = Node::start(&host, kind, PATIENCE);
@@ -622,7 +622,7 @@ async fn a_process_with_the_number_of_a_dead_keeper_is_left_alone() {
 }
 
 #[test]
-fn an_ordinary_user_can_do_the_same() {
+fn keeper_tests_pass_as_unprivileged_user() {
     const NOBODY: u32 = 65_534;
     if !geteuid().is_root() {
         return;

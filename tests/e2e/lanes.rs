@@ -52,7 +52,7 @@ fn send(mut tcp: TcpStream, stop: &Receiver<()>) -> usize {
 
 // The lane's relay is killed, and the next relay is stopped.
 #[test]
-fn a_large_transfer_survives_its_relays() {
+fn large_transfer_survives_relay_failures() {
     let mut hosts = Hosts::new(NAMES.len());
     hosts.init_cluster();
     for (host, name) in NAMES.iter().enumerate().skip(1) {

@@ -159,7 +159,7 @@ fn requests(hosts: &Hosts, path: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_application_and_the_client_see_what_they_see_behind_nginx() {
+fn application_and_client_see_same_behavior_as_behind_nginx() {
     let Some((hosts, ingress)) = programs::find(&["python3", "curl", "nginx"]).map(|_| site()) else { return };
     let (application, other) = (add(&hosts, ingress, "--on fra-1 --mode available"), free_port());
     let _nginx = nginx(&hosts, other, application);
@@ -200,7 +200,7 @@ fn begin_upload(port: u16, path: &str, length: usize) -> TcpStream {
 }
 
 #[test]
-fn a_request_goes_on_after_an_urgent_byte() {
+fn request_continues_after_tcp_urgent_byte() {
     if programs::find(&["python3", "curl"]).is_none() {
         return;
     }
@@ -228,7 +228,7 @@ fn a_request_goes_on_after_an_urgent_byte() {
 }
 
 #[test]
-fn a_planned_stop_waits_for_open_requests_in_every_mode_and_not_for_bodies_that_are_collected() {
+fn planned_stop_waits_for_open_requests_in_every_mode_but_not_for_buffering_bodies() {
     let Some((hosts, ingress)) = programs::find(&["python3", "curl"]).map(|_| site()) else { return };
     // This drain is longer than any test waits.
     add(&hosts, ingress, "--on ams-1 --mode strict --drain 600");
@@ -257,7 +257,7 @@ fn a_planned_stop_waits_for_open_requests_in_every_mode_and_not_for_bodies_that_
 }
 
 #[test]
-fn a_connection_that_a_browser_reuses_for_a_name_of_another_node_is_misdirected() {
+fn connection_reused_for_hostname_of_another_node_gets_421() {
     let Some(site) = IngressSite::start("") else { return };
     site.add("shop", &["https://shop.localhost/cart"]);
     for (version, connected, named, path, status) in [
@@ -274,7 +274,7 @@ fn a_connection_that_a_browser_reuses_for_a_name_of_another_node_is_misdirected(
 }
 
 #[test]
-fn redirects_and_hsts_are_those_of_nginx() {
+fn redirects_and_hsts_match_nginx() {
     let Some(site) = programs::find(&["nginx"]).and_then(|_| IngressSite::start("redirect_port = 443")) else { return };
     let www = "https://www.a.test#hsts=subdomains,preload#redirect=https://a.test";
     let application =

@@ -311,7 +311,7 @@ fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
 }
 
 #[test]
-fn both_ends_see_what_they_see_over_a_plain_connection() {
+fn both_ends_see_same_behavior_as_plain_tcp() {
     compare_ways(|ways, workers| {
         let mut results = Results::default();
         let mut seeds: Vec<u64> = (0..SEEDS).collect();

@@ -64,7 +64,7 @@ fn check_that_a_name_is_never_taken_for_an_id(hosts: &Hosts, target: SocketAddr)
 }
 
 #[test]
-fn a_link_is_changed_in_place_and_a_failing_target_is_named_everywhere() {
+fn link_is_updated_in_place_and_failing_target_is_reported_everywhere() {
     let mut hosts = Hosts::new(NAMES.len());
     hosts.init_cluster();
     for (host, name) in NAMES.iter().enumerate().skip(1) {

@@ -36,7 +36,7 @@ fn answers(hosts: &Hosts, lines: &[String]) -> Vec<Value> {
 
 // AV-38
 #[test]
-fn av38_the_commands_are_tools() {
+fn av38_commands_are_exposed_as_mcp_tools() {
     let hosts = cluster(SERVER);
     let exchange = [
         (json!({ "id": 1, "method": "initialize" }), "\"protocolVersion\":\"2025-06-18\"", None),
@@ -100,7 +100,7 @@ fn av38_the_commands_are_tools() {
 }
 
 #[test]
-fn a_long_command_blocks_no_ping_and_can_be_cancelled() {
+fn long_command_does_not_block_ping_and_can_be_cancelled() {
     let hosts = Hosts::new(1);
     // A node that never responds.
     let socket = hosts.path("silent.sock");

@@ -95,18 +95,18 @@ fn matrix(stack: &str, signal: Signal) {
 // CA-11
 // CA-14 takes two tests: one third-party relay (here); the other.
 #[test]
-fn an_event_outlives_a_relay_of_moq_net() {
+fn event_survives_loss_of_moq_net_relay() {
     matrix(MOQ_NET, Signal::KILL);
 }
 
 // CA-14
 #[test]
-fn an_event_outlives_a_relay_of_aiomoqt() {
+fn event_survives_loss_of_aiomoqt_relay() {
     matrix(AIOMOQT, Signal::KILL);
 }
 
 #[test]
-fn an_event_leaves_a_relay_that_goes_away() {
+fn event_moves_off_relay_that_sends_goaway() {
     matrix(AIOMOQT, Signal::USR2);
 }
 
@@ -170,7 +170,7 @@ fn an_event_is_found_among_hundreds() {
 
 // CA-10
 #[test]
-fn fetches_and_the_status_of_a_track_reach_its_relay() {
+fn fetch_and_track_status_requests_reach_relay() {
     for draft in [18, 22].into_iter().filter(|_| media_peers::python().is_some()) {
         let site = MediaSite::new();
         let _relays = relays(&site, AIOMOQT, site.relay_ports, &[]);
@@ -206,7 +206,7 @@ fn clients_are_redirected_to_the_relay_of_their_namespace() {
 // CA-5
 // CA-13 takes three tests: a stale table (here); no relay; a rejection by the relay.
 #[test]
-fn a_balancer_without_its_control_plane_refuses_new_viewers_and_keeps_the_others() {
+fn balancer_without_control_plane_rejects_new_viewers_and_keeps_existing_ones() {
     let Some(_) = media_peers::python() else { return };
     let mut site = MediaSite::new();
     let relays = relays(&site, MOQ_NET, site.relay_ports, &[]);

@@ -11,7 +11,7 @@ use postroad_test_support::{
 use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
-fn a_balancer_alone_keeps_its_last_good_table() {
+fn standalone_balancer_keeps_last_valid_table() {
     let (mut hosts, admin) = (Hosts::new(4), ports::free_address().to_string());
     start_alone(&mut hosts, &admin);
     let status = format!("balancer status --admin {admin}");

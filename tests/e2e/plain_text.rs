@@ -26,7 +26,7 @@ fn printed_on_terminal(command: &Command) -> String {
 }
 
 #[test]
-fn a_line_of_a_replica_reads_the_same_everywhere() {
+fn replica_log_line_is_rendered_identically_everywhere() {
     let Some(_) = programs::find(&["script"]) else { return };
     let mut hosts = cluster(PROGRAM);
     let console = format!("127.0.0.1:{}", free_port());
@@ -56,7 +56,7 @@ fn a_line_of_a_replica_reads_the_same_everywhere() {
 }
 
 #[test]
-fn a_file_name_in_an_error_controls_no_terminal() {
+fn file_name_in_error_cannot_inject_terminal_escapes() {
     let Some(_) = programs::find(&["script"]) else { return };
     let hosts = Hosts::new(1);
     let file = hosts.path("odd\x1b[2J\u{9b}\u{202e}name");

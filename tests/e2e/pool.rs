@@ -156,9 +156,9 @@ fn diagnose_the_dead_relay(hosts: &Hosts) {
     assert_eq!(fs::read_to_string(&path).unwrap(), bundle);
 }
 
-// RP-66, with `a_link_says_over_how_many_relays_it_is_spread` and `excluded_relays_are_not_assigned`.
+// RP-66, with `link_spread_sets_the_number_of_relays` and `excluded_relays_are_not_assigned`.
 #[test]
-fn a_pool_is_explained_tested_and_diagnosed_and_its_relays_are_removed_safely() {
+fn pool_commands_explain_test_diagnose_and_safely_remove_relays() {
     let console = free_address().to_string();
     let (mut hosts, flow) = pool(&console);
     joined_once(&hosts);

@@ -93,7 +93,7 @@ fn futures_poll(future: &mut (impl Future<Output = ()> + Unpin)) -> Poll<()> {
 // ---- disk ----
 
 #[test]
-fn files_hold_what_was_written_and_are_closed_to_others() {
+fn files_keep_written_data_and_have_private_permissions() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("deep/data");
     let disk = DataDirectory::open(&path).unwrap();
@@ -117,7 +117,7 @@ fn files_hold_what_was_written_and_are_closed_to_others() {
 }
 
 #[test]
-fn a_second_handle_is_refused_by_name_of_the_first_until_that_one_ends() {
+fn second_handle_is_rejected_with_holder_pid_until_first_is_dropped() {
     let place = tempfile::tempdir().unwrap();
     let first = DataDirectory::open(place.path()).unwrap();
     let refused = DataDirectory::open(place.path()).unwrap_err();
@@ -128,7 +128,7 @@ fn a_second_handle_is_refused_by_name_of_the_first_until_that_one_ends() {
 }
 
 #[test]
-fn a_second_process_is_refused() {
+fn second_process_cannot_open_locked_directory() {
     const DIRECTORY: &str = "POSTROAD_TEST_DIRECTORY";
     if let Some(path) = std::env::var_os(DIRECTORY) {
         // This branch is the second process, which is the same test started by the first process.
@@ -144,7 +144,7 @@ fn a_second_process_is_refused() {
 }
 
 #[test]
-fn files_that_others_can_read_are_refused_with_a_hint() {
+fn rejects_files_readable_by_others_with_hint() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("data");
     std::fs::create_dir(&path).unwrap();
@@ -169,7 +169,7 @@ fn files_that_others_can_read_are_refused_with_a_hint() {
 }
 
 #[test]
-fn a_directory_of_another_user_is_refused() {
+fn rejects_directory_owned_by_another_user() {
     let place = tempfile::tempdir().unwrap();
     // Only root can change a directory's owner. For other users, `/` serves as a directory with a different owner.
     let root = std::os::unix::fs::chown(place.path(), Some(65_534), None).is_ok();
@@ -224,7 +224,7 @@ async fn one_large_send_arrives_as_its_segments() {
 
 // A batch that is not full means that the socket is empty, so it is not read again until it signals readiness.
 #[tokio::test]
-async fn what_comes_after_a_socket_was_emptied_is_received() {
+async fn receives_datagrams_that_arrive_after_socket_is_drained() {
     // Few enough that even the smallest socket buffer holds all of them.
     const DATAGRAMS: u32 = 250;
     let to = SystemNetwork::default().udp_bind(LOOPBACK.parse().unwrap()).unwrap();
@@ -258,7 +258,7 @@ async fn what_comes_after_a_socket_was_emptied_is_received() {
 }
 
 #[tokio::test]
-async fn a_packet_that_no_kernel_takes_is_refused_before_it() {
+async fn invalid_packet_is_rejected_before_reaching_kernel() {
     let network = SystemNetwork::default();
     let socket = network.udp_bind(LOOPBACK.parse().unwrap()).unwrap();
     let destination = socket.local_address().unwrap();
@@ -296,7 +296,7 @@ async fn a_flood_of_errors_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_closed_port_is_reported_and_costs_no_other_packet() {
+async fn closed_port_is_reported_without_losing_other_packets() {
     for (local, host) in [(LOOPBACK, LOOPBACK), ("[::]:0", "[::1]:0"), ("[::]:0", "[::ffff:127.0.0.1]:0")] {
         let Ok(open) = std::net::UdpSocket::bind(host) else {
             assert_ne!(host, LOOPBACK);
@@ -377,7 +377,7 @@ fn reset(peer: std::net::TcpStream) {
 }
 
 #[tokio::test]
-async fn a_server_that_sends_and_resets_at_once_is_heard() {
+async fn receives_data_from_server_that_resets_immediately() {
     let listener = std::net::TcpListener::bind(LOOPBACK).unwrap();
     let address = listener.local_addr().unwrap();
     let network = SystemNetwork::default();
@@ -393,7 +393,7 @@ async fn a_server_that_sends_and_resets_at_once_is_heard() {
 }
 
 #[tokio::test]
-async fn a_pipe_gets_the_bytes_between_an_urgent_one_and_a_reset() {
+async fn pipe_receives_data_between_urgent_byte_and_reset() {
     let (mut ours, mut peer) = pair().await;
     peer.set_nodelay(true).unwrap();
     socket2::SockRef::from(&peer).send_out_of_band(b"before!").unwrap();
@@ -412,7 +412,7 @@ async fn a_pipe_gets_the_bytes_between_an_urgent_one_and_a_reset() {
 }
 
 #[tokio::test]
-async fn a_read_that_has_emptied_the_socket_needs_no_second() {
+async fn read_that_drains_socket_clears_readiness() {
     let listener = SystemNetwork::default().tcp_listen(LOOPBACK.parse().unwrap()).unwrap();
     let client = std::net::TcpStream::connect(listener.local_address().unwrap()).unwrap();
     for (mut ours, mut peer) in [(soon(listener.accept()).await.unwrap(), client), pair().await] {
@@ -423,7 +423,7 @@ async fn a_read_that_has_emptied_the_socket_needs_no_second() {
 }
 
 #[tokio::test]
-async fn a_half_close_leaves_the_other_direction_whole() {
+async fn half_close_leaves_other_direction_open() {
     let (mut ours, mut peer) = pair().await;
     let slices = [IoSlice::new(b"to "), IoSlice::new(b"the peer")];
     let written = soon(poll_fn(|context| ours.write.poll_write(context, &slices))).await.unwrap();
@@ -442,7 +442,7 @@ async fn a_half_close_leaves_the_other_direction_whole() {
 }
 
 #[tokio::test]
-async fn the_end_of_the_peer_alone_is_not_a_close() {
+async fn peer_eof_alone_is_not_a_close() {
     let (mut ours, peer) = pair().await;
     peer.shutdown(std::net::Shutdown::Write).unwrap();
     assert!(soon(read(&mut ours)).await.unwrap().is_empty());
@@ -463,7 +463,7 @@ async fn a_reset_of_the_peer_is_detected_without_reading_or_writing() {
 }
 
 #[tokio::test]
-async fn a_reset_of_ours_is_seen_as_one() {
+async fn peer_sees_local_reset_as_connection_reset() {
     let (mut ours, mut peer) = pair().await;
     ours.write.reset();
     drop(ours);
@@ -471,7 +471,7 @@ async fn a_reset_of_ours_is_seen_as_one() {
 }
 
 #[tokio::test]
-async fn halves_dropped_without_an_end_are_a_reset() {
+async fn dropping_halves_without_shutdown_resets_connection() {
     let (mut ours, mut peer) = pair().await;
     soon(poll_fn(|context| ours.write.poll_write(context, &[IoSlice::new(b"half of it")]))).await.unwrap();
     let mut said = [0; 10];
@@ -481,7 +481,7 @@ async fn halves_dropped_without_an_end_are_a_reset() {
 }
 
 #[tokio::test]
-async fn a_full_peer_is_waited_for() {
+async fn write_waits_while_peer_buffer_is_full() {
     let (mut ours, mut peer) = pair().await;
     let chunk = vec![7; 1 << 20];
     let mut sent = 0;
@@ -519,7 +519,7 @@ async fn a_listener_accepts_connections_and_knows_its_address() {
 }
 
 #[tokio::test]
-async fn errors_say_what_was_tried() {
+async fn errors_describe_failed_operation() {
     let network = SystemNetwork::default();
     let closed = free_address();
     let refused = soon(network.tcp_connect(closed)).await.unwrap_err();

@@ -77,7 +77,7 @@ async fn silent() -> (TcpListener, SocketAddr) {
 }
 
 #[tokio::test]
-async fn a_server_that_accepts_is_reached_over_tcp() {
+async fn tcp_probe_succeeds_when_server_accepts() {
     let (listener, address) = silent().await;
     assert_eq!(steps(probe(&address, by(Protocol::Tcp)).await), [ProbeStep::Name, ProbeStep::Connect]);
     // The name may also resolve to an IPv6 address on which nothing listens.
@@ -92,7 +92,7 @@ async fn a_server_that_accepts_is_reached_over_tcp() {
 }
 
 #[tokio::test]
-async fn a_silent_server_fails_at_the_step_that_it_does_not_answer() {
+async fn probe_of_unresponsive_server_reports_step_that_timed_out() {
     let (_listener, address) = silent().await;
     for (protocol, step) in [
         (Protocol::Http, ProbeStep::Answer),
@@ -118,7 +118,7 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str)
 }
 
 #[tokio::test]
-async fn an_answer_over_http_is_checked() {
+async fn http_probe_checks_response() {
     let page = |status: &str, text: &str| format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{text}", text.len());
     let http = by(Protocol::Http);
     let status = |status| ProbeSpec { status: Some(status), ..http.clone() };
@@ -319,7 +319,7 @@ async fn most_probes_resume_the_last_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_real_postgresql_logs_hardly_any_probe_and_fails_while_it_rejects_sessions() {
+async fn postgresql_probes_are_rarely_logged_and_fail_while_sessions_are_rejected() {
     let Some(cluster) = postgres::PostgresCluster::start(0, true) else { return };
     let log = || fs::read_to_string(cluster.path("0.log")).unwrap();
     let before = log();
@@ -365,7 +365,7 @@ async fn a_real_postgresql_logs_hardly_any_probe_and_fails_while_it_rejects_sess
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_real_mariadb_sees_few_logins_and_only_complete_ones() {
+async fn mariadb_probes_log_in_rarely_and_always_complete_login() {
     let Some(mut cluster) = mariadb::Mariadb::start(0) else { return };
     let address = format!("127.0.0.1:{}", cluster.port(0));
     for has_account in [false, true] {

@@ -186,7 +186,7 @@ fn with_flag(line: &str, flag: &str) -> String {
 }
 
 #[test]
-fn what_a_refusal_about_nodes_advises_helps() {
+fn hints_resolve_node_errors() {
     let mut operator = Operator::new();
     for line in FLEET {
         operator.run(line);
@@ -197,7 +197,7 @@ fn what_a_refusal_about_nodes_advises_helps() {
 }
 
 #[test]
-fn what_a_refusal_about_control_nodes_advises_helps() {
+fn hints_resolve_control_node_errors() {
     let mut operator = Operator::new();
     for case in CONTROLS {
         operator.walk(case);
@@ -220,7 +220,7 @@ fn codes_of_the_program() -> BTreeSet<String> {
 }
 
 #[test]
-fn every_refusal_is_walked_or_says_why_not() {
+fn every_error_hint_is_tested_or_has_documented_exemption() {
     let mut codes = codes_of_the_program();
     assert!(codes.len() > 30, "the program's refusals are written in another way: {codes:?}");
     codes.extend(Code::ALL.iter().map(ToString::to_string));

@@ -91,7 +91,7 @@ fn only_an_administrator_drains_resumes_or_disconnects_a_relay() {
 
 // RP-55
 #[test]
-fn one_request_has_the_figures_of_every_relay() {
+fn one_request_returns_statistics_of_all_relays() {
     let (mut hosts, _) = pool();
     hosts.until(FRA, "status", |status| status["sessions"][0]["up"] == true);
     assert_eq!(hosts.signal(FRA, Signal::TERM), Some(0));

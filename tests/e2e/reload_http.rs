@@ -172,7 +172,7 @@ impl ReloadedSite {
 }
 
 #[test]
-fn requests_finish_and_streams_close_in_order_through_reloads() {
+fn requests_finish_and_streams_close_gracefully_across_reloads() {
     let Some(_) = programs::find(&["python3", "curl"]) else { return };
     let site = ReloadedSite::new();
     let (mut socket, mut events) = (Connection::open(site.http), Connection::open(site.http));

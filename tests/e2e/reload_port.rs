@@ -37,7 +37,7 @@ fn listeners(pid: Pid) -> BTreeSet<(&'static str, u16, String)> {
 }
 
 /// The local relay shares its port with joins and reports, and the port outlives the worker.
-/// RP-59, with `roles_include_those_that_they_imply` and `independence_is_counted_and_what_is_shared_is_named`.
+/// RP-59, with `implied_roles_are_included` and `counts_independent_relays_and_lists_shared_failure_domains`.
 #[test]
 fn a_control_node_has_one_public_port_which_its_supervisor_holds() {
     let mut hosts = Hosts::new(2);
@@ -65,7 +65,7 @@ fn a_control_node_has_one_public_port_which_its_supervisor_holds() {
 }
 
 #[test]
-fn a_reload_onto_a_busy_port_is_rolled_back_unless_the_last_worker_lacked_it_too() {
+fn reload_onto_busy_port_rolls_back_unless_previous_worker_also_failed_to_bind() {
     let mut hosts = Hosts::new(1);
     let (tcp, udp) = (TcpListener::bind(free_address()).unwrap(), UdpSocket::bind(free_address()).unwrap());
     let (busy, busy_udp, free) = (tcp.local_addr().unwrap(), udp.local_addr().unwrap(), free_address());
@@ -97,7 +97,7 @@ fn a_reload_onto_a_busy_port_is_rolled_back_unless_the_last_worker_lacked_it_too
 }
 
 #[test]
-fn four_reloads_wait_behind_a_slow_one_and_a_stop_waits_for_none() {
+fn at_most_four_reloads_queue_and_stop_does_not_wait_for_them() {
     let mut hosts = Hosts::new(1);
     let (installed, idle) = (hosts.path("postroad"), idle_program(&hosts.path("")));
     symlink(paths::program(), &installed).unwrap();

@@ -67,7 +67,7 @@ fn commands() -> Vec<(String, clap::Command)> {
 }
 
 #[test]
-fn every_command_is_classed_and_one_for_a_host_needs_its_name() {
+fn every_command_is_classified_and_host_commands_require_host_name() {
     let all = commands();
     let mut listed: Vec<String> = Vec::new();
     for (_, noun, verbs) in reach::COMMANDS {
@@ -160,7 +160,7 @@ fn a_context_is_chosen_by_flag_variable_or_use_and_a_local_node_wins() {
 }
 
 #[test]
-fn a_stolen_host_is_not_asked_for_its_own_removal_and_leaves_the_context() {
+fn removing_stolen_host_never_contacts_it_and_drops_it_from_context() {
     let Some((_hosts, laptop)) = cluster() else { return };
     laptop.say("context remove harbour").done();
     laptop.say("context add harbour fra-1 ams-1").done();
@@ -172,7 +172,7 @@ fn a_stolen_host_is_not_asked_for_its_own_removal_and_leaves_the_context() {
 }
 
 #[test]
-fn reads_move_on_from_a_lost_host_and_a_change_is_not_repeated() {
+fn reads_fail_over_from_lost_host_but_changes_are_not_retried() {
     let Some((mut hosts, laptop)) = cluster() else { return };
     // The four requests of `diagnose` share one login, and all commands reuse the connection that `context add` opened.
     let connections = laptop.connections();
@@ -211,7 +211,7 @@ fn reads_move_on_from_a_lost_host_and_a_change_is_not_repeated() {
 }
 
 #[test]
-fn a_command_for_one_host_acts_on_the_named_one() {
+fn host_command_runs_on_selected_host() {
     let Some((mut hosts, laptop)) = cluster() else { return };
     let workers = [hosts.worker(0), hosts.worker(1)];
     assert_eq!(laptop.say("--node fra-1 node reload").done()["outcome"], "done");
@@ -247,7 +247,7 @@ fn a_command_for_one_host_acts_on_the_named_one() {
 }
 
 #[test]
-fn files_the_terminal_and_the_browser_are_the_local_ones() {
+fn remote_commands_use_local_files_terminal_and_browser() {
     let Some((hosts, laptop)) = cluster() else { return };
     let _cluster = Processes(hosts);
     fs::write(laptop.path("value"), "hush").unwrap();

@@ -38,7 +38,7 @@ fn found(hosts: &Hosts, authority: &Authority, is_cut: bool) -> Value {
 }
 
 #[test]
-fn a_cluster_is_founded_by_an_authority_that_its_host_never_has() {
+fn cluster_is_created_without_sending_root_ca_key_to_host() {
     let mut hosts = Hosts::new(2);
     let create = || Authority::create(&"harbour".parse().unwrap(), &SystemEntropy, now()).unwrap();
     let authority = create();
@@ -69,7 +69,7 @@ fn change(hosts: &Hosts, on: usize, host: usize, role: &str) {
 }
 
 #[test]
-fn nodes_change_their_roles_under_an_open_connection_and_a_running_replica() {
+fn role_changes_keep_connections_and_replicas_running() {
     let mut hosts = cluster(SERVER);
     let (port, link) = (free_port(), SocketAddr::from(([127, 0, 0, 1], free_port())));
     let program = hosts.path("api");

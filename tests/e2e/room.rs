@@ -3,7 +3,7 @@
 use postroad_test_support::workloads::{cluster, join_relays};
 
 #[test]
-fn a_lack_of_room_is_shown_with_its_figures_and_refuses_nothing() {
+fn capacity_shortage_is_reported_with_figures_but_rejects_nothing() {
     let mut hosts = cluster("#!/bin/sh\nexec /bin/sleep 600\n");
     join_relays(&mut hosts);
     let add = format!("--run {} --on fra-1 --on par-1 --unordered on --prove-after 0", hosts.path("api").display());

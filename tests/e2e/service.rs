@@ -98,7 +98,7 @@ fn a_service_is_installed_and_removed() {
 }
 
 #[test]
-fn a_node_runs_as_it_is_configured_and_comes_back_by_itself() {
+fn node_runs_as_configured_and_restarts_automatically() {
     let Some(host) = Systemd::boot() else { return };
     // The binary is a symbolic link in a home directory, the key belongs to another user, and nothing is in its default
     // location.

@@ -54,7 +54,7 @@ fn write(bed: &EngineBed, image: &str) -> String {
 }
 
 #[test]
-fn each_service_of_an_adopted_project_restarts_and_changes_alone() {
+fn services_of_adopted_project_restart_and_update_independently() {
     let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
     bed.start_fleet();
     let (bed, engine) = (&bed, bed.engine(0));
@@ -108,7 +108,7 @@ fn each_service_of_an_adopted_project_restarts_and_changes_alone() {
 }
 
 #[test]
-fn a_project_is_given_back_while_only_some_of_its_services_are_clones() {
+fn disable_works_while_only_some_services_are_clones() {
     let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
     bed.start_fleet();
     let (bed, engine, file) = (&bed, bed.engine(0), bed.hosts.path("shop.yaml"));
@@ -127,7 +127,7 @@ fn a_project_is_given_back_while_only_some_of_its_services_are_clones() {
 }
 
 #[test]
-fn a_command_right_after_the_leaders_reload_waits_for_the_report_of_its_host() {
+fn command_right_after_leader_reload_waits_for_host_report() {
     let Some(mut bed) = EngineBed::new(2) else { return };
     bed.start_fleet();
     bed.engine(1).load(&Image::web("web:1", "one"));

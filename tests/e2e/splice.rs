@@ -127,7 +127,7 @@ fn reset(socket: TcpStream) {
 
 // The reader is slow, so that the path is suspended while it is half closed and has data in a pipe or a buffer.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_path_that_is_suspended_again_and_again_loses_no_byte_and_no_end() {
+async fn repeatedly_suspended_path_loses_no_data_or_eof() {
     let (splicer, mut splice, client, node) =
         Path::parts(SpliceTimeouts::default(), b"header", LOOPBACK, LOOPBACK).await;
     let sent: Vec<u8> = (0..4_u32 << 20).flat_map(u32::to_be_bytes).collect();
@@ -163,7 +163,7 @@ async fn a_path_that_is_suspended_again_and_again_loses_no_byte_and_no_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_and_ends_pass_in_both_directions_independently() {
+async fn data_and_eof_pass_in_both_directions_independently() {
     let mut path = Path::open(SpliceTimeouts::default(), b"header").await;
     path.client.write_all(b"question").unwrap();
     assert_eq!(read_exact(&path.node, 14), b"headerquestion");
@@ -179,7 +179,7 @@ async fn bytes_and_ends_pass_in_both_directions_independently() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_nodes_end_alone_does_not_end_the_client() {
+async fn eof_from_node_leaves_client_direction_open() {
     let mut path = Path::usual().await;
     path.node.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_to_end(&path.client).unwrap(), b"");
@@ -190,7 +190,7 @@ async fn the_nodes_end_alone_does_not_end_the_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reset_stays_a_reset_on_the_other_side() {
+async fn reset_is_propagated_to_other_side() {
     let Path { client, node, spliced } = Path::usual().await;
     reset(client);
     assert_reset(&node);
@@ -221,7 +221,7 @@ async fn a_reset_of_the_client_is_detected_while_the_node_reads_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_side_that_has_ended_is_delivered_whole_after_it_is_gone() {
+async fn data_before_eof_is_fully_delivered_after_sender_is_gone() {
     const BYTES: usize = 400_000;
     for (side, is_answered) in [(Side::Client, false), (Side::Client, true), (Side::Node, false), (Side::Node, true)] {
         let Path { client, node, spliced } = Path::usual().await;
@@ -246,7 +246,7 @@ async fn a_side_that_has_ended_is_delivered_whole_after_it_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_never_reads_the_rest_is_given_up() {
+async fn aborts_if_peer_never_reads_remaining_data() {
     let short = SpliceTimeouts { silent: Duration::from_millis(500), ..SpliceTimeouts::default() };
     for (waits, floods) in [(short, false), (SpliceTimeouts::default(), true)] {
         let Path { mut client, mut node, spliced } = Path::open(waits, b"").await;
@@ -284,7 +284,7 @@ async fn a_path_that_is_dropped_resets_both_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_half_closed_path_is_reaped_after_a_silence_that_any_byte_ends() {
+async fn half_closed_path_is_reaped_after_idle_timeout_that_any_byte_resets() {
     let waits = SpliceTimeouts { silent: Duration::from_millis(1_500), ..SpliceTimeouts::default() };
     let mut path = Path::open(waits, b"").await;
     path.client.shutdown(Shutdown::Write).unwrap();
@@ -302,7 +302,7 @@ async fn a_half_closed_path_is_reaped_after_a_silence_that_any_byte_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_stays_silent_after_the_nodes_end_is_reaped_too() {
+async fn idle_client_is_reaped_after_eof_from_node() {
     let waits = SpliceTimeouts { silent: Duration::from_millis(200), ..SpliceTimeouts::default() };
     let path = Path::open(waits, b"").await;
     path.node.shutdown(Shutdown::Write).unwrap();
@@ -313,7 +313,7 @@ async fn a_client_that_stays_silent_after_the_nodes_end_is_reaped_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_open_path_may_be_silent_for_as_long_as_it_likes() {
+async fn open_path_has_no_idle_timeout() {
     let short = Duration::from_millis(100);
     let mut path = Path::open(SpliceTimeouts { silent: short, unanswered: short }, b"").await;
     path.client.write_all(b"once").unwrap();
@@ -326,7 +326,7 @@ async fn an_open_path_may_be_silent_for_as_long_as_it_likes() {
 
 // A full buffer is not a dead peer.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_reads_nothing_for_long_is_waited_for() {
+async fn client_that_stops_reading_is_not_timed_out() {
     const BYTES: usize = 64 << 20;
     let waits = SpliceTimeouts { unanswered: Duration::from_millis(200), ..SpliceTimeouts::default() };
     let Path { client, mut node, spliced } = Path::open(waits, b"").await;
@@ -375,7 +375,7 @@ fn write_in_chunks(mut socket: &TcpStream, mut data: &[u8], random: &mut Random)
 
 // The random data ends at every class of offset around the sizes of the copy buffer, a page and a pipe.
 #[tokio::test(flavor = "multi_thread")]
-async fn random_chunks_arrive_unchanged_wherever_they_end() {
+async fn random_chunks_of_any_length_arrive_unchanged() {
     let mut random = Random(0x5EED);
     let mut sizes = vec![0, 1, 3 << 20];
     for boundary in [4_096_usize, 16 << 10, 32 << 10, 64 << 10, 256 << 10, 1 << 20] {
@@ -401,7 +401,7 @@ async fn random_chunks_arrive_unchanged_wherever_they_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_no_longer_answers_is_given_up() {
+async fn aborts_path_to_unresponsive_host() {
     if !namespace::enter() {
         return;
     }

@@ -70,10 +70,10 @@ fn own_kibibytes(pid: Pid) -> u64 {
 }
 
 // RP-54, with `a_worker_that_hangs_is_replaced`,
-// `a_restart_of_a_relay_moves_nothing_and_a_lost_node_leaves_the_routing_and_heals_on_its_return`,
-// `a_dead_node_and_the_link_to_it_are_problems_since_it_fell_silent` and `failures_in_a_row_wait_longer`.
+// `relay_restart_moves_nothing_and_lost_node_is_unrouted_until_it_returns`,
+// `status_reports_dead_node_and_its_link_with_time_since_last_contact` and `consecutive_dial_failures_back_off`.
 #[test]
-fn a_worker_that_crashes_or_is_stopped_is_restarted_with_the_same_sockets_and_configuration() {
+fn crashed_or_stopped_worker_restarts_with_same_sockets_and_configuration() {
     let mut hosts = Hosts::new(2);
     hosts.configure(WEB, "");
     let listen = linked(&mut hosts);
@@ -127,7 +127,7 @@ fn a_worker_that_crashes_or_is_stopped_is_restarted_with_the_same_sockets_and_co
 }
 
 #[test]
-fn commands_learn_why_one_worker_after_another_fails_to_start() {
+fn commands_report_why_workers_repeatedly_fail_to_start() {
     let mut hosts = Hosts::new(1);
     hosts.init_cluster();
     let store = hosts.path("data-0/node.redb");
@@ -167,7 +167,7 @@ fn a_worker_that_hangs_is_replaced() {
 }
 
 #[test]
-fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_connections() {
+fn failed_reload_keeps_binary_configuration_and_connections() {
     let mut hosts = Hosts::new(2);
     let (installed, newer) = (hosts.path("postroad"), program_of("0.5.1"));
     let install = |program: &Path| {

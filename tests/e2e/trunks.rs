@@ -206,17 +206,17 @@ fn share_a_lane_and_survive_its_relay(is_upload: bool) {
 }
 
 #[test]
-fn answers_share_a_lane_and_survive_its_relay() {
+fn responses_share_lane_and_survive_relay_loss() {
     share_a_lane_and_survive_its_relay(false);
 }
 
 #[test]
-fn uploads_share_a_lane_and_survive_its_relay() {
+fn uploads_share_lane_and_survive_relay_loss() {
     share_a_lane_and_survive_its_relay(true);
 }
 
 #[test]
-fn a_client_that_stops_reading_holds_up_no_other_and_loses_nothing() {
+fn stalled_client_does_not_block_others_or_lose_data() {
     let (mut hosts, link) = cluster();
     let clients = Clients::start(link, false);
     clients.until_they_share(&hosts);

@@ -43,7 +43,7 @@ fn printed(hosts: &Hosts, host: usize, line: &str) -> String {
 
 // The last good signed release is restored by the update path, and a run is abandoned.
 #[test]
-fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_open() {
+fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     let mut hosts = Hosts::new(2);
     let key = Key::generate(&hosts.path(""));
     let (directory, newer_config) = (hosts.path(""), hosts.path("newer.toml"));

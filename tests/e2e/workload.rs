@@ -47,9 +47,9 @@ fn refused(output: CommandOutput, code: &str) -> String {
 // AV-21, AV-50: a workload is added and fails over when its node dies. Commands then move, stop and remove it, and each
 // command reports what is missing.
 // AV-3, with `a_cluster_of_one_host_runs_and_updates_a_strict_workload` and
-// `only_one_replica_on_named_nodes_may_have_data_devices_or_shared_pids`.
+// `data_devices_and_shared_pids_require_one_replica_on_listed_nodes`.
 #[test]
-fn a_workload_runs_on_one_node_whatever_happens() {
+fn workload_runs_on_one_node_through_failover_move_and_stop() {
     let mut hosts = cluster(PROGRAM);
     let program = hosts.path("api").display().to_string();
     let add = format!("workload add api --run {program} --on fra-1 --on par-1 --env GREETING=hello --prove-after 1");
@@ -167,7 +167,7 @@ while :; do sleep 0.1; done
 
 // A planned stop waits for the program even beyond its lease, and a kill is reported.
 #[test]
-fn a_slow_program_gets_its_time_to_stop() {
+fn planned_stop_waits_for_slow_program() {
     let mut hosts = cluster(SAVER);
     join_relays(&mut hosts);
     let needs = |seconds: &str| fs::write(hosts.path("needs"), seconds).unwrap();
@@ -347,7 +347,7 @@ fn requests_reach_the_replica_wherever_it_runs() {
 
 // A program that cannot run is reported as a cluster problem, with the operating system's error.
 #[test]
-fn a_program_that_is_not_there_is_said() {
+fn missing_program_is_reported() {
     let mut hosts = cluster(PROGRAM);
     join_relays(&mut hosts);
     let began = Instant::now();

@@ -53,7 +53,7 @@ fn stop_keeper(hosts: &Hosts, host: usize) {
 }
 
 #[test]
-fn two_replicas_never_write() {
+fn two_replicas_never_write_concurrently() {
     let Some(hosts) = Hosts::apart(NAMES.len()) else { return };
     let networks = hosts.networks();
     let cuts = std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("a number of cuts"));

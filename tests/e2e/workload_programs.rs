@@ -183,7 +183,7 @@ fn a_gunicorn_application_has_its_directory_user_and_environment_file() {
 }
 
 #[test]
-fn a_host_runs_no_user_that_its_configuration_leaves_out() {
+fn host_rejects_users_not_allowed_by_its_configuration() {
     let server = Server::start("users = \"4000001, 4000002\"\n");
     // It does not matter here whether the command waits long enough to see the failure.
     let _ = server.add("/bin/echo started", &[]);

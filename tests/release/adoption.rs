@@ -138,7 +138,7 @@ fn write_project(engine: &Engine) {
 }
 
 #[test]
-fn a_clone_keeps_what_was_set_and_takes_the_new_images_defaults() {
+fn clone_keeps_explicit_settings_and_takes_defaults_from_new_image() {
     let Some(bed) = EngineBed::new(2) else { return };
     let (home, away) = (bed.engine(0), bed.engine(1));
     home.load(&Image::web("web:1", "one").set("Env", json!(["PATH=/bin", "VERSION=1", "COLOR=red"])));
@@ -186,7 +186,7 @@ fn a_clone_keeps_what_was_set_and_takes_the_new_images_defaults() {
 }
 
 #[test]
-fn a_container_of_podman_is_cloned_on_either_engine() {
+fn podman_container_is_cloned_on_either_engine() {
     let podman = engine::Setup { product: Product::Podman, ..engine::Setup::default() };
     let Some(bed) = EngineBed::with(&[podman, engine::Setup::default()]) else { return };
     bed.load(&Image::web("web:1", "one"));

@@ -48,10 +48,10 @@ fn assert_passes(mut from: &TcpStream, mut to: &TcpStream, number: usize) {
     assert_eq!(received, sent, "connection {number}");
 }
 
-// DB-44, together with `a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster` for a list from the
+// DB-44, together with `balancer_uses_clusters_database_list_even_without_control_plane` for a list from the
 // cluster.
 #[test]
-fn twenty_thousand_connections_need_no_threads_and_outlast_a_new_list() {
+fn twenty_thousand_connections_need_no_threads_and_survive_server_list_change() {
     let count = connections_allowed();
     if count < CONNECTIONS {
         skip::note(format!("the hard limit of file descriptors allows only {count} of its {CONNECTIONS} connections"));

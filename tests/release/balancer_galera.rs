@@ -39,7 +39,7 @@ fn join(cluster: &mut Mariadb, ports: &[u16], node: usize) {
 }
 
 #[test]
-fn one_synced_node_of_galera_gets_the_writes_of_every_balancer() {
+fn all_balancers_send_writes_to_same_synced_galera_node() {
     if !Path::new(PROVIDER).exists() {
         return skip("galera-4 is not on this machine");
     }

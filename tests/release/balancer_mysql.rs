@@ -74,7 +74,7 @@ impl Drop for Server {
 }
 
 #[test]
-fn mysql_works_with_the_documented_rights_or_the_missing_setting_is_named() {
+fn mysql_works_with_documented_privileges_or_reports_missing_setting() {
     let Some(prefix) = env::var_os("POSTROAD_MYSQL") else { return skip("POSTROAD_MYSQL is not set") };
     let [primary, replica] = [1, 2].map(|id| Server::start(PathBuf::from(&prefix).join("bin"), id));
     let account = "monitor@'127.0.0.1'";

@@ -7,7 +7,7 @@ use postroad_test_support::{
 };
 
 #[test]
-fn patroni_is_asked_with_tls_and_its_tag_keeps_reads_away() {
+fn patroni_is_queried_over_tls_and_its_tag_excludes_node_from_reads() {
     let Some(cluster) = Patroni::start_with(true) else { return };
     cluster.make_accounts();
     make_manual_certificates(&cluster.path(""));

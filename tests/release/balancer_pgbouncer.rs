@@ -98,7 +98,7 @@ fn every_transaction_commits_while_the_probe_waits_in_a_full_pool() {
 }
 
 #[test]
-fn a_pooler_that_holds_or_refuses_sessions_is_alive_unless_it_has_no_server() {
+fn pooler_that_queues_or_rejects_sessions_is_healthy_unless_it_has_no_server() {
     let Some((mut cluster, poolers, balancer, _)) = pooled() else { return };
     for (trouble, cure, named) in [("PAUSE", "RESUME", "but not to the probe"), ("DISABLE", "ENABLE", "is disabled")] {
         for pooler in &poolers {
@@ -126,7 +126,7 @@ fn a_pooler_that_holds_or_refuses_sessions_is_alive_unless_it_has_no_server() {
 
 // The probe's existing connection still gets responses.
 #[test]
-fn a_standby_whose_database_takes_no_sessions_gets_no_reads() {
+fn standby_that_rejects_new_sessions_gets_no_reads() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let nodes = format!("db-1 = \"{}\"\ndb-2 = \"{}\"", cluster.address(0), cluster.address(1));
     let monitor =

@@ -22,7 +22,7 @@ fn a_fleet_has_an_engine_on_each_host() {
 }
 
 #[test]
-fn a_host_boots_anew_and_leaves_nothing_after_a_panic() {
+fn host_reboots_with_fresh_state_and_is_cleaned_up_after_panic() {
     let Some(mut bed) = EngineBed::new(1) else { return };
     let pid = |bed: &EngineBed| bed.engine(0).inspect("web")["State"]["Pid"].as_i64().unwrap() as i32;
     let boot = |bed: &EngineBed| bed.engine(0).run("cat /proc/sys/kernel/random/boot_id");

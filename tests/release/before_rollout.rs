@@ -123,7 +123,7 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_rollback_after_a_reload_runs_no_earlier_one_off_service_again() {
+fn rollback_after_reload_does_not_rerun_earlier_one_off_service() {
     let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
     bed.start_fleet();
     bed.load(&Image::web("web:1", "one"));

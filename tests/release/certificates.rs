@@ -67,7 +67,7 @@ fn serve_shop(site: &AcmeSite) -> Value {
 }
 
 #[test]
-fn certificates_are_renewed_through_either_node_and_outlast_an_absent_authority() {
+fn certificates_renew_through_either_node_and_survive_ca_outage() {
     let Some(mut site) = AcmeSite::start(3, 60) else { return };
     let alerts = record_alerts(&site);
     let (began, mut shop) = (Instant::now(), serve_shop(&site));
@@ -114,7 +114,7 @@ fn the_leader_gets_a_certificate_for_itself() {
 }
 
 #[test]
-fn a_damaged_file_is_reported_and_not_replaced_by_an_order() {
+fn corrupt_certificate_file_is_reported_and_triggers_no_new_order() {
     let Some(mut site) = AcmeSite::start(3, 86_400) else { return };
     site.enable();
     site.hosts.say(0, &format!("{} --from fra-1=https://a.files.test", site.add_line())).done();
@@ -135,7 +135,7 @@ fn a_damaged_file_is_reported_and_not_replaced_by_an_order() {
 }
 
 #[test]
-fn refused_nonces_are_tried_again_at_once_and_a_dead_node_in_the_dns_is_named() {
+fn bad_nonces_are_retried_immediately_and_dead_node_in_dns_is_reported() {
     let Some(mut site) = AcmeSite::start(3, 86_400) else { return };
     site.start_authority_refusing(100);
     let addresses = "--from fra-1=https://shop.test --from par-1=https://shop.test";
@@ -153,7 +153,7 @@ fn refused_nonces_are_tried_again_at_once_and_a_dead_node_in_the_dns_is_named() 
 }
 
 #[test]
-fn a_wrong_dns_record_is_explained_and_a_stolen_host_s_key_is_replaced() {
+fn wrong_dns_record_is_explained_and_key_of_stolen_host_is_rotated() {
     let Some(site) = AcmeSite::start(3, 86_400) else { return };
     let first = serve_shop(&site);
     let before = site.hosts.say(0, "certificate list").done()["now"].as_u64().unwrap();
@@ -175,7 +175,7 @@ fn a_wrong_dns_record_is_explained_and_a_stolen_host_s_key_is_replaced() {
 }
 
 #[test]
-fn another_control_node_orders_when_the_leader_dies_and_then_retires_its_account() {
+fn new_leader_takes_over_order_and_node_removal_rotates_acme_account() {
     let Some(mut site) = AcmeSite::start(5, 86_400) else { return };
     let controls = [(0, "ams-1"), (3, "lon-1"), (4, "mad-1")];
     for (host, name) in controls.into_iter().skip(1) {

@@ -29,7 +29,7 @@ fn releases() -> Vec<(String, Program)> {
 }
 
 #[test]
-fn our_commands_work_against_earlier_nodes() {
+fn current_cli_works_against_older_nodes() {
     for (commit, earlier) in releases() {
         println!("nodes of {commit}");
         let mut tour = Tour::new(earlier.clone(), Program::own());
@@ -69,7 +69,7 @@ fn our_commands_work_against_earlier_nodes() {
 }
 
 #[test]
-fn earlier_commands_work_against_our_nodes() {
+fn older_cli_works_against_current_nodes() {
     for (commit, earlier) in releases() {
         println!("commands of {commit}");
         let mut tour = Tour::new(Program::own(), earlier.clone());

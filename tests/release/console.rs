@@ -102,7 +102,7 @@ fn await_shown_on(operator: &mut Operator, node: &str) {
 }
 
 #[test]
-fn a_project_is_adopted_outlives_its_host_and_is_rolled_back_in_the_browser() {
+fn console_adopts_project_shows_failover_and_rolls_back() {
     if !there("chromedriver") {
         return;
     }

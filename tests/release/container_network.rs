@@ -135,7 +135,7 @@ fn a_clone_has_its_links_from_its_start(bed: &EngineBed) {
 }
 
 #[test]
-fn a_container_on_the_network_of_its_host_must_have_its_port_itself() {
+fn host_network_container_must_own_its_port() {
     let Some(bed) = EngineBed::fleet() else { return };
     bed.load(&Image::web("web:1", "web").script("trap 'exit 0' TERM; httpd -f -p 8080 -h /www & sleep 600 & wait $!"));
     bed.engine(1).run("docker run -d --pull never --name web --network host web:1");

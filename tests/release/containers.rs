@@ -164,7 +164,7 @@ fn a_file_is_applied_once_and_again(bed: &EngineBed) {
 }
 
 #[test]
-fn each_kind_fails_over_in_its_other_mode_to_a_standby_that_was_pruned() {
+fn each_kind_fails_over_to_pruned_standby_in_alternate_mode() {
     let Some(mut bed) = fleet() else { return };
     side_by_side(&SITES, |site| {
         add(&bed, *site, "web:1", if site.kind == Kind::Deployment { "--mode strict" } else { "--mode available" });

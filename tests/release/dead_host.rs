@@ -25,7 +25,7 @@ cat dns.key"#;
 const RECORDS: &str = "dig +short @127.0.0.1 shop.example.org A";
 
 #[test]
-fn a_drained_host_and_a_dead_leader_leave_bind() {
+fn drained_host_and_dead_leader_are_removed_from_bind_dns() {
     if programs::find(&["named", "tsig-keygen", "nsupdate", "dig"]).is_none() {
         return;
     }

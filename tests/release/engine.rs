@@ -119,7 +119,7 @@ fn lose_answers(socket: &Path, engine: PathBuf, losses: &Arc<Mutex<Vec<[&'static
 }
 
 #[test]
-fn a_missing_or_hung_engine_and_lost_answers_only_delay_a_start() {
+fn missing_or_hung_engine_and_lost_responses_only_delay_start() {
     let Some(mut bed) = EngineBed::new(1) else { return };
     let (socket, losses) = (bed.hosts.path("lossy.sock"), Arc::new(Mutex::new(Vec::new())));
     lose_answers(&socket, bed.engine(0).socket(), &losses);
@@ -154,7 +154,7 @@ fn a_missing_or_hung_engine_and_lost_answers_only_delay_a_start() {
 }
 
 #[test]
-fn a_replica_outlives_a_live_restore_and_its_node_and_an_old_verdict_does_not_count() {
+fn replica_survives_live_restore_and_node_restart_and_stale_health_is_detected() {
     let Some(mut bed) = host(Setup { arguments: vec!["--live-restore".to_owned()], ..Setup::default() }) else {
         return;
     };
@@ -189,7 +189,7 @@ fn a_replica_outlives_a_live_restore_and_its_node_and_an_old_verdict_does_not_co
 }
 
 #[test]
-fn after_a_restart_or_a_reboot_our_stopped_containers_are_removed_and_no_others() {
+fn restart_or_reboot_removes_only_our_stopped_containers() {
     let Some(mut bed) = host(Setup::default()) else { return };
     let labels = "--label postroad.workload=old --label postroad.epoch=1 --label postroad.owner=another";
     bed.engine(0).run(&format!(
@@ -218,7 +218,7 @@ fn after_a_restart_or_a_reboot_our_stopped_containers_are_removed_and_no_others(
 }
 
 #[test]
-fn a_container_gets_secrets_and_limits_runs_commands_and_has_its_failure_explained() {
+fn container_supports_secrets_limits_exec_and_failure_reports() {
     let Some(bed) = host(Setup { cgroups: Cgroups::Machine, ..Setup::default() }) else { return };
     let exec = |timeout: &str, script: &str| {
         let line = ["--json", "workload", "exec", "web", "--timeout", timeout, "--", "sh", "-c", script];
@@ -256,7 +256,7 @@ fn a_container_gets_secrets_and_limits_runs_commands_and_has_its_failure_explain
 }
 
 #[test]
-fn a_container_that_comes_in_the_originals_place_is_stopped_and_kept() {
+fn container_that_replaces_original_is_stopped_but_not_removed() {
     let Some(bed) = host(Setup::default()) else { return };
     let run = "docker run --detach --pull never --name web --restart always web:1";
     let original = bed.engine(0).run(run);

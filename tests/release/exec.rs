@@ -33,7 +33,7 @@ fn peak(hosts: &Hosts, host: usize) -> u64 {
 }
 
 #[test]
-fn psql_works_and_so_does_a_dump_of_a_gigabyte() {
+fn exec_supports_psql_and_gigabyte_dump() {
     let Some(found) = programs::find(&["initdb", "postgres", "psql", "pg_dump", "setpriv"]) else { return };
     let mut hosts = hosts_of(Release::This, 2);
     runs_workloads(&hosts, 1);
@@ -83,7 +83,7 @@ fn psql_works_and_so_does_a_dump_of_a_gigabyte() {
 }
 
 #[test]
-fn a_command_runs_in_a_service_of_a_project_whose_output_is_filtered() {
+fn exec_runs_in_project_service_and_logs_are_filtered() {
     let Some(mut bed) = compose_tool().and_then(|_| EngineBed::fleet()) else { return };
     let site = SITES[2];
     bed.engine(1).load(&Image::web("web:1", "one"));
@@ -118,7 +118,7 @@ fn a_command_runs_in_a_service_of_a_project_whose_output_is_filtered() {
 }
 
 #[test]
-fn a_slow_reader_gets_the_end_of_what_a_command_in_a_container_has_written() {
+fn slow_reader_gets_complete_output_of_container_command() {
     let Some(mut bed) = EngineBed::new(1) else { return };
     bed.start_fleet();
     bed.load(&Image::web("web:1", "one"));
@@ -157,7 +157,7 @@ fn every_control_node_reaches_every_replica() {
 }
 
 #[test]
-fn an_earlier_node_or_keeper_refuses_clearly_and_its_output_is_read() {
+fn older_node_or_keeper_rejects_exec_clearly_and_logs_stay_readable() {
     let mut hosts = hosts_of(Release::Third, 2);
     runs_workloads(&hosts, 1);
     hosts.init_cluster();

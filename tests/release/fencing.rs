@@ -54,7 +54,7 @@ fn watch(script: String) -> Arc<Mutex<Vec<Sighting>>> {
 // Hosts are cut off at random. `POSTROAD_CUTS=100` repeats the same failures many more times.
 // AV-51
 #[test]
-fn two_containers_never_run_while_engines_hang() {
+fn two_containers_never_run_concurrently_while_engines_hang() {
     let Some(mut bed) = EngineBed::fleet() else { return };
     let cuts = std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("a number of cuts"));
     // The script ignores its stop signal. The comment distinguishes it from the containers of other tests.

@@ -75,7 +75,7 @@ fn versions(bed: &EngineBed) -> [Value; 4] {
 }
 
 #[test]
-fn projects_and_containers_come_back_on_a_new_fleet_and_their_data_outlasts_a_prune() {
+fn apply_recreates_projects_and_containers_on_new_fleet_and_data_survives_prune() {
     let Some(old) = bed() else { return };
     write_project(&old, "checkout");
     for line in [

@@ -38,7 +38,7 @@ fn until_records(dns: SocketAddr, wanted: &[&str]) {
 }
 
 #[test]
-fn dns_leaves_out_the_dead_address_of_a_server_and_keeps_the_other() {
+fn dns_omits_dead_address_of_server_and_keeps_the_other() {
     if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|status| status.success()) {
         return skip("there is no mount namespace for a hosts file");
     }

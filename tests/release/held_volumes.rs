@@ -68,7 +68,7 @@ fn await_holder(bed: &EngineBed, host: usize) {
 }
 
 #[test]
-fn a_stopped_workload_keeps_its_volume_through_prunes_also_without_its_node() {
+fn volume_of_stopped_workload_survives_prune_even_while_node_is_down() {
     for product in [Product::Docker, Product::Podman] {
         let Some(mut bed) = EngineBed::with(&[Setup { product, ..Setup::default() }]) else { return };
         add_and_stop(&mut bed);
@@ -93,7 +93,7 @@ fn a_stopped_workload_keeps_its_volume_through_prunes_also_without_its_node() {
 }
 
 #[test]
-fn a_node_that_is_given_up_leaves_no_container() {
+fn leaving_cluster_removes_all_containers() {
     let Some(mut bed) = EngineBed::new(1) else { return };
     add_and_stop(&mut bed);
     await_holder(&bed, 0);
@@ -103,7 +103,7 @@ fn a_node_that_is_given_up_leaves_no_container() {
 }
 
 #[test]
-fn the_holders_of_the_fourth_release_are_replaced_without_a_gap_and_come_back() {
+fn fourth_release_volume_holders_are_replaced_seamlessly_and_return_on_downgrade() {
     let Some(mut bed) = EngineBed::new(1) else { return };
     bed.hosts.programs.fill(Release::Fourth.program());
     add_and_stop(&mut bed);
@@ -124,7 +124,7 @@ fn the_holders_of_the_fourth_release_are_replaced_without_a_gap_and_come_back() 
 }
 
 #[test]
-fn readers_stop_no_copy_or_move_and_a_former_standby_keeps_its_copy_until_it_is_discarded() {
+fn readers_do_not_block_copy_or_move_and_former_standby_keeps_copy_until_discard() {
     let Some(bed) = EngineBed::fleet() else { return };
     bed.load(&image());
     workload(&bed, "add blog --image db:1 --on fra-1 --on par-1 --prove-after 1 --copy-every 1 --max-pause 10");
@@ -156,7 +156,7 @@ fn readers_stop_no_copy_or_move_and_a_former_standby_keeps_its_copy_until_it_is_
 }
 
 #[test]
-fn a_rollback_to_another_volume_says_so_and_both_volumes_stay() {
+fn rollback_to_different_volume_warns_and_keeps_both_volumes() {
     let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
     bed.load(&Image::web("web:1", "one"));
     bed.start_fleet();

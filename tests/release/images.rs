@@ -31,9 +31,9 @@ fn setups() -> Vec<Setup> {
 }
 
 // AV-7, with `images_come_from_a_private_registry_by_digest` and
-// `a_push_leaves_out_the_hosts_of_another_platform_and_is_refused_without_any`.
+// `push_skips_hosts_of_other_platforms_and_fails_if_none_remain`.
 #[test]
-fn images_travel_between_engines_without_a_registry() {
+fn images_transfer_between_engines_without_registry() {
     let setups = setups();
     let Some(bed) = EngineBed::with(&setups) else { return };
     let hosts: Vec<Host<'_>> = (0..setups.len()).map(|number| Host::new(&bed, number)).collect();
@@ -189,7 +189,7 @@ fn only_our_own_is_cleaned_up(bed: &EngineBed, from: &Host<'_>, host: &Host<'_>)
 
 // RP-38, with `only_the_hosts_of_a_workload_have_links_to_its_images`.
 #[test]
-fn an_image_built_on_one_host_reaches_the_standbys_and_leaves_with_its_workload() {
+fn locally_built_image_reaches_standbys_and_is_removed_with_workload() {
     let Some(bed) = EngineBed::fleet() else { return };
     let hosts = [0, 1, 2].map(|number| Host::new(&bed, number));
     let pinned =
@@ -221,7 +221,7 @@ fn an_image_built_on_one_host_reaches_the_standbys_and_leaves_with_its_workload(
 }
 
 #[test]
-fn a_rollback_to_an_image_that_was_pruned_everywhere_fails_at_once_with_that_reason() {
+fn rollback_to_image_pruned_everywhere_fails_immediately_with_reason() {
     let Some(bed) = EngineBed::fleet() else { return };
     let hosts = [0, 1, 2].map(|number| Host::new(&bed, number));
     bed.load(&Image::web("old:1", "one"));

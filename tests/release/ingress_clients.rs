@@ -8,7 +8,7 @@ use postroad_test_support::{
 };
 
 #[test]
-fn a_browser_keeps_two_cookies_and_talks_over_a_websocket() {
+fn browser_keeps_two_cookies_and_uses_websocket() {
     let Some(site) = programs::find(&["chromium", "chromedriver"]).and_then(|_| IngressSite::start("")) else { return };
     site.add("shop", &["https://*.localhost"]);
     let mut browser = Browser::start();

@@ -142,7 +142,7 @@ fn django_works_with_its_security_settings_and_its_bad_versions_are_rolled_back(
 }
 
 #[test]
-fn socket_io_keeps_its_session_by_polling_although_there_are_two_replicas() {
+fn socket_io_polling_keeps_its_session_with_two_replicas() {
     let Some(hosts) = Hosts::apart(3).filter(|_| has_modules("socketio, requests")) else { return };
     let mut hosts = cluster_on(hosts, SOCKET_IO);
     hosts.configure(0, "[workload]\nrun = 'on'\n[http]\nlisten = '127.0.0.1:8080'\n");

@@ -93,7 +93,7 @@ const WRITE: &str = "for it in files cache outside place; do echo $it >/$it/mark
 const READ: &str = "echo $(cat /files/mark /cache/mark /outside/mark /place/mark /files/seed) $(/conf/run)";
 
 #[test]
-fn an_adopted_project_keeps_its_data_through_updates_and_is_given_back() {
+fn adopted_project_keeps_data_through_updates_and_disable() {
     let Some(bed) = bed() else { return };
     let engine = bed.engine(HOME);
     let own = write(
@@ -151,7 +151,7 @@ fn an_adopted_project_keeps_its_data_through_updates_and_is_given_back() {
 }
 
 #[test]
-fn a_project_from_files_gets_its_sources_once_and_finds_them_again() {
+fn project_added_from_files_creates_mount_sources_once_and_reuses_them() {
     let Some(bed) = bed() else { return };
     let engine = bed.engine(HOME);
     let text = PROJECT.replace("    devices: [\"/dev/null:/dev/spare\"]\n    pid: service:db\n", "");
@@ -261,7 +261,7 @@ fn a_container_keeps_its_volumes_until_they_are_declared_scratch() {
 }
 
 #[test]
-fn add_refuses_the_data_of_a_project_that_runs() {
+fn add_rejects_data_used_by_running_project() {
     let Some(bed) = bed() else { return };
     let (engine, file) = (bed.engine(HOME), bed.hosts.path("site.yaml"));
     engine.load(&Image::web("plain:1", "one"));

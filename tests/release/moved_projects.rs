@@ -121,7 +121,7 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
 }
 
 #[test]
-fn data_that_cannot_be_copied_soundly_is_refused_with_the_reason() {
+fn rejects_data_that_cannot_be_copied_safely_with_reason() {
     let Some(bed) = bed() else { return };
     let home = bed.engine(HOME);
     home.run(

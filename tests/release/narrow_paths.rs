@@ -9,7 +9,7 @@ const PATH: Path = Path { is_ipv6: false, has_icmp: false };
 
 // That release sends larger packets unless its peer forbids them in the handshake.
 #[test]
-fn a_node_of_the_fourth_release_works_with_ours_at_either_end() {
+fn fourth_release_node_interoperates_with_current_node_at_either_end() {
     for earlier in [WEB, DB] {
         let Some(mut fleet) = NarrowFleet::new(PATH) else { return };
         // The cluster must start at a format level that the earlier node can read.

@@ -46,7 +46,7 @@ fn services(workload: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn a_project_on_one_host_shows_and_keeps_what_it_was_made_from() {
+fn single_host_project_shows_and_preserves_its_compose_inputs() {
     let Some(mut bed) = one_host() else { return };
     let (base, more) = (write(&bed, "shop/compose.yaml", SHOP), write(&bed, "shop/compose.override.yaml", OVERRIDE));
     bed.engine(0).run(&format!("docker-compose -f {base} -f {more} --profile backup up --detach --pull never"));
@@ -127,7 +127,7 @@ fn two_workloads_on_one_host_each_have_their_own_link_behind_one_alias() {
 }
 
 #[test]
-fn a_replica_on_one_host_leaves_the_subnet_that_another_project_has_fixed() {
+fn restart_on_single_host_frees_subnet_that_another_project_requires() {
     let Some(bed) = one_host() else { return };
     let plain = "services: { app: { image: 'web:1' } }\n";
     say(&bed, &format!("add blog --compose {} --on ams-1", write(&bed, "blog/compose.yaml", plain))).done();

@@ -78,7 +78,7 @@ fn quoted(path: &Path) -> String {
 }
 
 #[test]
-fn the_checksums_hold_and_lintian_finds_nothing() {
+fn checksums_match_and_lintian_passes() {
     let Some(packages) = Packages::find() else { return };
     let checked = run(&packages.directory, "LC_ALL=C sha256sum --check --strict SHA256SUMS");
     for file in [&packages.deb, &packages.tarball] {
@@ -90,7 +90,7 @@ fn the_checksums_hold_and_lintian_finds_nothing() {
 }
 
 #[test]
-fn both_packages_are_built_for_both_processors() {
+fn both_packages_are_built_for_both_architectures() {
     let Some(packages) = Packages::find() else { return };
     if programs::find(&["readelf"]).is_none() {
         return;
@@ -109,7 +109,7 @@ fn both_packages_are_built_for_both_processors() {
 }
 
 #[test]
-fn no_packaged_program_has_planted_defects() {
+fn packaged_binaries_contain_no_planted_defects() {
     let Some(packages) = Packages::find() else { return };
     let place = tempfile::tempdir().unwrap();
     let tarball = quoted(&packages.tarball);
@@ -123,7 +123,7 @@ fn no_packaged_program_has_planted_defects() {
 }
 
 #[test]
-fn the_tarball_has_a_static_program_that_runs_the_demonstration() {
+fn tarball_contains_static_binary_that_runs_demo() {
     let Some(packages) = Packages::find() else { return };
     if programs::find(&["readelf"]).is_none() {
         return;
@@ -146,7 +146,7 @@ fn the_tarball_has_a_static_program_that_runs_the_demonstration() {
 }
 
 #[test]
-fn the_tarball_is_a_release_that_is_signed_as_minisign_expects() {
+fn tarball_is_release_with_valid_minisign_signature() {
     let (Some(packages), Some(_)) = (Packages::find(), programs::find(&["minisign"])) else { return };
     let place = tempfile::tempdir().unwrap();
     let (tarball, script) =
@@ -166,7 +166,7 @@ fn the_tarball_is_a_release_that_is_signed_as_minisign_expects() {
 }
 
 #[test]
-fn the_static_program_finds_names_and_keeps_replicas_in_a_root_without_libraries() {
+fn static_binary_resolves_names_and_runs_replicas_without_shared_libraries() {
     let Some(host) = Packages::find().and_then(|packages| packages.host()) else { return };
     // If the binary used this file, it would find no host and no user.
     let modules = "hosts: mdns4_minimal resolve\npasswd: sss systemd\ngroup: sss systemd\ninitgroups: sss\n";
@@ -206,7 +206,7 @@ fn the_static_program_finds_names_and_keeps_replicas_in_a_root_without_libraries
 }
 
 #[test]
-fn the_package_runs_the_demonstration_in_a_clean_debian() {
+fn package_runs_demo_on_clean_debian() {
     let (Some(packages), Some(_)) = (Packages::find(), programs::find(&["mmdebstrap", "unshare", "ip"])) else {
         return;
     };

@@ -97,7 +97,7 @@ fn sent(workload: &Value) -> u64 {
 }
 
 #[test]
-fn a_push_sends_only_missing_layers_and_changes_no_name_on_a_host() {
+fn push_sends_only_missing_layers_and_changes_no_tags_on_host() {
     let Some(fleet) = FleetWithLaptop::new(&Setup::default()) else { return };
     let first = Image::web("web:1", "one").noise(1, 3_000_000);
     fleet.local().load(&first);
@@ -146,7 +146,7 @@ fn a_push_sends_only_missing_layers_and_changes_no_name_on_a_host() {
 }
 
 #[test]
-fn a_false_manifest_gets_no_say_in_what_an_image_of_the_host_means() {
+fn forged_manifest_cannot_redefine_existing_image_on_host() {
     // Only in the classic store is an image's id the digest of its configuration.
     let Some(fleet) = newer::setup(ImageStore::Classic).and_then(|setup| FleetWithLaptop::new(&setup)) else { return };
     let engine = fleet.bed.engine(1);
@@ -194,7 +194,7 @@ volumes:
 "#;
 
 #[test]
-fn a_project_is_built_and_stays_with_its_data_and_no_path_of_the_laptop_is_used() {
+fn project_is_built_stays_with_its_data_and_uses_no_laptop_paths() {
     let Some(fleet) = FleetWithLaptop::new(&Setup::default()) else { return };
     let local = fleet.local();
     local.load(&Image::web("base:1", "base"));

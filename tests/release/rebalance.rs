@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 // With a spread of 1 the link has to move to the remote relay, which stops forwarding just before that.
 #[test]
-fn relay_rebalance_retries_a_failed_move_at_once() {
+fn relay_rebalance_retries_failed_move_immediately() {
     let (mut hosts, drops) = (Hosts::new(4), Arc::new(AtomicBool::new(false)));
     hosts.init_cluster();
     for (host, name) in [(WEB, "web-1"), (DB, "db-1")] {

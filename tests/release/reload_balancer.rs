@@ -128,7 +128,7 @@ fn hand_over(balancer: &Balancer) {
 }
 
 #[test]
-fn a_transaction_outlives_reloads_of_a_balancer_without_a_cluster() {
+fn transaction_survives_reloads_of_standalone_balancer() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let nodes = format!("db-1 = \"{}\"\ndb-2 = \"{}\"\n", cluster.address(0), cluster.address(1));
     let balancer = Balancer::start("engine = \"postgres\"", &nodes, &monitor(), "max_lag_seconds = 0");
@@ -138,7 +138,7 @@ fn a_transaction_outlives_reloads_of_a_balancer_without_a_cluster() {
 
 // The primary is behind a link on the same node, so a session is both a flow and a balancer connection.
 #[test]
-fn a_transaction_outlives_reloads_of_a_node_whose_database_is_behind_a_link() {
+fn transaction_survives_reloads_of_node_with_database_behind_link() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let (mut hosts, [rw, ro, admin, link]) = (Hosts::new(2), [(); 4].map(|()| free_port()));
     let ports = format!("rw = \"127.0.0.1:{rw}\"\nro = \"127.0.0.1:{ro}\"\nadmin = \"127.0.0.1:{admin}\"");

@@ -43,7 +43,7 @@ fn install(hosts: &Hosts) {
 }
 
 #[test]
-fn a_replica_runs_on_through_a_new_program_a_reload_and_a_crash_of_the_worker() {
+fn replica_survives_binary_replacement_reload_and_worker_crash() {
     let mut hosts = cluster("");
     fs::write(hosts.path("api"), PROGRAM.replace("WORD", &hosts.path("word").display().to_string())).unwrap();
     install(&hosts);

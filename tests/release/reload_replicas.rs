@@ -44,7 +44,7 @@ fn reach_their_link(bed: &EngineBed) {
 }
 
 #[test]
-fn containers_keep_their_requests_links_and_output_through_reloads() {
+fn containers_keep_requests_links_and_output_across_reloads() {
     let Some(mut bed) = compose_tool().and_then(|_| EngineBed::fleet()) else { return };
     let engine = bed.engine(PRIMARY);
     let database = "mkdir db; echo rows >db/index.html; busybox httpd -p 127.0.0.1:5432 -h db </dev/null &>db/log";
@@ -123,22 +123,22 @@ fn a_stop_waits_for_a_request(bed: &EngineBed) {
 }
 
 #[test]
-fn a_replica_of_the_second_release_runs_on_through_a_reload() {
+fn second_release_replica_survives_reload() {
     assert_replica_runs_on(Release::Second);
 }
 
 #[test]
-fn a_replica_of_the_third_release_runs_on_through_a_reload() {
+fn third_release_replica_survives_reload() {
     assert_replica_runs_on(Release::Third);
 }
 
 #[test]
-fn a_replica_of_the_fourth_release_runs_on_through_a_reload() {
+fn fourth_release_replica_survives_reload() {
     assert_replica_runs_on(Release::Fourth);
 }
 
 #[test]
-fn a_replica_of_the_previous_release_runs_on_through_a_reload() {
+fn previous_release_replica_survives_reload() {
     assert_replica_runs_on(Release::PREVIOUS);
 }
 

@@ -288,7 +288,7 @@ fn shell(line: &str) -> String {
 }
 
 #[test]
-fn the_runbook_brings_a_fleet_back_from_every_loss() {
+fn runbook_recovers_fleet_from_every_loss() {
     if programs::find(&["age", "age-keygen", "script"]).is_none() {
         return;
     }

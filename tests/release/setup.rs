@@ -79,7 +79,7 @@ fn one_server_grows_to_three_without_a_restart_of_its_workload() {
 }
 
 #[test]
-fn a_server_sets_itself_up_and_another() {
+fn setup_runs_from_server_for_itself_and_another() {
     let Some(datacenter) = Datacenter::start(2) else { return };
     datacenter.run(LAPTOP, "scp -rp /usr/local/bin/postroad passphrase .ssh admin@ams-1:");
     let at = "admin@ams-1";
@@ -113,7 +113,7 @@ fn run_with_passwords(datacenter: &Datacenter, command: &str, passwords: &[&str]
 }
 
 #[test]
-fn a_login_may_need_a_password_for_sudo_or_a_slow_jump_host() {
+fn setup_supports_sudo_password_and_slow_jump_host() {
     const PASSWORD: &str = "tulip $HOME \\ kettle";
     let Some(datacenter) = Datacenter::start(2) else { return };
     for server in datacenter.servers() {

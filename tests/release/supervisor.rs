@@ -39,7 +39,7 @@ fn send(pids: &[Pid], signal: Signal) {
 }
 
 #[test]
-fn neither_a_pause_of_both_processes_nor_a_slow_stop_is_a_hang() {
+fn pause_of_both_processes_or_slow_stop_is_not_treated_as_hang() {
     let hosts = node(LONGER_THAN_A_HANG / 2);
     let both = [hosts.supervisor(0), hosts.worker(0)];
     send(&both, Signal::STOP);
@@ -64,7 +64,7 @@ fn neither_a_pause_of_both_processes_nor_a_slow_stop_is_a_hang() {
 }
 
 #[test]
-fn the_previous_program_returns_when_a_new_worker_is_not_ready_in_30_s() {
+fn reverts_to_previous_binary_if_new_worker_is_not_ready_in_30_s() {
     let hosts = node(Duration::from_mins(2));
     let (supervisor, old) = (hosts.supervisor(0), hosts.worker(0));
     // Freeze the old worker until the new one has passed its check and has been frozen too.

@@ -10,7 +10,7 @@ use postroad_test_support::{
 const RUNS: &str = "postroad --json workload show api | grep -q '\"state\":\"running\"'";
 
 #[test]
-fn a_replica_of_the_second_release_goes_on_and_the_next_one_gets_a_unit() {
+fn second_release_replica_keeps_running_and_next_replica_gets_unit() {
     let Some(host) = Systemd::boot() else { return };
     host.write("/srv/previous", 0o755, fs::read(Release::Second.program()).unwrap());
     host.write("/etc/postroad/postroad.toml", 0o644, "[workload]\nrun = \"on\"\n");

@@ -68,7 +68,7 @@ fn programs_in(releases: &Path) -> usize {
 
 // A failed run is retried.
 #[test]
-fn a_bad_release_stops_at_the_first_node_and_the_hint_leads_on() {
+fn bad_release_stops_at_first_node_and_hint_resolves_failure() {
     if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|status| status.success()) {
         return skip("there is no mount namespace for a small disk");
     }
@@ -127,7 +127,7 @@ fn a_bad_release_stops_at_the_first_node_and_the_hint_leads_on() {
 }
 
 #[test]
-fn an_update_is_repeated_for_a_node_that_has_lost_it_and_is_restored_paused_abandoned_and_confirmed() {
+fn update_is_reapplied_to_reverted_node_then_restored_paused_abandoned_confirmed() {
     let (mut hosts, key) = cluster();
     let archive = key.release(&hosts.path(""), NEXT).display().to_string();
     let start = format!("update start {archive} --observe 0s --wait 5min");

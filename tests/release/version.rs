@@ -13,7 +13,7 @@ fn version(release: Release) -> Vec<u32> {
 }
 
 #[test]
-fn the_version_has_risen_and_the_changelog_begins_with_it() {
+fn version_is_bumped_and_is_first_in_changelog() {
     assert!(version(Release::This) > version(Release::PREVIOUS));
     let newest = include_str!("../../CHANGELOG.md").lines().find_map(|line| line.strip_prefix("## "));
     assert_eq!(newest, Some(env!("CARGO_PKG_VERSION")));

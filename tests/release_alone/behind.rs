@@ -13,7 +13,7 @@ fn lagging(status: &Value) -> Vec<&Value> {
 }
 
 #[test]
-fn status_names_a_node_that_applies_no_more_snapshots() {
+fn status_reports_node_that_no_longer_applies_snapshots() {
     let mut hosts = hosts_of(Release::First, 2);
     hosts.init_cluster();
     hosts.join_as(1, "web-1", "node");

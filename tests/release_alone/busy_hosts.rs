@@ -112,7 +112,7 @@ fn logs(hosts: &Hosts) -> String {
 }
 
 #[test]
-fn busy_hosts_reset_no_flow_close_no_session_and_restart_no_strict_replica() {
+fn cpu_saturation_does_not_disrupt_flows_sessions_or_strict_replica() {
     let mut processes = Processes(cluster(SERVER));
     let hosts = &mut processes.0;
     for (host, name) in NAMES.iter().enumerate().skip(1) {

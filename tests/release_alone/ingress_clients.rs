@@ -85,7 +85,7 @@ fn an_idle_connection_holds_little_memory() {
 }
 
 #[test]
-fn clients_that_do_not_read_hold_bounded_memory_and_are_given_up() {
+fn clients_that_do_not_read_use_bounded_memory_and_are_disconnected() {
     const CLIENTS: u32 = 40;
     let Some(site) = IngressSite::start("client_timeout_seconds = 10") else { return };
     site.add("site", &["http://*"]);
@@ -108,7 +108,7 @@ fn clients_that_do_not_read_hold_bounded_memory_and_are_given_up() {
 }
 
 #[test]
-fn a_client_that_reads_slowly_and_steadily_is_not_given_up() {
+fn slow_but_steady_reader_is_not_disconnected() {
     let Some(site) = IngressSite::start("client_timeout_seconds = 10") else { return };
     site.add("site", &["http://*"]);
     // At 64 KiB/s, a send buffer of several megabytes would not become writable within the timeout.
@@ -121,7 +121,7 @@ fn a_client_that_reads_slowly_and_steadily_is_not_given_up() {
 }
 
 #[test]
-fn a_full_node_says_so_and_idle_connections_make_room() {
+fn node_at_connection_limit_returns_503_until_idle_connections_time_out() {
     let Some(site) = IngressSite::start("connections_max = 4\nidle_timeout_seconds = 5\nbody_bytes_max = 100") else {
         return;
     };

@@ -30,7 +30,7 @@ const MESSAGES_PER_ROW: usize = 100;
 const FILE_BYTES: usize = 40 << 20;
 
 #[test]
-fn redis_postgres_and_rsync_go_on_while_a_subscriber_pauses_and_a_relay_is_killed() {
+fn redis_postgres_and_rsync_survive_paused_subscriber_and_killed_relay() {
     let Some(_) = programs::find(&["redis-server", "rsync"]) else { return };
     let Some(mut fleet) = NarrowFleet::new(PATH) else { return };
     let Some(postgres) = fleet.hosts.networks().on(DB, || PostgresCluster::start(0, false)) else { return };

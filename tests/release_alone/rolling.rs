@@ -111,7 +111,7 @@ fn raise_level(mut fleet: UpgradedFleet) {
 }
 
 #[test]
-fn control_nodes_are_upgraded_first_and_one_goes_back() {
+fn control_nodes_are_upgraded_first_and_one_rolls_back() {
     let mut fleet = UpgradedFleet::of(Release::Second);
     upgrade_controls(&mut fleet);
     assert_behind(&fleet, 0, &[WEB, DB]);
@@ -123,7 +123,7 @@ fn control_nodes_are_upgraded_first_and_one_goes_back() {
 }
 
 #[test]
-fn control_nodes_are_upgraded_last_and_a_plain_node_goes_back() {
+fn control_nodes_are_upgraded_last_and_plain_node_rolls_back() {
     let mut fleet = UpgradedFleet::of(Release::Second);
     change_release(&mut fleet, DB, Release::This);
     fleet.change_everything(0);
@@ -135,17 +135,17 @@ fn control_nodes_are_upgraded_last_and_a_plain_node_goes_back() {
 
 /// This release stores nothing that the previous release cannot read, so rollback remains possible.
 #[test]
-fn a_fleet_of_the_previous_release_is_upgraded_and_goes_back_at_its_level() {
+fn previous_release_fleet_upgrades_and_rolls_back_at_its_format_level() {
     upgrade_and_go_back(Release::PREVIOUS, 4);
 }
 
 #[test]
-fn a_fleet_of_the_fourth_release_is_upgraded_and_goes_back_at_its_level() {
+fn fourth_release_fleet_upgrades_and_rolls_back_at_its_format_level() {
     upgrade_and_go_back(Release::Fourth, 3);
 }
 
 #[test]
-fn a_fleet_of_the_third_release_is_upgraded_and_goes_back_at_its_level() {
+fn third_release_fleet_upgrades_and_rolls_back_at_its_format_level() {
     upgrade_and_go_back(Release::Third, 2);
 }
 

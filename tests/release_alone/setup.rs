@@ -25,7 +25,7 @@ fn median_ms(datacenter: &Datacenter, at: &str, command: &str) -> u64 {
 }
 
 #[test]
-fn two_commands_lead_to_a_site_that_outlives_a_server() {
+fn two_commands_create_site_that_survives_server_loss() {
     let Some(datacenter) = Datacenter::start(3) else { return };
     let began = Instant::now();
     let said = datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED} 2>&1"));

@@ -122,7 +122,7 @@ fn size(path: &Path) -> u64 {
 }
 
 #[test]
-fn a_fleet_is_updated_and_restored_under_pgbench_and_rsync_although_the_uploading_node_dies() {
+fn fleet_updates_and_rolls_back_under_load_even_if_uploading_node_dies() {
     let (Some(tools), Some(database)) = (programs::find(&["pgbench", "rsync"]), PostgresCluster::start(0, false))
     else {
         return;
@@ -201,7 +201,7 @@ fn a_fleet_is_updated_and_restored_under_pgbench_and_rsync_although_the_uploadin
 
 /// With minisign's defaults, opening the key takes 1 GiB of memory and several seconds each time.
 #[test]
-fn a_key_that_minisign_has_encrypted_signs_a_release() {
+fn signs_release_with_key_encrypted_by_minisign() {
     let Some(_) = programs::find(&["minisign"]) else { return };
     let hosts = Hosts::new(1);
     let (directory, key, passphrase) = (hosts.path(""), hosts.path("theirs.key"), hosts.path("passphrase"));

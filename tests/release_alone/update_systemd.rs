@@ -32,7 +32,7 @@ fn until_supervisor_runs(host: &Systemd, pattern: &str) {
 }
 
 #[test]
-fn a_node_in_the_packages_sandbox_is_updated_and_keeps_the_release_until_a_package_catches_up() {
+fn sandboxed_node_updates_and_keeps_release_until_package_catches_up() {
     let Some(host) = Systemd::boot() else { return };
     let place = tempfile::tempdir().unwrap();
     let key = Key::generate(place.path());

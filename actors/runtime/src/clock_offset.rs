@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wall_time_of_a_moment_is_known_better_than_to_its_millisecond() {
+    fn wall_time_conversion_has_sub_millisecond_accuracy() {
         let mut times = ClockOffset::default();
         assert_eq!(times.wall_us(MonotonicTime(5)), None);
         // The wall clock is 1,000.2 ms ahead, and read in whole milliseconds.

@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_variant_is_named_without_what_it_holds() {
+    fn variant_name_omits_the_payload() {
         assert_eq!(variant_name(&Status::Alive), "Alive");
         assert_eq!(variant_name(&Some(vec![1; 1_000])), "Some");
         let view =
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_json_cannot_hold_is_still_shown() {
+    fn to_json_falls_back_to_debug_output() {
         assert_eq!(to_json(&BTreeMap::from([(1_u64, 2)])), serde_json::json!({ "1": 2 }));
         assert_eq!(to_json(&BTreeMap::from([((1, 2), 3)])), serde_json::json!("{(1, 2): 3}"));
     }

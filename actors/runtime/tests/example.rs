@@ -4,6 +4,6 @@
 mod counter;
 
 #[test]
-fn the_counter_is_restarted_and_played_again() {
+fn counter_example_runs() {
     assert!(counter::main().is_ok());
 }

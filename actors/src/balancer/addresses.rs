@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_is_reached_through_trouble_with_its_name() {
+    async fn node_stays_reachable_despite_dns_and_address_failures() {
         use Resolver::{Fails, Gives, Hangs};
         let table = [
             ("nothing is known yet", Fails, [FAST, FAST], None),

@@ -458,7 +458,7 @@ mod tests {
     // No connection opens here, and no probe answers.
     // DB-4, DB-7
     #[test]
-    fn a_choice_counts_at_once_and_for_both_ports() {
+    fn chosen_connection_counts_as_load_immediately_on_both_ports() {
         let target = |node: &str| Target { node: node.into(), address: "10.0.0.1:5432".parse().unwrap(), epoch: 1 };
         let reader =
             |node| ReadTarget { target: target(node), active: 0, connections: 0, connections_max: 100, answer: 1 };

@@ -341,7 +341,7 @@ mod tests {
     use crate::problem::ProblemAges;
 
     #[test]
-    fn a_node_reports_problems_of_its_own_balancers_alone() {
+    fn node_can_report_problems_only_for_its_own_balancers() {
         let broken = BalancerReport { changed: None, primary: None, error: Some("no primary".into()) };
         let named = |name: &str| (name.parse().unwrap(), broken.clone());
         let mut balancers: BTreeMap<Name, BalancerReport> =

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn each_problem_has_its_reason_and_its_next_step() {
+    fn each_problem_has_a_reason_and_a_hint() {
         for (host, source, day, is_enabled, error, expected) in [
             ("a.test", Source::Acme, 59, true, None, &[][..]),
             ("a.test", Source::File, 68, false, None, &[]),

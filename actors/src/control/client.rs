@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_code_of_a_close_by_the_peer_says_that_this_node_was_removed() {
+    fn removal_is_detected_only_from_the_peers_close_code() {
         for (by, code, reason, is_removed) in [
             (ClosedBy::Peer, "CERTIFICATE_REVOKED", "any words", true),
             (ClosedBy::Peer, "STOPPING", "it quotes an error (CERTIFICATE_REVOKED)", false),

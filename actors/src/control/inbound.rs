@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_proposes_one_change_at_a_time_and_few_a_minute() {
+    fn proposals_are_serialized_and_rate_limited_per_node() {
         let share = NodeShare::default();
         let first = share.propose(at(0)).unwrap();
         assert_eq!(share.propose(at(0)).unwrap_err().code, code::TOO_MANY, "one is under way");

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_has_the_newest_awaited_report_of_each_node_up_to_its_size() {
+    fn batch_takes_the_newest_awaited_report_per_node_up_to_the_size_limit() {
         let queue = ReportQueue::default();
         let add = |node, bytes| queue.add(NodeId(node), Release::unannounced(), vec![0; bytes]);
         let _awaited = [add(1, 5), add(1, 6), add(3, REPORT_BATCH_BYTES_MAX), add(4, 7)];
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_after_a_lost_one_is_refused_until_it_comes_whole() {
+    fn rejects_delta_after_a_lost_report_until_a_full_report_arrives() {
         let (previous, mut encoder) = (PreviousReports::default(), DeltaEncoder::fine());
         let relays = (0..30).map(|relay| (NodeId(relay), Ok(relay * 977))).collect();
         let report = FleetReport { relays, ..FleetReport::default() };

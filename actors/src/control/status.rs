@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_must_stay() {
+    fn can_lose_counts_the_failures_that_keep_quorum() {
         let yes = Some(true);
         for (live, expected) in [
             (vec![yes], 0),

@@ -205,7 +205,7 @@ mod tests {
     use crate::problem::ProblemAges;
 
     #[test]
-    fn the_advice_fits_the_step_that_failed() {
+    fn hint_matches_the_failed_probe_step() {
         use ProbeStep::{Answer, Connect, Handshake};
         use Verdict::{Unavailable, Unreachable};
         for (verdict, step, detail, expected) in [
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_has_the_figures_of_now_and_each_cause_once() {
+    fn problem_message_shows_current_counts_and_each_cause_once() {
         let evidence = "2 of 2 independent probers do not reach it".to_owned();
         let verdict =
             VerdictRecord { verdict: Verdict::Unreachable, accusers: vec![None], since: WallTime(0), evidence };
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn two_probers_agree_that_a_certificate_ends_unless_there_is_one() {
+    fn certificate_expiry_needs_two_probers_unless_there_is_only_one() {
         let record = ServerRecord {
             spec: ServerSpec::default(),
             made: WallTime(0),

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_timeout_grows_by_the_grace_that_holds_when_it_is_due() {
+    async fn timeout_is_extended_by_the_grace_period_at_its_deadline() {
         // The ping delay before and during the wait, and the expected duration of the wait.
         for (before, meanwhile, lasts) in [(0, 0, 1_000), (100, 100, 2_600), (0, 100, 2_600), (100, 0, 1_000)] {
             let (patience, start) = (new_patience(), Instant::now());
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_very_slow_answer_of_the_own_relay_gives_a_grace_that_quick_ones_do_not_end() {
+    async fn grace_from_one_slow_local_relay_response_outlasts_fast_responses() {
         for (round_trip, grace) in [(ms(999), ms(0)), (ms(1_000), ms(2_000))] {
             let patience = new_patience();
             patience.note_own_round_trip(round_trip);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_that_has_overslept_gets_time_to_catch_up() {
+    async fn stalled_process_gets_time_to_catch_up() {
         for (overslept, catch_up) in [(ms(24), ms(0)), (ms(300), ms(300)), (ms(60_000), CATCH_UP_MAX)] {
             let timeout = new_patience().timeout(ms(1_000));
             advance(ms(1_000) + overslept).await;
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_that_oversleeps_again_catches_up_only_once() {
+    async fn repeatedly_stalled_process_catches_up_only_once() {
         let timeout = tokio::spawn(new_patience().timeout(ms(1_000)));
         advance(ms(1_300)).await;
         sleep(ms(100)).await;

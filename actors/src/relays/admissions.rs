@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_admission_is_valid_once_before_or_after_its_stream() {
+    async fn admission_is_single_use_and_may_arrive_before_or_after_its_stream() {
         let admissions = AdmissionTable::default();
         admissions.put(MonotonicTime::ZERO, RELAY, [admission(1, 1), admission(1, 3)]);
         admissions.wait(admission(1, 1)).await;
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumers_oldest_admissions_make_room_for_its_newer_ones() {
+    fn consumer_at_its_limit_evicts_its_oldest_admission() {
         let admissions = AdmissionTable::default();
         admissions.put(MonotonicTime::ZERO, RELAY, [admission(2, 0)]);
         admissions.put(
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_consumer_with_the_most_admissions_makes_room() {
+    fn full_table_evicts_from_the_consumer_with_the_most_admissions() {
         let admissions = AdmissionTable::default();
         let flood = ADMISSIONS_PER_CONSUMER_MAX as u64;
         admissions.put(MonotonicTime::ZERO, RELAY, [admission(99, 0)]);
@@ -240,7 +240,7 @@ mod tests {
 
     // Busy links ask for admissions in batches.
     #[test]
-    fn a_relay_that_invents_admissions_displaces_only_its_own() {
+    fn relay_that_floods_admissions_evicts_only_its_own() {
         let admissions = AdmissionTable::default();
         let invented = (0..ADMISSIONS_MAX as u64).map(|consumer| admission(1_000 + consumer, 0));
         admissions.put(MonotonicTime::ZERO, NodeId(8), invented);

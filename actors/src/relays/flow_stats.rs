@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_of_refusals_is_one_until_it_ends() {
+    fn burst_of_rejections_is_reported_once_until_it_ends() {
         let counts = RefusalCounts::default();
         assert!(counts.count(FlowSide::Consumer, code::PATH_ABSENT));
         assert!(!counts.count(FlowSide::Consumer, code::PATH_ABSENT));

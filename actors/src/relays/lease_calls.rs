@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_waits_for_the_disk_takes_no_other_along() {
+    async fn slow_response_times_out_without_failing_the_others() {
         let after = |seconds: u8| -> AnswerFuture {
             Box::pin(async move {
                 sleep(Duration::from_secs(seconds.into())).await;

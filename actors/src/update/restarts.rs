@@ -118,7 +118,7 @@ mod tests {
     use crate::problem::ProblemAges;
 
     #[test]
-    fn a_long_reason_keeps_the_cause_at_its_end() {
+    fn truncated_reason_keeps_the_cause_at_its_end() {
         let reason = format!("{}make room on the disk", "gave up after 5 restarts in 60 s: ".repeat(9));
         let restarts = Some(Restarts { count: RESTARTS_MIN, age: Duration::ZERO, reason });
         let seen = ProblemAges::default();

@@ -321,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_two_outputs_keep_their_lines_apart_and_the_last_ones_are_kept() {
+    fn stdout_and_stderr_are_split_into_lines_separately_and_the_tail_is_kept() {
         let mut lines = Lines::default();
         assert_eq!(lines.add(false, b"one\ntw"), ["before-rollout | one"]);
         assert_eq!(lines.add(true, b"error\nopen"), ["before-rollout | error"]);

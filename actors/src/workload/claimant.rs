@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repeated_request_is_due_on_a_beat_and_never_late() {
+    fn retry_is_aligned_to_its_interval_and_never_late() {
         let at = |ms| MonotonicTime::ZERO.saturating_add(Duration::from_millis(ms));
         for (now, wait, due) in
             [(1_000, 500, 1_500), (1_003, 500, 1_500), (1_499, 500, 1_500), (1_203, 2_000, 3_000), (1_400, 200, 1_600)]

@@ -93,7 +93,7 @@ mod tests {
 
     // AV-30, AV-31
     #[test]
-    fn av30_containers_are_healthy_if_all_run_and_no_verdict_is_bad_or_old() {
+    fn av30_containers_are_healthy_if_all_run_and_no_check_is_failed_or_stale() {
         let state = ContainerState::Exited { status: 0, is_out_of_memory: false };
         let exited = Container { service: "migrate".to_owned(), state, ..Container::default() };
         let other = |state: &str| Container { state: ContainerState::Other(state.to_owned()), ..Container::default() };

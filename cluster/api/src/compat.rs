@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_names_stand_beside_the_new_ones_with_their_old_values() {
+    fn old_field_names_are_added_with_their_old_values() {
         let problem = json!({ "severity": "at-risk", "hint": "Wait" });
         let mut overview = json!({
             "severity": "ok", "health": { "servers": 0 }, "problems": [problem],
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_answer_gets_the_new_names() {
+    fn response_from_an_older_node_gets_the_new_field_names() {
         let mut overview = json!({ "health": "well", "cards": [{ "heard": { "vitals": { "health": "failing" } } }] });
         add_new_names("/api/console/overview", &mut overview);
         assert_eq!((&overview["severity"], overview.get("health")), (&json!("ok"), None));
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_its_old_and_its_new_form() {
+    fn request_paths_convert_between_old_and_new_forms() {
         let unknown = Failure::usage("the console has no page \"explain\"");
         for (method, old, new) in [
             ("GET", "/api/console/why?link=db", "/api/console/explain?link=db"),

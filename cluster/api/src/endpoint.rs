@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_this_release_is_told_from_an_unknown_one() {
+    fn exists_distinguishes_known_from_unknown_endpoints() {
         assert!(exists("GET", "/api/links/db?wide=1"));
         assert!(exists("POST", "/api/links/db/trial"));
         assert!(!exists("GET", "/api/links/db/target"));

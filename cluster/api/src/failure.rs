@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_print_their_code_and_hint() {
+    fn rejections_print_their_code_and_hint() {
         let used = Failure::refused("TOKEN_USED", "join refused: this token was used 3 min ago by host web-4")
             .hint("Make another: postroad token create --role node")
             .details(json!({ "host": "web-4" }));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_ends_a_command_with_the_status_of_its_code() {
+    fn rejection_code_determines_the_exit_status() {
         for (code, status) in [
             (code::NAME_TAKEN, 3),
             (code::NODE_UNKNOWN, 3),

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_have_two_units() {
+    fn durations_show_at_most_two_units() {
         let cases = [
             (0, "0 ms"),
             (58, "58 ms"),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_relative_in_both_directions() {
+    fn relative_times_cover_past_and_future() {
         let now = WallTime(1_000_000_000);
         assert_eq!(relative_time(now.before(Duration::from_mins(3)), now), "3 min ago");
         assert_eq!(relative_time(now.after(Duration::from_secs(30)), now), "in 30 s");
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_grouped_and_bytes_are_binary() {
+    fn counts_use_thousands_separators_and_bytes_use_binary_units() {
         assert_eq!([0, 999, 1_000, 48_212, 1_234_567].map(count), ["0", "999", "1,000", "48,212", "1,234,567"]);
         assert_eq!(
             [1_023, 1_024, 1_536, 256 << 20, 5 << 30].map(bytes),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_short_and_a_dot_when_they_are_zero() {
+    fn numbers_are_compact_and_zero_is_shown_as_a_dot() {
         assert_eq!([999, 84_500, 1_250_000, 3_000_000_000].map(nanoseconds), ["<1 µs", "84 µs", "1.2 ms", "3 s"]);
         assert_eq!([0, 128, 8_192].map(microseconds), ["<1 µs", "128 µs", "8.1 ms"]);
         assert_eq!(microseconds(u64::MAX), "213503 d", "the most that is shown");

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encoded_queries_are_decoded_again() {
+    fn query_encoding_round_trips() {
         let query = Query::default().with("q", "a b&c=ä%").with("open", "node,node/sessions").with("at", "7");
         let address = query.address("/actor/node/relay-1");
         assert_eq!(address, "/actor/node/relay-1?at=7&open=node,node/sessions&q=a%20b%26c%3D%C3%A4%25");

@@ -161,7 +161,7 @@ mod tests {
     use crate::{endpoint, types::SettingSet};
 
     #[test]
-    fn a_name_in_a_path_stays_text() {
+    fn names_in_paths_are_percent_encoded() {
         for (name, address) in [
             ("db", "/api/links/db"),
             ("db/target", "/api/links/db%2Ftarget"),

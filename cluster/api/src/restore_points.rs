@@ -356,7 +356,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_revision_comes_from_the_log_and_is_returned_to_only_for_other_images() {
+    fn revision_comes_from_the_log_and_is_rolled_back_to_only_if_images_differ() {
         let mut status = status(&json!({}));
         let recorded = json!([{ "id": "00040000", "taken": 40_000, "bytes": 1, "revision": 1 }]);
         status.restore_history.as_mut().unwrap().backups = serde_json::from_value(recorded).unwrap();
@@ -370,7 +370,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_revision_on_trial_keeps_its_own_data_and_a_renamed_volume_needs_the_earlier_revision() {
+    fn restore_rolls_back_for_data_from_before_a_trial_or_a_volume_rename() {
         let on_trial = json!({ "number": 3, "images": ["web@3"], "rollback_target": 2 });
         let renamed = json!({ "number": 3, "images": ["web@2"], "data": ["volume new"], "rollback_target": 3 });
         for (current, taken, expected) in

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_wins_and_an_id_counts_only_where_no_name_looks_like_one() {
+    fn names_take_precedence_and_ids_match_only_if_no_name_looks_like_an_id() {
         for (names, text, expected) in [
             (&["ams", "fra"][..], "fra", Some("fra")),
             (&["ams", "fra"], "n2", Some("fra")),

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_leads_out_by_an_absolute_path_or_by_climbing_above_its_root() {
+    fn detects_symlinks_that_escape_their_root() {
         for (path, target, expected) in [
             ("pg_wal", "/mnt/fast/wal", true),
             ("pg_wal", "../wal", true),

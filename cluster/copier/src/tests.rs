@@ -128,7 +128,7 @@ fn add_frames(lines: &mut Lines) {
 }
 
 #[tokio::test]
-async fn the_released_format_keeps_its_bytes() {
+async fn released_format_encoding_is_stable() {
     let mut lines = Lines::default();
     add_files(&mut lines);
     add_frames(&mut lines);
@@ -149,7 +149,7 @@ async fn the_released_format_keeps_its_bytes() {
 }
 
 #[test]
-fn operations_beyond_a_root_or_a_file_are_invalid() {
+fn operations_outside_a_root_or_file_bounds_are_invalid() {
     assert!(operations().iter().all(Operation::is_valid));
     let file = Key::top(0).child(b"file");
     let link = Item { shape: Shape::Symlink { target: b"/etc".to_vec() }, ..Item::link(Vec::new()) };
@@ -181,7 +181,7 @@ fn catalog() -> Catalog {
 }
 
 #[test]
-fn earlier_copies_renames_and_restores_keep_their_bytes() {
+fn catalog_rename_and_restore_encodings_are_stable() {
     let mut lines = Lines::default();
     lines.add("catalog.empty", &CatalogPart::Start(Catalog::default()));
     lines.add("catalog.start", &CatalogPart::Start(catalog()));
@@ -204,7 +204,7 @@ fn earlier_copies_renames_and_restores_keep_their_bytes() {
 }
 
 #[test]
-fn the_notes_on_earlier_copies_keep_their_bytes() {
+fn notes_encoding_is_stable() {
     let notes = Notes {
         before_shrinkage: [WallTime(1), WallTime(2)].into(),
         dropped_for_space: Some(WallTime(3)),

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn draws_stay_below_their_bound_and_differ_by_salt() {
+    fn random_below_respects_its_bound_and_varies_by_salt() {
         let turn = Turn { random: 7, ..Turn::default() };
         let draws: Vec<u64> = (0..1_000).map(|salt| turn.random_below(salt, 10)).collect();
         assert!(draws.iter().all(|draw| *draw < 10));

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_but_exactly_one_known_message_decodes() {
+    fn decode_rejects_empty_truncated_trailing_and_unknown_version_input() {
         let bytes = encode(&open());
         assert_eq!(decode::<Request>(&bytes), Ok(open()));
         assert!(matches!(decode::<Request>(&[]), Err(WireError::Empty { .. })));
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_nothing_while_it_is_empty_and_grows_by_itself() {
+    fn part_is_omitted_when_empty_and_can_be_extended_independently() {
         let (old, new) = (Answer(7), AnswerWithPart(7, Part::default()));
         assert_eq!(decode::<AnswerWithPart>(&encode(&old)), Ok(new.clone()));
         assert_eq!(decode::<Answer>(&encode(&new)), Ok(old));
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_has_bytes_from_its_level_on() {
+    fn field_is_encoded_only_at_or_above_its_level() {
         let full = Levelled(5, Part(vec![3], None), 7);
         assert_eq!(encode_at(Level(1), &full), [1, 3, 1, 1, 3, 7]);
         assert_eq!(encode_at(Level(2), &full), [2, 5, 4, 2, 1, 3, 0, 7]);
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_part_is_stepped_over_only_on_request() {
+    fn unreadable_part_is_skipped_only_by_decode_partly() {
         for (bytes, error) in [
             ([2, 5, 2, 2, 9, 7], WireError::Malformed { what: "part" }),
             ([2, 5, 2, 200, 0, 7], WireError::Newer { what: "part", level: Level(200) }),
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_carries_its_trace_and_comes_out_alone() {
+    fn traced_request_splits_into_trace_and_request() {
         let trace = TraceId::unsampled(1);
         let traced = open().with_trace(trace, Level::FIRST).unwrap();
         let read: Request = decode(&encode(&traced)).unwrap();

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_short_slice_is_sorted_as_the_standard_library_sorts_it() {
+    fn stable_sort_matches_std_for_all_short_slices() {
         for length in 0..=6 {
             for digits in 0..4_u32.pow(length) {
                 let items: Vec<(u32, u32)> = (0..length).map(|at| (digits / 4_u32.pow(at) % 4, at)).collect();
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_and_sets_are_those_that_collect_gives() {
+    fn collect_map_and_collect_set_match_std() {
         let entries = [(2, "old"), (1, "only"), (2, "new")];
         assert_eq!(entries.into_iter().collect_map(), BTreeMap::from(entries));
         assert_eq!([2, 1, 2].into_iter().collect_set(), BTreeSet::from([1, 2]));

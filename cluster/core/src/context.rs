@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_carries_what_it_is_part_of_over_its_waits_and_nothing_else_does() {
+    async fn context_persists_across_awaits_and_does_not_leak_to_other_futures() {
         let inner = in_context(of(1), async {
             tokio::task::yield_now().await;
             let nested = in_context(of(2), async { trace_id() }).await;
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn guards_end_in_order() {
+    fn dropping_a_guard_restores_the_previous_context() {
         let outer = ContextGuard::new(of(1));
         drop(ContextGuard::new(of(2)));
         assert_eq!(context(), of(1));

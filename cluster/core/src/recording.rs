@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_survive_their_digits() {
+    fn hex_encoding_round_trips() {
         let file = |bytes: &str| RecordingFile {
             recording: 1,
             behavior: "counter".into(),

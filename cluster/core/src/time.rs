@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_saturate_at_both_ends() {
+    fn time_arithmetic_saturates() {
         assert_eq!(MonotonicTime::NEVER.saturating_add(Duration::from_secs(1)), MonotonicTime::NEVER);
         assert_eq!(MonotonicTime(1).saturating_add(Duration::MAX), MonotonicTime::NEVER);
         assert_eq!(MonotonicTime(1).duration_since(MonotonicTime(2)), Duration::ZERO);

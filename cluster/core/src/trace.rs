@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traces_read_as_they_are_written_and_differ() {
+    fn trace_ids_are_unique_and_round_trip_through_text() {
         let drawn: BTreeSet<TraceId> = (0..1_000).map(TraceId::unsampled).collect();
         let begun: BTreeSet<TraceId> = (0..1_000).map(TraceId::sampled).collect();
         assert_eq!((drawn.len(), begun.len()), (1_000, 1_000));

@@ -4,6 +4,6 @@
 mod lamp;
 
 #[test]
-fn the_lamp_goes_out_and_is_played_again() {
+fn lamp_example_runs() {
     lamp::main();
 }

@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_snapshot_of_many_chunks_arrives_whole_though_some_are_lost() {
+    async fn chunked_snapshot_arrives_intact_despite_lost_chunks() {
         let data: Vec<u8> = (0..5 * RAFT_CHUNK_BYTES + 7).map(|at| (at % 251) as u8).collect();
         let receiver = Arc::new(Receiver::default());
         let vote = send(Arc::clone(&receiver), &data).await.unwrap();
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_never_answers_is_given_up() {
+    async fn snapshot_transfer_to_an_unresponsive_member_fails_as_unreachable() {
         let receiver = Arc::new(Receiver { deaf: true, ..Receiver::default() });
         assert!(matches!(send(receiver, &[1; 10]).await, Err(RPCError::Unreachable(_))));
     }

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_goes_only_if_the_rest_keeps_a_live_majority() {
+    fn voter_can_be_removed_only_if_the_rest_keep_a_live_quorum() {
         for (voters, live, node, expected) in [
             (1, &[1][..], 1, "CONTROL_LAST_VOTER"),
             (2, &[1, 2], 2, "ok"),
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_votes_only_if_it_has_caught_up_and_there_is_room() {
+    fn learner_is_promoted_only_if_caught_up_and_below_the_voter_limit() {
         for (voters, live, node, expected) in [
             (1, &[1, 20][..], 20, "ok"),
             (1, &[1, 21], 21, "CONTROL_LEARNER_BEHIND"),
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_successor_is_the_live_voter_least_behind() {
+    fn transfer_target_is_the_live_voter_with_the_least_lag() {
         assert_eq!(view(4, &[1, 2, 3, 4]).transfer_target(), Ok(NodeId(3)));
         assert_eq!(view(4, &[1, 2]).transfer_target(), Ok(NodeId(2)));
         assert_eq!(view(4, &[1, 20]).transfer_target().unwrap_err().code, code::CONTROL_NO_SUCCESSOR);

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_in_order_make_a_whole_and_repeats_get_the_next_offset() {
+    fn reassembles_chunks_in_order_and_returns_the_next_offset_for_duplicates() {
         let mut reassembly = Reassembly::default();
         assert_eq!(reassembly.take(chunk(1, 0, 5, b"ab")), ChunkResult::From(2));
         assert_eq!(reassembly.take(chunk(1, 2, 5, b"cd")), ChunkResult::From(4));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn another_snapshot_or_sender_starts_over() {
+    fn different_snapshot_or_sender_restarts_reassembly() {
         let mut reassembly = Reassembly::default();
         assert_eq!(reassembly.take(chunk(1, 0, 5, b"ab")), ChunkResult::From(2));
         assert_eq!(reassembly.take(chunk(2, 2, 5, b"cd")), ChunkResult::From(0));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_or_impossible_is_refused() {
+    fn rejects_oversized_or_invalid_chunks() {
         let mut reassembly = Reassembly::default();
         for bad in [
             chunk(1, 0, RAFT_SNAPSHOT_BYTES_MAX as u64 + 1, b"a"),

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_repeats_and_another_differs() {
+    fn random_numbers_are_deterministic_per_seed() {
         seed(7);
         let first = draws();
         seed(7);

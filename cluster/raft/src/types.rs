@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_follow_each_other_or_are_refused() {
+    fn rejects_out_of_order_entries() {
         let previous = Some(LogPosition { term: 2, index: 4 });
         assert_eq!(entries(3, previous, &[record(2, 5), record(3, 6)]).unwrap().len(), 2);
         assert_eq!(entries(3, None, &[record(0, 0)]).unwrap().len(), 1);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_out_of_bounds_and_impossible_memberships_are_refused() {
+    fn rejects_out_of_range_numbers_and_invalid_memberships() {
         let high = RAFT_NUMBER_MAX + 1;
         assert!(log_id(LogPosition { term: high, index: 0 }).is_err());
         assert!(log_id(LogPosition { term: 0, index: high }).is_err());

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn waiters_wake_in_the_order_in_which_they_came() {
+    fn waiters_wake_in_fifo_order() {
         block_on(async {
             let (sender, _first) = channel(0);
             let (woken, order) = mpsc::channel();
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_value_and_the_end_are_never_missed() {
+    fn subscriber_sees_the_last_value_and_channel_close() {
         block_on(async {
             let (sender, mut subscription) = channel(0);
             for value in 1..=3 {
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn an_abandoned_wait_leaves_nothing_behind() {
+    fn cancelled_wait_leaks_no_waiter() {
         let (sender, mut subscription) = channel(());
         block_on(async {
             for _ in 0..10 {

@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_subject_hides_who_reports_a_problem() {
+    fn crafted_subject_cannot_hide_the_reporting_node() {
         let about = |subject: &str| Problem {
             code: "X".into(),
             subject: subject.into(),

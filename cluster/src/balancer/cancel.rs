@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_byte_of_another_protocol_is_not_waited_on() {
+    fn other_protocol_is_detected_from_the_first_byte() {
         assert_eq!(Beginning::of(b"w"), Beginning::Other);
     }
 

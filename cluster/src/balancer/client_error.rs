@@ -207,7 +207,7 @@ mod tests {
 
     // DB-6
     #[test]
-    fn a_postgres_client_gets_the_error_after_its_requests_for_encryption_were_declined() {
+    fn postgres_client_gets_the_error_after_encryption_is_declined() {
         let error = b"E\0\0\0\x40SFATAL\0VFATAL\0C57P03\0Mno node available for RW connections\0\0".to_vec();
         let (no, end) = (Step::Reply(b"N".to_vec()), Step::End(error));
         for size in [1, 7, usize::MAX] {
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_postgres_message_gets_no_answer() {
+    fn invalid_postgres_message_gets_no_response() {
         let nothing = Step::End(Vec::new());
         let cancel = [&16_u32.to_be_bytes()[..], &CANCEL.to_be_bytes(), &[0; 8]].concat();
         let tls = b"\x16\x03\x01\x02\0\x01\0\x01".to_vec();
@@ -234,7 +234,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic_or_read_on_for_ever(bytes in proptest::collection::vec(any::<u8>(), 0..200), size in 1_usize..20) {
+        fn arbitrary_input_never_panics_or_reads_forever(bytes in proptest::collection::vec(any::<u8>(), 0..200), size in 1_usize..20) {
             let mut refusal = postgres();
             let steps = give(&mut refusal, &bytes, size);
             prop_assert!(steps.len() <= 3);

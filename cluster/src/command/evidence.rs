@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_new_link_keeps_its_released_wording_and_is_recognised() {
+    fn added_link_end_keeps_its_released_wording_and_parses_back() {
         let finding =
             |subject: &str, what: &str| Finding { is_kept: false, subject: subject.to_owned(), what: what.to_owned() };
         let end = AddedLinkEnd { link: "db", flag: "--to ams=127.0.0.1:5432" };

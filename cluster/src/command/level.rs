@@ -227,7 +227,7 @@ mod tests {
     use crate::workload::record::WorkloadSpec;
 
     #[test]
-    fn wildcard_names_and_many_addresses_wait_for_the_level() {
+    fn wildcard_names_and_many_addresses_need_a_higher_format_level() {
         let (eight, nine) = ("http://a ".repeat(8), "http://a ".repeat(9));
         for (addresses, level) in [
             ("http://* https://a.org/b://*.c", Level::FIRST),

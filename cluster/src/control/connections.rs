@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn two_are_connected_and_a_lost_one_is_replaced_at_once() {
+    fn keeps_two_connections_and_replaces_a_lost_one_immediately() {
         let mut control = ControlConnections::new(NodeId(20));
         let first = dialled(&on(&mut control, Event::ControlNodes { addresses: addresses(1..=5) }));
         assert_eq!(first.len(), 2);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn with_all_down_each_is_tried_again() {
+    fn retries_every_control_node_when_all_are_down() {
         let mut control = ControlConnections::new(NodeId(20));
         let mut dials = dialled(&on(&mut control, Event::ControlNodes { addresses: addresses(1..=3) }));
         let mut waiting = Vec::new();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_control_node_is_left_and_never_dialled_again() {
+    fn removed_control_node_is_disconnected_and_never_redialled() {
         let mut control = ControlConnections::new(NodeId(1));
         on(&mut control, Event::ControlNodes { addresses: addresses(1..=1) });
         on(&mut control, Event::Connected { node: NodeId(1), connection: 3 });
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_ends_once_most_control_nodes_say_that_it_was_removed() {
+    fn node_stops_once_most_control_nodes_report_it_removed() {
         let says = |control: &mut ControlConnections, node: u64, removed: bool| {
             let reason = "refused".to_owned();
             on(control, Event::Retry { node: NodeId(node) });

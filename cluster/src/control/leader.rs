@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_repeats_a_failed_renewal_soon() {
+    fn leader_retries_a_failed_lease_renewal_soon() {
         let mut leader = Leader::default();
         assert_eq!(on(&mut leader, Event::LeaseRenewalFailed), []);
         on(&mut leader, Event::LeadershipChanged { term: Some(1) });
@@ -321,7 +321,7 @@ mod tests {
 
     // Whichever node is the leader at the deadline audits the connections that the drain cuts.
     #[test]
-    fn the_end_of_a_drain_records_what_it_cuts() {
+    fn drain_deadline_audits_the_remaining_circuits_and_flows() {
         let drain = Drain::new(Version(7), WallTime(1_000));
         let ends = drain.ends;
         let at = |leader: &mut Leader, wall: WallTime, event: Event| {
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_that_moved_is_ready_only_by_reports_about_its_new_address() {
+    fn moved_relay_becomes_ready_only_from_reports_about_its_new_address() {
         let at = |version, ready| {
             let (nodes, relays) = (vec![NodeId(1), NodeId(2)], BTreeMap::from([(NodeId(2), ready)]));
             let (version, strangers, drains) = (Version(version), BTreeMap::new(), BTreeMap::new());

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_has_its_best_addresses_and_never_none() {
+    fn name_lists_its_best_addresses_and_is_never_empty() {
         let ips = ["192.0.2.1", "192.0.2.2", "2001:db8::3"];
         for (states, drained, expected) in [
             ([Reached, Reached, Reached], None, vec![0, 1, 2]),

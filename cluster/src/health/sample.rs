@@ -100,9 +100,10 @@ mod tests {
         (0..nodes).map(NodeId).filter(|node| sampler.is_prober(*node, &server, Some(NodeId(7)))).collect()
     }
 
-    // MH-2, with `samples_are_stable_and_spread`, `a_silent_server_fails_at_the_step_that_it_does_not_answer`,
+    // MH-2, with `prober_samples_are_stable_and_evenly_spread`,
+    // `probe_of_unresponsive_server_reports_step_that_timed_out`,
     // `most_probes_resume_the_last_session` and
-    // `a_real_postgresql_logs_hardly_any_probe_and_fails_while_it_rejects_sessions`.
+    // `postgresql_probes_are_rarely_logged_and_fail_while_sessions_are_rejected`.
     #[test]
     fn every_server_has_enough_probers_of_each_zone() {
         assert_eq!(probers(30, 3, "fra").len(), 29, "all but its own node");
@@ -120,7 +121,7 @@ mod tests {
 
     // Adding a node changes at most one prober per sample, and changes only a few samples.
     #[test]
-    fn samples_are_stable_and_spread() {
+    fn prober_samples_are_stable_and_evenly_spread() {
         let mut changed = 0;
         let mut load = BTreeMap::new();
         for server in 0..200 {

@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_released_words_of_stored_evidence_are_recognised() {
+    fn recognises_released_wording_in_stored_evidence() {
         let since = WallTime(0);
         assert!(
             Mark { evidence: "no node has reached it yet".to_owned(), ..Mark::new_server(since) }.is_of_new_server()

@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_released_words_of_a_failed_probe_are_recognised() {
+    fn recognises_released_wording_in_probe_errors() {
         for (detail, expected) in [
             ("connection refused", [true, false, false]),
             ("status 503 instead of 200", [false, true, false]),

@@ -49,7 +49,7 @@ fn on(node: &mut Node, wall: u64, event: Event) -> Vec<Effect> {
 
 // A stolen control node signs a version that the cluster will never reach. The node must still learn of its removal.
 #[test]
-fn a_snapshot_of_a_removed_control_node_does_not_stay() {
+fn snapshot_signed_by_a_removed_control_node_is_replaced() {
     let mut node = Node::new(NodeId(6), Some(accepted(1 << 40, b"a")), CERTIFICATE, Description::default());
     assert_eq!(on(&mut node, 0, Event::Snapshot { accepted: accepted(8, b"a") }), []);
     let mut removes = accepted(9, b"a");
@@ -60,7 +60,7 @@ fn a_snapshot_of_a_removed_control_node_does_not_stay() {
 }
 
 #[test]
-fn a_newer_snapshot_is_kept_and_applied_and_trust_follows_it() {
+fn newer_snapshot_is_stored_and_applied_and_updates_trust() {
     let mut node = Node::new(NodeId(6), None, CERTIFICATE, Description::default());
     let effects = on(&mut node, 0, Event::Snapshot { accepted: accepted(1, b"a") });
     assert!(matches!(
@@ -154,7 +154,7 @@ fn a_changed_configuration_is_proposed_until_the_cluster_has_it() {
 }
 
 #[test]
-fn a_node_without_configuration_keeps_what_it_said_when_it_joined() {
+fn node_without_configuration_keeps_its_description_from_joining() {
     let mut node = Node::new(NodeId(6), None, CERTIFICATE, Description::default());
     let domain = FailureDomain { host: Some(name("rack-1")), ..FailureDomain::default() };
     let effects = on(&mut node, 0, Event::Snapshot { accepted: relay_at(1, "old:9443", &domain) });

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn tunnels_admitted_in_advance_are_valid_for_a_second_on_their_own_relay_and_route() {
+    fn prefetched_tunnels_are_valid_for_one_second_on_the_same_relay_and_route() {
         let mut cache = busy();
         cache.insert(VIA, tunnels(0..4), at(1_010));
         assert_eq!(cache.take(at(1_009), VIA).tunnel, Some(TunnelId(0)));
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_refusal_nothing_is_requested_in_advance_for_a_second() {
+    fn prefetch_pauses_for_one_second_after_a_rejection() {
         let mut cache = busy();
         let orders = (1..11).filter(|flow| cache.take(at(10 + 100 * flow), VIA).request.is_some());
         assert_eq!(orders.collect::<Vec<_>>(), [10]);
@@ -233,7 +233,7 @@ mod tests {
 
     // A batch is used up in about one TTL, regardless of how fast flows open.
     #[test]
-    fn few_tunnels_are_requested_in_vain() {
+    fn few_prefetched_tunnels_go_unused() {
         for pause_ms in [1, 3, 10, 30, 100, 200, 400, 600, 900] {
             let (mut cache, mut ordered, mut used) = (AdmissionCache::default(), 0, 0);
             for flow in 0..2_000 {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_link_requests_nothing_in_advance() {
+    fn idle_link_does_not_prefetch() {
         let mut cache = AdmissionCache::default();
         for flow in 0..20 {
             assert_eq!(cache.take(at(flow * 1_000), VIA), asks(None));

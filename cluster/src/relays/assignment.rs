@@ -293,10 +293,10 @@ mod tests {
 
     // The closest `spread` relays are chosen, and jitter does not change the choice.
     //
-    // RP-12, with `nearer_means_30_percent_and_5_ms_and_missing_samples_move_nothing` and
-    // `loss_and_jitter_move_nothing`.
+    // RP-12, with `move_needs_a_30_percent_and_5_ms_gain_and_ignores_missing_samples` and
+    // `packet_loss_and_jitter_cause_no_failover`.
     #[test]
-    fn the_closest_take_new_connections_and_keep_them_through_jitter() {
+    fn closest_relays_are_assigned_and_stay_assigned_despite_jitter() {
         let three = paths(&[(1, 10), (2, 12), (3, 11)]);
         assert_eq!(chosen(&[], &three, 2), [1, 3]);
         assert_eq!(chosen(&[], &three, 8), [1, 2, 3]);
@@ -313,7 +313,7 @@ mod tests {
 
     // A circuit that was dialed while the machine was busy, and has been idle since, keeps an inflated round-trip time.
     #[test]
-    fn the_shortest_round_trip_over_a_relay_counts_for_every_circuit() {
+    fn relay_round_trip_is_the_minimum_over_all_circuits() {
         let ms = |ms| Some(Duration::from_millis(ms));
         let measured = [(1, ms(14)), (1, ms(1)), (1, None), (2, None), (3, ms(2))];
         let shortest = round_trips(measured.map(|(relay, duration)| (NodeId(relay), duration)));
@@ -322,9 +322,9 @@ mod tests {
 
     // The next relay is chosen from a different failure domain if possible.
     //
-    // RP-11, with `the_closest_take_new_connections_and_keep_them_through_jitter`,
-    // `the_shortest_round_trip_over_a_relay_counts_for_every_circuit` and
-    // `a_spare_is_in_another_failure_domain_even_if_that_is_far`.
+    // RP-11, with `closest_relays_are_assigned_and_stay_assigned_despite_jitter`,
+    // `relay_round_trip_is_the_minimum_over_all_circuits` and
+    // `spare_relay_is_in_another_failure_domain_even_if_distant`.
     #[test]
     fn assigned_relays_are_independent_where_possible() {
         let mut three = paths(&[(1, 10), (2, 10), (3, 12)]);
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_spread_of_its_links_counts_for_the_pair() {
+    fn pair_uses_the_largest_spread_of_its_links() {
         for (links, spread) in [(&[][..], 2), (&[1], 1), (&[1, 4, 2], 4), (&[8, 8], 8), (&[200], 8), (&[0], 1)] {
             assert_eq!(pair_spread(links.iter().copied()), spread, "{links:?}");
         }
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn the_emptiest_near_circuit_is_chosen_with_a_reason() {
+    fn chooses_the_least_loaded_nearby_circuit_and_gives_a_reason() {
         let why = |list: &[CircuitCandidate]| {
             choose_circuit(MonotonicTime::ZERO, list).map(|served| (served.circuit.0, served.why))
         };
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn circuits_take_turns_for_short_flows_unless_one_is_far_ahead() {
+    fn short_flows_rotate_over_circuits_unless_one_has_far_more_flows() {
         let at = |turn: u32, flows: u64| {
             let busy = CircuitCandidate { has_just_ended_flow: true, ..candidate(1, 10, None, flows) };
             let list = [busy, candidate(2, 11, None, 0), candidate(3, 40, None, 0)];
@@ -409,7 +409,7 @@ mod tests {
     // Otherwise the pair would keep its first circuit in addition to `spread` others for as long as that circuit is in
     // use.
     #[test]
-    fn a_near_relay_that_carries_a_circuit_already_is_chosen() {
+    fn prefers_a_nearby_relay_that_already_carries_a_circuit() {
         let mut four = paths(&[(1, 10), (2, 12), (3, 11), (4, 40)]);
         for relay in [2, 4] {
             four.get_mut(&NodeId(relay)).unwrap().carries = true;
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spread_is_kept_and_includes_a_relay_off_the_control_nodes() {
+    fn assignment_respects_the_spread_and_includes_a_non_control_relay() {
         let mut four = paths(&[(1, 10), (2, 10), (3, 50), (4, 60)]);
         for relay in [1, 2] {
             four.get_mut(&NodeId(relay)).unwrap().is_local = true;
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_that_flaps_changes_nothing() {
+    fn flapping_relay_does_not_change_the_assignment() {
         let (one, both) = (paths(&[(1, 10)]), paths(&[(1, 10), (2, 11)]));
         let mut assignment = RelayAssignment::default();
         let mut check = |paths: &BTreeMap<NodeId, PairRelay>| {
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_circuit_does_not_hide_that_a_relay_has_become_far() {
+    fn stale_round_trip_of_an_idle_circuit_does_not_mask_higher_latency() {
         let channel = |ms, age_seconds| ChannelStatus {
             relay: NodeId(1),
             candidate: true,

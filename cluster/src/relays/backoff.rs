@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusing_relay_is_tried_last_for_longer_each_time() {
+    fn rejecting_relay_is_tried_last_with_increasing_backoff() {
         let mut refusals = RelayBackoff::default();
         let is_refusing = |refusals: &RelayBackoff, ms| refusals.reason(at(ms), RELAY, LINK).is_some();
         assert_eq!(refusals.refused(at(0), RELAY, LINK, code::RELAY_DRAINING), Some(RefusalLog::First));
@@ -159,7 +159,7 @@ mod tests {
 
     // Regardless of the number of tunnels, a rejecting relay is tried once per second until it admits one.
     #[test]
-    fn a_refusing_relay_is_tried_at_a_limited_rate() {
+    fn attempts_on_a_rejecting_relay_are_rate_limited() {
         let mut refusals = RelayBackoff::default();
         assert!(
             (0..5).all(|ms| refusals.allow_attempt(at(ms), RELAY, LINK)),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_refusal_is_logged_and_then_one_a_minute() {
+    fn rejections_are_logged_first_and_then_once_a_minute() {
         let mut refusals = RelayBackoff::default();
         let said: Vec<(u64, RefusalLog)> = (0..180)
             .filter_map(|second| Some((second, refusals.refused(at(second * 1_000), RELAY, LINK, code::RELAY_STALE)?)))
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_that_are_remembered_are_bounded() {
+    fn backoff_entries_are_bounded() {
         let mut refusals = RelayBackoff::default();
         for link in 0..2 * RELAY_BACKOFFS_MAX as u64 {
             refusals.refused(at(1), RELAY, LinkId(link), code::RELAY_DRAINING);

@@ -161,7 +161,7 @@ mod tests {
 
     // The relay's notice races with the snapshot, and the newer one wins.
     #[test]
-    fn the_newer_notice_counts() {
+    fn newer_drain_notice_wins() {
         for (agreed, notice, is) in [
             (None, None, false),
             (Some(notice(7, true)), None, true),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_is_over_when_all_present_nodes_report_that_nothing_is_left() {
+    fn drain_completes_when_all_online_nodes_report_no_flows() {
         let drain = Drain::new(Version(20), WallTime(1_000));
         assert_eq!(drain.ends, WallTime(601_000));
         let at = |list: &[(u64, u64, u64)], present: &[u64], now: u64| {

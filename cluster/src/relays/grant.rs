@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_grant_allows_its_own_use_and_nothing_else() {
+    fn grant_is_valid_only_for_its_exact_scope_and_lifetime() {
         let name = |text: &str| text.parse::<Name>().unwrap();
         let (harbour, other) = (name("harbour"), name("other"));
         let hour = WallTime(3_600_000);
@@ -247,8 +247,8 @@ mod tests {
     }
 
     // 96 h for the defaults, 224 h at the ceiling.
-    // RP-24, RP-26, with `settings_stay_in_bounds_and_defaults_are_not_kept` and
-    // `a_relay_and_a_target_that_are_cut_off_accept_the_grants_of_a_new_control_node`.
+    // RP-24, RP-26, with `settings_are_range_checked_and_defaults_are_not_stored` and
+    // `partitioned_relay_and_target_accept_grants_from_new_control_node`.
     #[test]
     fn grants_outlive_the_policy_lease_by_a_third() {
         let hours = |hours: u64| Duration::from_secs(hours * 3_600);

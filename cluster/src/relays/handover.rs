@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_ends_meet_only_if_each_has_what_the_other_has_sent() {
+    fn positions_match_only_if_each_end_received_all_the_other_sent() {
         let at = |sent, received| Position { sent, received };
         assert!(at(5, 9).meets(at(9, 5)));
         for other in [at(5, 9), at(8, 5), at(10, 5), at(9, 4), at(9, 6)] {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_record_is_unpacked_and_a_cut_one_is_refused() {
+    fn largest_record_round_trips_and_truncated_records_are_rejected() {
         let (link, generation, peer) = (LinkId(u64::MAX), Generation(u64::MAX), NodeId(u64::MAX));
         let flow = FlowIdentity { link, generation, peer, consumer: true, tunnel: Some(TunnelId(u64::MAX)) };
         let (age_ms, sent, delivered) = (u64::MAX, u64::MAX, u64::MAX);

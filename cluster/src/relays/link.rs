@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_listens_until_it_can_and_moves_with_its_address() {
+    fn consumer_retries_listening_and_rebinds_when_its_address_changes() {
         let mut link = Link::new(LinkId(1), view(1, Some("127.0.0.1:5432")));
         let listen = [Effect::Listen { address: "127.0.0.1:5432".into() }];
         assert_eq!(on(&mut link, Event::Started), listen);
@@ -267,7 +267,7 @@ mod tests {
 
     // A retargeted link ends the flows of its old route.
     #[test]
-    fn a_new_generation_ends_the_flows_of_the_old() {
+    fn new_generation_closes_flows_of_older_generations() {
         let mut link = Link::new(LinkId(1), view(1, None));
         assert_eq!(on(&mut link, Event::Started), []);
         let effects = on(&mut link, Event::Changed { view: view(2, None) });
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_target_ends_the_flows_of_a_removed_consumer_and_no_others() {
+    fn target_closes_only_the_flows_of_a_removed_consumer() {
         let of = |consumers: &[u64]| {
             let consumers = consumers.iter().copied().map(NodeId).collect();
             Box::new(LinkView { consumers, target_address: Some("db:1".into()), ..*view(1, None) })
@@ -289,7 +289,7 @@ mod tests {
     // A route that is newer than the snapshot waits for the next one. A route that is older, revoked, or served by
     // another node is gone.
     #[test]
-    fn a_route_is_live_ahead_or_gone() {
+    fn classifies_routes_as_live_ahead_unlisted_or_gone() {
         let known = view(2, None);
         let at = |view, me, consumer, generation, revoked| {
             route(view, NodeId(me), NodeId(consumer), Generation(generation), revoked)
@@ -308,7 +308,7 @@ mod tests {
     // A relay that recently rejected tunnels comes after all others except draining ones, even if it carries the
     // circuit.
     #[test]
-    fn the_carrying_relay_is_tried_first_and_a_draining_one_last() {
+    fn admission_tries_the_current_relay_first_and_draining_relays_last() {
         let asked = |relay, round_trip_us| AdmissionCandidate {
             relay: NodeId(relay),
             round_trip_us,

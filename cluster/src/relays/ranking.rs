@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn near_relays_come_first_and_unusable_ones_last() {
+    fn nearby_relays_rank_first_and_unusable_relays_last() {
         let domain = FailureDomain::default();
         let mut relays = pool(&[90, 10, 40, 11, 42, 12, 1, 1], &domain);
         relays[6].is_usable = false;
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_spread_evenly_and_a_lost_relay_changes_only_its_own_place() {
+    fn pairs_spread_evenly_and_losing_a_relay_preserves_the_order_of_the_rest() {
         let domain = FailureDomain::default();
         let relays = pool(&[10; 30], &domain);
         let mut pairs_of = BTreeMap::<NodeId, usize>::new();
@@ -123,9 +123,9 @@ mod tests {
         assert!(pairs_of.len() == 30 && pairs_of.values().all(|pairs| (200..340).contains(pairs)), "{pairs_of:?}");
     }
 
-    // RP-13, with `pairs_spread_over_the_whole_pool_and_a_relay_takes_or_gives_only_its_own_share`.
+    // RP-13, with `pairs_spread_over_pool_and_replacing_a_relay_moves_only_its_own_pairs`.
     #[test]
-    fn without_measurements_a_stable_hash_decides_and_a_relay_takes_or_gives_only_its_own_share() {
+    fn unmeasured_relays_are_ranked_by_consistent_hashing() {
         let domain = FailureDomain::default();
         let mut relays = pool(&[0; 8], &domain);
         for relay in &mut relays {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_off_the_control_nodes_has_a_channel_even_if_it_is_far() {
+    fn one_non_control_relay_gets_a_channel_even_if_distant() {
         let domain = FailureDomain::default();
         let mut relays = pool(&[1, 1, 1, 1, 1, 80, 30], &domain);
         relays[..5].iter_mut().for_each(|relay| relay.is_local = true);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spare_is_in_another_failure_domain_even_if_that_is_far() {
+    fn spare_relay_is_in_another_failure_domain_even_if_distant() {
         let domain = |power: &str| FailureDomain { power: power.parse().ok(), ..FailureDomain::default() };
         let (here, there) = (domain("here"), domain("there"));
         let mut relays = pool(&[1, 1, 1, 1, 1, 1, 80, 30], &here);

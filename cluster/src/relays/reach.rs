@@ -128,7 +128,7 @@ mod tests {
     type Case = (&'static str, &'static [&'static str], &'static [u64], &'static [u64]);
 
     #[test]
-    fn a_relay_is_unreachable_by_the_majority_of_two_observers() {
+    fn relay_is_unreachable_if_a_majority_of_at_least_two_observers_agree() {
         let cases: [Case; 7] = [
             ("one observer", &["-+++"], &[], &[]),
             ("its own node is silent too", &["-+++"], &[1], &[1]),
@@ -144,13 +144,13 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_says_nothing_of_the_path_to_itself() {
+    fn ignores_a_relays_measurement_of_itself() {
         let own = measurements(&["-"]);
         assert!(unreachable(&[NodeId(1)].into(), &[(NodeId(1), &own[0])].into(), |_| true).is_empty());
     }
 
     #[test]
-    fn a_verdict_is_agreed_once_it_has_lasted_and_ends_with_the_vote_but_not_with_an_election() {
+    fn unreachable_verdict_is_debounced_cleared_by_vote_and_survives_elections() {
         let (most, all, few): (&[&str], &[&str], &[&str]) = (&["-", "-", "+"], &["-", "-", "-"], &["-", "+", "+"]);
         let mut verdicts = Verdicts::new(MonotonicTime::ZERO);
         for (what, second, is_unreachable, marks, change) in [

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_are_spread_and_what_is_spread_stays() {
+    fn spreads_flows_and_leaves_balanced_circuits_in_place() {
         let near = relays(&[(1, 2), (2, 3), (3, 2)]);
         let all_on_one = [carried(1, 1, 10), carried(2, 1, 10), carried(3, 1, 10)];
         assert_eq!(moved(&all_on_one, &near), [(1, 3), (2, 2)], "the nearer relay first");
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_circuit_is_not_sent_where_it_would_not_stay() {
+    fn does_not_move_circuits_to_distant_unreachable_or_draining_relays() {
         let circuits = [carried(1, 1, 10), carried(2, 1, 10)];
         assert_eq!(moved(&circuits, &relays(&[(1, 2), (2, 40)])), [], "a relay 76 ms farther is left again at once");
         assert_eq!(moved(&circuits, &relays(&[(1, 20), (2, 25)])), [(1, 2)], "one 10 ms farther is not");

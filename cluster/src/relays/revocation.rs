@@ -144,7 +144,7 @@ mod tests {
 
     // The limit is exactly 90 s, and applies only to the affected routes.
     #[test]
-    fn a_relay_is_stale_for_what_it_has_not_applied_in_time() {
+    fn relay_is_stale_for_revocations_it_has_not_applied_in_time() {
         let mut all = Revocations::default();
         all.revoke(LinkId(1), one(2, 10, 1_000));
         all.revoke(LinkId(2), one(u64::MAX, 12, 5_000));
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn revocations_are_kept_as_long_as_a_grant_may_live_and_are_bounded() {
+    fn revocations_are_bounded_and_retained_for_the_maximum_grant_lifetime() {
         let mut all = Revocations::default();
         all.revoke(LinkId(1), one(2, 10, 0));
         all.revoke(LinkId(2), one(2, 11, Duration::from_hours(1).as_millis() as u64));

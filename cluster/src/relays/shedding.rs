@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shortage_refuses_ordinary_links_first_and_reserved_ones_last() {
+    fn resource_shortage_sheds_ordinary_links_before_reserved_links() {
         let plenty = Resources::default();
         let cpu = |cpu_percent| Resources { cpu_percent, ..plenty };
         let memory = |left: u64, total: u64| Resources {
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_lack_of_cpu_admits_a_node_that_has_found_no_other_relay() {
+    fn retrying_node_is_admitted_only_if_the_shortage_is_cpu() {
         let cpu = Resources { cpu_percent: 100, ..Resources::default() };
         let both = Resources { descriptors: Supply { left: 50, total: 1_000 }, ..cpu };
         let mut shedding = Shedding::default();

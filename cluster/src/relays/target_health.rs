@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_fails_while_no_recent_connection_reaches_it() {
+    fn target_is_failing_while_no_recent_connection_succeeds() {
         for (history, expected) in [
             ("+", None),
             ("-", Some(1)),

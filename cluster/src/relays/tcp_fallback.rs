@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn tcp_takes_over_where_only_udp_is_silent() {
+    fn falls_back_to_tcp_when_only_udp_is_unresponsive() {
         blocked();
         // A host that is down replies on neither protocol, and is retried with backoff.
         let mut fallback = TcpFallback::default();
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn after_an_overdue_ping_only_the_answer_to_a_probe_keeps_udp() {
+    fn after_an_overdue_ping_only_a_probe_response_keeps_udp() {
         let answered = (1_100, Event::ProbeAnswered, Some(Effect::Disconnect));
         for (last, uses_tcp) in [((1_520, Event::Tick, Some(Effect::Repeat)), true), (answered, false)] {
             let mut fallback = TcpFallback::default();
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_was_frozen_is_not_behind_a_firewall() {
+    fn frozen_host_is_not_mistaken_for_blocked_udp() {
         let mut fallback = TcpFallback::default();
         for start in [0, 20_000, 40_000] {
             let frozen = [
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn udp_is_used_again_once_it_answers() {
+    fn switches_back_to_udp_once_it_responds() {
         let mut fallback = blocked();
         play(
             &mut fallback,
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_that_only_answers_probes_is_tried_less_and_less() {
+    fn udp_retries_back_off_if_only_probes_get_through() {
         let mut fallback = blocked();
         let mut now = 2_000;
         for seconds in [15, 30, 60, 120] {
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn pings_that_are_answered_need_no_tick_and_no_tcp() {
+    fn acknowledged_pings_need_no_tick_or_tcp_fallback() {
         for (mut fallback, received) in [(TcpFallback::default(), Event::ReceivedUdp), (blocked(), Event::ReceivedTcp)]
         {
             // The ACK of each pong gets no reply for more than a second.
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_connection_is_replaced_at_once() {
+    fn lost_tcp_connection_reconnects_immediately() {
         let mut fallback = blocked();
         play(
             &mut fallback,

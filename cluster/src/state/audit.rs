@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_of_a_removal_keeps_its_released_wording_and_is_recognised() {
+    fn removal_audit_line_is_stable_and_recognised() {
         let name = "fra-1".parse().unwrap();
         for (is_forced, released) in [
             (false, "fra-1 (n7) removed and its certificates revoked"),

@@ -166,7 +166,7 @@ fn a_cluster_is_created_before_anything_else_and_only_once() {
 }
 
 #[test]
-fn an_entry_is_newer_than_the_state_and_meant_for_its_version() {
+fn rejects_old_entries_and_version_mismatches() {
     let mut fleet = Fleet::new();
     let version = fleet.state.version;
     let renew = |expected| Command { at: WallTime(START), proposer: FIRST, expected, action: Action::PolicyLeaseRenew };
@@ -188,7 +188,7 @@ fn time_never_goes_back() {
 }
 
 #[test]
-fn others_change_only_themselves() {
+fn non_control_nodes_can_change_only_themselves() {
     let mut fleet = Fleet::new();
     let describe = |node| Action::NodeUpdate {
         node: NodeId(node),
@@ -208,7 +208,7 @@ fn others_change_only_themselves() {
 
 // A second host presents a token that is already used.
 #[test]
-fn a_token_admits_exactly_one() {
+fn token_admits_exactly_one_node() {
     let mut fleet = Fleet::new();
     fleet.done(create(9, &[Role::Node]));
     let joined = fleet.done(enrol(9, enrolment("web-2", 9, None)));
@@ -231,7 +231,7 @@ fn a_token_admits_exactly_one() {
 }
 
 #[test]
-fn a_token_that_was_made_for_a_name_admits_no_other() {
+fn token_bound_to_a_name_rejects_other_names() {
     let mut fleet = Fleet::new();
     let create_for = |token: u64, text: &str| Action::TokenCreateFor {
         token: TokenId(token),
@@ -268,7 +268,7 @@ fn tokens_end() {
 }
 
 #[test]
-fn tokens_have_bounds() {
+fn validates_token_lifetime_roles_and_id() {
     let mut fleet = Fleet::new();
     let token = |expires, roles: &[Role]| Action::TokenCreate {
         token: TokenId(9),
@@ -285,7 +285,7 @@ fn tokens_have_bounds() {
 }
 
 #[test]
-fn open_tokens_are_bounded_and_ended_ones_forgotten() {
+fn open_tokens_are_limited_and_closed_tokens_are_pruned() {
     let mut fleet = Fleet::new();
     for token in 0..TOKENS_OPEN_MAX as u64 {
         fleet.quick(create(1_000 + token, &[Role::Node]));
@@ -304,7 +304,7 @@ fn open_tokens_are_bounded_and_ended_ones_forgotten() {
 
 // RP-8
 #[test]
-fn newcomers_bring_a_name_a_key_and_an_address_of_their_own() {
+fn joining_node_needs_a_unique_name_key_and_address() {
     let mut fleet = Fleet::new();
     fleet.done(create(9, &[Role::Relay]));
     let mut code = |text, key, advertised| fleet.code(enrol(9, enrolment(text, key, advertised)));
@@ -324,7 +324,7 @@ fn newcomers_bring_a_name_a_key_and_an_address_of_their_own() {
 
 // The hosts that the operator configured take precedence over addresses.
 #[test]
-fn hosts_behind_one_address_are_told_apart_by_name() {
+fn hosts_that_share_an_ip_address_are_distinguished_by_name() {
     let mut fleet = Fleet::new();
     let at = |host: &str| FailureDomain { host: Some(name(host)), ..FailureDomain::default() };
     let describe = |node, address: &str, host| Action::NodeUpdate {
@@ -341,7 +341,7 @@ fn hosts_behind_one_address_are_told_apart_by_name() {
 }
 
 #[test]
-fn a_new_address_is_pending_again() {
+fn changing_a_relay_address_makes_the_relay_pending_again() {
     let mut fleet = Fleet::new();
     let verified = |ready| Action::RelayVerified { relay: NodeId(2), ready, reason: "2 of 2 nodes".to_owned() };
     fleet.done(verified(true));
@@ -389,7 +389,7 @@ fn a_new_address_is_pending_again() {
 
 // The end of each drain is recorded once, with an audit line unless it is known that nothing was dropped.
 #[test]
-fn the_end_of_a_drain_is_settled_once() {
+fn drain_completion_is_recorded_once() {
     let mut fleet = Fleet::new();
     let relay = NodeId(2);
     for (flows, line) in [(Some(0), None), (Some(1), Some("it cuts 1 flow on 1 circuit")), (None, Some("was not seen"))]
@@ -438,14 +438,14 @@ fn links_connect_existing_nodes() {
 }
 
 #[test]
-fn the_only_control_node_is_told_so_before_its_links() {
+fn removal_reports_last_control_node_error_before_link_errors() {
     let mut fleet = Fleet::new();
     fleet.done(link("db", spec(&[(FIRST.0, "127.0.0.1:5432")], 4)));
     assert_eq!(fleet.code(Action::NodeRemove { node: FIRST }), code::LAST_CONTROL);
 }
 
 #[test]
-fn a_node_with_links_stays() {
+fn rejects_removing_a_node_that_has_links() {
     let mut fleet = Fleet::new();
     fleet.done(link("db", spec(&[(3, "127.0.0.1:5432")], 4)));
     for (node, advice) in [(3, "postroad link remove db"), (4, "postroad link set db --to NODE")] {
@@ -525,7 +525,7 @@ fn balancers_route_to_databases_and_run_on_existing_nodes() {
 }
 
 #[test]
-fn epochs_of_listed_databases_are_raised_by_those_who_balance_them() {
+fn only_nodes_that_run_a_balancer_can_raise_its_database_epochs() {
     let mut fleet = Fleet::new();
     fleet.done(balancer_add("orders", balanced(&[("a", "a:1")], &[3])));
     let raise = |listed: &str, epoch| {
@@ -579,7 +579,7 @@ fn a_retargeted_link_has_a_new_generation() {
 
 // The spread ranges from 1 to 8. Changing it does not affect the route or the grants.
 #[test]
-fn a_link_has_a_spread_within_its_bounds() {
+fn link_spread_must_be_within_bounds() {
     let mut fleet = Fleet::new();
     let add = |name: &str, spread| link(name, LinkSpec { spread, ..spec(&[(3, "127.0.0.1:5432")], 4) });
     for spread in [0, 9, 255] {
@@ -649,7 +649,7 @@ fn time_goes_back_only_on_request() {
 }
 
 #[test]
-fn the_last_right_to_sign_stays() {
+fn rejects_removing_the_last_issuer() {
     let mut fleet = Fleet::new();
     assert_eq!(fleet.code(Action::IssuerRemove { node: FIRST }), code::LAST_CONTROL);
     assert_eq!(fleet.code(Action::NodeRemove { node: FIRST }), code::LAST_CONTROL);
@@ -684,7 +684,7 @@ fn control_nodes_are_bounded() {
 }
 
 #[test]
-fn settings_stay_in_bounds_and_defaults_are_not_kept() {
+fn settings_are_range_checked_and_defaults_are_not_stored() {
     let mut fleet = Fleet::new();
     fleet.at = START + HOUR;
     let set = |setting| Action::SettingSet { setting };
@@ -718,7 +718,7 @@ fn a_lease_renewal_renews_grants_only_when_they_are_old() {
 }
 
 #[test]
-fn the_audit_is_bounded() {
+fn audit_log_is_bounded() {
     let mut fleet = Fleet::new();
     for number in 0..AUDIT_LINES_MAX as u64 + 5 {
         let draining = number % 2 == 0;
@@ -754,7 +754,7 @@ fn console_actions_are_audited_with_their_author_and_bounded_for_other_nodes() {
 }
 
 #[test]
-fn nodes_cannot_push_out_the_audit_of_others_whatever_they_change() {
+fn node_cannot_evict_the_audit_entries_of_other_nodes() {
     let mut fleet = Fleet::new();
     let others = fleet.state.audit.clone();
     let moved = |node, number: u64| {
@@ -858,7 +858,7 @@ fn a_snapshot_has_what_its_recipient_needs() {
 }
 
 #[test]
-fn renewing_a_lease_leaves_the_content_alone() {
+fn lease_renewal_does_not_change_snapshot_content() {
     let mut fleet = Fleet::new();
     fleet.done(link("db", spec(&[(3, "127.0.0.1:5432")], 4)));
     let bytes = |state: &ClusterState| {
@@ -1041,7 +1041,7 @@ proptest! {
     // A rejected command leaves the state byte for byte identical. An accepted command leaves it consistent, decodable
     // and no older. The same commands produce the same state.
     #[test]
-    fn refused_commands_change_nothing_and_others_keep_the_state_sound(
+    fn rejected_commands_change_nothing_and_accepted_commands_preserve_invariants(
         commands in prop::collection::vec((any_action(), any_node(), 0_u64..3, 0_u64..1_000), 1..60),
     ) {
         let mut fleet = Fleet::new();
@@ -1096,7 +1096,7 @@ impl Fleet {
 
 // Control nodes of release 0.1.0 apply the same log, so exceeding their limits requires level 2.
 #[test]
-fn workloads_have_limits_by_level() {
+fn workload_limits_depend_on_the_format_level() {
     let sized = |replicas: u32, variables: usize, bytes: usize| {
         let mut spec = WorkloadSpec { port: None, ..*workload(1, &[], &[]) };
         spec.policy.replicas = replicas;
@@ -1128,7 +1128,7 @@ fn workloads_have_limits_by_level() {
 
 // Otherwise, a client of one would reach the other.
 #[test]
-fn workloads_and_links_share_no_port() {
+fn workloads_and_links_cannot_share_a_port() {
     let mut fleet = Fleet::with_workloads();
     fleet.done(link("db", spec(&[(3, "127.0.0.1:5432")], 4)));
     fleet.done(workload_add("api", workload(8080, &[4], &[(3, "127.0.0.1:9000")])));
@@ -1141,7 +1141,7 @@ fn workloads_and_links_share_no_port() {
 }
 
 #[test]
-fn http_routes_are_typed_and_travel_in_a_link_at_level_1() {
+fn http_routes_are_typed_and_encoded_as_a_link_at_level_1() {
     let mut fleet = Fleet::with_workloads();
     let text = "https://example.org/shop http://*";
     fleet.done(workload_add("shop", workload(8080, &[4], &[(3, text)])));
@@ -1190,7 +1190,7 @@ fn the_links_of_a_workload_follow_its_consumers() {
 }
 
 #[test]
-fn the_level_rises_by_one_for_known_members_and_never_falls() {
+fn format_level_rises_one_step_for_known_members_and_never_falls() {
     let mut fleet = Fleet::new();
     fleet.state.level = Level(1);
     let raise = |level, last| Action::LevelRaise { level: Level(level), last_node: NodeId(last) };
@@ -1216,7 +1216,7 @@ fn the_level_rises_by_one_for_known_members_and_never_falls() {
 }
 
 #[test]
-fn each_limit_on_the_number_of_workloads_is_named() {
+fn workload_count_errors_report_the_exceeded_limit() {
     use crate::workload::limits::{LEASED_MAX, WORKLOADS_MAX, level_1};
     let add = |number: usize, replicas: u32| {
         let mut spec = WorkloadSpec { port: None, ..*workload(1, &[], &[]) };

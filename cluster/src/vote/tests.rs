@@ -61,7 +61,7 @@ impl Mesh {
 const ALL: [usize; 12] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11];
 
 #[test]
-fn a_run_of_failures_is_a_claim_and_less_is_none() {
+fn only_consecutive_probe_failures_count_as_a_miss() {
     let rules = Rules::every(PERIOD);
     let probes = |list: &[(bool, u64)]| -> Vec<Probe> {
         list.iter().map(|(answered, age)| Probe { answered: *answered, age: seconds(*age) }).collect()
@@ -111,7 +111,7 @@ fn only_a_quorum_of_independent_probers_hides_a_server() {
 
 // A compromised prober has one vote, whatever failure domain it claims.
 #[test]
-fn no_prober_takes_a_voice_from_another() {
+fn prober_cannot_cancel_another_vote_by_claiming_its_failure_domain() {
     for (domain, links_domains) in [(3, false), (0, false), (1, false), (3, true)] {
         let mut mesh = Mesh::new(&[0; 5]);
         mesh.say(&[0, 1, 2], &[4], Opinion::Missed);
@@ -126,8 +126,8 @@ fn no_prober_takes_a_voice_from_another() {
     }
 }
 
-// MH-16, with `only_a_quorum_of_independent_probers_hides_a_server`, `a_run_of_failures_is_a_claim_and_less_is_none`
-// and `no_wall_clock_counts`.
+// MH-16, with `only_a_quorum_of_independent_probers_hides_a_server`, `only_consecutive_probe_failures_count_as_a_miss`
+// and `wall_clock_skew_does_not_affect_verdicts`.
 #[test]
 fn the_last_two_probers_decide_if_they_reach_each_other() {
     type Case = (&'static str, fn(&mut Mesh), bool);
@@ -157,7 +157,7 @@ fn the_last_two_probers_decide_if_they_reach_each_other() {
 
 // Each survivor misses half of its neighbors, and they agree.
 #[test]
-fn all_servers_of_a_dead_site_get_their_verdict() {
+fn all_servers_of_a_dead_site_are_hidden() {
     let mut mesh = Mesh::new(&[0, 0, 0, 0, 0, 1, 1, 1, 1, 1]);
     mesh.say(&ALL, &[0, 1, 2, 3, 4], Opinion::Missed);
     mesh.silence(&[0, 1, 2, 3, 4]);
@@ -167,7 +167,7 @@ fn all_servers_of_a_dead_site_get_their_verdict() {
 
 // They count as one vote, and their claims about other servers are contradicted.
 #[test]
-fn servers_behind_a_dead_uplink_hide_nobody() {
+fn probers_behind_a_dead_uplink_cannot_hide_other_servers() {
     let mut mesh = Mesh::new(&[0, 0, 1, 1, 2, 2]);
     for at in 0..3 {
         (mesh.probers[at].domain, mesh.subjects[at].related) = (Some(0), [0].into());
@@ -178,10 +178,10 @@ fn servers_behind_a_dead_uplink_hide_nobody() {
 }
 
 // A prober that reaches no server, or whose probes were late, hides no server. MH-12, with
-// `all_servers_of_a_dead_site_get_their_verdict`, `a_prober_that_loses_most_of_its_probes_marks_nobody` and
-// `a_prober_that_was_stopped_says_that_it_is_late`.
+// `all_servers_of_a_dead_site_are_hidden`, `prober_that_loses_most_probes_marks_no_servers` and
+// `paused_prober_reports_that_it_is_late`.
 #[test]
-fn the_claims_of_a_sick_prober_do_not_count() {
+fn votes_of_a_faulty_prober_are_discarded() {
     let mut mesh = Mesh::new(&[0, 0, 0, 1, 1, 1]);
     mesh.say(&[0], &ALL, Opinion::Missed);
     mesh.say(&[1], &[2], Opinion::Missed);
@@ -194,7 +194,7 @@ fn the_claims_of_a_sick_prober_do_not_count() {
 
 // MH-13: one zone that cannot reach a server is enough, even if all other zones can.
 #[test]
-fn a_zone_that_blocks_a_server_is_named() {
+fn reports_the_zone_that_blocks_a_server() {
     let mut mesh = Mesh::new(&[0, 0, 0, 0, 1, 1, 1, 1, 2, 2, 2, 2]);
     mesh.say(&[0, 1, 2, 3], &[5], Opinion::Missed);
     let finding = &mesh.judge().findings[5];
@@ -229,7 +229,7 @@ fn a_verdict_lasts_until_its_accusers_reach_the_server() {
 // One checker is enough to block a server, two that disagree block nothing, and a checker that reaches too few servers
 // is suspended.
 #[test]
-fn a_checker_that_misses_a_server_blocks_it() {
+fn server_is_blocked_if_a_checker_cannot_reach_it() {
     let mut mesh = Mesh::new(&[0, 0, 0, 0, 0]);
     mesh.probers[0].is_checker = true;
     mesh.subjects[0].is_checker = true;
@@ -247,7 +247,7 @@ fn a_checker_that_misses_a_server_blocks_it() {
 }
 
 #[test]
-fn a_block_ends_when_its_checker_is_suspended_and_outlasts_its_silence() {
+fn block_is_lifted_if_the_checker_is_suspended_but_not_if_it_is_unresponsive() {
     type Case = (&'static str, fn(&mut Mesh), bool);
     let cases: [Case; 6] = [
         ("it is silent", |mesh| mesh.silence(&[0]), true),
@@ -276,7 +276,7 @@ fn a_block_ends_when_its_checker_is_suspended_and_outlasts_its_silence() {
 
 // The result does not depend on the order of the servers, and one prober alone never hides a server.
 #[test]
-fn no_pattern_of_opinions_hides_a_server_on_one_word() {
+fn single_prober_can_never_hide_a_server() {
     const SAID: [Opinion; 2] = [Opinion::Missed, Opinion::Reached];
     for zones in [[0, 0, 0, 0], [0, 0, 1, 1], [0, 1, 2, 3]] {
         for pattern in 0_u32..1 << 12 {

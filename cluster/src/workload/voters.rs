@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_share_no_host_where_there_are_others() {
+    fn voters_are_on_distinct_hosts_when_possible() {
         assert_eq!(chosen("aabz", 0, choose), [1, 4, 3], "another zone comes first, then another host");
         assert_eq!(chosen("aab", 0, choose), [1, 3, 2], "two on one host are better than too few");
         assert_eq!(chosen("aa", 0, choose), [1, 2]);

@@ -292,7 +292,7 @@ mod tests {
     use crate::{Databases, WriteMode, testing::MemoryDisk};
 
     #[test]
-    fn a_file_of_a_later_release_names_that_release_and_no_file_is_changed() {
+    fn file_from_a_newer_release_is_rejected_with_its_version_and_left_unchanged() {
         let kinds = [Kind::Log, Kind::State, Kind::Node];
         for kind in kinds {
             let disk = MemoryDisk::default();

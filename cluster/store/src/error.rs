@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_closed_database_shows_its_cause_in_a_shortened_reason() {
+    fn closed_database_error_keeps_its_cause_when_truncated() {
         let reason = "cannot write: No space left on device (os error 28)".to_owned();
         let error = StoreError::Closed { file: "log.redb", reason };
         let restarts = "gave up after 5 restarts in 60 s: ".repeat(4);

@@ -66,7 +66,7 @@ fn expect(rows: Vec<(Event, Vec<Effect>)>) {
 }
 
 #[test]
-fn an_errand_runs_once_between_two_rounds_of_tidying() {
+fn job_runs_once_with_cleanup_before_and_after() {
     expect(vec![
         (view(Some(backup())), vec![publish(BACKUP, ErrandState::Waiting)]),
         (TIDIED, vec![Effect::Start { errand: backup() }, publish(BACKUP, ErrandState::Opening)]),
@@ -79,7 +79,7 @@ fn an_errand_runs_once_between_two_rounds_of_tidying() {
 }
 
 #[test]
-fn a_restore_writes_only_when_the_view_allows_it_and_is_tidied_up_after_a_cancel() {
+fn restore_writes_only_when_allowed_and_is_cleaned_up_after_cancel() {
     expect(vec![
         (TIDIED, vec![RESTS]),
         (
@@ -96,7 +96,7 @@ fn a_restore_writes_only_when_the_view_allows_it_and_is_tidied_up_after_a_cancel
 }
 
 #[test]
-fn after_a_restart_a_restore_is_undone_and_begins_again() {
+fn restore_is_undone_and_started_again_after_a_restart() {
     let start = Effect::Start { errand: restore(true) };
     expect(vec![
         (view(Some(restore(true))), vec![publish(RESTORE, ErrandState::Waiting)]),
@@ -105,7 +105,7 @@ fn after_a_restart_a_restore_is_undone_and_begins_again() {
 }
 
 #[test]
-fn the_result_of_a_replaced_errand_does_not_count_for_the_next() {
+fn result_of_a_replaced_job_is_ignored() {
     expect(vec![
         (TIDIED, vec![RESTS]),
         (view(Some(backup())), vec![Effect::Start { errand: backup() }, publish(BACKUP, ErrandState::Opening)]),
@@ -116,7 +116,7 @@ fn the_result_of_a_replaced_errand_does_not_count_for_the_next() {
 }
 
 #[test]
-fn a_release_makes_tidying_due_even_while_that_runs() {
+fn release_schedules_another_cleanup_even_during_a_cleanup() {
     let release = |taken| Event::ViewChanged { errand: None, released: vec![WallTime(taken)] };
     expect(vec![
         (release(5), vec![]),
@@ -128,7 +128,7 @@ fn a_release_makes_tidying_due_even_while_that_runs() {
 }
 
 #[test]
-fn tidying_that_fails_is_reported_and_repeated_within_a_second() {
+fn failed_cleanup_is_reported_and_retried_within_a_second() {
     let mut archivist = started();
     let trouble = Some("the disk is full".to_owned());
     let effects = on(&mut archivist, Event::Tidied { failure: trouble.clone() });

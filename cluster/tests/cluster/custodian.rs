@@ -181,7 +181,7 @@ fn after(custodian: &Custodian, event: Event) -> (Custodian, Vec<Effect>) {
 }
 
 #[test]
-fn each_transition_leads_to_its_state_and_level_3_holds_that_state() {
+fn each_transition_reaches_the_expected_state_and_encodes_at_level_3() {
     let see = |view: DataView| Event::ViewChanged { view: Some(Box::new(view)) };
     let end = |outcome: Outcome| Event::JobEnded { outcome };
     let no_move = see(view(|_| {}));
@@ -234,7 +234,7 @@ fn each_transition_leads_to_its_state_and_level_3_holds_that_state() {
 }
 
 #[test]
-fn a_host_makes_its_record_fit_the_view_or_says_why_it_cannot() {
+fn host_reconciles_its_record_with_the_view_or_reports_why_it_cannot() {
     use TroubleKind::{Lost, Occupied, Superseded};
     let (moved, promoted) = (Origin::Moved(LAST), Origin::Promoted(LAST));
     let (plain, first) = (view(|_| {}), view(|it| it.is_recorded = false));
@@ -288,7 +288,7 @@ fn a_host_makes_its_record_fit_the_view_or_says_why_it_cannot() {
 }
 
 #[test]
-fn a_new_root_is_copied_at_once_and_ends_a_copy_that_lacks_it() {
+fn new_root_is_copied_immediately_and_cancels_a_copy_without_it() {
     let (mut host, mut more) = (Host::owner(), view(|_| {}));
     more.roots.push(DataRoot::Volume("uploads".to_owned()));
     host.see(more.clone());
@@ -300,7 +300,7 @@ fn a_new_root_is_copied_at_once_and_ends_a_copy_that_lacks_it() {
 }
 
 #[test]
-fn a_copy_that_lacks_a_new_root_does_not_delay_the_next_one() {
+fn copy_without_a_new_root_does_not_delay_the_next_copy() {
     let mut more = view(|_| {});
     more.roots.push(DataRoot::Volume("uploads".to_owned()));
     let sending = || {
@@ -325,7 +325,7 @@ fn a_copy_that_lacks_a_new_root_does_not_delay_the_next_one() {
 }
 
 #[test]
-fn only_an_undoubted_owner_with_its_own_roots_starts() {
+fn only_a_confirmed_owner_with_all_its_roots_may_start() {
     let mut more_roots = view(|_| {});
     more_roots.roots.push(DataRoot::Volume("uploads".to_owned()));
     let cases = [
@@ -348,7 +348,7 @@ fn only_an_undoubted_owner_with_its_own_roots_starts() {
 }
 
 #[test]
-fn without_a_view_only_this_workloads_record_of_another_owner_forbids_a_start() {
+fn without_a_view_only_a_non_owner_record_of_this_workload_blocks_a_start() {
     let earlier = Recorded { added: Version(1), ..STANDBY };
     let former = record(10, DataRole::Replaced);
     for (record, expected) in
@@ -360,7 +360,7 @@ fn without_a_view_only_this_workloads_record_of_another_owner_forbids_a_start() 
 }
 
 #[test]
-fn a_record_that_cannot_be_read_is_reported_except_to_a_leader_that_would_take_it_for_none() {
+fn unreadable_record_is_reported_unless_ownership_is_uncertain() {
     for is_doubted in [false, true] {
         let (mut custodian, view) = (Custodian::new(A), view(|it| it.is_doubted = is_doubted));
         let outcome = Outcome::Failed { kind: TroubleKind::Lost, reason: "why".to_owned() };
@@ -374,7 +374,7 @@ fn a_record_that_cannot_be_read_is_reported_except_to_a_leader_that_would_take_i
 }
 
 #[test]
-fn roots_that_were_replaced_bar_starts_and_copies_until_they_are_back() {
+fn replaced_roots_block_starts_and_copies_until_they_return() {
     let mut host = Host::owner();
     host.on(Event::CheckFailed { kind: TroubleKind::Lost, reason: "why".to_owned() });
     for _ in 0..12 {
@@ -389,7 +389,7 @@ fn roots_that_were_replaced_bar_starts_and_copies_until_they_are_back() {
 }
 
 #[test]
-fn copies_keep_their_interval_across_a_restart_and_a_new_receiver_gets_one_at_once() {
+fn copy_interval_survives_a_restart_and_a_new_standby_gets_a_copy_immediately() {
     let two_minutes_ago = START.before(Duration::from_mins(2));
     let mut host = Host::new(A, Some(view(|_| {})), Some(with_copy(OWNER, two_minutes_ago, None)));
     host.done(host.record);
@@ -406,7 +406,7 @@ fn copies_keep_their_interval_across_a_restart_and_a_new_receiver_gets_one_at_on
 }
 
 #[test]
-fn after_a_restart_a_standby_that_is_newer_than_the_last_copy_gets_one_at_once() {
+fn after_restart_a_standby_added_since_the_last_copy_gets_a_copy_immediately() {
     let taken = START.before(Duration::from_mins(2));
     let cases = [
         ("it was named before the copy", START.before(Duration::from_mins(3)), None),
@@ -432,7 +432,7 @@ fn one_copy_a_day_is_thorough() {
 }
 
 #[test]
-fn failed_copies_wait_longer_each_time_and_never_stop_the_owner() {
+fn failed_copies_back_off_and_never_stop_the_owner() {
     let mut host = Host::owner();
     host.wait();
     let waits = [0; 12].map(|_| {
@@ -450,7 +450,7 @@ fn failed_copies_wait_longer_each_time_and_never_stop_the_owner() {
 }
 
 #[test]
-fn a_move_replaces_a_copy_and_sends_its_rest_only_during_the_stop() {
+fn move_cancels_a_running_copy_and_sends_the_final_changes_only_during_the_stop() {
     let mut host = Host::owner();
     host.wait();
     assert!(host.see(at_step(ChangeStep::Copying)).contains(&Effect::CancelJob));
@@ -469,7 +469,7 @@ fn a_move_replaces_a_copy_and_sends_its_rest_only_during_the_stop() {
 }
 
 #[test]
-fn a_move_that_has_lost_its_session_fails_and_one_that_is_cancelled_drops_it() {
+fn move_fails_if_its_session_is_lost_and_cancel_drops_the_session() {
     let failed = Some((TroubleKind::Failed, Some(MOVE)));
     let mut restarted = Host::new(A, Some(at_step(ChangeStep::Stopping)), Some(OWNER));
     restarted.done(Some(OWNER));
@@ -500,7 +500,7 @@ fn a_move_that_has_lost_its_session_fails_and_one_that_is_cancelled_drops_it() {
 }
 
 #[test]
-fn a_standby_takes_copies_only_from_the_owner_and_fencing_cuts_one() {
+fn standby_accepts_copies_only_from_the_owner_and_fencing_aborts_a_copy() {
     let mut host = Host::new(B, Some(view(|_| {})), Some(STANDBY));
     host.on(Event::Offered { from: A });
     assert!(host.fail(TroubleKind::Occupied).iter().any(|effect| matches!(effect, Effect::RefuseOffer { .. })));
@@ -523,7 +523,7 @@ fn a_standby_takes_copies_only_from_the_owner_and_fencing_cuts_one() {
 }
 
 #[test]
-fn a_discard_is_done_once_and_reported_while_it_is_ordered() {
+fn discard_runs_once_and_is_reported_while_requested() {
     let discarding = view(|it| (it.standby, it.discarding) = (None, [B].into()));
     let mut host = Host::new(B, Some(discarding.clone()), Some(STANDBY));
     for _ in 0..2 {

@@ -1257,7 +1257,7 @@ fn updates(golden: &mut Golden) {
 }
 
 #[test]
-fn every_message_keeps_its_bytes() {
+fn message_encodings_are_stable() {
     let mut golden = Golden::new();
     commands(&mut golden);
     health(&mut golden);
@@ -1282,7 +1282,7 @@ fn every_message_keeps_its_bytes() {
 }
 
 #[test]
-fn a_message_that_was_cut_is_refused() {
+fn rejects_truncated_messages() {
     let lines: Vec<_> =
         FILE.lines().filter(|line| line.starts_with("session.node.request.") && !line.contains('@')).collect();
     assert_eq!(lines.len(), 15);

@@ -117,7 +117,7 @@ fn add(text: &str, spec: ServerSpec) -> Action {
 }
 
 #[test]
-fn a_server_that_nobody_could_probe_is_refused() {
+fn rejects_servers_that_cannot_be_probed() {
     let good = || server("fra.example.com:443");
     let on = |node| ServerSpec { node: Some(NodeId(node)), ..good() };
     let probe =
@@ -153,7 +153,7 @@ fn a_server_that_nobody_could_probe_is_refused() {
 }
 
 #[test]
-fn a_server_has_many_routes_within_the_limit_of_all() {
+fn server_may_have_many_routes_up_to_the_cluster_wide_limit() {
     let sites = |count| ServerSpec { routes: (0..count).map(|at| name(&format!("r-{at}"))).collect(), ..server("a:1") };
     let mut fleet = Fleet::new();
     for number in 0..ROUTE_ENTRIES_MAX / 200 {
@@ -169,7 +169,7 @@ fn a_server_has_many_routes_within_the_limit_of_all() {
 
 // MH-20, MH-21: unhealthy servers are removed from their routes, marked servers come last, and a route is never empty.
 #[test]
-fn a_route_serves_the_best_that_there_is() {
+fn route_serves_the_healthiest_available_servers() {
     let mut fleet = Fleet::new();
     for text in ["ams", "fra", "nyc"] {
         fleet.done(add(text, server(&format!("{text}:443"))));
@@ -209,7 +209,7 @@ fn a_route_serves_the_best_that_there_is() {
 
 // Each change is an event with its evidence. A flapping server can only fill a limited share of the audit log.
 #[test]
-fn verdicts_are_events_and_leave_room_for_what_people_did() {
+fn verdicts_are_logged_as_events_and_do_not_evict_operator_audit_entries() {
     let mut fleet = Fleet::new();
     fleet.done(add("fra", server("fra:443")));
     for round in 0..EVENTS_MAX {

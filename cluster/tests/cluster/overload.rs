@@ -45,14 +45,14 @@ fn a_node_is_late_only_if_most_of_its_last_pings_are() {
 }
 
 #[test]
-fn a_grace_ends_when_no_ping_is_answered_any_more() {
+fn grace_period_expires_without_ping_responses() {
     let (lateness, ends) = (after_pings(&[100; 7]), START.saturating_add(LATENESS_VALID_FOR));
     assert_eq!(lateness.grace(MonotonicTime(ends.0 - 1)), ms(400));
     assert_eq!(lateness.grace(ends), Duration::ZERO);
 }
 
 #[test]
-fn a_path_that_has_become_longer_is_late_for_a_minute_at_most() {
+fn higher_path_latency_counts_as_lateness_for_at_most_a_minute() {
     let mut base = BaseRoundTrip::new(START, ms(50));
     // For each ping: its time in seconds, its round trip, and how much of that was queueing delay.
     let pings = [(1, 50, 0), (2, 80, 30), (3, 40, 0), (4, 50, 10), (30, 140, 100), (59, 140, 100), (60, 140, 0)];
@@ -63,7 +63,7 @@ fn a_path_that_has_become_longer_is_late_for_a_minute_at_most() {
 }
 
 #[test]
-fn retries_below_the_bound_keep_their_waits() {
+fn retries_below_the_rate_limit_keep_their_delays() {
     let mut retries = Retries::default();
     for wait in [ms(0), ms(237), ms(15_000)] {
         for _ in 0..RETRIES_PER_SLOT {
@@ -73,7 +73,7 @@ fn retries_below_the_bound_keep_their_waits() {
 }
 
 #[test]
-fn a_node_spreads_its_retries_and_makes_fewer_when_it_is_late() {
+fn retries_are_spread_out_and_slow_down_when_node_is_late() {
     for (grace, per_slot) in [(Duration::ZERO, RETRIES_PER_SLOT), (ms(400), 2)] {
         let mut retries = Retries::default();
         for number in 0..500 {
@@ -84,7 +84,7 @@ fn a_node_spreads_its_retries_and_makes_fewer_when_it_is_late() {
 }
 
 #[test]
-fn retries_that_are_due_together_share_the_bound_whenever_they_were_planned() {
+fn retries_due_at_the_same_time_share_one_rate_limit() {
     let mut retries = Retries::default();
     for _ in 0..RETRIES_PER_SLOT {
         retries.plan(START, ms(1_000), Duration::ZERO);
@@ -95,7 +95,7 @@ fn retries_that_are_due_together_share_the_bound_whenever_they_were_planned() {
 }
 
 #[test]
-fn the_bound_delays_no_retry_beyond_a_limit_and_leaves_no_debt() {
+fn retry_delay_is_capped_and_leaves_no_backlog() {
     let (mut retries, wait, grace) = (Retries::default(), ms(200), ms(400));
     let longest = (0..1_500).map(|_| retries.plan(START, wait, grace)).max();
     assert_eq!(longest, Some(wait + grace + RETRY_DELAY_MAX));

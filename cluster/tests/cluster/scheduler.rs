@@ -101,7 +101,7 @@ impl Leader {
 }
 
 #[test]
-fn a_backup_is_due_at_night_on_request_and_after_a_growing_wait() {
+fn backup_is_due_nightly_on_request_and_after_backoff() {
     for (what, log, since, expected) in [
         ("the first night", BackupLog::default(), 60, minute(120)),
         ("data that came after the night", BackupLog::default(), 180, minute(1_440 + 120)),
@@ -118,7 +118,7 @@ fn a_backup_is_due_at_night_on_request_and_after_a_growing_wait() {
 }
 
 #[test]
-fn backups_begin_one_on_each_host_and_four_at_most() {
+fn starts_at_most_one_backup_per_host_and_four_in_total() {
     let begin = |workloads: &[&str]| propose(workloads, &BackupStep::Begun);
     let five_hosts = ["a", "b", "c", "d", "e"].into_iter().zip(1..).map(|(text, host)| (text, due_on(host))).collect();
     let without_password = Subject { has_password: false, ..due_on(1) };
@@ -138,7 +138,7 @@ fn backups_begin_one_on_each_host_and_four_at_most() {
 }
 
 #[test]
-fn only_a_leader_acts_and_it_makes_up_for_a_missed_night_once() {
+fn only_leader_starts_backups_and_catches_up_on_missed_night_once() {
     let mut leader = Leader::new();
     leader.on(Event::LeadershipChanged { is_leader: false });
     leader.on(state(vec![("shop", Subject { log: succeeded(0), ..due_on(1) })]));
@@ -155,7 +155,7 @@ fn only_a_leader_acts_and_it_makes_up_for_a_missed_night_once() {
 }
 
 #[test]
-fn a_node_is_believed_only_about_its_own_run() {
+fn accepts_reports_only_about_the_nodes_own_backup_run() {
     let done = || ErrandState::BackedUp(Ok(MadeBackup::default()));
     let ended = || propose(&["shop"], &BackupStep::Ended { run: RUN, result: Ok(MadeBackup::default()) });
     for (standby, event, expected) in [
@@ -175,7 +175,7 @@ fn a_node_is_believed_only_about_its_own_run() {
 }
 
 #[test]
-fn a_run_fails_after_a_minute_of_silence_which_a_new_leader_counts_anew() {
+fn backup_times_out_after_a_minute_and_new_leader_restarts_the_timeout() {
     let mut leader = Leader::new();
     leader.on(state(vec![("shop", running(None))]));
     assert!(leader.wait(59).is_empty());

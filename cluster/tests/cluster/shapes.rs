@@ -144,7 +144,7 @@ fn released_levels_keep_their_shapes() {
 
 /// Such a field would never be written.
 #[test]
-fn no_field_waits_for_a_level_that_does_not_exist() {
+fn no_field_requires_a_nonexistent_level() {
     let waiting = shapes(Level::NEWEST).with_later_fields;
     assert!(waiting.is_empty(), "{waiting:?}: add the level to FIRST_RELEASES");
     let earlier = shapes(Level::FIRST).with_later_fields;

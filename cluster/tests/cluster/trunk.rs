@@ -24,7 +24,7 @@ fn check(case: &str, demand: &mut Demand, reads: &[Read]) {
 }
 
 #[test]
-fn only_several_busy_flows_earn_a_trunk() {
+fn trunk_requires_several_busy_flows() {
     let cases: [(&str, &[Read]); 5] = [
         ("one flow", &[(0, 4, 900, false), (1, 4, 900, false), (2, 4, 9_000, false)]),
         ("two flows", &[(0, 0, 500, false), (1, 4, 499, false), (2, 0, 1, true)]),
@@ -41,7 +41,7 @@ fn only_several_busy_flows_earn_a_trunk() {
 }
 
 #[test]
-fn flows_that_got_no_trunk_pause_for_longer_each_time() {
+fn failed_trunk_attempts_back_off() {
     let mut demand = Demand::default();
     demand.pause(at(0));
     let reads = [(1, 4, 900, false), (999, 8, 900, false), (1_000, 4, 900, false), (1_001, 8, 900, true)];
@@ -53,7 +53,7 @@ fn flows_that_got_no_trunk_pause_for_longer_each_time() {
 
 // Nodes of other releases read this encoding, and `golden.txt` does not cover it.
 #[test]
-fn a_piece_keeps_its_bytes() {
+fn piece_encoding_is_stable() {
     let cases = [
         (
             Piece { flow: 4, offset: 0x0102, bytes: 0x03_0405 },
@@ -68,7 +68,7 @@ fn a_piece_keeps_its_bytes() {
 }
 
 #[test]
-fn a_notice_keeps_its_bytes_and_an_unknown_one_is_a_violation() {
+fn notice_encoding_is_stable_and_invalid_notices_are_rejected() {
     let cases = [
         (Notice::Arrived(0x0102), [1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2]),
         (Notice::Taken { flow: 0x0304, weight: 5 }, [2, 0, 0, 0, 0, 0, 0, 3, 4, 0, 0, 0, 0, 0, 0, 0, 5]),

@@ -230,12 +230,12 @@ impl Bench {
     }
 }
 
-// RP-42, together with `a_run_that_stops_releases_its_own_drain_and_leaves_an_operators`,
+// RP-42, together with `stopped_run_cancels_its_own_drain_but_not_the_operators`,
 // `fleets_of_every_shape_are_updated_in_order_and_keep_their_flows`,
 // `an_absent_node_is_skipped_and_offered_the_update_when_it_is_back` and
-// `the_command_follows_an_update_through_its_own_node_and_a_connection_stays_open`.
+// `command_tracks_update_across_own_node_reload_and_connection_stays_open`.
 #[test]
-fn a_relay_waits_half_an_hour_for_its_flows_and_their_cut_is_audited() {
+fn relay_drains_for_30_minutes_and_disconnected_flows_are_audited() {
     let mut bench = Bench::started();
     bench.load(FRA);
     bench.until(FRA, Phase::Draining);
@@ -253,7 +253,7 @@ fn a_relay_waits_half_an_hour_for_its_flows_and_their_cut_is_audited() {
 }
 
 #[test]
-fn a_run_that_stops_releases_its_own_drain_and_leaves_an_operators() {
+fn stopped_run_cancels_its_own_drain_but_not_the_operators() {
     for stop in [UpdateAction::Pause, UpdateAction::Abandon] {
         for is_operators in [false, true] {
             let mut bench = Bench::started();
@@ -278,7 +278,7 @@ fn a_run_that_stops_releases_its_own_drain_and_leaves_an_operators() {
 }
 
 #[test]
-fn a_paused_run_follows_a_replacement_to_its_end() {
+fn paused_run_finishes_the_replacement_in_progress() {
     let mut bench = Bench::started();
     bench.until(FRA, Phase::Replacing);
     bench.act(UpdateAction::Pause).unwrap();
@@ -299,7 +299,7 @@ fn a_paused_run_follows_a_replacement_to_its_end() {
 
 // RP-37
 #[test]
-fn a_local_relay_is_drained_only_if_its_flows_can_move_and_otherwise_says_why() {
+fn local_relay_is_drained_only_if_flows_can_move_and_otherwise_reports_why() {
     let unreachable = |bench: &mut Bench| bench.report(WEB).relays.retain(|relay, _| *relay == AMS);
     let disconnected = |bench: &mut Bench| bench.reports.retain(|node, _| ![FRA, PAR].contains(node));
     let pending = |bench: &mut Bench| {
@@ -378,7 +378,7 @@ fn no_update_is_offered_while_a_control_node_is_two_minor_versions_behind() {
 }
 
 #[test]
-fn both_steps_that_are_advised_to_a_fleet_two_minor_versions_behind_lead_on() {
+fn both_suggested_upgrade_paths_work_when_two_minor_versions_behind() {
     let mut bench = Bench::new(2);
     let hint = |bench: &Bench, version| bench.plan(version).refusal.unwrap().hint;
     assert!(
@@ -398,7 +398,7 @@ fn both_steps_that_are_advised_to_a_fleet_two_minor_versions_behind_lead_on() {
 }
 
 #[test]
-fn a_node_that_loses_the_release_stops_a_run_and_gets_a_turn_in_the_next_one() {
+fn reverted_node_fails_the_run_and_is_updated_by_the_next_run() {
     let mut bench = Bench::started();
     bench.until(WEB, Phase::Done);
     bench.program(FRA).version = "0.3.1".to_owned();
@@ -419,7 +419,7 @@ fn a_node_that_loses_the_release_stops_a_run_and_gets_a_turn_in_the_next_one() {
 
 // RP-64
 #[test]
-fn relays_get_no_minor_version_that_the_control_nodes_cannot_get() {
+fn rejects_minor_update_that_control_nodes_cannot_install() {
     let mut bench = Bench::new(2);
     bench.program(AMS).architecture = "aarch64".to_owned();
     assert_eq!(refusal(&bench.plan(NEW)), Some(code::UPDATE_CONTROL_BEHIND));
@@ -429,7 +429,7 @@ fn relays_get_no_minor_version_that_the_control_nodes_cannot_get() {
 }
 
 #[test]
-fn the_plan_names_the_nodes_whose_websockets_media_sessions_or_flows_would_end() {
+fn plan_lists_interrupted_websockets_media_sessions_and_flows() {
     let mut bench = Bench::new(3);
     let consumers = [(WEB, "https://shop.example".to_owned()), (DB, "127.0.0.1:80".to_owned())].into();
     let site = crate::golden::workload_record(WorkloadSpec { consumers, ..WorkloadSpec::default() });
@@ -450,7 +450,7 @@ fn the_plan_names_the_nodes_whose_websockets_media_sessions_or_flows_would_end()
 }
 
 #[test]
-fn a_release_that_no_node_would_install_is_refused_with_the_reason() {
+fn rejects_uninstallable_release_with_reason() {
     let mut bench = Bench::new(0);
     assert_eq!((refusal(&bench.plan("0.2.0")), refusal(&bench.plan("0.1.9"))), (None, Some(code::RELEASE_OLDER)));
     for node in [AMS, FRA, PAR] {
@@ -467,7 +467,7 @@ fn a_release_that_no_node_would_install_is_refused_with_the_reason() {
 
 // RP-45
 #[test]
-fn a_relay_waits_for_the_other_votes_and_then_for_its_own() {
+fn relay_update_waits_for_other_voters_and_then_for_relay_to_vote_again() {
     let lease = |missing: Option<NodeId>| {
         let voters = [AMS, FRA, PAR].map(|voter| (voter, Some(voter) != missing)).into();
         vec![Lease { voters, candidates: vec![WEB, DB], holder: Some(WEB) }]
@@ -499,7 +499,7 @@ fn a_relay_waits_for_the_other_votes_and_then_for_its_own() {
 }
 
 #[test]
-fn nodes_go_in_batches_once_their_architecture_is_proven_and_never_with_a_fellow_candidate() {
+fn batches_start_once_architecture_is_proven_and_separate_a_workloads_candidates() {
     let mut bench = Bench::new(8);
     bench.leases = vec![Lease { candidates: vec![WEB, DB], ..Lease::default() }];
     for node in 9..=11 {
@@ -516,7 +516,7 @@ fn nodes_go_in_batches_once_their_architecture_is_proven_and_never_with_a_fellow
 }
 
 #[test]
-fn the_first_node_is_observed_to_the_end_although_the_run_was_paused() {
+fn first_node_completes_observation_after_run_is_paused() {
     for paused_in in [Phase::Replacing, Phase::Observing] {
         let mut bench = Bench::observing();
         bench.until(FRA, paused_in);
@@ -534,7 +534,7 @@ fn the_first_node_is_observed_to_the_end_although_the_run_was_paused() {
 }
 
 #[test]
-fn no_update_leaves_a_node_of_a_stopped_one_behind_without_a_word() {
+fn new_update_warns_about_nodes_changed_by_a_stopped_run() {
     let mut bench = Bench::observing();
     bench.until(FRA, Phase::Observing);
     bench.act(UpdateAction::Pause).unwrap();
@@ -558,7 +558,7 @@ fn no_update_leaves_a_node_of_a_stopped_one_behind_without_a_word() {
 }
 
 #[test]
-fn another_program_of_the_same_version_never_passes_for_installed_or_observed() {
+fn different_build_of_same_version_does_not_count_as_installed_or_observed() {
     let mut rebuilt = archive(NEW, "x86_64");
     rebuilt.description.program_sha256 = Digest([8; 32]);
     let mut bench = Bench::observing();
@@ -583,7 +583,7 @@ fn another_program_of_the_same_version_never_passes_for_installed_or_observed() 
 }
 
 #[test]
-fn a_plan_and_a_run_wait_for_a_node_that_has_reported_before_its_sessions_were_up() {
+fn plan_and_run_wait_for_node_that_reported_before_its_sessions_were_up() {
     let mut bench = Bench::started();
     bench.load(FRA);
     assert!(!bench.fleet().awaits_sessions());
@@ -600,7 +600,7 @@ fn a_plan_and_a_run_wait_for_a_node_that_has_reported_before_its_sessions_were_u
 }
 
 #[test]
-fn a_node_that_is_removed_or_falls_silent_does_not_keep_the_run_waiting() {
+fn removed_or_unreachable_node_does_not_block_the_run() {
     let mut bench = Bench::started();
     bench.until(WEB, Phase::Replacing);
     bench.apply(Action::NodeRemove { node: WEB }).unwrap();
@@ -611,10 +611,10 @@ fn a_node_that_is_removed_or_falls_silent_does_not_keep_the_run_waiting() {
 }
 
 // A relay of an older release is only sent what it understands.
-// RP-27, together with `what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind` and
-// `sessions_with_a_relay_of_an_earlier_release_last`.
+// RP-27, together with `rejects_action_that_needs_next_level_and_lists_outdated_nodes` and
+// `sessions_with_older_release_relay_stay_up`.
 #[test]
-fn a_relay_that_knows_no_updates_gets_no_order_and_no_byte_of_one() {
+fn relay_without_update_support_is_skipped_and_receives_no_update_data() {
     let mut bench = Bench::started();
     bench.report(FRA).updates.program = None;
     bench.report(PAR).is_protected = true;
@@ -635,7 +635,7 @@ fn a_relay_that_knows_no_updates_gets_no_order_and_no_byte_of_one() {
 }
 
 #[test]
-fn the_level_waits_for_the_confirmation_and_then_there_is_no_way_back() {
+fn format_level_rises_only_after_confirmation_which_prevents_rollback() {
     let may_raise = |bench: &Bench| {
         let (mut releases, now) = (Releases::default(), MonotonicTime::ZERO);
         for node in bench.state.nodes.keys() {
@@ -667,7 +667,7 @@ fn the_level_waits_for_the_confirmation_and_then_there_is_no_way_back() {
 }
 
 #[test]
-fn an_installer_tries_a_deferred_handover_three_times_and_repeats_none_that_has_failed() {
+fn installer_tries_deferred_handover_three_times_and_does_not_retry_failures() {
     use installer::{Effect, Event};
     let (attempt, archives) = (Version(9), Some(vec![archive(NEW, "x86_64")]));
     let order = Order { attempt, version: NEW.to_owned(), archives, replaces: true, force: false };

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn families_round_trip() {
+    fn address_conversions_round_trip() {
         let v4: SocketAddr = "192.0.2.7:9443".parse().unwrap();
         let v6: SocketAddr = "[2001:db8::7]:9443".parse().unwrap();
         assert!(mapped(v4).is_ipv6());

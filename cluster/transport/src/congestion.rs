@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_must_be_acknowledged_is_in_flight() {
+    fn only_ack_eliciting_packets_count_as_in_flight() {
         let (feedback, mut controller, now) = controller();
         controller.on_sent(now, 40, 1);
         assert!(!feedback.in_flight(), "an acknowledgement alone");
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn losses_leave_room_for_the_packets_that_the_peer_acknowledges_at_once() {
+    fn losses_never_shrink_window_below_five_packets() {
         let (_, mut controller, start) = controller();
         for ms in (10..400).step_by(10) {
             let now = start + Duration::from_millis(ms);
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_starts_over_and_ignores_earlier_losses() {
+    fn relay_move_resets_window_and_ignores_earlier_losses() {
         let (feedback, mut controller, start) = controller();
         let at = |ms| start + Duration::from_millis(ms);
         let first = controller.window();
@@ -407,7 +407,7 @@ mod tests {
     // With traffic in both directions, acknowledgments are sent only with data, and a fresh window has no space for
     // that data.
     #[test]
-    fn after_a_move_each_received_packet_allows_one_until_the_window_has_room() {
+    fn after_move_each_received_packet_allows_one_send_while_window_is_full() {
         let (feedback, mut controller, now) = controller();
         let window = controller.window();
         controller.on_sent(now, 3 * window, 100);

@@ -242,7 +242,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_encoded_header_is_parsed(header in header(), rest in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn header_round_trips(header in header(), rest in proptest::collection::vec(any::<u8>(), 0..40)) {
             let mut packet = header.encode().to_vec();
             packet.extend(rest);
             prop_assert!(is_channel_packet(packet[0]));
@@ -252,7 +252,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_panic(mut bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn parsing_arbitrary_bytes_never_panics(mut bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
             let parsed = Header::parse(&bytes);
             prop_assert_eq!(parsed.is_some(), bytes.len() >= HEADER_BYTES && (1..=4).contains(&bytes[0]));
             prop_assert_eq!(token(&bytes).is_some(), bytes.len() >= HEADER_BYTES);
@@ -262,7 +262,7 @@ mod tests {
         }
 
         #[test]
-        fn generations_survive_their_low_bits(present in 0_u64..u64::MAX / 2, ahead in -0x7FFF_i64..0x7FFF) {
+        fn generation_is_recovered_from_its_low_bits(present in 0_u64..u64::MAX / 2, ahead in -0x7FFF_i64..0x7FFF) {
             let real = present.saturating_add_signed(ahead);
             prop_assume!(real.abs_diff(present) == ahead.unsigned_abs());
             prop_assert_eq!(expand_generation(Generation(present), real as u16), Generation(real));

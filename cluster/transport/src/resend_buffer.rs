@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_64_datagrams_stay_whatever_their_age() {
+    fn pruning_keeps_the_newest_64_datagrams() {
         let mut buffer = ResendBuffer::default();
         for number in 0..200 {
             buffer.push(entry(number, 0, 1), false);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_datagram_comes_without_its_header() {
+    fn newest_returns_last_datagram_without_header() {
         let mut buffer = ResendBuffer::default();
         assert_eq!(buffer.newest(), None);
         buffer.push(entry(1, 0, 1), false);
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_of_one_size_go_in_one_send_and_a_shorter_one_ends_it() {
+    fn equal_size_datagrams_are_batched_and_a_shorter_one_ends_the_batch() {
         let bytes = [5; 300];
         let of = |count: usize| transmit(&bytes[..count], (count > 100).then_some(100));
         let filled = |transmit: &Transmit<'_>, segments_max| {
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_go_before_every_datagram() {
+    fn set_header_writes_the_header_of_every_datagram() {
         let mut entry = entry(1, 0, 3);
         entry.data.truncate(2 * entry.stride + HEADER_BYTES + 3);
         entry.set_header(&[9; HEADER_BYTES]);

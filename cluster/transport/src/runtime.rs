@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_driver_that_has_more_to_do_goes_on() {
+    async fn driver_with_pending_work_is_polled_again() {
         for last in 1..=4 * DRIVER_TURNS {
             let (turns, (done, ended)) = (Arc::default(), oneshot::channel());
             DriverRuntime::here().spawn(restless(&turns, last, done));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_waits_for_more_messages_only_while_they_come_and_not_for_ever() {
+    fn driver_yields_only_while_messages_arrive_and_up_to_a_limit() {
         for (sent, yields) in [(0, 1), (1, 1), (2, 2), (100, DRIVER_YIELDS_MAX)] {
             let future = Box::pin(std::future::ready(()));
             let mut driver = pin!(Driver { future, yields: 0, messages: 0, wakeup: Arc::default(), waker: None });
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wake_from_elsewhere_reaches_a_driver_that_sleeps() {
+    async fn external_wake_reaches_a_sleeping_driver() {
         let (tell, told) = oneshot::channel();
         let (done, ended) = oneshot::channel();
         DriverRuntime::here().spawn(Box::pin(async move {

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_entropy_makes_the_same_bytes() {
+    fn same_entropy_produces_identical_certificates() {
         let (one, two) = (authority(1), authority(1));
         assert_eq!(one.certificate(), two.certificate());
         assert_ne!(one.fingerprint(), authority(2).fingerprint());
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn all_certificates_of_a_kind_have_one_length() {
+    fn certificates_of_the_same_kind_have_equal_length() {
         let issuer = |seed| {
             let public = SigningKey::generate(&Seeded::new(seed)).public();
             let wall = WALL.after(Duration::from_hours(seed));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_issuer_ends_with_its_authority() {
+    fn issuer_expires_no_later_than_its_authority() {
         let root = authority(1);
         let late = WALL.after(AUTHORITY_LIFETIME).before(Duration::from_hours(1));
         let public = SigningKey::generate(&Seeded::new(3)).public();
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_out_of_range_is_refused() {
+    fn rejects_out_of_range_time() {
         let made = Authority::create(&"prod".parse().unwrap(), &Seeded::new(1), WallTime(u64::MAX));
         assert_eq!(made.unwrap_err().code().as_str(), "CERTIFICATE_UNWRITABLE");
     }

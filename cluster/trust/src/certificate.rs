@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_only_as_they_are_written() {
+    fn parses_only_canonical_names() {
         let cluster: Name = "prod-1".parse().unwrap();
         let names = [
             CertificateName::Authority,
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_are_whole_seconds_and_saturate() {
+    fn validity_periods_round_to_seconds_and_saturate() {
         let validity = ValidityPeriod::issued(WallTime(7_200_999), Duration::from_secs(1));
         assert_eq!(validity, ValidityPeriod { starts: WallTime(3_600_000), expires: WallTime(7_201_000) });
         assert_eq!(ValidityPeriod::issued(WallTime(5), Duration::ZERO).starts, WallTime(0));

@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_show_what_was_found_and_what_to_do() {
+    fn error_messages_include_cause_and_next_step() {
         let expired = TrustError::CertificateExpired {
             position: ChainPosition::Leaf,
             expired: WallTime(1_767_323_045_000),

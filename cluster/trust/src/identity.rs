@@ -88,7 +88,7 @@ mod tests {
     use crate::fixture::{WALL, World, refs};
 
     #[test]
-    fn a_chain_is_read_without_trust() {
+    fn reads_identity_without_verifying_the_chain() {
         let world = World::new(1);
         let chain = world.issue(7, &[Role::Node, Role::Relay]);
         let identity = read_identity(&refs(&chain)).unwrap();
@@ -103,7 +103,7 @@ mod tests {
 
     // A compromised control node can certify itself and ordinary nodes, but not other control nodes.
     #[test]
-    fn only_its_own_issuing_key_makes_a_control_node() {
+    fn control_role_requires_the_nodes_own_issuing_key() {
         let world = World::new(1);
         let roles =
             |node| world.anchors().verify_chain(&refs(&world.forge_control(node)), WALL).unwrap().into_inner().roles;
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incomplete_chain_is_refused() {
+    fn rejects_incomplete_chain() {
         let world = World::new(1);
         let chain = world.issue(7, &[Role::Node]);
         assert_eq!(read_identity(&[]).unwrap_err().code().as_str(), "CERTIFICATE_CHAIN_LENGTH");

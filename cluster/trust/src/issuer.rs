@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_inputs_give_the_same_bytes() {
+    fn same_inputs_produce_identical_certificates() {
         let issue = |seed| {
             let world = World::new(1);
             let public = SigningKey::generate(&Seeded::new(2)).public();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn leaves_of_equal_names_have_one_length() {
+    fn leaves_with_equal_length_names_have_equal_length() {
         let world = World::new(1);
         let length = |seed| {
             let public = SigningKey::generate(&Seeded::new(seed)).public();
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leaf_is_valid_early_and_no_longer_than_its_issuer() {
+    fn leaf_is_backdated_and_expires_no_later_than_its_issuer() {
         let world = World::new(1);
         let public = SigningKey::generate(&Seeded::new(2)).public();
         let validity = |wall| {
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn subjects_without_role_or_time_are_refused() {
+    fn rejects_subjects_without_role_or_lifetime() {
         let world = World::new(1);
         let public = SigningKey::generate(&Seeded::new(2)).public();
         for bad in [
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_needs_its_own_certificate() {
+    fn issuer_key_must_match_its_certificate() {
         let world = World::new(1);
         let certificate = world.issuer.certificate().to_vec();
         let other = || SigningKey::generate(&Seeded::new(9));

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_follow_the_standard() {
+    fn keys_match_the_standard_test_vector() {
         let key = standard_key();
         assert_eq!(key.public().to_string(), PUBLIC);
         assert_eq!(HEXLOWER.encode(&key.sign(&[0x72])), SIGNATURE);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_signatures_are_refused() {
+    fn rejects_invalid_signatures() {
         let key = standard_key();
         let signature = key.sign(b"message");
         let mut bent = signature.clone();
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_over_pieces_is_the_hash_of_the_whole() {
+    fn incremental_hash_matches_one_shot_hash() {
         let mut hash = Sha256::new();
         hash.update(b"");
         hash.update(b"abc");
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn rustls_gets_a_key_that_ring_reads() {
+    fn ring_parses_the_exported_pkcs8_key() {
         let key = standard_key();
         let read = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&key.pkcs8_v1()).unwrap();
         assert_eq!(read.public_key().as_ref(), key.public().0);
@@ -282,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_from_the_entropy_port_alone() {
+    fn key_generation_depends_only_on_the_entropy_port() {
         let draw = |seed| SigningKey::generate(&Seeded::new(seed)).public();
         assert_eq!(draw(7), draw(7));
         assert_ne!(draw(7), draw(8));
     }
 
     #[test]
-    fn bytes_are_hexadecimal_for_people() {
+    fn keys_and_fingerprints_use_hex_as_text_form() {
         let key: PublicKey = PUBLIC.parse().unwrap();
         assert_eq!(serde_json::to_string(&key).unwrap(), format!("\"{PUBLIC}\""));
         assert_eq!(serde_json::from_str::<PublicKey>(&format!("\"{}\"", PUBLIC.to_uppercase())).unwrap(), key);

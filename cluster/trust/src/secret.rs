@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_opens_only_with_its_key_and_cluster() {
+    fn value_decrypts_only_with_its_key_and_cluster() {
         let entropy = Seeded::new(1);
         let (key, value) = (SecretKey::generate(&entropy), SecretValue::new(b"hunter2\0\xff".to_vec()));
         let sealed = key.seal(&name("prod"), &value, &entropy);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_key_opens_only_on_its_node() {
+    fn wrapped_key_unwraps_only_on_its_node() {
         let entropy = Seeded::new(2);
         let (key, node) = (SecretKey::generate(&entropy), SigningKey::generate(&entropy));
         let wrapped = key.wrap(&node, &entropy);
@@ -230,14 +230,14 @@ mod tests {
     }
 
     #[test]
-    fn only_text_can_be_a_variable() {
+    fn is_text_rejects_nul_and_invalid_utf8() {
         let is_text = |bytes: &[u8]| SecretValue::new(bytes.to_vec()).is_text();
         assert!(is_text("pässword\n".as_bytes()));
         assert!(!is_text(b"a\0b") && !is_text(b"\xff"));
     }
 
     #[test]
-    fn a_variable_is_the_same_from_every_editor() {
+    fn trimming_removes_bom_and_trailing_newlines() {
         for text in [" a\nb ", " a\nb \n", "\u{feff} a\nb \r\n\r\n"] {
             assert_eq!(SecretValue::new(text.into()).trimmed(), b" a\nb ", "{text:?}");
         }

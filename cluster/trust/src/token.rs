@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_copying_and_detects_a_typo() {
+    fn token_parses_after_copy_and_paste_and_rejects_typos() {
         let text = secret(1).to_text();
         assert_eq!(text.len(), PREFIX.len() + TEXT_DIGITS);
         for copied in [text.clone(), text.to_uppercase(), format!(" {text}\n")] {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_shows_the_number_alone() {
+    fn debug_shows_only_the_token_id() {
         let (secret, id) = (secret(1), secret(1).id());
         assert_eq!(format!("{secret:?} {:?}", secret.verifier()), format!("JoinSecret({id}) TokenVerifier({id})"));
     }

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn content_is_the_same_in_any_pieces_and_differs_by_place_flow_and_direction() {
+    async fn content_is_independent_of_chunking_and_differs_by_offset_flow_and_direction() {
         let plan = Plan::draw(1, &mut StdRng::seed_from_u64(1));
         let (one, two) =
             (Flow::new(1, 0, super::super::ROUTES[0], plan), Flow::new(2, 0, super::super::ROUTES[0], plan));

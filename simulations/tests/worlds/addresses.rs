@@ -57,7 +57,7 @@ fn a_relay_forwards_from_the_address_that_was_dialled() {
 }
 
 #[test]
-fn a_session_that_began_over_tcp_goes_on_over_udp_from_the_address_that_was_dialled() {
+fn session_upgrades_from_tcp_to_udp_on_the_dialled_address() {
     let block_udp = |fleet: &Fleet, udp_blocked| {
         let (web, ams) = (fleet.world.hosts[fleet.web].host, fleet.world.hosts[AMS].host);
         for (from, to) in [(web, ams), (ams, web)] {
@@ -89,7 +89,7 @@ fn a_target_is_reached_although_its_first_address_drops_packets() {
 }
 
 #[test]
-fn seeds_control_nodes_and_relays_are_reached_although_their_first_addresses_drop_packets() {
+fn reaches_seeds_control_nodes_and_relays_whose_first_address_drops_packets() {
     run(|| async {
         let mut fleet = Fleet::new(304, PathCondition::default(), 0).await;
         let silent = silent_address(&fleet);
@@ -103,7 +103,7 @@ fn seeds_control_nodes_and_relays_are_reached_although_their_first_addresses_dro
 }
 
 #[test]
-fn a_resolver_that_fails_ends_no_connection_and_is_named_until_it_answers_again() {
+fn resolver_failure_keeps_connections_open_and_is_reported_until_it_recovers() {
     run(|| async {
         let mut fleet = Fleet::new(305, PathCondition::default(), 1).await;
         retarget(&fleet, "db").await;

@@ -17,7 +17,7 @@ fn asked(fleet: &Fleet) -> u64 {
 }
 
 #[test]
-fn a_busy_link_asks_its_relays_for_many_tunnels_at_a_time() {
+fn busy_link_requests_tunnel_admissions_in_batches() {
     run(|| async {
         let mut fleet = Fleet::new(150, PathCondition::default(), 1).await;
         let before = asked(&fleet);

@@ -39,7 +39,7 @@ fn about_web(world: &World) -> Vec<(AlertKind, String, String)> {
 }
 
 #[test]
-fn a_dead_node_is_notified_once_though_the_leader_dies_too() {
+fn dead_node_alert_is_sent_once_despite_leader_failure() {
     run(|| async {
         let mut world = World::new(41, PathCondition::default(), None);
         for name in ["ams", "ber", "cph"] {
@@ -87,7 +87,7 @@ fn a_dead_node_is_notified_once_though_the_leader_dies_too() {
 }
 
 #[test]
-fn a_relay_or_a_node_that_dies_is_one_alert_with_its_consequences_inside() {
+fn dead_relay_or_node_raises_one_alert_that_includes_its_consequences() {
     for (relays, dead, expected) in [
         (1, "fra", ["RELAY_UNREACHABLE", "RELAYS_ONE"].as_slice()),
         (2, "fra", &["RELAY_UNREACHABLE", "RELAYS_ON_CONTROL"]),
@@ -127,10 +127,10 @@ fn about_unreachable(world: &World) -> Vec<(AlertKind, String)> {
 
 // The critical event in the requirement is an alert. The relay still sends reports, but its port is closed to all nodes
 // except the ends of the link.
-// RP-18, together with `a_relay_is_unreachable_by_the_majority_of_two_observers` and
-// `reports_from_before_a_relay_is_back_from_its_update_count_only_if_they_persist`.
+// RP-18, together with `relay_is_unreachable_if_a_majority_of_at_least_two_observers_agree` and
+// `unreachable_reports_during_relay_update_count_only_if_they_persist`.
 #[test]
-fn a_relay_that_most_nodes_cannot_reach_is_an_alert_and_only_a_last_resort_until_they_do() {
+fn relay_unreachable_by_most_nodes_raises_alert_and_becomes_last_resort() {
     run(|| async {
         let mut fleet = Fleet::new(43, PathCondition::default(), 1).await;
         let (seen, fra) = ([ProblemAges::default()], fleet.id(FRA));
@@ -184,7 +184,7 @@ fn verdicts(fleet: &Fleet) -> usize {
 
 // An update restarts a relay through a handover. Here the handover lasts until most nodes report the relay unreachable.
 #[test]
-fn reports_from_before_a_relay_is_back_from_its_update_count_only_if_they_persist() {
+fn unreachable_reports_during_relay_update_count_only_if_they_persist() {
     for persists in [false, true] {
         run(move || async move {
             let mut fleet = Fleet::new(44, PathCondition::default(), 1).await;

@@ -87,7 +87,7 @@ fn an_archive_reaches_every_node_from_any_one_control_node() {
 }
 
 #[test]
-fn a_fetch_goes_on_from_the_same_byte_when_its_control_node_dies() {
+fn download_resumes_at_same_offset_when_control_node_dies() {
     // One of the two victims is the control node that the node is downloading from.
     for victim in 0..2 {
         run(move || async move {
@@ -106,7 +106,7 @@ fn a_fetch_goes_on_from_the_same_byte_when_its_control_node_dies() {
 }
 
 #[test]
-fn a_control_node_that_sends_wrong_bytes_is_passed_over() {
+fn skips_control_node_that_sends_corrupt_data() {
     run(|| async {
         let mut world = world().await;
         for liar in sources(&world) {
@@ -127,7 +127,7 @@ fn a_control_node_that_sends_wrong_bytes_is_passed_over() {
 }
 
 #[test]
-fn the_search_for_an_archive_that_nobody_has_ends_on_every_node() {
+fn every_node_stops_searching_for_an_unavailable_archive() {
     run(|| async {
         let (world, id) = (world().await, Digest([1; 32]));
         let refusal = within("web gives up", ARCHIVE_STALL_MAX + seconds(5), fetch(&world, id)).await.unwrap_err();

@@ -68,7 +68,7 @@ async fn outlasts_a_pause(fleet: &mut Fleet) -> bool {
 }
 
 #[test]
-fn a_subscriber_that_pauses_gets_every_message_and_its_circuit_lives() {
+fn paused_subscriber_gets_every_message_and_circuit_stays_open() {
     run(|| async {
         let mut fleet = Fleet::new(620, far_apart(), 0).await;
         let mut other = fleet.open().await;
@@ -79,7 +79,7 @@ fn a_subscriber_that_pauses_gets_every_message_and_its_circuit_lives() {
 }
 
 #[test]
-fn stalled_readers_hold_what_the_budgets_count_and_no_transfer_waits_for_them() {
+fn stalled_readers_are_counted_in_budgets_and_do_not_block_transfers() {
     const TRANSFER_BYTES: usize = 40 << 20;
     for (count, after_bytes) in [(120, 0), (20, 1 << 20)] {
         run(move || async move {
@@ -112,7 +112,7 @@ fn stalled_readers_hold_what_the_budgets_count_and_no_transfer_waits_for_them() 
 }
 
 #[test]
-fn a_lane_does_not_shrink_for_the_notices_of_its_own_flow() {
+fn lane_window_does_not_shrink_due_to_its_own_flows_notices() {
     run(|| async {
         // With this jitter, the circuit's packets often appear to be queued.
         let jittery = PathCondition { jitter: ms(5), ..far_apart() };
@@ -128,7 +128,7 @@ fn a_lane_does_not_shrink_for_the_notices_of_its_own_flow() {
 }
 
 #[test]
-fn a_crowd_that_fills_its_path_waits_in_its_sockets_and_lets_messages_pass() {
+fn saturating_flows_queue_in_their_sockets_and_do_not_block_small_messages() {
     const ANSWER_BYTES: usize = 100_000;
     run(|| async {
         let slow = PathCondition { bytes_per_second: 5_000_000, jitter: ms(0), ..PathCondition::default() };
@@ -157,7 +157,7 @@ fn a_crowd_that_fills_its_path_waits_in_its_sockets_and_lets_messages_pass() {
 }
 
 #[test]
-fn a_stalled_flow_outlives_reloads_and_still_counts() {
+fn stalled_flow_survives_reloads_and_still_counts_against_budget() {
     run(|| async {
         let mut fleet = Fleet::new(622, PathCondition::default(), 1).await;
         let (mut flow, unread) = stall(&mut fleet, 1, 0).await.remove(0);
@@ -174,7 +174,7 @@ fn a_stalled_flow_outlives_reloads_and_still_counts() {
 }
 
 #[test]
-fn a_peer_without_credit_is_held_back_by_its_stream() {
+fn peer_without_credit_support_is_limited_by_stream_flow_control() {
     run(|| async {
         // The second of the three hosts is the consumer.
         let mut fleet = Fleet::prepared(623, PathCondition::default(), 0, |world| world.install(1, Level(3))).await;

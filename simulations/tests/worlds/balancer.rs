@@ -96,7 +96,7 @@ impl Places {
 
 // Connections survive reloads, even while no control node is running, and a failover still closes them.
 #[test]
-fn a_connection_that_was_handed_over_is_closed_with_its_primary() {
+fn handed_over_connection_is_closed_on_primary_failover() {
     run(|| async {
         let mut places = Places::new(22).await;
         places.list(3).await;
@@ -145,7 +145,7 @@ fn a_connection_that_was_handed_over_is_closed_with_its_primary() {
 // CA-5: the list comes from the cluster and can change without dropping open connections. It stays in effect without a
 // control node and across a restart, and it is removed together with the balancer.
 #[test]
-fn a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster() {
+fn balancer_uses_clusters_database_list_even_without_control_plane() {
     run(|| async {
         let mut places = Places::new(43).await;
         assert!(places.balancer().is_none() && places.connect(false).await.is_none(), "it is not assigned yet");
@@ -198,7 +198,7 @@ fn a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster() {
 
 // The host has the balancer's configuration file, so a hint to create that file would be wrong.
 #[test]
-fn a_configured_balancer_that_does_not_start_is_not_called_unconfigured() {
+fn balancer_that_fails_to_start_is_not_reported_as_unconfigured() {
     run(|| async {
         let places = Places::new(45).await;
         let node = places.world.hosts[WEB].node.as_ref().unwrap();
@@ -228,7 +228,7 @@ fn a_configured_balancer_that_does_not_start_is_not_called_unconfigured() {
 // The newest primary is lost together with all its followers. A balancer that starts afterwards has never seen that
 // primary, but learns from the other balancer that the old primary must not receive writes.
 #[test]
-fn a_balancer_knows_the_epochs_that_another_one_has_seen() {
+fn balancer_learns_epochs_seen_by_another_balancer() {
     run(|| async {
         const LATER: usize = 2;
         let mut places = Places::new(44).await;
@@ -263,7 +263,7 @@ fn a_balancer_knows_the_epochs_that_another_one_has_seen() {
 // A link requires and strips the PROXY header on connections from trusted hosts. Data from all other hosts is forwarded
 // unchanged.
 #[test]
-fn a_link_takes_proxy_headers_from_trusted_machines_alone() {
+fn link_accepts_proxy_headers_only_from_trusted_hosts() {
     run(|| async {
         let mut fleet = Fleet::new(30, PathCondition::default(), 1).await;
         let (web, host) = (fleet.web, fleet.world.hosts[fleet.web].host);

@@ -32,13 +32,13 @@ fn no_connection_is_bound_to_an_older_epoch_once_a_newer_one_was_seen() {
 }
 
 #[test]
-fn one_seed_is_one_world() {
+fn same_seed_produces_identical_run() {
     assert_eq!(world(7, Settings::default()), world(7, Settings::default()));
 }
 
 // Verifies that the check detects the defect that it was written for.
 #[test]
-fn a_balancer_that_closes_nothing_is_found_out() {
+fn detects_balancer_that_leaves_stale_write_connections_open() {
     let settings = Settings { close_rw_on_primary_change: false, ..Settings::default() };
     let found = (0..5).any(|seed| {
         world(seed, settings.clone()).findings.iter().any(|finding| finding.contains("holds a write connection"))

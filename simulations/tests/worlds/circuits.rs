@@ -98,10 +98,10 @@ fn each_relay_that_takes_new_connections_has_a_circuit() {
 
 // A link's spread sets how many relays receive its new connections. An increase takes effect within seconds. A decrease
 // takes effect after 30 s, when the open flows move. If a pair has several links, the largest spread applies.
-// RP-10, together with `a_link_has_a_spread_within_its_bounds` and
-// `the_largest_spread_of_its_links_counts_for_the_pair`.
+// RP-10, together with `link_spread_must_be_within_bounds` and
+// `pair_uses_the_largest_spread_of_its_links`.
 #[test]
-fn a_link_says_over_how_many_relays_it_is_spread() {
+fn link_spread_sets_the_number_of_relays() {
     run(|| async {
         let mut fleet = Fleet::new(115, PathCondition::default(), 2).await;
         let spread = |link, spread| Action::LinkSpread { link, spread };
@@ -176,7 +176,7 @@ fn a_surplus_circuit_closes_after_a_minute_without_a_flow() {
 // A relay that rejects a flow is skipped immediately. The target confirms that it has not connected, and the flow opens
 // exactly once on another circuit. Data that the application sent in the meantime arrives intact and exactly once.
 #[test]
-fn a_refused_flow_opens_on_another_circuit_once() {
+fn rejected_flow_opens_exactly_once_on_another_circuit() {
     run(|| async {
         let fleet = Fleet::new(112, PathCondition::default(), 1).await;
         let circuits: Vec<Circuit> = fleet.circuits(fleet.web);
@@ -204,10 +204,10 @@ fn a_refused_flow_opens_on_another_circuit_once() {
 
 // If the only relay rejects tunnels, it is retried with one tunnel per second regardless of how many are waiting. All
 // of them open as soon as the relay admits again. A tunnel that waits too long fails with the relay's reason.
-// RP-21, together with `a_refusing_relay_is_tried_last_for_longer_each_time` and
-// `a_relay_that_is_short_of_anything_keeps_its_flows_and_new_ones_open_elsewhere`.
+// RP-21, together with `rejecting_relay_is_tried_last_with_increasing_backoff` and
+// `overloaded_relay_keeps_its_flows_and_new_flows_open_elsewhere`.
 #[test]
-fn the_only_relay_is_asked_at_a_limited_rate() {
+fn retries_to_the_only_relay_are_rate_limited() {
     run(|| async {
         let fleet = Fleet::new(114, PathCondition::default(), 0).await;
         let only = fleet.relays[0];
@@ -261,7 +261,7 @@ fn the_only_relay_is_asked_at_a_limited_rate() {
 // If the other end opens a flow on a circuit that is closing, the flow is rejected before anything is connected, and
 // opens exactly once on another circuit.
 #[test]
-fn a_flow_that_meets_a_closing_circuit_opens_on_another() {
+fn flow_opened_on_closing_circuit_is_retried_on_another() {
     run(|| async {
         let slow = PathCondition { delay: ms(100), ..PathCondition::default() };
         let fleet = Fleet::new(113, slow, 1).await;

@@ -13,7 +13,7 @@ use crate::support::{Fleet, ms, run, seconds, until_slowly};
 
 // With four crashes among three relays, one relay crashes again after it has returned.
 #[test]
-fn a_killed_relay_is_left_sooner_where_icmp_gets_through() {
+fn icmp_errors_speed_up_failover_from_killed_relay() {
     for (icmp, expected) in [(true, ms(0)..ms(25)), (false, ms(45)..ms(100))] {
         run(move || async move {
             let mut fleet = Fleet::new(220, PathCondition { icmp, ..PathCondition::default() }, 2).await;

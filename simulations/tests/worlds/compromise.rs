@@ -68,7 +68,7 @@ async fn remove_by_force(world: &World, index: usize) {
 /// The target and the relay that carries the flow are both cut off from the control node, so they can only learn of the
 /// removal from other nodes.
 #[test]
-fn a_plain_node_uses_its_own_links_until_it_is_removed() {
+fn compromised_plain_node_can_use_its_own_links_until_removed() {
     run(|| async {
         let mut fleet = Fleet::new(721, PathCondition::default(), 1).await;
         let (fra, stolen, db) = (fleet.relays[1], fleet.web, fleet.db);
@@ -103,7 +103,7 @@ fn a_plain_node_uses_its_own_links_until_it_is_removed() {
 }
 
 #[test]
-fn a_plain_node_reads_only_the_secrets_that_its_removal_lists() {
+fn compromised_plain_node_reads_only_the_secrets_listed_on_removal() {
     run(|| async {
         let (stolen, db) = (workload::WEB, workload::DB);
         let world = workload::world_with(722, &[stolen, db]).await;
@@ -141,7 +141,7 @@ fn a_plain_node_reads_only_the_secrets_that_its_removal_lists() {
 
 /// `hostile_relay.rs` tests what a relay can read and alter.
 #[test]
-fn a_relay_carries_and_votes_until_it_is_removed() {
+fn compromised_relay_can_forward_and_vote_until_removed() {
     run(|| async {
         let mut fleet = Fleet::new(723, PathCondition::default(), 2).await;
         let (stolen, web) = (fleet.relays[1], fleet.web);
@@ -167,7 +167,7 @@ fn a_relay_carries_and_votes_until_it_is_removed() {
 }
 
 #[test]
-fn a_control_node_changes_the_cluster_within_each_nodes_own_limits_until_it_is_removed() {
+fn compromised_control_node_can_change_cluster_within_node_limits_until_removed() {
     run(|| async {
         let mut fleet = Fleet::new(724, PathCondition::default(), 1).await;
         let (web, db) = (fleet.web, fleet.db);
@@ -213,7 +213,7 @@ fn a_control_node_changes_the_cluster_within_each_nodes_own_limits_until_it_is_r
 }
 
 #[test]
-fn a_token_admits_one_host_without_links_until_it_is_revoked() {
+fn stolen_token_admits_one_host_without_links_until_revoked() {
     run(|| async {
         let mut fleet = Fleet::new(725, PathCondition::default(), 0).await;
         let [first, second] = ["one", "two"].map(|name| fleet.world.add(HostPlan { name, role: Role::Control }));
@@ -237,7 +237,7 @@ fn a_token_admits_one_host_without_links_until_it_is_revoked() {
 }
 
 #[test]
-fn a_backup_reveals_the_secrets_of_its_time_and_gives_no_rights() {
+fn stolen_backup_reveals_its_secrets_but_grants_no_access() {
     run(|| async {
         let mut fleet = Fleet::new(726, PathCondition::default(), 1).await;
         set_secret(&fleet.world, "password").await;
@@ -273,7 +273,7 @@ fn a_backup_reveals_the_secrets_of_its_time_and_gives_no_rights() {
 }
 
 #[test]
-fn the_authority_makes_a_control_node_that_every_node_follows() {
+fn stolen_authority_can_create_control_node_that_all_nodes_follow() {
     run(|| async {
         let mut fleet = Fleet::new(727, PathCondition::default(), 1).await;
         let backup = fleet.world.backup().await.unwrap();

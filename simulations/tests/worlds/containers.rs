@@ -164,7 +164,7 @@ fn av5_containers_of_each_kind_fail_over_without_registry_and_control_plane() {
 
 // The keeper does not depend on the engine.
 #[test]
-fn a_cut_off_container_is_gone_before_the_next_starts_while_its_engine_hangs() {
+fn partitioned_container_stops_before_replacement_starts_despite_hung_engine() {
     run(|| async {
         let world = running(51, ContainerKind::Compose, Policy::STRICT).await;
         world.engines.fail(host(A), Some(EngineFault::Hang));
@@ -180,7 +180,7 @@ fn a_cut_off_container_is_gone_before_the_next_starts_while_its_engine_hangs() {
 }
 
 #[test]
-fn a_start_that_the_engine_carries_out_after_the_lease_has_ended_runs_nothing() {
+fn engine_start_delayed_past_lease_expiry_runs_nothing() {
     run(|| async {
         let world = running(52, ContainerKind::Container, Policy::STRICT).await;
         let first = containers(&world, A)[0].id.clone();
@@ -198,7 +198,7 @@ fn a_start_that_the_engine_carries_out_after_the_lease_has_ended_runs_nothing() 
 }
 
 #[test]
-fn lost_answers_make_no_second_container_and_fail_no_replica() {
+fn lost_engine_responses_cause_no_duplicate_container_or_replica_failure() {
     run(|| async {
         let world = running(33, ContainerKind::Deployment, Policy::AVAILABLE).await;
         world.engines.fail(host(A), Some(EngineFault::LostAnswers));
@@ -213,7 +213,7 @@ fn lost_answers_make_no_second_container_and_fail_no_replica() {
 }
 
 #[test]
-fn nothing_stops_for_an_image_that_is_late_or_never_comes() {
+fn slow_or_missing_image_does_not_stop_running_containers() {
     run(|| async {
         let world = running(29, ContainerKind::Container, Policy::STRICT).await;
         let (before, unknown) = (world.engines.all(&api()), program("unknown", ContainerKind::Container));
@@ -236,7 +236,7 @@ fn nothing_stops_for_an_image_that_is_late_or_never_comes() {
 
 // AV-29
 #[test]
-fn av29_a_heal_waits_for_a_registry_that_is_away() {
+fn av29_failover_waits_for_unreachable_registry() {
     for policy in [Policy::STRICT, Policy::AVAILABLE] {
         run(move || async move {
             let mut world = running(30, ContainerKind::Container, policy).await;
@@ -289,7 +289,7 @@ fn a_deployment_switches_and_falls_back_on_its_host_without_losing_a_request() {
 }
 
 #[test]
-fn a_node_that_restarts_with_two_slots_ends_with_the_new_one() {
+fn node_restart_with_two_slots_keeps_the_new_slot() {
     run(|| async {
         let mut world = running(25, ContainerKind::Deployment, Policy::AVAILABLE).await;
         set(&world, program("v2", ContainerKind::Deployment)).await;

@@ -17,7 +17,7 @@ use crate::support::{AMS, End, Fleet, NEAR_PORT, ended, ms, run, seconds, send, 
 // existing link open, even if the only relay left started from its stored policy without the control plane. No host can
 // join in the meantime, and the joining host is told why.
 #[test]
-fn flows_old_and_new_need_no_control_plane() {
+fn existing_and_new_flows_work_without_control_plane() {
     run(|| async {
         let mut fleet = Fleet::new(9, PathCondition::default(), 2).await;
         let token = fleet.world.token(Role::Node, Duration::from_hours(1)).await.unwrap();
@@ -62,7 +62,7 @@ fn flows_old_and_new_need_no_control_plane() {
 // A control node that has lost quorum, whether leader or follower, rejects changes immediately with a clear error once
 // it has been alone for the duration of an election. It accepts them again when the others are back.
 #[test]
-fn without_a_majority_a_change_is_refused_clearly() {
+fn rejects_changes_with_clear_error_without_quorum() {
     for left in [0, 1] {
         run(move || async move {
             let mut world = World::new(28, PathCondition::default(), None);
@@ -105,7 +105,7 @@ async fn refused_at_once(world: &World) {
 // inability to decide is not a rejection. The seed is contacted both while it still assumes that it has a leader and
 // after it knows that it has none.
 #[test]
-fn a_join_passes_over_a_seed_that_is_cut_off_from_the_majority() {
+fn join_skips_seed_that_is_cut_off_from_quorum() {
     for cut_for in [ms(100), seconds(20)] {
         run(move || async move {
             let mut world = World::new(12, PathCondition::default(), None);
@@ -136,7 +136,7 @@ fn a_join_passes_over_a_seed_that_is_cut_off_from_the_majority() {
 // If the endpoint's grant arrives before the policy that covers it, the relay waits for the policy instead of
 // rejecting.
 #[test]
-fn a_grant_may_come_before_its_policy() {
+fn relay_waits_for_policy_when_grant_arrives_first() {
     run(|| async {
         let fleet = Fleet::new(32, PathCondition::default(), 1).await;
         let fra = fleet.relays[1];
@@ -178,9 +178,9 @@ pub(crate) async fn is_refused(fleet: &Fleet) {
 // The policy lease lasts 72 h without the control plane. The relay restarts from disk after 70 h, still admits after 71
 // h and up to the last second, and stops admitting after that. Open flows survive past 73 h. At 80 h the control node
 // returns, and nothing has to be restarted.
-// RP-25, together with `settings_stay_in_bounds_and_defaults_are_not_kept`.
+// RP-25, together with `settings_are_range_checked_and_defaults_are_not_stored`.
 #[test]
-fn a_lease_holds_for_72_hours_and_not_longer() {
+fn policy_lease_expires_after_72_hours() {
     run(|| async {
         let mut fleet = Fleet::new(18, PathCondition::default(), 1).await;
         let fra = fleet.relays[1];

@@ -229,7 +229,7 @@ fn operations(seed: u64) -> u64 {
 }
 
 #[test]
-fn power_may_fail_in_every_operation_of_every_commit() {
+fn survives_power_loss_at_every_operation_of_every_commit() {
     let seeds = std::env::var("POSTROAD_DISK_SEEDS").map_or(6, |text| text.parse().expect("a number of seeds"));
     for seed in 0..seeds {
         let operations = operations(seed);
@@ -241,7 +241,7 @@ fn power_may_fail_in_every_operation_of_every_commit() {
 }
 
 #[test]
-fn power_may_fail_while_a_thread_commits_groups() {
+fn survives_power_loss_during_threaded_group_commit() {
     for seed in 0..60 {
         let disk = SimDisk::new();
         let mut random = StdRng::seed_from_u64(seed);
@@ -309,7 +309,7 @@ fn a_failing_disk_closes_the_store_and_acknowledges_nothing_more() {
 }
 
 #[test]
-fn reads_that_fail_close_the_store() {
+fn read_failure_closes_the_store() {
     let disk = SimDisk::new();
     let databases = Databases::open(&disk, WriteMode::Inline).unwrap();
     databases.node.write(vec![KeyWrite { table: Table::Setting, key: vec![1], value: Some(vec![2]) }]).unwrap();
@@ -327,7 +327,7 @@ fn reads_that_fail_close_the_store() {
 }
 
 #[test]
-fn one_seed_writes_the_same_bytes_in_the_same_order() {
+fn same_seed_produces_identical_writes() {
     let run = |seed| {
         std::thread::spawn(move || {
             let disk = SimDisk::new();
@@ -404,7 +404,7 @@ fn damage_is_reported_and_never_read_as_an_older_state() {
 }
 
 #[test]
-fn zeroed_foreign_swapped_and_lost_files_are_named() {
+fn reports_zeroed_foreign_swapped_and_missing_files() {
     let (disk, ..) = filled();
     let code = |disk: &SimDisk| {
         Databases::open(&disk.restarted(), WriteMode::Inline).map(drop).map_err(|error| error.code().as_str())

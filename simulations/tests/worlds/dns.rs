@@ -109,7 +109,7 @@ fn problem(world: &World, seen: &ProblemAges, code: &str) -> Option<Problem> {
 }
 
 #[test]
-fn a_dead_leader_leaves_dns_and_a_failed_command_is_repeated_by_the_next() {
+fn dead_leader_is_removed_from_dns_and_next_leader_retries_failed_command() {
     run(|| async {
         let provider = Arc::new(Mutex::new(Provider::default()));
         let mut world = fleet(&provider, 3).await;
@@ -140,7 +140,7 @@ fn a_dead_leader_leaves_dns_and_a_failed_command_is_repeated_by_the_next() {
 }
 
 #[test]
-fn without_a_command_the_problem_of_a_dead_host_names_its_record() {
+fn without_dns_command_dead_host_problem_lists_its_record() {
     run(|| async {
         let mut world = fleet(&Arc::default(), 1).await;
         let seen = ProblemAges::default();

@@ -74,7 +74,7 @@ async fn bulk(flow: &mut Flow, for_: Duration) -> Duration {
 
 // Draining a relay without flows finishes within 2 s.
 #[test]
-fn a_drain_with_nothing_to_drain_is_over_at_once() {
+fn drain_without_flows_finishes_immediately() {
     run(|| async {
         let (fleet, remote) = fleet(15, 2).await;
         assert_eq!(fleet.relay(remote).state, RelayState::Ready);
@@ -91,7 +91,7 @@ fn a_drain_with_nothing_to_drain_is_over_at_once() {
 
 // A member's certificate does not grant administrative rights, not even over its own relay.
 #[test]
-fn no_node_off_the_control_nodes_drains_resumes_or_disconnects_a_relay() {
+fn non_control_nodes_cannot_drain_resume_or_disconnect_a_relay() {
     run(|| async {
         let fleet = Fleet::new(22, PathCondition::default(), 1).await;
         let (remote, relay) = (fleet.relays[1], fleet.id(fleet.relays[1]));
@@ -111,10 +111,11 @@ fn no_node_off_the_control_nodes_drains_resumes_or_disconnects_a_relay() {
 }
 
 // 100 idle flows move, and no new flow is assigned once the drain has started.
-// RP-40, together with `the_limit_of_ten_minutes_cuts_what_could_not_move`,
-// `what_cannot_move_is_disconnected_in_the_end` and `only_an_administrator_drains_resumes_or_disconnects_a_relay`.
+// RP-40, together with `flows_that_cannot_move_are_disconnected_after_ten_minutes`,
+// `flows_that_cannot_move_stay_until_relay_is_disconnected` and
+// `only_an_administrator_drains_resumes_or_disconnects_a_relay`.
 #[test]
-fn idle_flows_move_and_nothing_new_comes() {
+fn drain_moves_idle_flows_and_admits_no_new_ones() {
     run(|| async {
         let (mut fleet, remote) = fleet(16, 2).await;
         let mut flows = Vec::new();
@@ -152,7 +153,7 @@ fn idle_flows_move_and_nothing_new_comes() {
 
 // A bulk flow and chatty flows move to a distant relay and back, and never pause for more than 200 ms.
 #[test]
-fn a_bulk_flow_moves_without_a_gap() {
+fn bulk_flow_moves_without_stalling() {
     run(|| async {
         let (mut fleet, remote) = fleet(17, 1).await;
         let (mut one, mut other) = (fleet.open().await, fleet.open().await);
@@ -203,9 +204,9 @@ fn a_half_close_survives_a_drain() {
 }
 
 // A restarted relay takes its drain state from the cluster, whether the drain started before or during its downtime.
-// RP-41, together with `from_nothing_to_bytes_through_a_link`.
+// RP-41, together with `new_cluster_carries_bytes_through_a_link`.
 #[test]
-fn a_restarted_relay_drains_on() {
+fn drain_continues_after_relay_restart() {
     run(|| async {
         let (mut fleet, remote) = fleet(18, 1).await;
         let mut flow = fleet.open().await;
@@ -241,7 +242,7 @@ fn a_restarted_relay_drains_on() {
 // Flows that cannot move stay on the draining relay until it is disconnected, and then wait like any flow without a
 // path. The nodes are cut off from the control node, so they learn of the drain from the relay itself.
 #[test]
-fn what_cannot_move_is_disconnected_in_the_end() {
+fn flows_that_cannot_move_stay_until_relay_is_disconnected() {
     run(|| async {
         let (mut fleet, remote) = fleet(19, 1).await;
         let mut flow = fleet.open().await;
@@ -270,7 +271,7 @@ fn what_cannot_move_is_disconnected_in_the_end() {
 
 // Flows that cannot move continue for ten minutes and are then cut. The audit log records what was cut.
 #[test]
-fn the_limit_of_ten_minutes_cuts_what_could_not_move() {
+fn flows_that_cannot_move_are_disconnected_after_ten_minutes() {
     run(|| async {
         let (mut fleet, remote) = fleet(20, 1).await;
         let mut flow = fleet.open().await;
@@ -303,7 +304,7 @@ fn the_limit_of_ten_minutes_cuts_what_could_not_move() {
 // A leader that was elected after the ten minutes had passed does not know what was cut. The audit log records that
 // exactly once.
 #[test]
-fn a_late_leader_says_that_it_has_not_seen_the_cut() {
+fn leader_elected_after_drain_deadline_audits_disconnected_flows_as_unknown() {
     run(|| async {
         let (mut fleet, remote) = fleet(21, 1).await;
         let mut flow = fleet.open().await;

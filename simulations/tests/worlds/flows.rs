@@ -19,7 +19,7 @@ const BULK: usize = 64 << 20;
 // Bulk data arrives intact over a path with 100 ms and 10 Mbit/s. A receiver that reads nothing for a minute blocks the
 // sender. The flow stays open, and its buffers are bounded.
 #[test]
-fn a_slow_path_carries_everything_and_an_idle_reader_blocks_the_sender() {
+fn slow_path_delivers_all_data_and_idle_reader_blocks_sender() {
     run(|| async {
         let slow =
             PathCondition { delay: ms(25), jitter: ms(0), bytes_per_second: 1_250_000, ..PathCondition::default() };
@@ -51,7 +51,7 @@ fn a_slow_path_carries_everything_and_an_idle_reader_blocks_the_sender() {
 
 // Both directions are full when the relay dies. When both ends start reading, all data arrives in order.
 #[test]
-fn full_windows_in_both_directions_survive_the_relay() {
+fn full_windows_in_both_directions_survive_relay_failure() {
     run(|| async {
         let mut fleet = Fleet::new(2, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -104,7 +104,7 @@ fn a_half_close_ends_one_direction_only() {
 
 // If the target refuses the connection, the consumer sees a reset and never an empty success. The next flow works.
 #[test]
-fn a_refused_target_resets_the_application() {
+fn connection_refused_by_target_resets_the_client() {
     run(|| async {
         let mut fleet = Fleet::new(4, PathCondition::default(), 0).await;
         fleet.target_stops();
@@ -126,8 +126,8 @@ fn a_refused_target_resets_the_application() {
 // If no relay is reachable, flows wait for at least 60 s. Both sockets are then reset, so that no application mistakes
 // the failure for a normal close.
 // RP-1, together with `a_dead_relay_is_not_chosen_until_it_has_proven_itself`,
-// `full_windows_in_both_directions_survive_the_relay`, `connections_to_a_lost_node_wait_and_are_then_reset` and
-// `connections_turn_to_other_replicas_when_the_relays_drop_a_node`.
+// `full_windows_in_both_directions_survive_relay_failure`, `connections_to_a_lost_node_wait_and_are_then_reset` and
+// `connections_fail_over_to_other_replicas_when_relays_drop_node`.
 #[test]
 fn without_a_relay_flows_wait_a_minute_and_are_then_reset() {
     run(|| async {
@@ -159,7 +159,7 @@ fn without_a_relay_flows_wait_a_minute_and_are_then_reset() {
 
 // A relay that returns during the wait is found automatically, and the flows resume where they stopped.
 #[test]
-fn a_relay_that_comes_back_in_time_carries_the_flows_on() {
+fn flows_resume_when_relay_returns_in_time() {
     run(|| async {
         let mut fleet = Fleet::new(6, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -178,7 +178,7 @@ fn a_relay_that_comes_back_in_time_carries_the_flows_on() {
 // Short flows leak neither flows nor tasks. A tenth of them vanish without an end of file, as when a host dies and TCP
 // keepalive resets the connection a minute later.
 #[test]
-fn short_flows_leave_nothing_behind() {
+fn short_flows_leak_no_flows_or_tasks() {
     run(|| async {
         let mut fleet = Fleet::new(44, PathCondition::default(), 1).await;
         let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();

@@ -25,7 +25,7 @@ fn put(key: u8, value: u8) -> Vec<KeyWrite> {
 }
 
 #[test]
-fn what_a_full_disk_refused_is_written_in_its_order_once_there_is_room() {
+fn writes_rejected_by_full_disk_are_applied_in_order_once_space_is_freed() {
     for (seed, failure) in (0..2).flat_map(|seed| [(seed, Failure::Full), (seed, Failure::FullToTheLastBlock)]) {
         let disk = SimDisk::new();
         let store = Databases::open(&disk, WriteMode::Inline).unwrap().node;
@@ -53,7 +53,7 @@ fn what_a_full_disk_refused_is_written_in_its_order_once_there_is_room() {
 }
 
 #[test]
-fn a_disk_that_fails_otherwise_stays_closed() {
+fn store_stays_closed_after_disk_errors_other_than_full() {
     let disk = SimDisk::new();
     let store = Databases::open(&disk, WriteMode::Inline).unwrap().node;
     disk.fail(Some(Failure::Syncs));
@@ -90,7 +90,7 @@ fn codes(status: &Status) -> Vec<(&str, &str)> {
 }
 
 #[test]
-fn a_full_disk_is_a_problem_everywhere_until_the_node_has_recovered_by_itself() {
+fn full_disk_is_reported_cluster_wide_until_node_recovers_automatically() {
     for is_relay in [false, true] {
         run(move || async move {
             let mut fleet = Fleet::new(71, PathCondition::default(), 1).await;
@@ -123,7 +123,7 @@ fn a_full_disk_is_a_problem_everywhere_until_the_node_has_recovered_by_itself() 
 }
 
 #[test]
-fn a_control_node_with_a_full_disk_stops_and_catches_up_when_it_is_started_with_room() {
+fn control_node_stops_on_full_disk_and_catches_up_after_restart_with_free_space() {
     for full in [0, 2] {
         run(move || async move {
             let mut world = three_control_nodes(73).await;
@@ -180,7 +180,7 @@ async fn three_control_nodes(seed: u64) -> World {
 }
 
 #[test]
-fn a_control_node_that_was_restored_from_a_copy_is_named() {
+fn reports_control_node_restored_from_disk_copy() {
     run(|| async {
         let mut world = three_control_nodes(72).await;
         let files = ["log.redb", "state.redb", "node.redb"];

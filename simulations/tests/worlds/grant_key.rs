@@ -62,7 +62,7 @@ fn signers(fleet: &Fleet, index: usize) -> Vec<NodeId> {
 // A rotation does not have to wait for a relay, because a relay that has not applied the new key still admits its
 // grants.
 #[test]
-fn a_relay_and_a_target_that_are_cut_off_accept_the_grants_of_a_new_control_node() {
+fn partitioned_relay_and_target_accept_grants_from_new_control_node() {
     for (is_target_cut_off, see_joins) in [(false, false), (true, false), (true, true)] {
         run(move || async move {
             let mut fleet = Fleet::new(390, PathCondition::default(), 1).await;
@@ -125,7 +125,7 @@ async fn refusal(fleet: &Fleet, grant: &SignedGrant) -> Option<Code> {
 
 // The authority's signature outlasts the right to sign, and must not restore that right.
 #[test]
-fn a_new_key_counts_only_with_the_authoritys_signature_and_until_the_relay_hears_of_its_end() {
+fn new_key_needs_authority_signature_and_is_valid_until_relay_learns_of_removal() {
     for see_joins in [false, true] {
         run(move || async move {
             let mut fleet = Fleet::new(391, PathCondition::default(), 1).await;
@@ -161,7 +161,7 @@ fn a_new_key_counts_only_with_the_authoritys_signature_and_until_the_relay_hears
 }
 
 #[test]
-fn a_relay_neither_remembers_a_padded_grant_nor_keeps_a_false_one_waiting() {
+fn relay_rejects_padded_and_forged_grants_without_waiting() {
     run(|| async {
         let fleet = Fleet::new(392, PathCondition::default(), 1).await;
         let (held, began) = (held_grant(&fleet, fleet.web), Instant::now());

@@ -14,7 +14,7 @@ fn av50_voters_follow_the_relays_that_join_later() {
 }
 
 #[test]
-fn random_growing_fleets_keep_their_promises() {
+fn invariants_hold_in_randomly_growing_fleets() {
     let count = std::env::var("GROWTH_SEEDS").map_or(2, |count| count.parse().unwrap());
     for (seed, growth) in (1..).filter_map(|seed| Some((seed, Growth::draw(seed)?))).take(count) {
         assert_good(seed, growth);

@@ -86,7 +86,7 @@ async fn no_flows(fleet: &Fleet) {
 }
 
 #[test]
-fn a_transfer_on_lanes_and_small_messages_outlive_reloads_of_either_end_and_of_both() {
+fn lane_transfer_and_small_messages_survive_reloads_of_either_or_both_ends() {
     run(|| async {
         let mut fleet = Fleet::new(340, PathCondition::default(), 2).await;
         let (web, db) = (fleet.web, fleet.db);
@@ -114,7 +114,7 @@ fn a_transfer_on_lanes_and_small_messages_outlive_reloads_of_either_end_and_of_b
 
 // The peer's new worker knows nothing about a handshake that its old worker started.
 #[test]
-fn a_reload_in_the_middle_of_the_peers_dial_is_as_short_as_another() {
+fn reload_during_peers_dial_causes_no_extra_pause() {
     run(|| async {
         let mut fleet = Fleet::new(346, PathCondition::default(), 2).await;
         let web = fleet.web;
@@ -146,7 +146,7 @@ fn dialler_and_peer(fleet: &Fleet) -> [usize; 2] {
 
 // The relay that misses the old worker's goodbye keeps its channel until the others have new ones.
 #[test]
-fn a_reload_in_the_middle_of_the_peers_dial_is_short_if_a_relay_learns_of_it_late() {
+fn reload_during_peers_dial_is_fast_even_if_a_relay_learns_of_it_late() {
     run(|| async {
         let mut fleet = Fleet::new(347, PathCondition::default(), 2).await;
         let [dialler, peer] = dialler_and_peer(&fleet);
@@ -166,7 +166,7 @@ fn a_reload_in_the_middle_of_the_peers_dial_is_short_if_a_relay_learns_of_it_lat
 }
 
 #[test]
-fn a_crash_in_the_middle_of_the_peers_dial_does_not_hold_up_new_flows() {
+fn crash_during_peers_dial_does_not_block_new_flows() {
     run(|| async {
         let mut fleet = Fleet::new(348, PathCondition::default(), 2).await;
         let [dialler, peer] = dialler_and_peer(&fleet);
@@ -185,7 +185,7 @@ fn a_crash_in_the_middle_of_the_peers_dial_does_not_hold_up_new_flows() {
 }
 
 #[test]
-fn a_half_closed_flow_stays_half_closed_and_a_reader_that_pauses_misses_nothing() {
+fn reload_preserves_half_close_and_paused_readers_data() {
     run(|| async {
         let mut fleet = Fleet::new(341, PathCondition::default(), 1).await;
         let (web, db) = (fleet.web, fleet.db);
@@ -209,7 +209,7 @@ fn a_half_closed_flow_stays_half_closed_and_a_reader_that_pauses_misses_nothing(
 }
 
 #[test]
-fn a_flow_whose_other_end_has_finished_still_delivers_its_rest() {
+fn flow_delivers_remaining_data_after_other_end_has_finished() {
     run(|| async {
         let mut fleet = Fleet::new(342, PathCondition::default(), 1).await;
         let (web, db) = (fleet.web, fleet.db);
@@ -265,7 +265,7 @@ fn requests(fleet: &Fleet, lasts: Duration) -> JoinHandle<Duration> {
 
 // Connections that arrive while either end replaces its worker are held, and none fails.
 #[test]
-fn new_connections_see_a_delay_and_no_failure_while_their_nodes_reload() {
+fn reload_delays_new_connections_without_failing_them() {
     run(|| async {
         let mut fleet = Fleet::new(343, PathCondition::default(), 1).await;
         let (web, db) = (fleet.web, fleet.db);
@@ -283,10 +283,10 @@ fn new_connections_see_a_delay_and_no_failure_while_their_nodes_reload() {
 
 // A restart of the only relay pauses new connections and open flows, and nodes reconnect within a fraction of a second
 // after it starts listening. With a second relay, nothing is paused.
-// RP-39, RP-46, together with `new_connections_see_a_delay_and_no_failure_while_their_nodes_reload` and
-// `links_stop_with_a_control_node_that_has_the_only_relay`.
+// RP-39, RP-46, together with `reload_delays_new_connections_without_failing_them` and
+// `links_fail_when_control_node_with_only_relay_is_lost`.
 #[test]
-fn the_only_relay_restarts_and_connections_wait_for_it() {
+fn connections_wait_for_restart_of_the_only_relay() {
     run(|| async {
         for (relays, away, pause_max) in [(0, GAP, seconds(1)), (0, ms(450), ms(1_400)), (1, ms(450), ms(100))] {
             let mut fleet = Fleet::new(344, PathCondition::default(), relays).await;
@@ -307,7 +307,7 @@ fn the_only_relay_restarts_and_connections_wait_for_it() {
 }
 
 #[test]
-fn a_thousand_flows_are_attached_at_once() {
+fn reload_reattaches_a_thousand_flows_quickly() {
     run(|| async {
         let mut fleet = Fleet::new(345, PathCondition::default(), 1).await;
         let mut flows = Vec::new();

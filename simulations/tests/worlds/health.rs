@@ -197,7 +197,7 @@ impl Mesh {
 // One of two sites with five servers each dies. All its servers are promptly removed from the routes, although each
 // survivor has lost half of its neighbors. They return automatically.
 #[test]
-fn a_site_that_dies_leaves_the_routes_at_once_and_returns() {
+fn dead_site_is_removed_from_routes_in_one_change_and_returns() {
     run(|| async {
         let zones = ["de", "de", "de", "de", "de", "us", "us", "us", "us", "us"];
         let mut mesh = Mesh::new(102, &zones, |_| {}).await;
@@ -222,7 +222,7 @@ fn a_site_that_dies_leaves_the_routes_at_once_and_returns() {
 // Three servers behind one uplink count as one vote, so they cannot hide a server that the uplink no longer reaches.
 // When the uplink goes down, the two other servers hide them.
 #[test]
-fn servers_behind_one_uplink_have_one_voice() {
+fn servers_behind_one_uplink_count_as_one_vote() {
     run(|| async {
         let behind = [2, 3, 4];
         let share = move |world: &mut World| {
@@ -247,7 +247,7 @@ fn servers_behind_one_uplink_have_one_voice() {
 
 // Wall clocks that are 3 min slow, are 10 min fast, or jump do not change any verdict.
 #[test]
-fn no_wall_clock_counts() {
+fn wall_clock_skew_does_not_affect_verdicts() {
     run(|| async {
         let clocks = |world: &mut World| {
             for (index, wall_offset_ms) in [(1, -180_000), (2, 600_000)] {
@@ -266,7 +266,7 @@ fn no_wall_clock_counts() {
 
 // Two servers cannot reach each other. Each is marked with the other's name, and neither is hidden.
 #[test]
-fn a_broken_pair_is_marked_and_hides_nobody() {
+fn servers_that_cannot_reach_each_other_are_marked_but_not_hidden() {
     run(|| async {
         let mesh = Mesh::new(104, &["de", "de", "de", "us", "us"], |_| {}).await;
         mesh.cut(1, 3, true);
@@ -281,7 +281,7 @@ fn a_broken_pair_is_marked_and_hides_nobody() {
 
 // A server is hidden, and then no report arrives for ten minutes. No server is removed from the routes or returns.
 #[test]
-fn silence_changes_nothing() {
+fn missing_reports_do_not_change_verdicts() {
     run(|| async {
         let mut mesh = Mesh::new(105, &["de"; 6], |_| {}).await;
         mesh.world.crash(5);
@@ -333,7 +333,7 @@ fn a_service_that_stops_is_unavailable_until_it_runs_again() {
 
 // MH-13: one zone cannot reach a server that all others reach. The server is hidden, and the verdict names the zone.
 #[test]
-fn mh13_a_zone_that_is_cut_off_from_a_server_is_named() {
+fn mh13_verdict_reports_the_zone_that_cannot_reach_the_server() {
     run(|| async {
         let mesh = Mesh::new(107, &["de", "de", "de", "us", "us", "us"], |_| {}).await;
         for index in [3, 4, 5] {
@@ -353,7 +353,7 @@ fn mh13_a_zone_that_is_cut_off_from_a_server_is_named() {
 
 // One of two zones with two servers each is cut off. The two remaining probers are too few for the raised quorum.
 #[test]
-fn servers_that_nobody_reaches_leave_the_address_records() {
+fn unreachable_servers_are_removed_from_address_records() {
     run(|| async {
         let mesh = Mesh::new(108, &["de", "de", "us", "us"], |_| {}).await;
         mesh.world.propose(Action::SettingSet { setting: Setting::HealthZoneQuorum(3) }).await.unwrap();
@@ -443,7 +443,7 @@ fn two_hosts_of_three_agree_that_the_third_is_dead() {
 
 // MH-28
 #[test]
-fn a_server_loses_its_addresses_one_by_one() {
+fn server_addresses_are_removed_and_restored_individually() {
     run(|| async {
         let mut mesh = Mesh::new(122, &["de"; 3], |_| {}).await;
         let addresses = [1, 2].map(|index| mesh.world.hosts[index].host.ip());
@@ -488,7 +488,7 @@ impl ResourceMeter for QuarterUsed {
 
 // MH-1, MH-22: one other prober cannot reach a verdict, so every verdict here comes from the server's own report.
 #[test]
-fn a_node_reports_its_listener_its_service_and_its_figures() {
+fn node_reports_its_listener_service_and_host_metrics() {
     run(|| async {
         let mut mesh = Mesh::new(123, &["de", "de"], |world| world.meter(1, Arc::new(QuarterUsed))).await;
         let backend = |mesh: &Mesh| {
@@ -527,7 +527,7 @@ fn a_node_reports_its_listener_its_service_and_its_figures() {
 
 // MH-10: the first fault has the same period as the probes, so without jitter it could always fall between them.
 #[test]
-fn a_fault_that_comes_and_goes_is_lossy_and_only_a_long_one_is_a_verdict() {
+fn intermittent_fault_is_marked_lossy_and_only_long_outage_hides_server() {
     run(|| async {
         let mut mesh = Mesh::new(124, &["de"; 3], |_| {}).await;
         let has_failed: fn(&Sight) -> bool = |sight| sight.error.is_some();
@@ -550,7 +550,7 @@ fn a_fault_that_comes_and_goes_is_lossy_and_only_a_long_one_is_a_verdict() {
 
 // MH-15
 #[test]
-fn a_checker_blocks_a_server_unless_it_is_contradicted_or_in_doubt() {
+fn checker_blocks_server_unless_contradicted_or_unreliable() {
     run(|| async {
         let mesh = Mesh::new(125, &["de"; 4], |_| {}).await;
         let set_checker = async |text: &str, checker| {

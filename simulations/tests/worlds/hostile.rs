@@ -124,7 +124,7 @@ async fn overheard(fleet: &Fleet, flow: &mut Flow, from: usize, to: usize) -> Da
 // A member node floods a relay with packets for unknown tokens, packets on its own channel at an excessive rate, and
 // endless requests. Other flows are not affected, and the relay retains no state from it.
 #[test]
-fn a_flooding_node_floods_itself() {
+fn flooding_node_does_not_affect_other_flows() {
     run(|| async {
         let (mut fleet, mole) = with_mole(90, 1).await;
         // Wait until the mole's pair has all its circuits too.
@@ -177,7 +177,7 @@ fn a_flooding_node_floods_itself() {
 // A node uses its valid session and circuit to request the routes, registrations and channels of other nodes. Every
 // request is rejected, both at the relay and at the target.
 #[test]
-fn a_node_gets_no_route_of_others() {
+fn node_cannot_use_routes_of_other_nodes() {
     run(|| async {
         let (mut fleet, mole) = with_mole(91, 1).await;
         let mut flow = fleet.open().await;
@@ -275,7 +275,7 @@ pub(crate) async fn send_admission(
 
 // An intercepted channel token is useless from another address, regardless of the payload.
 #[test]
-fn a_stolen_token_is_dropped() {
+fn packets_with_stolen_token_are_dropped() {
     run(|| async {
         let (mut fleet, mole) = with_mole(92, 1).await;
         let mut flow = fleet.open().await;
@@ -301,7 +301,7 @@ fn a_stolen_token_is_dropped() {
 // An attacker who knows a channel uses it to claim a newer path. That may be a node without the circuit's key, or the
 // relay itself. The claim is counted, but neither end follows it.
 #[test]
-fn a_spoofed_move_moves_nobody() {
+fn spoofed_move_is_ignored() {
     run(|| async {
         let (mut fleet, _) = with_mole(93, 2).await;
         let mut flow = fleet.open().await;
@@ -334,7 +334,7 @@ fn a_spoofed_move_moves_nobody() {
 // An attacker replays a node's packets from another address so that they arrive before the originals. The relay
 // migrates the session, as QUIC does, but sends no channel packet there. At worst, the flow switches relays.
 #[test]
-fn a_repeated_packet_draws_no_channel_to_a_stranger() {
+fn replayed_packet_does_not_redirect_channels_to_attacker() {
     run(|| async {
         let mut fleet = Fleet::new(101, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -365,7 +365,7 @@ fn a_repeated_packet_draws_no_channel_to_a_stranger() {
 // only the receiver at that address can do, and its channels follow by its next ping. The sessions and the flow
 // survive.
 #[test]
-fn a_new_address_is_believed_once_its_node_is_there() {
+fn new_address_is_accepted_once_node_responds_to_challenge() {
     run(|| async {
         let mut fleet = Fleet::new(102, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -396,7 +396,7 @@ fn a_new_address_is_believed_once_its_node_is_there() {
 }
 
 #[test]
-fn a_node_gets_no_tunnel_for_commands_from_a_control_node() {
+fn control_node_rejects_command_tunnel_request_from_plain_node() {
     run(|| async {
         let (fleet, mole) = with_mole(1, 1).await;
         let (control, connection) = fleet.node(mole).control().connections().pop_first().unwrap();

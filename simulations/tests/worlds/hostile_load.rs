@@ -39,7 +39,7 @@ fn failures(fleet: &Fleet, node: usize, path: &str) -> u64 {
 // A relay endlessly offers a node circuits from its peer and immediately closes them. The pair keeps working, including
 // over other relays.
 #[test]
-fn a_relay_that_offers_circuits_without_end_fails_no_pair() {
+fn flood_of_circuit_offers_from_relay_does_not_crash_peer_actor() {
     run(|| async {
         let mut fleet = Fleet::new(110, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -78,7 +78,7 @@ fn a_relay_that_offers_circuits_without_end_fails_no_pair() {
 // A relay may have to send more notifications at once than an actor may have tasks. That happens when a node with
 // thousands of channels leaves, or when the relay has a thousand sessions.
 #[test]
-fn a_relay_tells_any_number_of_nodes() {
+fn relay_can_notify_any_number_of_nodes() {
     run(|| async {
         let mut fleet = Fleet::new(111, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -113,7 +113,7 @@ async fn ask(control: &Connection, request: ControlRequest) -> ControlResponse {
 
 // A node sends megabytes of reports, and endlessly requests snapshots, proposes changes and opens connections.
 #[test]
-fn a_node_takes_its_share_of_a_control_node() {
+fn control_node_limits_resource_use_per_node() {
     run(|| async {
         let (fleet, mole) = with_mole(112, 1).await;
         let (me, control) = (fleet.id(mole), fleet.id(AMS));

@@ -124,7 +124,7 @@ async fn get(from: &mut TcpStream, length: usize) -> Vec<u8> {
 
 // A relay inspects the packets that it forwards, and cannot read any application data.
 #[test]
-fn a_relay_that_reads_learns_nothing() {
+fn relay_cannot_read_application_data() {
     run(|| async {
         let mut fleet = Fleet::new(94, PathCondition::default(), 1).await;
         let AttackOutcome { attacked, seen, .. } = attacked_flow(&mut fleet, Attack::Reads).await;
@@ -136,7 +136,7 @@ fn a_relay_that_reads_learns_nothing() {
 // A relay alters, drops or delays every data packet while probes work as usual, or it replays every packet both
 // immediately and later. The applications' data is unchanged, and the relay only denies its own service.
 #[test]
-fn a_relay_that_alters_replays_or_delays_harms_itself() {
+fn relay_that_alters_replays_or_delays_packets_cannot_corrupt_flows() {
     run(|| async {
         for (seed, attack) in
             [(95, Attack::Alters), (96, Attack::Swallows), (97, Attack::Replays), (98, Attack::Delays)]
@@ -153,7 +153,7 @@ fn a_relay_that_alters_replays_or_delays_harms_itself() {
 
 // A relay that forges responses to the probes it drops does not become a candidate.
 #[test]
-fn a_relay_cannot_answer_probes_itself() {
+fn relay_cannot_forge_probe_responses() {
     run(|| async {
         let mut fleet = Fleet::new(99, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -196,7 +196,7 @@ fn a_relay_cannot_answer_probes_itself() {
 
 // A relay admits tunnels that no grant allows, and tunnels for another consumer. The target accepts none of them.
 #[test]
-fn a_relay_with_false_admissions_opens_nothing() {
+fn target_rejects_forged_admissions_from_relay() {
     run(|| async {
         let (fleet, mole) = with_mole(100, 1).await;
         let evil = fleet.relays[1];

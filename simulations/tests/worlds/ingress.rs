@@ -53,7 +53,7 @@ impl IngressHost for Flaky {
 }
 
 #[test]
-fn a_listener_that_panics_is_restarted_and_ends_with_its_actor() {
+fn panicked_listener_is_restarted_and_stops_with_its_actor() {
     run(|| async {
         let (fleet, host) = (Fleet::new(3_700, PathCondition::default(), 0).await, Arc::new(Flaky::default()));
         let (node, port) = (fleet.node(fleet.web), Port { address: ([0, 0, 0, 0], 443).into(), has_tls: true });

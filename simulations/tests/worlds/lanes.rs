@@ -49,7 +49,7 @@ async fn transfer(flow: &mut Flow, bytes: usize) -> Duration {
 }
 
 #[test]
-fn a_large_flow_takes_a_lane_and_returns() {
+fn large_flow_switches_to_lane_and_back_when_idle() {
     run(|| async {
         let mut fleet = Fleet::new(210, PathCondition::default(), 2).await;
         let (web, db) = (fleet.web, fleet.db);
@@ -78,7 +78,7 @@ fn a_large_flow_takes_a_lane_and_returns() {
 
 // The reader has stopped while the lane is full, and then writes to a sender that has closed.
 #[test]
-fn a_lane_is_delivered_whole_after_its_sender_has_closed() {
+fn lane_data_is_fully_delivered_after_sender_closes() {
     run(|| async {
         let mut fleet = Fleet::new(219, PathCondition::default(), 2).await;
         let mut flow = fleet.open().await;
@@ -99,7 +99,7 @@ fn a_lane_is_delivered_whole_after_its_sender_has_closed() {
 
 // A lane's relay dies, becomes unreachable or drains, and the flow continues on a lane through another relay.
 #[test]
-fn a_lane_that_is_lost_costs_a_moment_and_no_byte() {
+fn lane_loss_causes_brief_stall_and_no_data_loss() {
     for (reason, gap_max) in [("broken", 20), ("unreachable", 250), ("draining", 10)] {
         run(move || async move {
             let mut fleet = Fleet::new(211, PathCondition::default(), 2).await;
@@ -137,7 +137,7 @@ fn a_lane_that_is_lost_costs_a_moment_and_no_byte() {
 }
 
 #[test]
-fn an_application_that_pauses_on_a_lane_holds_no_drain_up() {
+fn paused_application_on_lane_does_not_block_drain() {
     run(|| async {
         let mut fleet = Fleet::new(221, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -167,7 +167,7 @@ async fn flow_on_own_lane(relay_sends: bool) -> (Fleet, Flow) {
 }
 
 #[test]
-fn a_relay_that_is_an_end_of_a_lane_counts_it_without_a_connection_to_itself_and_is_left_when_it_drains() {
+fn lane_through_own_relay_is_counted_needs_no_self_connection_and_moves_on_drain() {
     for relay_sends in [true, false] {
         run(move || async move {
             let (fleet, mut flow) = flow_on_own_lane(relay_sends).await;
@@ -187,7 +187,7 @@ fn a_relay_that_is_an_end_of_a_lane_counts_it_without_a_connection_to_itself_and
 
 // The two ends are cut off from each other, but each can still reach the other relay.
 #[test]
-fn a_lane_of_an_end_that_is_its_relay_fails_over_to_a_third_host() {
+fn lane_through_own_relay_fails_over_to_third_host() {
     for relay_sends in [true, false] {
         run(move || async move {
             let (fleet, mut flow) = flow_on_own_lane(relay_sends).await;
@@ -202,7 +202,7 @@ fn a_lane_of_an_end_that_is_its_relay_fails_over_to_a_third_host() {
 
 // A relay that carries a flow's data must not be shown as idle.
 #[test]
-fn a_flow_counts_at_the_relay_of_its_lane() {
+fn flow_is_counted_at_its_lanes_relay() {
     for relays in [0, 1] {
         run(move || async move {
             let mut fleet = Fleet::new(219, PathCondition::default(), relays).await;
@@ -221,7 +221,7 @@ fn a_flow_counts_at_the_relay_of_its_lane() {
 }
 
 #[test]
-fn the_death_of_the_circuits_relay_does_not_touch_a_lane() {
+fn failure_of_circuits_relay_does_not_affect_lane() {
     run(|| async {
         let mut fleet = Fleet::new(212, PathCondition::default(), 2).await;
         let mut flow = fleet.open().await;
@@ -246,7 +246,7 @@ fn a_lane_leaves_the_relay_of_its_circuit_once_another_is_free() {
 }
 
 #[test]
-fn a_lane_tells_its_circuit_that_their_relay_is_dead() {
+fn lane_notifies_circuit_when_shared_relay_dies() {
     run(|| async {
         let mut fleet = Fleet::new(218, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -263,7 +263,7 @@ fn a_lane_tells_its_circuit_that_their_relay_is_dead() {
 
 // Each step of opening a lane takes a few milliseconds, so these delays hit every step.
 #[test]
-fn relays_die_while_a_flow_switches_to_a_lane() {
+fn flow_survives_relay_failure_while_switching_to_lane() {
     for after_ms in (0..24).step_by(cases(9, 3)) {
         run(move || async move {
             let mut fleet = Fleet::new(213, PathCondition::default(), 1).await;
@@ -282,7 +282,7 @@ fn relays_die_while_a_flow_switches_to_a_lane() {
 }
 
 #[test]
-fn a_hostile_relay_alters_nothing_and_is_left() {
+fn hostile_relay_cannot_alter_lane_data_and_lane_moves_away() {
     for tampering in Tampering::ALL.into_iter().step_by(cases(3, 1)) {
         run(move || async move {
             let mut fleet = Fleet::new(214, PathCondition::default(), 1).await;
@@ -301,7 +301,7 @@ fn a_hostile_relay_alters_nothing_and_is_left() {
 
 // The relay is not blamed when an application stops reading or resets its connection.
 #[test]
-fn applications_that_pause_or_reset_blame_no_relay() {
+fn relay_is_not_blamed_when_application_pauses_or_resets() {
     run(|| async {
         let mut fleet = Fleet::new(215, PathCondition::default(), 1).await;
         let (mut flow, web, db) = (fleet.open().await, fleet.web, fleet.db);
@@ -321,7 +321,7 @@ fn applications_that_pause_or_reset_blame_no_relay() {
 
 // A flow on a lane is closed when its link is removed, and never appears to have completed normally.
 #[test]
-fn a_lane_ends_with_its_link() {
+fn removing_link_closes_its_lane() {
     run(|| async {
         let mut fleet = Fleet::new(216, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;

@@ -110,7 +110,7 @@ async fn bytes_sent(fleet: &Fleet, time: Duration, matches: impl Fn(&Datagram) -
 
 // With `POSTROAD_ALL_CASES`, this also checks that a relay beyond the sixteenth becomes ready.
 #[test]
-fn a_node_at_rest_exchanges_as_little_with_many_relays_as_with_three() {
+fn idle_traffic_with_many_relays_is_as_low_as_with_three() {
     run(|| async {
         let mut fleet = Fleet::new(410, PathCondition::default(), 2).await;
         let web = fleet.world.hosts[fleet.web].host.ip();
@@ -138,7 +138,7 @@ fn a_node_at_rest_exchanges_as_little_with_many_relays_as_with_three() {
 
 // A relay in a large pool fails, and is later removed permanently.
 #[test]
-fn a_dead_relay_is_left_at_once_and_replaced_and_not_dialled_once_removed() {
+fn dead_relay_is_replaced_immediately_and_not_dialled_after_removal() {
     run(|| async {
         let mut fleet = pool(411, cases(7, 12)).await;
         let mut flow = fleet.open().await;
@@ -165,7 +165,7 @@ fn a_dead_relay_is_left_at_once_and_replaced_and_not_dialled_once_removed() {
 }
 
 #[test]
-fn two_nodes_find_their_few_common_relays_without_the_control_node() {
+fn nodes_find_common_relays_without_control_node() {
     run(|| async {
         let mut fleet = pool(412, 12).await;
         let mut flow = fleet.open().await;
@@ -190,7 +190,7 @@ fn two_nodes_find_their_few_common_relays_without_the_control_node() {
 }
 
 #[test]
-fn channels_go_to_near_relays_and_leave_draining_ones_and_follow_an_operator() {
+fn channels_prefer_near_relays_leave_draining_ones_and_allow_manual_moves() {
     run(|| async {
         let mut fleet = pool(413, 12).await;
         let near: BTreeSet<usize> = fleet.relays[8..].iter().copied().collect();
@@ -249,7 +249,7 @@ fn all_relays_learn_a_new_address_without_waiting_for_their_pings() {
 
 // Otherwise a relay would send channel packets to a TCP connection that the node has closed.
 #[test]
-fn relays_learn_of_a_return_to_udp_without_waiting_for_their_pings() {
+fn relays_detect_return_to_udp_before_next_ping() {
     run(|| async {
         let fleet = pool(419, cases(9, 15)).await;
         let (web, relays) = (fleet.web, fleet.relays.len());
@@ -269,7 +269,7 @@ fn relays_learn_of_a_return_to_udp_without_waiting_for_their_pings() {
 }
 
 #[test]
-fn a_connection_right_after_the_start_costs_no_further_circuit() {
+fn connection_right_after_start_opens_no_extra_circuit() {
     run(|| async {
         let mut fleet = pool(417, 8).await;
         for _ in 0..cases(2, 4) {
@@ -295,7 +295,7 @@ fn assigned(fleet: &Fleet, nodes: &[usize]) -> BTreeMap<(usize, usize), BTreeSet
 }
 
 #[test]
-fn pairs_spread_over_the_whole_pool_and_a_relay_takes_or_gives_only_its_own_share() {
+fn pairs_spread_over_pool_and_replacing_a_relay_moves_only_its_own_pairs() {
     run(|| async {
         let mut fleet = pool(414, 12).await;
         let mut nodes = Vec::new();
@@ -335,7 +335,7 @@ fn pairs_spread_over_the_whole_pool_and_a_relay_takes_or_gives_only_its_own_shar
 }
 
 #[test]
-fn sessions_with_a_relay_of_an_earlier_release_last() {
+fn sessions_with_older_release_relay_stay_up() {
     run(|| async {
         let mut world = World::new(415, PathCondition::default(), None);
         world.add(HostPlan { name: "ams", role: Role::Control });

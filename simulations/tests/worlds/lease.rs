@@ -6,21 +6,21 @@ use postroad_simulations::lease::{Defect, Plan, run, sweep};
 // AV-51 is covered by five tests: cuts, drifting clocks and paused hosts (here); whole nodes by default; a voter that
 // restarts; a real keeper; real containers.
 #[test]
-fn no_world_has_two_replicas() {
+fn lease_simulation_never_runs_two_replicas() {
     let total = sweep(1, 40, None);
     assert_eq!(total.broken.map(|outcome| outcome.to_string()), None);
     assert!(total.worlds == 40 && total.faults > 10_000 && total.starts > 500, "{} {}", total.faults, total.starts);
 }
 
 #[test]
-fn one_seed_is_one_world() {
+fn same_seed_produces_identical_run() {
     let plan = Plan { seed: 7, defect: None };
     assert_eq!(run(plan), run(plan));
 }
 
 // The other defects need more seeds, so the release tier checks them with `simulations lease --defects`.
 #[test]
-fn defects_are_found() {
+fn lease_simulation_detects_injected_defects() {
     for defect in
         [Defect::NewestAnswer, Defect::VoteNotedLate, Defect::NoKeeper, Defect::EndedUnchecked, Defect::NoKillTimer]
     {

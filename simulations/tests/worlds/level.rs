@@ -115,7 +115,7 @@ impl Mixed {
 
 // Relays on an older release admit and carry new links while the other nodes are upgraded.
 #[test]
-fn the_level_rises_by_itself_once_every_node_has_read_it_for_the_waiting_time() {
+fn level_rises_automatically_after_all_nodes_upgrade_and_delay_passes() {
     run(|| async {
         let mut fleet = Mixed::new(&ALL).await;
         for (port, index) in (5_000..).zip([WEB, 1, 0, 2]) {
@@ -143,7 +143,7 @@ fn the_level_rises_by_itself_once_every_node_has_read_it_for_the_waiting_time() 
 }
 
 #[test]
-fn what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind() {
+fn rejects_action_that_needs_next_level_and_lists_outdated_nodes() {
     run(|| async {
         let mut fleet = Mixed::new(&[2, WEB]).await;
         let behind = "par (release 0.1.0, level 1), web (release 0.1.0, level 1)";
@@ -169,7 +169,7 @@ fn what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind() {
 }
 
 #[test]
-fn any_node_goes_back_until_the_level_rises_and_none_afterwards() {
+fn downgrade_is_allowed_only_until_level_rises() {
     run(|| async {
         let mut fleet = Mixed::new(&[WEB]).await;
         fleet.restart(WEB, NEW).await;
@@ -199,7 +199,7 @@ fn any_node_goes_back_until_the_level_rises_and_none_afterwards() {
 }
 
 #[test]
-fn a_node_that_went_back_just_before_the_entry_is_named_until_it_is_upgraded() {
+fn node_downgraded_just_before_level_raise_is_reported_until_upgraded() {
     for index in [2, WEB] {
         run(move || async move {
             let mut fleet = Mixed::new(&[index]).await;
@@ -243,7 +243,7 @@ fn a_new_cluster_has_the_newest_level_and_an_older_release_cannot_join_it() {
 }
 
 #[test]
-fn a_node_that_reports_and_applies_no_snapshots_is_a_problem() {
+fn reports_connected_node_that_applies_no_snapshots() {
     run(|| async {
         let mut fleet = Mixed::new(&[]).await;
         // While changes keep arriving, every report is slightly out of date.
@@ -286,7 +286,7 @@ fn a_node_that_reports_and_applies_no_snapshots_is_a_problem() {
 }
 
 #[test]
-fn a_log_entry_of_an_unknown_level_is_named_and_not_called_damage() {
+fn log_entry_with_unknown_level_is_reported_as_unsupported_not_corrupt() {
     let databases = Databases::open(&SimDisk::new(), WriteMode::Inline).unwrap();
     databases.log.append(vec![(0, vec![1, 0]), (1, vec![200, 0]), (2, vec![1, 0])], Box::new(|_| {})).unwrap();
     let error = check_level(&databases.log, &databases.state, Level::NEWEST).unwrap_err();

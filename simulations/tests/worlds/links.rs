@@ -57,7 +57,7 @@ async fn is_reset(tcp: &mut TcpStream) -> bool {
 
 // The removed consumer cannot reach a control node, and another link keeps its circuit to the target open.
 #[test]
-fn consumers_come_and_go_and_the_connections_of_the_others_stay() {
+fn adding_and_removing_consumer_keeps_other_connections_open() {
     run(|| async {
         let mut fleet = Fleet::new(311, PathCondition::default(), 1).await;
         let mut stays = fleet.open().await;
@@ -107,7 +107,7 @@ fn target_problem(status: &Status) -> Option<String> {
 }
 
 #[test]
-fn a_target_that_no_connection_reaches_is_a_problem_until_that_is_no_longer_known() {
+fn unreachable_target_is_reported_until_failures_are_outdated() {
     run(|| async {
         let mut fleet = Fleet::new(313, PathCondition::default(), 1).await;
         let fail = async |fleet: &Fleet| {
@@ -134,7 +134,7 @@ fn a_target_that_no_connection_reaches_is_a_problem_until_that_is_no_longer_know
 }
 
 #[test]
-fn a_target_registers_more_links_than_a_connection_takes_requests() {
+fn target_registers_more_links_than_concurrent_request_limit() {
     run(|| async {
         let mut fleet = Fleet::new(314, PathCondition::default(), 0).await;
         let (web, db, more) = (fleet.web, fleet.db, 4 * CALLS_PER_PEER_MAX as u16);

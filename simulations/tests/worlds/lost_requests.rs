@@ -157,11 +157,11 @@ async fn lose_host_during(method: &str, is_reused: bool) -> (Result<usize, Failu
     (ended.answer, hosts)
 }
 
-// AV-45, together with `a_post_whose_host_vanishes_fails_and_is_not_repeated`,
-// `a_request_is_repeated_where_that_is_safe` for the other methods, and `requests_reach_a_replica_that_answers` for the
+// AV-45, together with `post_fails_without_retry_after_host_loss`,
+// `request_is_retried_only_when_safe` for the other methods, and `requests_are_routed_to_responsive_replica` for the
 // status 502 of such a failure.
 #[test]
-fn a_get_whose_host_vanishes_is_answered_by_another_replica() {
+fn get_is_retried_on_another_replica_after_host_loss() {
     for is_reused in [false, true] {
         run(move || async move {
             let (answer, hosts) = lose_host_during("GET", is_reused).await;
@@ -172,7 +172,7 @@ fn a_get_whose_host_vanishes_is_answered_by_another_replica() {
 }
 
 #[test]
-fn a_post_whose_host_vanishes_fails_and_is_not_repeated() {
+fn post_fails_without_retry_after_host_loss() {
     for is_reused in [false, true] {
         run(move || async move {
             let (answer, hosts) = lose_host_during("POST", is_reused).await;

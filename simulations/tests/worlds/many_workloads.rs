@@ -28,7 +28,7 @@ fn all_run_on(world: &World, names: &[Name], index: usize) -> bool {
 
 // AV-50: their vote requests share one session with each relay, which allows only a few concurrent calls.
 #[test]
-fn av50_all_leases_of_a_node_are_kept_across_an_ocean_and_move_when_it_dies() {
+fn av50_all_leases_survive_high_latency_and_fail_over_on_node_crash() {
     run(|| async {
         let mut world = world_with(90, &[WEB, DB]).await;
         for (node, relay) in [WEB, DB].into_iter().flat_map(|node| [AMS, FRA, PAR].map(|relay| (node, relay))) {
@@ -83,7 +83,7 @@ async fn fail_over(count: usize, kills_leader: bool) -> Duration {
 }
 
 #[test]
-fn a_third_of_a_hundred_workloads_move_within_twice_the_time_of_one() {
+fn failover_of_a_third_of_100_workloads_takes_at_most_twice_as_long_as_one() {
     for kills_leader in [false, true] {
         let one = run(move || fail_over(1, kills_leader));
         let many = run(move || fail_over(100, kills_leader));
@@ -117,7 +117,7 @@ async fn work_at_rest(count: usize) -> [u64; 2] {
 }
 
 #[test]
-fn the_leases_of_a_node_share_their_packets_and_their_wake_ups() {
+fn leases_on_one_node_share_packets_and_wakeups() {
     let [packets_of_one, wake_ups_of_one] = run(|| work_at_rest(1));
     let [packets, wake_ups] = run(|| work_at_rest(30));
     println!("{packets} packets against {packets_of_one}, and {wake_ups} wake-ups against {wake_ups_of_one}");

@@ -69,7 +69,7 @@ async fn churn(fleet: &mut MediaFleet) {
 // CA-10 is covered by six tests: balancers that agree (here); pins; a removal; the bound; subscribe, announce and
 // fetch; publish.
 #[test]
-fn fifty_balancers_never_go_back_nor_place_by_old_health() {
+fn fifty_balancers_never_use_older_version_or_stale_health() {
     for (seed, mode) in [(1, Mode::Proxy), (2, Mode::Redirect), (3, Mode::Redirect)].into_iter().take(cases(2, 3)) {
         run(move || async move {
             let mut fleet = MediaFleet::new(seed, 50, Table { mode, max_age_seconds: 15, ..Table::default() }).await;
@@ -107,7 +107,7 @@ fn fifty_balancers_never_go_back_nor_place_by_old_health() {
 // CA-6
 // CA-4 is covered by two tests: the balancer's own status (here); its report and metrics.
 #[test]
-fn a_balancer_that_is_cut_off_refuses_says_so_and_is_the_slowest() {
+fn partitioned_balancer_rejects_requests_and_is_reported_as_slowest() {
     run(|| async {
         let mut fleet = MediaFleet::new(4, 3, Table::default()).await;
         fleet.pass(seconds(5)).await;
@@ -159,19 +159,19 @@ fn leaders_change(max_age_seconds: u32) {
 }
 
 #[test]
-fn a_change_of_leader_refuses_nobody() {
+fn leader_change_rejects_no_requests() {
     leaders_change(Table::default().max_age_seconds);
 }
 
 #[test]
-fn the_lowest_maximum_age_outlasts_a_change_of_leader() {
+fn leader_change_rejects_no_requests_at_lowest_max_age() {
     leaders_change(*MAX_AGE_SECONDS.start());
 }
 
 // CA-11 is covered by seven tests: the local view and its report (here); its order; its end; the address of a GOAWAY; a
 // killed relay; make before break; the bound on moves.
 #[test]
-fn a_local_loss_counts_at_once_and_reaches_the_next_snapshot() {
+fn locally_detected_relay_loss_applies_immediately_and_reaches_next_snapshot() {
     run(|| async {
         let mut fleet = MediaFleet::new(6, 3, Table::default()).await;
         let (relay, other) = (fleet.place(FIRST).unwrap(), FIRST + 2);

@@ -13,7 +13,7 @@ fn plan(scenario: Scenario, servers: usize, period_s: u64) -> Plan {
 }
 
 #[test]
-fn servers_that_fail_are_found_in_time_and_no_others() {
+fn detects_failed_servers_in_time_without_false_positives() {
     let plans = [
         plan(Scenario::Crashes, SERVERS, 30),
         plan(Scenario::Crashes, SERVERS, 10),
@@ -25,13 +25,13 @@ fn servers_that_fail_are_found_in_time_and_no_others() {
 }
 
 #[test]
-fn one_seed_is_one_mesh() {
+fn mesh_simulation_is_deterministic() {
     let plan = plan(Scenario::HeavyLoss, 12, 30);
     assert_eq!(run(plan), run(plan));
 }
 
 #[test]
-fn a_fleet_of_three_hides_a_dead_server_and_none_for_losses_or_overload() {
+fn three_node_fleet_detects_dead_server_but_ignores_packet_loss_and_overload() {
     let scenarios = [Scenario::Crashes, Scenario::Loss10, Scenario::Loss20, Scenario::Overload, Scenario::OnAndOff];
     let outcomes = run_all(&scenarios.map(|it| Plan { lasting: Duration::from_hours(6), ..plan(it, 3, 30) }));
     assert_eq!(outcomes[0].found.len(), 1);

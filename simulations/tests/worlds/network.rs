@@ -54,7 +54,7 @@ async fn count(socket: &dyn UdpSocket) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_swallows_one_direction_alone() {
+async fn cut_drops_packets_in_one_direction_only() {
     let (fabric, one, two) = pair(PathCondition::default());
     fabric.set(ONE, TWO, PathCondition { cut: true, ..PathCondition::default() });
     send(&*one, at(TWO, 9), b"there", None);
@@ -64,7 +64,7 @@ async fn a_cut_swallows_one_direction_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn delay_is_kept_and_jitter_reorders() {
+async fn delay_is_applied_and_jitter_reorders_packets() {
     let delay = Duration::from_millis(20);
     let (_, one, two) = pair(PathCondition { delay, jitter: Duration::from_millis(50), ..PathCondition::default() });
     let begin = Instant::now();
@@ -82,7 +82,7 @@ async fn delay_is_kept_and_jitter_reorders() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_and_duplicates_come_at_their_rates() {
+async fn packets_are_lost_and_duplicated_at_configured_rates() {
     for (loss, duplicate, min, max) in [(0.5, 0.0, 60, 140), (0.0, 0.5, 240, 360), (1.0, 0.0, 0, 0)] {
         let (_, one, two) = pair(PathCondition { loss, duplicate, ..PathCondition::default() });
         for _ in 0..200 {
@@ -94,7 +94,7 @@ async fn loss_and_duplicates_come_at_their_rates() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_path_takes_its_time_and_loses_what_would_wait_too_long() {
+async fn slow_path_delays_packets_and_drops_queue_overflow() {
     let (_, one, two) = pair(PathCondition { bytes_per_second: 10_000, ..PathCondition::default() });
     let begin = Instant::now();
     for _ in 0..100 {
@@ -124,7 +124,7 @@ async fn segments_stay_together_unless_one_of_them_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_host_gets_everything_when_it_goes_on() {
+async fn paused_host_receives_queued_packets_on_resume() {
     let (fabric, one, two) = pair(PathCondition::default());
     fabric.pause_until(TWO, Instant::now() + Duration::from_secs(5));
     send(&*one, at(TWO, 9), b"x", None);
@@ -174,7 +174,7 @@ async fn connection() -> (SimNetwork, TcpStream, TcpStream) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_half_close_ends_one_direction_and_leaves_the_other() {
+async fn half_close_shuts_down_one_direction_only() {
     let (_network, mut near, mut far) = connection().await;
     write(&mut near, b"last").await.unwrap();
     poll_fn(|context| near.write.poll_shutdown(context)).await.unwrap();
@@ -186,7 +186,7 @@ async fn a_half_close_ends_one_direction_and_leaves_the_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reset_fails_both_directions_and_is_no_end_of_file() {
+async fn reset_fails_both_directions_instead_of_eof() {
     let (_network, mut near, mut far) = connection().await;
     write(&mut near, b"lost").await.unwrap();
     near.write.reset();
@@ -196,7 +196,7 @@ async fn a_reset_fails_both_directions_and_is_no_end_of_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_pipe_makes_its_writer_wait_until_somebody_reads() {
+async fn full_pipe_blocks_writer_until_peer_reads() {
     let (_network, mut near, mut far) = connection().await;
     let mut filled = 0;
     while let Ok(count) = tokio::time::timeout(Duration::from_millis(1), write(&mut near, &[7; 10_000])).await {
@@ -208,7 +208,7 @@ async fn a_full_pipe_makes_its_writer_wait_until_somebody_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_listens_is_a_refusal() {
+async fn connect_without_listener_is_refused() {
     let network = VirtualNetwork::new(7, PathCondition::default()).boot(ONE);
     let error = network.tcp_connect(at(ONE, 81)).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);

@@ -95,7 +95,7 @@ fn a_cluster_of_one_host_runs_and_updates_a_strict_workload() {
 
 // The only node that may run the workload is cut off, and returns.
 #[test]
-fn it_outlasts_a_cut_and_returns_after_a_reboot_without_a_control_node() {
+fn single_node_workload_survives_partition_and_reboot_without_control_node() {
     run(|| async {
         let mut world = alone(461).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
@@ -131,7 +131,7 @@ async fn confirmed(world: &World, limit: Duration) -> Duration {
 }
 
 #[test]
-fn a_cluster_of_one_host_grows_to_three_and_its_workload_gains_failover_without_a_restart() {
+fn workload_gains_failover_without_restart_when_cluster_grows_to_three_hosts() {
     run(|| async {
         let mut world = World::new(467, PathCondition::default(), None);
         for name in ["ams", "fra", "par"] {
@@ -164,7 +164,7 @@ fn a_cluster_of_one_host_grows_to_three_and_its_workload_gains_failover_without_
 }
 
 #[test]
-fn a_new_lease_fences_the_replica_within_a_minute_also_if_the_worker_crashes() {
+fn new_lease_fences_replica_within_a_minute_even_if_worker_crashes() {
     for (seed, crashes_after_ms) in [(472, 0), (473, 300), (474, 1_500), (475, 20_000)] {
         run(move || async move {
             let mut world = leased_in_place(seed).await;
@@ -180,7 +180,7 @@ fn a_new_lease_fences_the_replica_within_a_minute_also_if_the_worker_crashes() {
 }
 
 #[test]
-fn an_old_or_silent_keeper_gets_the_full_wait() {
+fn lease_confirmation_waits_full_timeout_for_old_or_unresponsive_keeper() {
     for is_silent in [false, true] {
         run(move || async move {
             let world = alone(476).await;
@@ -199,7 +199,7 @@ fn an_old_or_silent_keeper_gets_the_full_wait() {
 }
 
 #[test]
-fn a_replica_that_leaves_its_new_lease_has_a_distant_deadline_again() {
+fn replica_survives_partition_after_new_lease_is_removed() {
     run(|| async {
         let world = leased_in_place(477).await;
         stays(&world, &[host(WEB)], 5).await;
@@ -213,7 +213,7 @@ fn a_replica_that_leaves_its_new_lease_has_a_distant_deadline_again() {
 
 // The old keeper's deadline is minutes away, regardless of what the node has received or stored in the meantime.
 #[test]
-fn no_other_node_starts_it_while_it_may_outlast_its_new_lease() {
+fn no_other_node_starts_replica_while_new_lease_is_unconfirmed() {
     for (seed, after_ms, loses_worker) in [(462, 0, false), (468, 0, true), (469, 30, true), (470, 8_000, false)] {
         run(move || async move {
             let mut world = alone(seed).await;
@@ -239,7 +239,7 @@ fn no_other_node_starts_it_while_it_may_outlast_its_new_lease() {
 }
 
 #[test]
-fn a_restart_confirms_a_new_lease_at_once() {
+fn restart_confirms_new_lease_immediately() {
     run(|| async {
         let mut world = alone(471).await;
         world.replicas.age_keepers(&api());
@@ -257,7 +257,7 @@ fn a_restart_confirms_a_new_lease_at_once() {
 }
 
 #[test]
-fn back_on_one_node_it_leaves_its_lease_without_a_restart() {
+fn restricting_workload_to_one_node_drops_lease_without_restart() {
     run(|| async {
         let world = running(463).await;
         let before = world.replicas.running(&api());
@@ -273,7 +273,7 @@ fn back_on_one_node_it_leaves_its_lease_without_a_restart() {
 // The lease holder is not the node that remains in the workload. It stops slowly, with or without being notified by a
 // control node.
 #[test]
-fn the_lease_ends_only_after_the_replica_of_another_node() {
+fn lease_is_dropped_only_after_replica_on_other_node_stops() {
     for is_cut in [false, true] {
         run(move || async move {
             let world = running(464).await;
@@ -289,7 +289,7 @@ fn the_lease_ends_only_after_the_replica_of_another_node() {
 }
 
 #[test]
-fn another_only_node_waits_for_the_proof_that_the_first_is_empty() {
+fn changing_only_node_waits_for_proof_that_old_replica_stopped() {
     run(|| async {
         let world = alone(465).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
@@ -312,7 +312,7 @@ fn another_only_node_waits_for_the_proof_that_the_first_is_empty() {
 }
 
 #[test]
-fn it_has_a_lease_below_level_3_and_leaves_it_when_the_level_rises() {
+fn single_node_workload_keeps_lease_until_level_3() {
     run(|| async {
         let mut world = World::new(466, PathCondition::default(), None);
         for (name, role) in [("ams", Role::Control), ("fra", Role::Relay), ("par", Role::Relay), ("web", Role::Node)] {

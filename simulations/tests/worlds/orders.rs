@@ -115,7 +115,7 @@ impl Fleet {
 }
 
 #[test]
-fn renewals_outlast_an_outage_and_leave_no_key_in_a_recording() {
+fn renewals_survive_outage_and_leak_no_key_into_recordings() {
     run(|| async {
         let mut fleet = Fleet::new(701, seconds(80)).await;
         fleet.site.authority.fail(AuthorityFault::Outage, seconds(45));
@@ -168,7 +168,7 @@ fn each_failure_is_explained_and_the_next_order_succeeds() {
 }
 
 #[test]
-fn a_deactivated_or_retired_account_is_replaced_and_a_failed_actor_orders_again() {
+fn replaces_deactivated_or_retired_account_and_retries_order_after_actor_failure() {
     run(|| async {
         let mut fleet = Fleet::new(703, seconds(86_400)).await;
         fleet.site.authority.fail(AuthorityFault::Deactivation, seconds(1));
@@ -190,7 +190,7 @@ fn a_deactivated_or_retired_account_is_replaced_and_a_failed_actor_orders_again(
 }
 
 #[test]
-fn a_certificate_is_renewed_in_time_although_its_order_loses_the_leader() {
+fn certificate_is_renewed_in_time_despite_leader_loss_during_order() {
     run(|| async {
         // Half of this lifetime is just enough for the lease of the lost order and the backoff after it.
         let mut fleet = Fleet::new(704, seconds(540)).await;
@@ -213,7 +213,7 @@ fn a_certificate_is_renewed_in_time_although_its_order_loses_the_leader() {
 }
 
 #[test]
-fn random_orders_keep_their_promises_and_their_trace_repeats() {
+fn random_certificate_orders_keep_invariants_and_are_deterministic() {
     let seeds = std::env::var("ORDER_SEEDS").map_or(1, |count| count.parse().unwrap());
     let drawn = (1..).map(|seed| Scenario { flows: 0, ..Scenario::draw(seed, None) });
     for (number, scenario) in drawn.filter(|scenario| scenario.orders.is_some()).take(seeds).enumerate() {

@@ -91,7 +91,7 @@ async fn new_one_is_reset_after(fleet: &Fleet, later: Duration) -> u64 {
 // accepts changes.
 // RP-71, together with the other tests of this file, one for each row of the table.
 #[test]
-fn without_one_relay_of_several_everything_goes_on_through_another() {
+fn flows_fail_over_when_one_of_several_relays_is_lost() {
     for relay in [FRA, AMS] {
         run(move || async move {
             let mut fleet = Fleet::new(420, PathCondition::default(), 1).await;
@@ -112,7 +112,7 @@ fn without_one_relay_of_several_everything_goes_on_through_another() {
 
 // Outage: a relay that was drained first.
 #[test]
-fn the_loss_of_a_drained_relay_is_not_felt() {
+fn losing_drained_relay_does_not_stall_flows() {
     run(|| async {
         let mut fleet = Fleet::new(421, PathCondition::default(), 1).await;
         let mut flow = flow_on(&mut fleet, FRA).await;
@@ -151,7 +151,7 @@ fn without_a_common_relay_connections_wait_and_are_then_reset() {
 
 // Outage: a minority of the control nodes. The lost node is the leader, and its local relay carries the flow.
 #[test]
-fn without_a_minority_of_the_control_nodes_everything_goes_on() {
+fn losing_minority_of_control_nodes_causes_no_outage() {
     run(|| async {
         let mut fleet = Fleet::new(423, PathCondition::default(), 0).await;
         let mut flow = fleet.open().await;
@@ -167,9 +167,9 @@ fn without_a_minority_of_the_control_nodes_everything_goes_on() {
 
 // Outage: all control nodes, or a majority. No new links, routes, revocations, enrolments, management changes or grants
 // are possible.
-// RP-28, together with `flows_old_and_new_need_no_control_plane`.
+// RP-28, together with `existing_and_new_flows_work_without_control_plane`.
 #[test]
-fn without_a_majority_of_the_control_nodes_links_work_until_the_lease_ends_and_nothing_changes() {
+fn quorum_loss_blocks_changes_but_links_work_until_lease_expires() {
     run(|| async {
         let mut fleet = Fleet::new(424, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -208,7 +208,7 @@ fn without_a_majority_of_the_control_nodes_links_work_until_the_lease_ends_and_n
 
 // Outage: all control nodes, and then a relay.
 #[test]
-fn without_control_nodes_connections_still_leave_a_lost_relay() {
+fn relay_failover_works_without_control_nodes() {
     run(|| async {
         let mut fleet = Fleet::new(425, PathCondition::default(), 2).await;
         fleet.crash(AMS);
@@ -225,9 +225,9 @@ fn without_control_nodes_connections_still_leave_a_lost_relay() {
 }
 
 // Outage: the only control node, whose local relay is the only relay. A 3 s restart does not fail any connection.
-// RP-4, together with `a_pool_is_at_risk_until_two_relays_off_the_control_nodes_are_independent`.
+// RP-4, together with `pool_is_at_risk_until_it_has_two_independent_relays_outside_control_nodes`.
 #[test]
-fn links_stop_with_a_control_node_that_has_the_only_relay() {
+fn links_fail_when_control_node_with_only_relay_is_lost() {
     run(|| async {
         let mut fleet = Fleet::new(426, PathCondition::default(), 0).await;
         let mut flow = fleet.open().await;
@@ -249,7 +249,7 @@ fn links_stop_with_a_control_node_that_has_the_only_relay() {
 
 // Outage: the target service.
 #[test]
-fn connections_end_as_their_target_ends_them_and_new_ones_are_reset() {
+fn target_outage_propagates_close_and_reset_and_resets_new_connections() {
     run(|| async {
         let mut fleet = Fleet::new(427, PathCondition::default(), 0).await;
         let (mut closed, mut reset) = (fleet.open().await, fleet.open().await);

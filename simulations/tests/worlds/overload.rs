@@ -126,13 +126,13 @@ fn assert_nothing_is_lost(after: Duration) {
 }
 
 #[test]
-fn a_crowded_fleet_comes_to_rest_after_the_death_of_a_relay() {
+fn overloaded_fleet_stabilizes_after_relay_crash() {
     assert_nothing_is_lost(Duration::ZERO);
 }
 
 // A stable fleet is only meaningful if the same scenario causes a storm without the grace period.
 #[test]
-fn the_same_fleet_loses_sessions_if_its_nodes_ignore_their_lateness() {
+fn overloaded_fleet_loses_sessions_without_grace_period() {
     let is_storm = |&after: &Duration| {
         let aftermath = run(move || {
             mutation::apply(Some(Mutation::LatenessIgnored));
@@ -146,7 +146,7 @@ fn the_same_fleet_loses_sessions_if_its_nodes_ignore_their_lateness() {
 
 // A node whose pings time out before five of them have returned late gets no grace period, and loses its sessions.
 #[test]
-fn a_death_at_another_moment_loses_no_flow_and_begins_no_storm() {
+fn relay_crash_at_other_times_loses_no_flows_and_causes_no_reconnect_storm() {
     for &after in &DEATHS_AFTER[1..] {
         let aftermath = run(move || kill_a_relay_of_a_crowded_fleet(after));
         assert_eq!(aftermath.flows_lost, 0, "the relay died after {after:?}");
@@ -156,7 +156,7 @@ fn a_death_at_another_moment_loses_no_flow_and_begins_no_storm() {
 }
 
 #[test]
-fn three_late_hosts_keep_their_flows_and_their_strict_replica() {
+fn three_overloaded_hosts_keep_flows_and_strict_replica() {
     run(|| async {
         let (world, all) = (three_controls(510, ["ams", "fra", "par"]).await, [AMS, FRA, PAR]);
         world.link("sql", &[FRA], NEAR_PORT, PAR, FAR_PORT).await.unwrap();
@@ -204,7 +204,7 @@ async fn runs_on_for(is_late: bool, cut_after: Duration) -> Duration {
 }
 
 #[test]
-fn a_late_holder_that_is_cut_off_stops_no_later_than_an_idle_one() {
+fn partitioned_lease_holder_stops_no_later_when_overloaded() {
     // The result depends on the time since the last renewal, so the cuts are spread over one renewal interval.
     const STEP: Duration = ms(250);
     run(|| async {
@@ -219,7 +219,7 @@ fn a_late_holder_that_is_cut_off_stops_no_later_than_an_idle_one() {
 }
 
 #[test]
-fn one_slow_relay_does_not_delay_leaving_a_dead_one() {
+fn slow_relay_does_not_delay_failover_from_dead_relay() {
     run(|| async {
         let mut pauses = Vec::new();
         for is_slow in [false, true] {
@@ -241,7 +241,7 @@ fn one_slow_relay_does_not_delay_leaving_a_dead_one() {
 }
 
 #[test]
-fn random_worlds_with_an_overload_keep_their_promises() {
+fn random_overload_simulations_keep_invariants() {
     let seeds = std::env::var("OVERLOAD_SEEDS").map_or(1, |count| count.parse().unwrap());
     let has_overload = |it: &Scenario| it.faults.iter().any(|timed| matches!(timed.fault, Fault::Overload { .. }));
     let scenarios = (1..).map(|seed| Scenario::draw(seed, None)).filter(has_overload).take(seeds);

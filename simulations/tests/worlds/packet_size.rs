@@ -28,7 +28,7 @@ async fn transfer(flow: &mut Flow, bytes: usize) {
 
 // The relay's circuits move, because the other relays still carry full packets.
 #[test]
-fn a_relay_that_begins_to_lose_full_packets_costs_no_flow() {
+fn flows_survive_relay_that_starts_dropping_full_size_packets() {
     run(|| async {
         let mut fleet = Fleet::new(123, PathCondition::default(), 2).await;
         tokio::time::sleep(seconds(10)).await;
@@ -64,7 +64,7 @@ fn a_fleet_works_where_every_path_has_the_smallest_mtu() {
 
 // Packets that were sent to the dead relay are resent exactly as they were encrypted for the path with the larger MTU.
 #[test]
-fn a_failover_to_a_narrower_path_loses_no_packet_for_its_size() {
+fn failover_to_lower_mtu_path_drops_no_oversized_packets() {
     for icmp in [false, true] {
         run(move || async move {
             let mut fleet = Fleet::new(123, PathCondition { icmp, ..PathCondition::default() }, 2).await;
@@ -84,7 +84,7 @@ fn a_failover_to_a_narrower_path_loses_no_packet_for_its_size() {
 }
 
 #[test]
-fn the_only_path_narrows_while_it_is_in_use() {
+fn flow_survives_mtu_drop_on_only_path() {
     run(|| async {
         let mut fleet = Fleet::new(123, PathCondition::default(), 0).await;
         let mut flow = fleet.open().await;

@@ -116,7 +116,7 @@ impl Case {
 
 // A local relay is restored by the cluster.
 #[test]
-fn a_local_relay_refuses_a_false_policy_pins_the_agreed_keys_and_is_audited_every_ten_minutes_at_most() {
+fn local_relay_rejects_forged_policy_repins_keys_and_rate_limits_audit() {
     run(|| async {
         let mut case = Case::new(731, 0).await;
         let (ams, ber) = (case.fleet.id(AMS), case.stolen.me);
@@ -139,7 +139,7 @@ fn a_local_relay_refuses_a_false_policy_pins_the_agreed_keys_and_is_audited_ever
 
 // The relay runs this release's code, so the test sends it a policy that its own log cannot disprove.
 #[test]
-fn status_shows_the_manual_procedure_for_a_local_relay_of_an_older_release_that_cannot_pin_again() {
+fn status_shows_manual_procedure_for_older_local_relay_that_cannot_repin() {
     run(|| async {
         let mut world = World::new(734, PathCondition::default(), None);
         let [_, ber] = ["ams", "ber"].map(|name| world.add(HostPlan { name, role: Role::Control }));
@@ -172,7 +172,7 @@ fn status_shows_the_manual_procedure_for_a_local_relay_of_an_older_release_that_
 
 // An older release accepted such a policy and cannot pin the keys again. The updated release does so.
 #[test]
-fn a_local_relay_that_was_updated_pins_the_keys_that_its_stored_policy_revokes() {
+fn updated_local_relay_repins_keys_revoked_by_stored_policy() {
     run(|| async {
         let mut case = Case::new(732, 0).await;
         let stored = codec::encode(&case.falsified(AMS, 1_000, case.fleet.id(AMS)));

@@ -50,7 +50,7 @@ async fn running(seed: u64, on: &[usize], policy: Policy) -> World {
 
 // A lost node's replica is replaced, and no surplus replica remains when the node returns.
 #[test]
-fn a_lost_replica_gets_another_node() {
+fn lost_replica_is_replaced_on_another_node() {
     run(|| async {
         let mut world = running(70, &[WEB, DB, PAR], TWO).await;
         assert_eq!(places(&world), hosts(&[WEB, DB]));
@@ -75,7 +75,7 @@ fn a_lost_replica_gets_another_node() {
 
 // AV-53: `web` loses only the control node, so its old replica could still be reached through the other relays.
 #[test]
-fn av53_a_replaced_replica_gets_no_connections_and_is_shown_as_unfenced_until_its_node_returns() {
+fn av53_replaced_replica_gets_no_connections_and_shows_unfenced_until_node_returns() {
     run(|| async {
         let world = running(87, &[WEB, DB], Policy::AVAILABLE).await;
         let warning = || {
@@ -99,7 +99,7 @@ fn av53_a_replaced_replica_gets_no_connections_and_is_shown_as_unfenced_until_it
 
 // AV-34
 #[test]
-fn a_restart_of_a_relay_moves_nothing_and_a_lost_node_leaves_the_routing_and_heals_on_its_return() {
+fn relay_restart_moves_nothing_and_lost_node_is_unrouted_until_it_returns() {
     run(|| async {
         let mut world = running(88, &[WEB, DB], TWO).await;
         let is_online = |world: &World, index: usize| {
@@ -130,7 +130,7 @@ fn a_restart_of_a_relay_moves_nothing_and_a_lost_node_leaves_the_routing_and_hea
 // No snapshot arrives when disk space is freed, and no control node is left to request a report, so the node has to
 // remember what it could not start.
 #[test]
-fn a_replica_that_met_a_full_disk_starts_soon_after_there_is_room() {
+fn replica_blocked_by_full_disk_starts_once_space_is_freed() {
     run(|| async {
         let mut world = running(79, &[WEB, DB, PAR], TWO).await;
         world.hosts[PAR].disk.fail(Some(Failure::FullToTheLastBlock));
@@ -145,7 +145,7 @@ fn a_replica_that_met_a_full_disk_starts_soon_after_there_is_room() {
 }
 
 #[test]
-fn a_found_replica_of_a_removed_workload_is_stopped_and_then_no_longer_reported() {
+fn orphaned_replica_of_removed_workload_is_stopped_and_no_longer_reported() {
     run(|| async {
         let mut world = running(80, &[WEB, DB], TWO).await;
         world.replicas.set_ends_after(seconds(20));
@@ -163,7 +163,7 @@ fn a_found_replica_of_a_removed_workload_is_stopped_and_then_no_longer_reported(
 
 // Replicas keep running while their node is isolated, even without any control node.
 #[test]
-fn a_replica_that_is_cut_off_goes_on() {
+fn partitioned_replica_keeps_running() {
     run(|| async {
         let mut world = running(71, &[WEB, DB], TWO).await;
         cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
@@ -187,7 +187,7 @@ fn a_replica_that_is_cut_off_goes_on() {
 
 // Connections that wait while no replica runs are served, even if the replica count has changed by then.
 #[test]
-fn waiting_connections_survive_a_change_of_the_count() {
+fn waiting_connections_survive_replica_count_change() {
     run(|| async {
         for (before, after) in [(TWO, Policy::default()), (Policy::default(), TWO)] {
             let world = running(78, &[WEB, DB], before).await;
@@ -228,7 +228,7 @@ async fn alone_on(world: &World, index: usize) -> usize {
 
 // In available mode, a replica is always running during program changes, moves and network partitions.
 #[test]
-fn the_only_replica_overlaps_with_the_next_one() {
+fn available_mode_starts_new_replica_before_stopping_old_one() {
     run(|| async {
         let world = running(84, &[WEB, DB], Policy::AVAILABLE).await;
         assert_eq!(places(&world), hosts(&[WEB]));
@@ -253,7 +253,7 @@ fn the_only_replica_overlaps_with_the_next_one() {
 
 // AV-27 is covered by two tests: the moves (here); the summary.
 #[test]
-fn av27_priority_mode_and_a_new_order_move_a_workload_in_each_mode() {
+fn av27_failback_follows_node_order_in_every_mode() {
     for policy in [Policy::STRICT, Policy::AVAILABLE, TWO] {
         run(move || async move {
             let world = running(27, &[WEB, PAR, DB], policy).await;
@@ -276,7 +276,7 @@ fn av27_priority_mode_and_a_new_order_move_a_workload_in_each_mode() {
 
 // A workload that is restricted to one node keeps running there without a restart, regardless of who can reach it.
 #[test]
-fn a_disabled_workload_stays_on_its_node() {
+fn workload_with_failover_disabled_stays_on_its_node() {
     run(|| async {
         for (seed, policy) in [(85, Policy::default()), (86, TWO)] {
             let world = running(seed, &[WEB, DB], policy).await;
@@ -331,7 +331,7 @@ fn av40_connections_are_spread_over_the_replicas() {
 
 // AV-60: replicas are replaced one at a time, but stopped and started together.
 #[test]
-fn a_change_leaves_enough_replicas() {
+fn restart_replaces_replicas_one_at_a_time() {
     run(|| async {
         let world = running(73, &[WEB, DB], TWO).await;
         let before = world.replicas.started();
@@ -360,7 +360,7 @@ fn a_change_leaves_enough_replicas() {
 
 // A node is drained in the middle of an update. Both operations finish, and a replica responds throughout.
 #[test]
-fn a_drain_during_an_update_leaves_enough_replicas() {
+fn drain_during_update_keeps_workload_available() {
     run(|| async {
         let world = running(87, &[WEB, DB, PAR], TWO).await;
         order(&world, ReplicaOrder::Restart).await;
@@ -378,7 +378,7 @@ fn a_drain_during_an_update_leaves_enough_replicas() {
 
 // Scaling up from one replica causes no downtime, and connections to that replica stay open.
 #[test]
-fn the_only_replica_goes_on_as_one_of_several() {
+fn scaling_up_keeps_existing_replica_and_its_connections() {
     run(|| async {
         let world = running(75, &[WEB, DB], Policy { replicas: 1, ..Policy::default() }).await;
         assert_eq!(places(&world), hosts(&[WEB]));
@@ -394,7 +394,7 @@ fn the_only_replica_goes_on_as_one_of_several() {
 // A leased replica keeps running if it only loses the control nodes. It may therefore still run after the workload has
 // been scaled up and back down to one replica, so scaling down waits for its node.
 #[test]
-fn one_replica_again_waits_for_a_node_that_is_cut_off() {
+fn scaling_down_to_one_waits_for_partitioned_node() {
     run(|| async {
         let world = running(76, &[WEB, DB, PAR], Policy { replicas: 1, ..Policy::default() }).await;
         cut(&world, WEB, &[AMS], true);
@@ -419,7 +419,7 @@ fn one_replica_again_waits_for_a_node_that_is_cut_off() {
 
 // A removed node may have left a replica that runs for a while. Scaling down to one replica waits until it has stopped.
 #[test]
-fn one_replica_again_waits_for_what_a_removed_node_has_left() {
+fn scaling_down_to_one_waits_for_replica_on_removed_node() {
     run(|| async {
         let mut world = running(79, &[], TWO).await;
         let index = [PAR, DB].into_iter().find(|index| places(&world).contains(&host(*index))).unwrap();
@@ -435,7 +435,7 @@ fn one_replica_again_waits_for_what_a_removed_node_has_left() {
 // The workload is scaled down to one replica without a stop command. The remaining replica gets a lease while it
 // runs, and fails over once its node has confirmed that lease.
 #[test]
-fn several_replicas_become_one() {
+fn scaling_down_to_one_adds_lease_without_downtime() {
     run(|| async {
         let mut world = running(83, &[WEB, DB, PAR], TWO).await;
         set(&world, |spec| spec.policy = Policy::default()).await;
@@ -459,7 +459,7 @@ fn several_replicas_become_one() {
 
 // A stop that arrives before the nodes have started the workload keeps every replica stopped.
 #[test]
-fn a_stop_right_after_the_start_holds_every_replica() {
+fn stop_right_after_creation_keeps_all_replicas_stopped() {
     run(|| async {
         for policy in [TWO, Policy::default()] {
             let world = world_with(77, &[PAR, WEB, DB]).await;
@@ -475,7 +475,7 @@ fn a_stop_right_after_the_start_holds_every_replica() {
 
 // Under any failure, each node runs at most one replica. Once things settle, the requested number is running.
 #[test]
-fn the_count_is_right_after_any_trouble() {
+fn replica_count_converges_after_faults() {
     run(|| async {
         let mut world = running(74, &[], TWO).await;
         for round in 0..20 {

@@ -25,7 +25,7 @@ async fn replaced(world: &World, what: &str, to: usize) {
 
 // For every kind of planned stop, the replica gets the time that it needs, and no other replica runs in the meantime.
 #[test]
-fn a_planned_stop_outlasts_the_lease() {
+fn planned_stop_may_take_longer_than_lease() {
     run(|| async {
         let world = running(80).await;
         world.replicas.set_ends_after(seconds(25));
@@ -55,7 +55,7 @@ fn a_planned_stop_outlasts_the_lease() {
 }
 
 #[test]
-fn a_planned_stop_ends_with_its_timeout_or_its_lease() {
+fn planned_stop_kills_replica_on_timeout_or_lease_loss() {
     run(|| async {
         let world = running(81).await;
         world.replicas.set_ends_after(seconds(1_000));
@@ -75,7 +75,7 @@ fn a_planned_stop_ends_with_its_timeout_or_its_lease() {
 }
 
 #[test]
-fn a_replica_stops_in_time_though_its_keeper_stands_still() {
+fn replica_stops_in_time_when_keeper_hangs() {
     run(|| async {
         let world = running(82).await;
         world.replicas.stop_keepers(&api());

@@ -155,7 +155,7 @@ impl Watch {
 }
 
 #[test]
-fn a_relay_that_is_killed_every_18_s_is_not_followed_back() {
+fn flows_do_not_return_to_relay_killed_every_18_s() {
     run(|| async {
         let mut watch = Watch::new(350, 1).await;
         for _ in 0..3 {
@@ -190,7 +190,7 @@ const FAULTS: [(Fault, bool); 5] = [
 
 // Both near relays have a fault for 54 s, in every combination, while the far relay always works.
 #[test]
-fn no_flow_is_lost_and_no_move_lacks_a_reason_under_any_two_faults() {
+fn any_two_faults_lose_no_flows_and_cause_no_unexplained_moves() {
     let mut all: Vec<_> = (0..5).flat_map(|first| (first..5).map(move |second| (first, second))).collect();
     // The first three pairs together cover every fault.
     all.sort_by_key(|pair| ![(0, 2), (1, 3), (2, 4)].contains(pair));
@@ -221,7 +221,7 @@ fn no_flow_is_lost_and_no_move_lacks_a_reason_under_any_two_faults() {
 // The period of 100 s is longer than the first backoff delays, and too long for a fixed delay of 30 s to dampen.
 // Without exponential backoff there would be 24 moves.
 #[test]
-fn a_relay_that_is_cut_off_every_100_s_is_followed_back_less_and_less() {
+fn failback_to_flapping_relay_backs_off_exponentially() {
     run(|| async {
         let mut watch = Watch::new(351, 1).await;
         watch.flows.truncate(1);
@@ -241,11 +241,11 @@ fn a_relay_that_is_cut_off_every_100_s_is_followed_back_less_and_less() {
 }
 
 // A relay gains capacity for seven pairs, and one pair's link is deleted while its move is pending.
-// RP-16, together with `a_changed_spread_rebalances_and_an_update_pauses_that_but_no_repair`,
-// `the_link_to_a_standby_follows_a_rebalancing` and
+// RP-16, together with `update_pauses_rebalancing_after_a_spread_change_but_not_repair`,
+// `rebalancing_moves_link_to_standby` and
 // `rebalancing_pauses_during_an_update_while_flows_still_leave_a_drained_relay`.
 #[test]
-fn open_flows_move_live_after_30_s_and_two_probes_at_a_time() {
+fn rebalancing_moves_open_flows_after_30_s_with_two_probes_at_a_time() {
     run(|| async {
         let mut fleet = near_and_far(352, 1).await;
         drain(&fleet, FRA, true).await;
@@ -277,7 +277,7 @@ fn open_flows_move_live_after_30_s_and_two_probes_at_a_time() {
 
 // The standby would reject every tunnel, but its probes still pass.
 #[test]
-fn the_link_to_a_standby_follows_a_rebalancing() {
+fn rebalancing_moves_link_to_standby() {
     run(|| async {
         let mut world = workload::world_with(358, &[WEB, DB]).await;
         let app = world.add(HostPlan { name: "app", role: Role::Node });
@@ -309,10 +309,10 @@ fn the_link_to_a_standby_follows_a_rebalancing() {
     });
 }
 
-// RP-17, together with `a_transient_condition_defers_a_move_for_30_s_doubling_to_5_min_and_is_no_failure`,
-// `a_failed_move_is_retried_after_5_min_or_at_once_by_an_operator`,
-// `a_relay_that_is_killed_every_18_s_is_not_followed_back` and
-// `open_flows_move_live_after_30_s_and_two_probes_at_a_time`.
+// RP-17, together with `transient_error_defers_a_move_with_backoff_and_is_not_a_failure`,
+// `failed_move_is_retried_after_5_min_or_immediately_on_request`,
+// `flows_do_not_return_to_relay_killed_every_18_s` and
+// `rebalancing_moves_open_flows_after_30_s_with_two_probes_at_a_time`.
 #[test]
 fn a_move_to_a_relay_that_forwards_nothing_degrades_the_pool_until_it_is_retried() {
     run(|| async {
@@ -377,7 +377,7 @@ fn rebalancing_pauses_during_an_update_while_flows_still_leave_a_drained_relay()
 }
 
 #[test]
-fn a_relay_that_was_stopped_in_order_has_not_died() {
+fn gracefully_stopped_relay_is_not_treated_as_crashed() {
     for is_orderly in [true, false] {
         run(move || async move {
             let mut fleet = near_and_far(355, 2).await;
@@ -396,7 +396,7 @@ fn a_relay_that_was_stopped_in_order_has_not_died() {
 }
 
 #[test]
-fn a_restart_of_the_node_that_dials_ends_no_wait() {
+fn restarting_dialling_node_does_not_reset_relay_backoff() {
     run(|| async {
         let mut fleet = near_and_far(357, 2).await;
         let (web, fra) = (fleet.web, fleet.id(FRA));
@@ -413,10 +413,10 @@ fn a_restart_of_the_node_that_dials_ends_no_wait() {
     });
 }
 
-// RP-15, together with `the_spread_is_kept_and_includes_a_relay_off_the_control_nodes` and
+// RP-15, together with `assignment_respects_the_spread_and_includes_a_non_control_relay` and
 // `an_upgrade_moves_a_link_from_the_local_relay_to_a_far_remote_one`.
 #[test]
-fn a_link_includes_a_relay_off_the_control_nodes_or_status_names_the_node_that_reaches_none() {
+fn link_uses_relay_outside_control_nodes_or_status_warns() {
     run(|| async {
         let mut fleet = Fleet::new(356, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;

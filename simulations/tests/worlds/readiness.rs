@@ -85,7 +85,7 @@ fn a_replica_keeps_its_lease_while_it_gets_ready() {
 
 // AV-31: connections avoid an unhealthy replica, even on their own host, and return once it passes its check.
 #[test]
-fn connections_follow_the_replicas_that_are_healthy() {
+fn connections_go_only_to_healthy_replicas() {
     run(|| async {
         let world = world_with(91, &[WEB, DB]).await;
         let [is_healthy, _] = [WEB, DB].map(|index| program(&world, index));

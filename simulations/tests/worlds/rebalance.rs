@@ -53,7 +53,7 @@ fn plan(fleet: &Fleet) -> Vec<CircuitMove> {
 }
 
 #[test]
-fn flows_that_drains_have_piled_up_are_spread_and_stay_there() {
+fn rebalance_spreads_flows_after_drain_and_stays_stable() {
     run(|| async {
         let mut fleet = Fleet::new(371, PathCondition::default(), 1).await;
         let (ams, fra) = (fleet.id(AMS), fleet.id(1));

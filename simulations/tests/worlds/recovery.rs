@@ -18,7 +18,7 @@ const DAY: Duration = Duration::from_hours(24);
 
 /// Every certificate has expired. The control node issues its own, and the others prove that they hold their keys.
 #[test]
-fn a_fleet_that_was_off_for_a_year_comes_back() {
+fn fleet_recovers_after_a_year_offline() {
     run(|| async {
         let mut fleet = Fleet::new(61, PathCondition::default(), 1).await;
         for index in 0..fleet.world.hosts.len() {
@@ -71,7 +71,7 @@ async fn controls(seed: u64) -> World {
 
 /// Two of three control nodes are lost. The third continues alone with all committed state, and admits new nodes.
 #[test]
-fn a_control_node_goes_on_alone_when_the_others_are_lost() {
+fn sole_surviving_control_node_recovers_cluster() {
     run(|| async {
         let mut world = controls(64).await;
         world.crash(2);
@@ -103,7 +103,7 @@ fn a_control_node_goes_on_alone_when_the_others_are_lost() {
 
 /// A control node starts with a clock that is two days ahead. The others continue without it and keep their own time.
 #[test]
-fn one_clock_that_is_ahead_moves_no_other() {
+fn clock_ahead_on_one_control_node_does_not_affect_others() {
     run(|| async {
         let mut world = controls(65).await;
         let node = |world: &World, index: usize| world.hosts[index].node.as_ref().unwrap().control().clone();
@@ -125,7 +125,7 @@ fn one_clock_that_is_ahead_moves_no_other() {
 
 /// The cluster's only control node was started with a clock that was a year ahead, and the clock was then corrected.
 #[test]
-fn a_time_that_was_ahead_is_set_back_on_request() {
+fn cluster_time_in_the_future_can_be_reset_manually() {
     run(|| async {
         let fleet = Fleet::new(66, PathCondition::default(), 0).await;
         let node = fleet.node(AMS);

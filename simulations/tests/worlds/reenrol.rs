@@ -29,9 +29,9 @@ fn twice(invitation: &Invitation) -> Invitation {
 // A relay can be re-enrolled only from its own host and only once, and a control node's relay cannot be. The relay
 // keeps its place in the cluster. A new session and a new flow through that relay alone prove the recovery.
 // RP-52, together with `a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one` and
-// `the_runbook_brings_a_fleet_back_from_every_loss`.
+// `runbook_recovers_fleet_from_every_loss`.
 #[test]
-fn a_reinstalled_relay_keeps_its_place() {
+fn reinstalled_relay_keeps_its_id_and_address() {
     run(|| async {
         let mut fleet = Fleet::new(711, PathCondition::default(), 1).await;
         let (fra, mut flow) = (fleet.relays[1], fleet.open().await);
@@ -121,10 +121,10 @@ async fn offered(fleet: &Fleet, relay: usize) -> (bool, bool) {
 
 // `pinning.rs` tests a marked relay.
 // RP-56, together with `a_remote_relay_that_trusts_no_control_node_is_marked_until_it_is_reenrolled`,
-// `a_local_relay_refuses_a_false_policy_pins_the_agreed_keys_and_is_audited_every_ten_minutes_at_most` and
-// `a_reinstalled_relay_keeps_its_place`.
+// `local_relay_rejects_forged_policy_repins_keys_and_rate_limits_audit` and
+// `reinstalled_relay_keeps_its_id_and_address`.
 #[test]
-fn reenrolment_is_for_a_relay_that_is_offline_has_failed_or_has_an_expired_certificate() {
+fn reenrolment_is_offered_for_offline_failed_or_expired_relay() {
     run(|| async {
         let mut fleet = Fleet::new(715, PathCondition::default(), 2).await;
         let (fra, par) = (fleet.relays[1], fleet.relays[2]);
@@ -158,12 +158,12 @@ fn reenrolment_is_for_a_relay_that_is_offline_has_failed_or_has_an_expired_certi
     });
 }
 
-// RP-69, together with `a_reinstalled_relay_keeps_its_place`,
-// `the_command_follows_an_update_through_its_own_node_and_a_connection_stays_open`,
-// `a_bad_release_stops_at_the_first_node_and_the_hint_leads_on` and
-// `each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_saving_the_evidence`.
+// RP-69, together with `reinstalled_relay_keeps_its_id_and_address`,
+// `command_tracks_update_across_own_node_reload_and_connection_stays_open`,
+// `bad_release_stops_at_first_node_and_hint_resolves_failure` and
+// `each_relay_fault_fails_its_check_first_and_suggests_saving_evidence_then_one_fix`.
 #[test]
-fn a_relay_without_its_identity_is_another_one_and_an_old_flow_hides_a_refusal() {
+fn wiped_relay_joins_as_new_node_and_open_flow_masks_target_outage() {
     run(|| async {
         let mut fleet = Fleet::new(716, PathCondition::default(), 1).await;
         let (fra, mut flow) = (fleet.relays[1], fleet.open().await);
@@ -186,7 +186,7 @@ fn a_relay_without_its_identity_is_another_one_and_an_old_flow_hides_a_refusal()
 
 // The old identity is rejected within 90 s, although its host is still running. The new host takes over the links.
 #[test]
-fn the_old_certificate_is_refused_after_a_reenrolment() {
+fn old_certificate_is_rejected_after_reenrolment() {
     run(|| async {
         let mut fleet = Fleet::new(713, PathCondition::default(), 1).await;
         let (old, mut flow) = (fleet.db, fleet.open().await);

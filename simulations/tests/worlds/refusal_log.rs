@@ -42,7 +42,7 @@ impl ResourceMeter for DescriptorsLeft {
 
 // RP-22
 #[test]
-fn a_node_warns_at_the_first_refusal_reminds_each_minute_and_says_when_the_relay_admits_again() {
+fn logs_first_relay_rejection_then_a_reminder_each_minute_then_recovery() {
     run(|| async {
         let (log, left) = (Log::default(), Arc::new(DescriptorsLeft(AtomicU64::new(50))));
         let writer = log.clone();

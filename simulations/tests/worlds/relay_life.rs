@@ -37,7 +37,7 @@ fn relay(fleet: &Fleet, index: usize) -> Relay {
 
 // RP-7, RP-60
 #[test]
-fn a_relay_is_pending_and_gets_nothing_until_nodes_have_reached_its_advertised_address() {
+fn relay_stays_pending_until_nodes_reach_its_advertised_address() {
     run(|| async {
         let mut fleet = Fleet::new(370, PathCondition::default(), 0).await;
         let fra = fleet.world.add(HostPlan { name: "fra", role: Role::Relay });
@@ -95,9 +95,9 @@ fn removal(fleet: &Fleet, index: usize, later: Duration) -> Result<(), Refusal> 
     ams.control().group().unwrap().state().check_relay_removal(id, &reports, heard, now.after(later))
 }
 
-// RP-48, RP-49, together with `a_pool_is_explained_tested_and_diagnosed_and_its_relays_are_removed_safely`.
+// RP-48, RP-49, together with `pool_commands_explain_test_diagnose_and_safely_remove_relays`.
 #[test]
-fn a_relay_is_removed_when_drained_or_when_its_policy_has_ended_and_never_as_a_last_path() {
+fn relay_removal_requires_drain_or_expired_policy_and_another_path() {
     run(|| async {
         let mut fleet = Fleet::new(371, PathCondition::default(), 2).await;
         let mut flow = fleet.open().await;
@@ -141,7 +141,7 @@ fn a_relay_is_removed_when_drained_or_when_its_policy_has_ended_and_never_as_a_l
 
 // RP-29, RP-65
 #[test]
-fn a_relay_that_reconnects_is_audited_and_gets_every_change_while_links_of_absent_nodes_go_on() {
+fn reconnected_relay_is_audited_and_catches_up_without_breaking_links() {
     run(|| async {
         let mut fleet = Fleet::new(372, PathCondition::default(), 1).await;
         let (web, db, mut flow) = (fleet.web, fleet.db, fleet.open().await);
@@ -206,7 +206,7 @@ fn a_relay_that_has_lost_its_stored_policy_gets_it_again() {
 
 // Each policy carries the authority's signature on its signer's key, so no relay has to pin a new key.
 #[test]
-fn relays_accept_the_policy_of_a_signer_that_they_have_never_seen() {
+fn relays_accept_policy_from_previously_unseen_signer() {
     run(|| async {
         let mut fleet = Fleet::new(374, PathCondition::default(), 1).await;
         fleet.world.stop(FRA).await;
@@ -229,8 +229,8 @@ fn relays_accept_the_policy_of_a_signer_that_they_have_never_seen() {
     });
 }
 
-// RP-57, together with `each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_saving_the_evidence`
-// and `a_pool_is_explained_tested_and_diagnosed_and_its_relays_are_removed_safely`.
+// RP-57, together with `each_relay_fault_fails_its_check_first_and_suggests_saving_evidence_then_one_fix`
+// and `pool_commands_explain_test_diagnose_and_safely_remove_relays`.
 #[test]
 fn a_relay_renews_its_certificate_on_request_only_while_it_reaches_a_control_node() {
     run(|| async {
@@ -263,7 +263,7 @@ async fn answered_by(world: &World, limit: Duration) -> usize {
 // Without the protected relay there would be no quorum and no path.
 // RP-47, RP-53
 #[test]
-fn a_protected_relay_carries_and_votes_and_refuses_what_touches_its_host() {
+fn protected_relay_forwards_and_votes_but_rejects_access_to_its_host() {
     run(|| async {
         let mut world = world_with(376, &[WEB, DB]).await;
         world.protect(FRA);
@@ -337,7 +337,7 @@ fn relays_vote_on_a_database_server_unless_they_are_protected() {
 // A workload's links have a spread of 2, and there are three relays.
 // RP-14
 #[test]
-fn the_links_of_a_workload_are_on_every_relay_at_once_and_a_standby_gets_no_traffic() {
+fn workload_links_register_on_all_relays_and_standby_gets_no_traffic() {
     run(|| async {
         let mut world = world_with(377, &[WEB, DB]).await;
         sleep(seconds(5)).await;
@@ -358,7 +358,7 @@ fn the_links_of_a_workload_are_on_every_relay_at_once_and_a_standby_gets_no_traf
 // The loss of the node is detected without being reported by a control node.
 // RP-36
 #[test]
-fn connections_turn_to_other_replicas_when_the_relays_drop_a_node() {
+fn connections_fail_over_to_other_replicas_when_relays_drop_node() {
     run(|| async {
         let mut world = world_with(378, &[WEB, DB]).await;
         serve(&world, Policy { replicas: 2, ..Policy::STRICT }).await;

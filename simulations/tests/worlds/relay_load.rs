@@ -67,9 +67,9 @@ async fn flows_on(fleet: &Fleet, relay: usize) -> u64 {
     circuits.map(|circuit| circuit.flows).sum()
 }
 
-// RP-20, together with `a_reserved_link_is_refused_last_and_service_resumes_with_the_resources`.
+// RP-20, together with `reserved_link_is_rejected_last_and_service_resumes_after_overload`.
 #[test]
-fn a_relay_that_is_short_of_anything_keeps_its_flows_and_new_ones_open_elsewhere() {
+fn overloaded_relay_keeps_its_flows_and_new_flows_open_elsewhere() {
     let cpu = Resources { cpu_percent: 95, ..Resources::default() };
     let memory = Resources { memory_bytes: Supply { left: 30 << 20, total: 1 << 30 }, ..Resources::default() };
     for short in [cpu, memory, descriptors(50)] {
@@ -94,7 +94,7 @@ fn a_relay_that_is_short_of_anything_keeps_its_flows_and_new_ones_open_elsewhere
 
 // The remaining relay carries the load of both, and the dead relay is still in the pool.
 #[test]
-fn a_relay_that_is_short_of_cpu_admits_a_node_that_has_no_other() {
+fn cpu_overloaded_relay_admits_node_with_no_other_relay() {
     run(|| async {
         let (mut fleet, meter, _flows) = metered(383).await;
         fleet.crash(AMS);
@@ -110,7 +110,7 @@ fn a_relay_that_is_short_of_cpu_admits_a_node_that_has_no_other() {
 }
 
 #[test]
-fn a_reserved_link_is_refused_last_and_service_resumes_with_the_resources() {
+fn reserved_link_is_rejected_last_and_service_resumes_after_overload() {
     run(|| async {
         let (mut fleet, meter, mut flows) = metered(381).await;
         fleet.world.propose(Action::RelayDrain { relay: fleet.id(AMS), draining: true }).await.unwrap();
@@ -142,7 +142,7 @@ fn a_reserved_link_is_refused_last_and_service_resumes_with_the_resources() {
 
 // This models a database that runs as a workload.
 #[test]
-fn a_reserved_workload_is_refused_last_and_its_replica_is_not_restarted_for_that() {
+fn reserved_workload_is_rejected_last_and_reserving_does_not_restart_it() {
     run(|| async {
         let (mut world, meter) = (World::new(384, PathCondition::default(), None), Arc::new(Meter::default()));
         for (name, role) in [("ams", Role::Control), ("fra", Role::Relay), ("par", Role::Relay)] {
@@ -192,7 +192,7 @@ fn a_reserved_workload_is_refused_last_and_its_replica_is_not_restarted_for_that
 }
 
 #[test]
-fn a_load_test_finds_the_bandwidth_of_a_relay_and_ends_no_flow() {
+fn load_test_measures_relay_bandwidth_without_closing_flows() {
     run(|| async {
         let (fleet, meter, mut flows) = metered(382).await;
         let (web, fra) = (fleet.node(fleet.web).relays(), fleet.id(FRA));

@@ -39,7 +39,7 @@ async fn swallow(fleet: &mut Fleet, to_relay: bool) {
 // After the handshake, packets between a node and a relay are dropped in one direction. Both ends notice within 5 s,
 // `status` does not show "up", and the flow continues on another relay.
 #[test]
-fn a_one_way_path_is_no_path() {
+fn one_way_path_is_treated_as_down() {
     run(|| async {
         let mut fleet = Fleet::new(16, PathCondition::default(), 1).await;
         swallow(&mut fleet, true).await;
@@ -75,7 +75,7 @@ async fn stall(fleet: &mut Fleet, killed: bool) -> Duration {
 // With three relays, the nearest is killed and then black-holed. Open flows stall for less than 150 ms and 300 ms
 // respectively, and a new flow opens within 2 s.
 #[test]
-fn a_relay_that_vanishes_is_hardly_felt() {
+fn relay_loss_stalls_flows_only_briefly() {
     run(|| async {
         let mut fleet = Fleet::new(10, PathCondition::default(), 2).await;
         for round in 0..4 {
@@ -143,7 +143,7 @@ async fn rough(seed: u64, duration: Duration) -> Vec<String> {
 
 // Lost and late packets do not cause a move.
 #[test]
-fn loss_and_jitter_move_nothing() {
+fn packet_loss_and_jitter_cause_no_failover() {
     for seed in [70, 170].into_iter().take(crate::support::cases(1, 2)) {
         run(move || async move { assert_eq!(rough(seed, seconds(240)).await, Vec::<String>::new(), "seed {seed}") });
     }
@@ -184,9 +184,9 @@ fn a_dead_relay_is_not_chosen_until_it_has_proven_itself() {
 // A relay that was down for a second resets the sessions of its previous process, so that its nodes reconnect within a
 // fraction of a second, including their registrations and channels.
 // RP-2, together with `a_dead_relay_is_not_chosen_until_it_has_proven_itself` and
-// `the_links_of_a_workload_are_on_every_relay_at_once_and_a_standby_gets_no_traffic`.
+// `workload_links_register_on_all_relays_and_standby_gets_no_traffic`.
 #[test]
-fn nodes_of_a_restarted_relay_are_back_at_once() {
+fn nodes_reconnect_immediately_to_restarted_relay() {
     run(|| async {
         let mut fleet = Fleet::new(22, PathCondition::default(), 1).await;
         let fra = fleet.relays[1];
@@ -217,7 +217,7 @@ fn nodes_of_a_restarted_relay_are_back_at_once() {
 // A relay is cut off from the control nodes for ten minutes. No flow moves or closes, and the relay still admits new
 // flows.
 #[test]
-fn a_relay_without_control_nodes_goes_on() {
+fn relay_keeps_working_without_control_nodes() {
     run(|| async {
         let mut fleet = Fleet::new(8, PathCondition::default(), 1).await;
         let fra = fleet.relays[1];
@@ -253,7 +253,7 @@ fn a_relay_without_control_nodes_goes_on() {
 // A link test involves only the link's nodes. It measures latency, throughput, and how a flow survives a relay loss
 // that the testing node simulates. A node that may not open tunnels may not run a test either.
 #[test]
-fn a_link_test_shows_a_stall_and_loses_nothing() {
+fn link_test_measures_latency_throughput_and_failover_stall() {
     run(|| async {
         let fleet = Fleet::new(71, PathCondition::default(), 2).await;
         let (web, link) = (fleet.node(fleet.web).relays(), postroad_cluster::id::LinkId(1));

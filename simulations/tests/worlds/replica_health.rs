@@ -76,7 +76,7 @@ async fn request(world: &World, from: usize) -> String {
 
 // The preferred nodes do not pass the workload back and forth either.
 #[test]
-fn a_strict_replica_that_never_becomes_healthy_moves_on() {
+fn strict_replica_that_never_becomes_healthy_moves_to_next_node() {
     run(|| async {
         let world = world(920, &[WEB, DB, PAR], &SimProgram::good("v1", None), |_| {}).await;
         let switches = [PAR, WEB, DB].map(|index| (index, program(&world, index)));
@@ -133,7 +133,7 @@ fn a_revision_that_turns_unhealthy_after_40_s_is_rolled_back_within_5_s() {
 
 // This must hold without any control node, and although the replica is slow to stop.
 #[test]
-fn an_unhealthy_replica_gets_no_new_work() {
+fn unhealthy_replica_gets_no_new_requests() {
     run(|| async {
         let check = CheckSpec { interval_seconds: Some(2), threshold: Some(1), ..CheckSpec::default() };
         let mut world = world(925, &[WEB, DB], &good("v1"), |spec| {
@@ -157,7 +157,7 @@ fn an_unhealthy_replica_gets_no_new_work() {
 
 // A program that has been told to stop may drop connections that it accepts afterwards, so it gets no new ones.
 #[test]
-fn a_replica_that_is_replaced_loses_no_request() {
+fn replacing_replica_loses_no_requests() {
     for (seed, policy) in [(926, Policy::STRICT), (927, TWO)] {
         run(move || async move {
             let edit = |spec: &mut WorkloadSpec| (spec.policy, spec.prove_after_seconds) = (policy, Some(1));
@@ -182,7 +182,7 @@ fn a_replica_that_is_replaced_loses_no_request() {
 
 // Otherwise a revision that fails only on real requests would be proven without having seen any.
 #[test]
-fn a_replica_on_trial_gets_work_soon_however_long_its_node_declined() {
+fn replica_on_trial_gets_requests_soon_after_slow_stop_of_old_replica() {
     run(|| async {
         let world = world(931, &[WEB, DB], &good("v1"), |spec| spec.policy = TWO).await;
         proven(&world).await;

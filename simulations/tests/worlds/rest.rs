@@ -91,7 +91,7 @@ async fn join(fleet: &mut Fleet, name: &'static str) -> usize {
 }
 
 #[test]
-fn a_node_without_links_or_with_an_idle_one_sends_little() {
+fn idle_node_uses_little_bandwidth() {
     run(|| async {
         let mut fleet = Fleet::new(400, PathCondition::default(), 2).await;
         let alone = join(&mut fleet, "alone").await;
@@ -111,7 +111,7 @@ fn a_node_without_links_or_with_an_idle_one_sends_little() {
 }
 
 #[test]
-fn a_node_with_20_idle_peers_and_100_idle_connections_sends_little() {
+fn node_with_20_idle_peers_and_100_idle_connections_uses_little_bandwidth() {
     run(|| async {
         let mut fleet = Fleet::new(401, PathCondition::default(), 2).await;
         let mut consumers = vec![fleet.web];
@@ -142,7 +142,7 @@ fn a_node_with_20_idle_peers_and_100_idle_connections_sends_little() {
 
 // The circuit's last packet is never acknowledged, which must not trigger probes.
 #[test]
-fn a_surplus_circuit_closes_quietly() {
+fn closing_surplus_circuit_triggers_no_extra_probes() {
     run(|| async {
         let mut fleet = Fleet::new(408, PathCondition::default(), 1).await;
         sleep(COMES_TO_REST).await;
@@ -156,7 +156,7 @@ fn a_surplus_circuit_closes_quietly() {
 
 // Each response is acknowledged with a delay, which on a 20 ms path is long enough to trigger probes.
 #[test]
-fn a_small_message_each_second_costs_little() {
+fn one_small_message_per_second_uses_little_bandwidth() {
     run(|| async {
         let mut fleet = Fleet::new(409, PathCondition { delay: ms(5), ..PathCondition::default() }, 2).await;
         let mut flow = fleet.open().await;
@@ -180,7 +180,7 @@ fn a_small_message_each_second_costs_little() {
 // The relay dies at different times before the message: just before it, too recently for a ping to be overdue, too
 // recently for the session to have closed, and long before.
 #[test]
-fn the_first_message_after_a_silence_hardly_waits_for_a_dead_relay() {
+fn first_message_after_idle_fails_over_quickly_from_dead_relay() {
     for icmp in [false, true] {
         run(move || async move {
             let mut fleet = Fleet::new(402, PathCondition { icmp, ..PathCondition::default() }, 2).await;
@@ -205,7 +205,7 @@ fn the_first_message_after_a_silence_hardly_waits_for_a_dead_relay() {
 }
 
 #[test]
-fn the_first_connection_after_a_silence_hardly_waits_for_a_dead_relay() {
+fn first_connection_after_idle_fails_over_quickly_from_dead_relay() {
     let all = [(false, 0), (false, 1), (false, 2), (true, 0), (true, 1), (true, 2)];
     for (icmp, relay) in all.into_iter().take(cases(3, 6)) {
         run(move || async move {
@@ -221,7 +221,7 @@ fn the_first_connection_after_a_silence_hardly_waits_for_a_dead_relay() {
 
 // The relay's packets are dropped without a reset, so idle circuits can only learn of it from the sessions.
 #[test]
-fn circuits_at_rest_leave_a_relay_that_is_cut_off_within_5_s() {
+fn idle_circuits_leave_partitioned_relay_within_5_s() {
     for (is_consumer, is_outward) in [(true, true), (true, false), (false, true), (false, false)] {
         run(move || async move {
             let fleet = Fleet::new(404, PathCondition::default(), 2).await;
@@ -241,7 +241,7 @@ fn circuits_at_rest_leave_a_relay_that_is_cut_off_within_5_s() {
 }
 
 #[test]
-fn circuits_at_rest_leave_a_relay_that_has_become_far() {
+fn idle_circuits_leave_relay_whose_latency_increases() {
     run(|| async {
         let fleet = Fleet::new(405, PathCondition::default(), 2).await;
         sleep(COMES_TO_REST).await;
@@ -261,7 +261,7 @@ fn circuits_at_rest_leave_a_relay_that_has_become_far() {
 // Either the target's host dies, or the relays keep their sessions but forward nothing. The status is checked on both
 // the consumer and the control node.
 #[test]
-fn status_names_a_link_that_dies_at_rest_within_30_s() {
+fn status_reports_idle_link_failure_within_30_s() {
     for (host_dies, asks_consumer) in [(true, true), (true, false), (false, true), (false, false)] {
         run(move || async move {
             let mut fleet = Fleet::new(406, PathCondition::default(), 2).await;

@@ -56,7 +56,7 @@ pub(crate) async fn all_follow(world: &World, nodes: &[usize], control: usize) {
 
 /// The relay learns the new address from the control node, and the plain nodes learn it from the relay.
 #[test]
-fn a_fleet_follows_to_another_address_and_shows_what_changed_after_the_backup() {
+fn fleet_finds_restored_control_node_at_new_address_and_reports_lost_changes() {
     run(|| async {
         let mut fleet = Fleet::new(701, PathCondition::default(), 1).await;
         let (fra, web, db) = (fleet.relays[1], fleet.web, fleet.db);
@@ -119,7 +119,7 @@ fn a_fleet_follows_to_another_address_and_shows_what_changed_after_the_backup() 
 
 /// The same backup is restored a second time, after the first restored host is lost too.
 #[test]
-fn without_a_relay_nodes_follow_to_the_old_address_or_to_the_one_that_they_are_told() {
+fn without_relay_nodes_find_restored_control_node_at_old_or_given_address() {
     run(|| async {
         let mut fleet = Fleet::new(702, PathCondition::default(), 0).await;
         let (web, db) = (fleet.web, fleet.db);
@@ -156,7 +156,7 @@ fn without_a_relay_nodes_follow_to_the_old_address_or_to_the_one_that_they_are_t
 }
 
 #[test]
-fn a_replica_runs_through_a_restore_and_its_epochs_go_on() {
+fn replica_survives_restore_and_epochs_keep_increasing() {
     run(|| async {
         let mut world = running(703).await;
         let backup = world.backup().await.unwrap();
@@ -184,7 +184,7 @@ fn a_replica_runs_through_a_restore_and_its_epochs_go_on() {
 
 /// The hosts move to the new authority one by one, while the remaining hosts still vote under the old one.
 #[test]
-fn under_a_new_authority_reenrolled_hosts_keep_their_workload_and_none_runs_twice() {
+fn reenrolling_under_new_authority_keeps_workload_and_never_runs_it_twice() {
     run(|| async {
         let mut world = running(706).await;
         let (epoch, mut backup) = (world.replicas.running(&api()).unwrap().1, world.backup().await.unwrap());
@@ -217,7 +217,7 @@ fn under_a_new_authority_reenrolled_hosts_keep_their_workload_and_none_runs_twic
 
 /// As far as its old voters know, the workload may have other voters and run on a node that has not connected yet.
 #[test]
-fn a_strict_workload_that_its_voters_do_not_know_any_more_stays_stopped() {
+fn restored_strict_workload_unknown_to_its_voters_stays_stopped() {
     run(|| async {
         let mut world = running(704).await;
         let backup = world.backup().await.unwrap();
@@ -237,7 +237,7 @@ fn a_strict_workload_that_its_voters_do_not_know_any_more_stays_stopped() {
 }
 
 #[test]
-fn a_strict_workload_gets_new_voters_when_its_own_were_the_lost_control_nodes() {
+fn strict_workload_gets_new_voters_after_losing_voting_control_nodes() {
     run(|| async {
         let mut world = World::new(705, PathCondition::default(), None);
         let controls = ["ams", "ber", "cph"].map(|name| world.add(HostPlan { name, role: Role::Control }));
@@ -276,7 +276,7 @@ fn a_strict_workload_gets_new_voters_when_its_own_were_the_lost_control_nodes() 
 
 /// Only the lost control node knew of the removal, and the thief has kept the host running.
 #[test]
-fn a_node_of_the_backup_gets_no_new_secret_until_the_report_is_accepted() {
+fn restored_nodes_get_no_new_secrets_until_report_is_accepted() {
     run(|| async {
         let mut world = running(707).await;
         let set = async |world: &World, value: &[u8]| {

@@ -138,7 +138,7 @@ impl Site {
 }
 
 #[test]
-fn a_connection_carries_one_request_after_the_other_and_is_closed_when_idle() {
+fn connection_is_reused_for_requests_and_closed_when_idle() {
     run(|| async {
         let site = Site::new(3_600, Policy { replicas: 1, ..Policy::default() }).await;
         for index in [AMS, WEB] {
@@ -187,7 +187,7 @@ fn no_request_on_a_reused_connection_reaches_a_replica_without_its_lease() {
 }
 
 #[test]
-fn a_replica_that_drains_finishes_its_request_and_gets_no_other() {
+fn draining_replica_finishes_request_and_gets_no_new_ones() {
     run(|| async {
         let site = Site::new(3_602, Policy { replicas: 2, drain_seconds: 10, ..Policy::STRICT }).await;
         let (remote, local, mut slow) = (site.connect(AMS).await, site.connect(WEB).await, site.connect(AMS).await);
@@ -216,7 +216,7 @@ impl Site {
 }
 
 #[test]
-fn requests_to_a_link_wait_for_its_target_and_reuse_connections_only_to_the_present_one() {
+fn link_requests_wait_for_target_and_reuse_only_connections_to_current_target() {
     run(|| async {
         let site = Site::new(3_603, Policy { replicas: 1, ..Policy::default() }).await;
         let (link, nobody) = (site.link(1).await, BTreeSet::new());
@@ -244,7 +244,7 @@ fn requests_to_a_link_wait_for_its_target_and_reuse_connections_only_to_the_pres
 }
 
 #[test]
-fn an_address_is_checked_only_when_asked_for_and_a_running_replica_does_not_make_it_online() {
+fn address_is_checked_on_demand_and_can_fail_despite_running_replica() {
     run(|| async {
         let site = Site::new(3_604, Policy { replicas: 1, ..Policy::default() }).await;
         site.link(PORT).await;

@@ -89,7 +89,7 @@ impl Revoked {
 
 // A busy link has tunnels that were admitted in advance. They cannot be used once their route is revoked.
 #[test]
-fn what_was_admitted_ahead_opens_no_revoked_route() {
+fn preadmitted_tunnels_cannot_use_revoked_route() {
     run(|| async {
         let case = Revoked::new(18).await;
         for _ in 0..20 {
@@ -118,7 +118,7 @@ fn what_was_admitted_ahead_opens_no_revoked_route() {
 // A flow is closed immediately when its route is revoked, whether the relay is connected, has just restarted, or was
 // cut off for 89 or 91 s. The route is then revoked, granted and revoked again within a minute.
 #[test]
-fn a_revoked_route_ends_its_flows_and_nothing_else() {
+fn revoking_route_closes_only_its_own_flows() {
     run(|| async {
         let mut case = Revoked::new(11).await;
         let fra = case.fleet.relays[1];
@@ -291,10 +291,10 @@ fn pending_and_stale_revocations_are_counted() {
 
 // After 90 s, a relay that has not applied a revocation gets no more requests for that link, while other links keep
 // using it. Here every relay ignores the revocation, and both ends still close the flows.
-// RP-35, together with `a_revoked_route_ends_its_flows_and_nothing_else` and
+// RP-35, together with `revoking_route_closes_only_its_own_flows` and
 // `pending_and_stale_revocations_are_counted`.
 #[test]
-fn a_stale_relay_is_no_candidate_for_the_revoked_routes() {
+fn stale_relay_is_not_used_for_revoked_routes() {
     run(|| async {
         let mut case = Revoked::new(14).await;
         let flow = case.open().await;
@@ -383,7 +383,7 @@ fn a_connection_waits_for_its_new_route() {
 
 // The target learns of the change first, and its reset is the only sign that the consumer's node gets.
 #[test]
-fn a_client_that_reconnects_at_once_waits_for_the_new_route() {
+fn immediately_reconnecting_client_waits_for_new_route() {
     run(|| async {
         let case = Revoked::new(34).await;
         let (web, db) = (case.fleet.web, case.fleet.db);

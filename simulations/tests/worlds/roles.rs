@@ -92,7 +92,7 @@ async fn change_role(world: &mut World, index: usize, role: Role) {
 const ROUND: [Role; 6] = [Role::Relay, Role::Control, Role::Relay, Role::Node, Role::Control, Role::Node];
 
 #[test]
-fn a_flow_and_a_replica_outlive_every_change_of_their_nodes_role() {
+fn flow_and_replica_survive_every_role_change() {
     run(|| async {
         let mut fleet = Fleet::new(480, PathCondition::default(), 2).await;
         let db = fleet.db;
@@ -111,7 +111,7 @@ fn a_flow_and_a_replica_outlive_every_change_of_their_nodes_role() {
 }
 
 #[test]
-fn the_first_control_node_hands_the_cluster_on_and_becomes_a_plain_node() {
+fn first_control_node_hands_over_cluster_and_becomes_plain_node() {
     run(|| async {
         let mut fleet = Fleet::new(481, PathCondition::default(), 2).await;
         let mut flow = fleet.open().await;
@@ -127,7 +127,7 @@ fn the_first_control_node_hands_the_cluster_on_and_becomes_a_plain_node() {
 }
 
 #[test]
-fn new_flows_open_while_the_signer_of_their_grant_gives_up_its_role() {
+fn new_flows_open_while_grant_signer_is_demoted() {
     run(|| async {
         let mut fleet = Fleet::new(486, PathCondition::default(), 2).await;
         change_role(&mut fleet.world, FRA, Role::Control).await;
@@ -174,7 +174,7 @@ async fn fleet_with_a_departed_signer() -> Fleet {
 }
 
 #[test]
-fn the_grants_of_a_former_control_node_count_for_a_short_time_only() {
+fn grants_of_demoted_control_node_expire_after_grace_period() {
     run(|| async {
         let mut fleet = fleet_with_a_departed_signer().await;
         fleet.open().await.echo().await;
@@ -185,7 +185,7 @@ fn the_grants_of_a_former_control_node_count_for_a_short_time_only() {
 }
 
 #[test]
-fn the_grants_of_a_removed_control_node_end_at_once() {
+fn grants_of_removed_control_node_are_invalid_immediately() {
     run(|| async {
         let mut fleet = Fleet::new(486, PathCondition::default(), 2).await;
         change_role(&mut fleet.world, FRA, Role::Control).await;
@@ -203,7 +203,7 @@ fn the_grants_of_a_removed_control_node_end_at_once() {
 }
 
 #[test]
-fn a_change_goes_on_after_a_crash_at_any_step() {
+fn role_change_resumes_after_crash_at_any_step() {
     // Crash before the node learns of the change, while it stores the role, and before its next worker starts.
     for (seed, after_ms) in [(482, None), (483, Some(20)), (484, Some(110)), (485, Some(2_000))] {
         run(move || async move {
@@ -232,7 +232,7 @@ fn a_change_goes_on_after_a_crash_at_any_step() {
 }
 
 #[test]
-fn a_relay_keeps_its_role_until_others_vote_in_its_place() {
+fn relay_keeps_role_until_replaced_as_voter() {
     run(|| async {
         let mut world = running(486).await;
         assert_eq!(propose(&world, FRA, Role::Node).await.unwrap_err().code, code::AVAILABILITY_FEW_RELAYS);
@@ -251,7 +251,7 @@ fn a_relay_keeps_its_role_until_others_vote_in_its_place() {
 }
 
 #[test]
-fn a_node_whose_port_is_taken_stays_what_it_is_until_the_port_is_free() {
+fn role_change_waits_until_port_is_free() {
     run(|| async {
         let world = running(487).await;
         let address = SocketAddr::new(host(DB).ip(), 9443);
@@ -266,7 +266,7 @@ fn a_node_whose_port_is_taken_stays_what_it_is_until_the_port_is_free() {
 }
 
 #[test]
-fn roles_change_only_from_level_3_on() {
+fn role_change_requires_level_3() {
     run(|| async {
         let mut world = World::new(488, PathCondition::default(), None);
         for (name, role) in [("ams", Role::Control), ("fra", Role::Node)] {

@@ -218,14 +218,14 @@ fn is_rolled_back(seed: u64, next: &SimProgram, judge: fn(&Outcome)) {
 }
 
 #[test]
-fn a_version_that_crashes_at_once_loses_no_request() {
+fn version_that_crashes_immediately_loses_no_requests() {
     is_rolled_back(100, &second().with(Defect::Crash, Duration::ZERO), |outcome| {
         assert!(outcome.lost.is_empty() && outcome.rollout.output.contains("v2 crashes"), "{outcome:?}");
     });
 }
 
 #[test]
-fn a_version_that_turns_unhealthy_loses_only_its_own_answers() {
+fn version_that_turns_unhealthy_fails_only_requests_it_serves() {
     is_rolled_back(101, &second().with(Defect::Unhealthy, seconds(40)), |outcome| {
         let is_own = |answer: &Option<String>| answer.as_ref().is_some_and(|answer| answer.contains("v2 "));
         assert!(outcome.lost.len() <= 30 && outcome.lost.iter().all(is_own), "{outcome:?}");

@@ -37,7 +37,7 @@ async fn runs_on(world: &World, name: &str, index: usize) {
 
 // AV-21 is covered by two tests: capacity and order (here); a node that is listed later.
 #[test]
-fn replicas_go_where_there_is_room_unless_their_nodes_have_an_order() {
+fn replicas_are_placed_by_free_capacity_unless_nodes_are_ordered() {
     run(|| async {
         let all = &[PAR, WEB, DB][..];
         for (policy, on) in [(Policy::STRICT, &[][..]), (Policy::STRICT, all), (Policy::AVAILABLE, all)] {
@@ -58,7 +58,7 @@ fn replicas_go_where_there_is_room_unless_their_nodes_have_an_order() {
 }
 
 #[test]
-fn a_takeover_without_control_nodes_avoids_a_spare_that_has_filled_up() {
+fn failover_without_control_nodes_avoids_full_spare() {
     run(|| async {
         let mut world = sized(471, [7, 10, 20]).await;
         add(&world, "a", 6, spec(&world, &[], "one")).await;
@@ -73,7 +73,7 @@ fn a_takeover_without_control_nodes_avoids_a_spare_that_has_filled_up() {
 }
 
 #[test]
-fn the_replicas_of_one_host_get_different_spares_if_one_has_no_room_for_all() {
+fn replicas_of_one_host_use_different_spares_when_one_cannot_fit_all() {
     run(|| async {
         let mut world = sized(472, [10, 10, 40]).await;
         for name in ["a", "b"] {

@@ -28,7 +28,7 @@ use crate::support::{ms, run, seconds, until, within};
 
 // Measures a fleet's overhead when it is idle, and when a relay dies or is removed.
 #[test]
-fn a_fleet_keeps_its_goals_as_it_grows() {
+fn fleet_meets_overhead_goals_as_it_grows() {
     let sizes = [Size { nodes: 10, relays: 5, links: 10 }, Size { nodes: 24, relays: 7, links: 34 }];
     let columns = sizes.map(|size| scale::measure(size).unwrap());
     println!("{}", table::text(&columns));
@@ -65,7 +65,7 @@ async fn calls(fleet: &Fleet, node: usize, time: Duration) -> u64 {
 }
 
 #[test]
-fn a_node_that_a_change_does_not_concern_gets_nothing_and_is_not_behind() {
+fn unaffected_node_gets_no_snapshot_and_is_not_reported_behind() {
     run(|| async {
         let (fleet, seen) = (small_fleet().await, ProblemAges::default());
         let before = held(&fleet, 4);
@@ -96,7 +96,7 @@ impl SnapshotSigner for Keys {
 }
 
 #[test]
-fn after_each_change_every_node_has_the_snapshot_that_the_state_gives() {
+fn every_node_snapshot_matches_state_after_each_change() {
     run(|| async {
         let fleet = small_fleet().await;
         let (link, relay) = (LinkId(1), fleet.id(3).unwrap());
@@ -126,7 +126,7 @@ fn after_each_change_every_node_has_the_snapshot_that_the_state_gives() {
 }
 
 #[test]
-fn the_spare_connection_takes_over_snapshots_and_reports_before_the_main_one_has_ended() {
+fn spare_connection_takes_over_snapshots_and_reports_before_main_one_closes() {
     // Either of its two connections may be the main one.
     for which in 0..2 {
         run(move || async move {
@@ -153,7 +153,7 @@ fn the_spare_connection_takes_over_snapshots_and_reports_before_the_main_one_has
 }
 
 #[test]
-fn a_node_reports_over_one_connection_also_while_a_relay_stays_drained() {
+fn node_reports_over_one_connection_even_while_relay_is_drained() {
     run(|| async {
         let fleet = small_fleet().await;
         // Expect eight reports and two polls on each connection. One more of each may fall on the window's boundary.

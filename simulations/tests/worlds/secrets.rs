@@ -127,7 +127,7 @@ fn a_node_gets_a_key_only_once_it_may_run_the_workload() {
 }
 
 #[test]
-fn a_value_that_fails_is_rolled_back_and_the_same_value_restarts_nothing() {
+fn failing_secret_is_rolled_back_and_unchanged_secret_restarts_nothing() {
     run(|| async {
         let world = running(323).await;
         let started = world.replicas.started();
@@ -168,7 +168,7 @@ async fn recover(world: &mut World) {
 }
 
 #[test]
-fn a_secret_survives_on_a_control_node_that_missed_it_and_on_one_that_is_promoted_later() {
+fn secret_key_reaches_control_nodes_that_were_down_or_are_promoted_later() {
     run(|| async {
         let mut world = three_controls(324).await;
         world.crash(2);
@@ -197,7 +197,7 @@ fn a_secret_survives_on_a_control_node_that_missed_it_and_on_one_that_is_promote
 }
 
 #[test]
-fn a_lost_key_is_a_problem_until_the_value_is_set_again() {
+fn missing_key_is_reported_until_secret_is_set_again() {
     run(|| async {
         let mut world = World::new(325, PathCondition::default(), None);
         world.add(HostPlan { name: "ams", role: Role::Control });

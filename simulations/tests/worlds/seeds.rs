@@ -12,7 +12,7 @@ fn timed(at_ms: u64, fault: Fault) -> ScheduledFault {
 }
 
 #[test]
-fn a_partition_and_a_pause_are_survived() {
+fn cluster_survives_partition_and_pause() {
     let faults = vec![
         timed(1_000, Fault::Partition { hosts: vec![0, 4], for_ms: 2_000 }),
         timed(4_000, Fault::Pause { host: 1, for_ms: 1_500 }),
@@ -22,7 +22,7 @@ fn a_partition_and_a_pause_are_survived() {
 }
 
 #[test]
-fn a_host_that_started_hours_behind_returns_when_its_clock_is_set_right() {
+fn host_started_hours_behind_recovers_when_clock_is_corrected() {
     let faults = vec![timed(2_000, Fault::ClockSet { host: 4, ahead_ms: -3 * 3_600_000 })];
     let report = run(&Scenario { flows: 3, faults, ..Scenario::without_faults(6, 4) }, false);
     assert!(report.is_good(), "{report}");
@@ -31,7 +31,7 @@ fn a_host_that_started_hours_behind_returns_when_its_clock_is_set_right() {
 // Three of four relays are drained and resumed, two of them at a time: nothing is lost, and no flow stalls
 // for 200 ms.
 #[test]
-fn drains_are_hardly_felt() {
+fn drains_stall_flows_for_less_than_200_ms() {
     let faults = vec![
         timed(1_000, Fault::Drain { host: 3, for_ms: 3_000 }),
         timed(2_500, Fault::Drain { host: 0, for_ms: 3_000 }),
@@ -44,13 +44,13 @@ fn drains_are_hardly_felt() {
 
 // Random updates of every kind of workload, combined with random faults.
 #[test]
-fn random_rollouts_keep_their_promises() {
+fn random_rollouts_keep_invariants() {
     run_rollouts(Kind::Strict);
 }
 
 // Random container updates, on engines that hang, lose responses, and start or pull late.
 #[test]
-fn random_rollouts_of_containers_keep_their_promises() {
+fn random_container_rollouts_keep_invariants() {
     run_rollouts(Kind::Adopted);
 }
 

@@ -27,7 +27,7 @@ async fn another(fleet: &Fleet, node: usize, relay: usize) -> Connection {
 // A session freezes and the node registers again with a newer one. The old session's goodbye then arrives, either
 // immediately or 30 s late. The newer registration keeps serving throughout, and an older session is rejected.
 #[test]
-fn a_late_goodbye_ends_nothing() {
+fn late_goodbye_from_old_session_does_not_close_new_one() {
     run(|| async {
         let mut fleet = Fleet::new(55, PathCondition::default(), 1).await;
         let (fra, db) = (fleet.relays[1], fleet.db);
@@ -97,7 +97,7 @@ fn a_node_that_dies_100_times_uses_one_slot() {
 // A relay drops a dead host's node and its registrations after about 3.5 s. The consumer's end of its flows must not
 // close as if all data had been sent. A host that is frozen for a second keeps its session.
 #[test]
-fn a_host_that_is_gone_is_dropped_and_a_frozen_one_is_not() {
+fn relay_drops_dead_host_but_keeps_briefly_frozen_one() {
     run(|| async {
         let mut fleet = Fleet::new(33, PathCondition::default(), 1).await;
         let (db, fra) = (fleet.db, fleet.relays[1]);
@@ -130,9 +130,9 @@ fn a_host_that_is_gone_is_dropped_and_a_frozen_one_is_not() {
 
 // A node announces a graceful stop, and its flows are reset immediately. Relays keep its registrations for 15 s and
 // respond that it is restarting. A connection that arrives in the meantime is held until the node is back.
-// RP-34, together with `a_node_that_restarts_is_waited_for`.
+// RP-34, together with `relay_waits_for_a_restarting_node`.
 #[test]
-fn a_restart_in_order_holds_new_connections() {
+fn graceful_restart_holds_new_connections() {
     run(|| async {
         let mut fleet = Fleet::new(34, PathCondition::default(), 1).await;
         let db = fleet.db;

@@ -7,7 +7,7 @@ use crate::support::{Fleet, ms, receive, run, seconds, send, within};
 
 // A node that is merely busy keeps its sessions.
 #[test]
-fn a_transfer_fills_a_slow_uplink_and_breaks_nothing() {
+fn saturating_slow_uplink_loses_no_sessions() {
     let uplinks = [(125_000, seconds(12)), (240_000, seconds(6))];
     for (seed, (bytes_per_second, queue_delay_max)) in (220..226).flat_map(|seed| uplinks.map(|uplink| (seed, uplink)))
     {

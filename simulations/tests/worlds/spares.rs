@@ -167,7 +167,7 @@ fn av50_the_only_replica_is_replaced_when_it_dies_with_the_control_plane() {
 }
 
 #[test]
-fn only_a_majority_of_the_relays_replaces_a_replica_and_none_stops_it() {
+fn replacing_replica_requires_relay_quorum_and_does_not_stop_old_one() {
     run(|| async {
         let mut world = running(3, Policy::AVAILABLE).await;
         world.crash(AMS);
@@ -185,7 +185,7 @@ fn only_a_majority_of_the_relays_replaces_a_replica_and_none_stops_it() {
 }
 
 #[test]
-fn a_leader_that_has_lost_its_majority_holds_up_no_spare() {
+fn leader_without_quorum_does_not_block_spare() {
     run(|| async {
         let mut world = cluster(4, [Role::Control, Role::Control, Role::Relay], World::run_workloads).await;
         world.promote(FRA).await.unwrap();
@@ -200,7 +200,7 @@ fn a_leader_that_has_lost_its_majority_holds_up_no_spare() {
 
 // AV-51, AV-64: the voters can prove that an unreachable spare runs nothing. That is impossible once it has stepped in.
 #[test]
-fn a_stop_waits_for_a_stand_in_and_not_for_an_idle_spare() {
+fn stop_waits_for_active_spare_but_not_idle_spare() {
     run(|| async {
         let mut world = running(5, Policy::AVAILABLE).await;
         cut(&world, ONE, &[AMS], true);
@@ -232,7 +232,7 @@ fn a_stop_waits_for_a_stand_in_and_not_for_an_idle_spare() {
 }
 
 #[test]
-fn a_stop_ends_beside_a_dead_spare_once_most_voters_are_back() {
+fn stop_completes_despite_dead_spare_once_voters_have_quorum() {
     run(|| async {
         let mut world = running(7, Policy::AVAILABLE).await;
         for index in [FRA, PAR, ONE] {
@@ -247,7 +247,7 @@ fn a_stop_ends_beside_a_dead_spare_once_most_voters_are_back() {
 }
 
 #[test]
-fn a_drained_node_is_no_spare_and_a_spare_starts_the_proven_revision() {
+fn drained_node_is_not_used_as_spare_and_spare_starts_proven_revision() {
     run(|| async {
         let mut world = running(7, PAIR).await;
         drain(&world, ONE, true).await;
@@ -306,7 +306,7 @@ fn with_two_relays_or_an_older_level_the_leader_replaces_a_replica() {
 
 // The goal for one end of an idle link is 1,200 B/s.
 #[test]
-fn a_spare_at_rest_sends_no_more_than_the_node_of_a_replica() {
+fn idle_spare_sends_no_more_traffic_than_replica_node() {
     run(|| async {
         let world = running(10, PAIR).await;
         sleep(seconds(40)).await;
@@ -327,7 +327,7 @@ fn a_spare_at_rest_sends_no_more_than_the_node_of_a_replica() {
 
 // AV-50: random faults and updates, and then two of three control nodes are down for a minute.
 #[test]
-fn random_worlds_heal_without_their_control_plane() {
+fn random_simulations_recover_without_control_plane() {
     let seeds = std::env::var("ROLLOUT_SEEDS").map_or(1, |count| count.parse().unwrap());
     let drawn = (1..).map(|seed| Scenario { flows: 0, ..Scenario::draw(seed, None) });
     for scenario in drawn.filter(|scenario| scenario.seconds > SECONDS).take(seeds) {

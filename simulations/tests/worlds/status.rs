@@ -31,7 +31,7 @@ fn silence_seconds(status: &Status, problem: &Problem) -> u64 {
 
 // A node is not shown as down during its first 5 s without contact.
 #[test]
-fn a_dead_node_and_the_link_to_it_are_problems_since_it_fell_silent() {
+fn status_reports_dead_node_and_its_link_with_time_since_last_contact() {
     run(|| async {
         let mut fleet = Fleet::new(91, PathCondition::default(), 1).await;
         let healthy = lasting(|| fleet.fleet_status()).await;
@@ -69,7 +69,7 @@ fn a_dead_node_and_the_link_to_it_are_problems_since_it_fell_silent() {
 }
 
 #[test]
-fn a_consumer_without_network_is_a_problem_here_and_there() {
+fn partitioned_consumer_is_reported_in_local_and_fleet_status() {
     run(|| async {
         let fleet = Fleet::new(92, PathCondition::default(), 1).await;
         for other in [AMS, fleet.relays[1], fleet.db] {
@@ -100,7 +100,7 @@ fn a_plain_node_counts_the_relays_that_it_reaches_itself() {
 }
 
 #[test]
-fn a_wrong_clock_of_another_node_is_a_problem_until_it_is_set_right() {
+fn wrong_clock_on_another_node_is_reported_until_corrected() {
     run(|| async {
         let fleet = Fleet::new(94, PathCondition::default(), 1).await;
         let wrong = |status: &Status| status.problems.iter().filter(|problem| problem.code == "CLOCK_WRONG").count();
@@ -127,10 +127,10 @@ fn a_wrong_clock_of_another_node_is_a_problem_until_it_is_set_right() {
 }
 
 // The pool has a warning at each stage of its growth, until it has two independent relays outside the control nodes.
-// RP-3, RP-61, together with `independence_is_counted_and_what_is_shared_is_named` and
-// `independence_needs_three_different_names`.
+// RP-3, RP-61, together with `counts_independent_relays_and_lists_shared_failure_domains` and
+// `independence_needs_different_host_power_and_network`.
 #[test]
-fn a_pool_is_at_risk_until_two_relays_off_the_control_nodes_are_independent() {
+fn pool_is_at_risk_until_it_has_two_independent_relays_outside_control_nodes() {
     run(|| async {
         let mut fleet = Fleet::new(95, PathCondition::default(), 0).await;
         let shown = async |fleet: &Fleet| {
@@ -164,11 +164,11 @@ fn a_pool_is_at_risk_until_two_relays_off_the_control_nodes_are_independent() {
     });
 }
 
-// RP-50, together with `a_relay_says_that_its_certificate_is_expiring_and_then_that_it_has_expired`,
+// RP-50, together with `relay_reports_expiring_and_then_expired_certificate`,
 // `a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one` and
-// `a_session_that_drops_is_dialled_at_the_new_address_of_its_relay`.
+// `dropped_session_reconnects_to_the_new_relay_address`.
 #[test]
-fn a_relay_says_when_its_certificate_is_not_renewed_and_renews_it_by_itself_under_an_open_flow() {
+fn relay_reports_failed_renewal_and_renews_automatically_without_closing_flows() {
     run(|| async {
         let mut fleet = Fleet::new(96, PathCondition::default(), 1).await;
         let (fra, mut flow) = (fleet.relays[1], fleet.open().await);
@@ -192,7 +192,7 @@ fn a_relay_says_when_its_certificate_is_not_renewed_and_renews_it_by_itself_unde
 }
 
 #[test]
-fn a_relay_says_that_its_certificate_is_expiring_and_then_that_it_has_expired() {
+fn relay_reports_expiring_and_then_expired_certificate() {
     run(|| async {
         let mut fleet = Fleet::new(97, PathCondition::default(), 1).await;
         let fra = fleet.relays[1];

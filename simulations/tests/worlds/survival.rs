@@ -5,7 +5,7 @@ use postroad_simulations::survival::first_failure;
 
 // `.ci/run release` runs the seeds after these.
 #[test]
-fn random_losses_do_what_the_verdict_says() {
+fn random_failures_match_predicted_verdict() {
     let count = std::env::var("SURVIVAL_SEEDS").map_or(12, |count| count.parse().unwrap());
     if let Some(report) = first_failure(1, count, None) {
         panic!("{report}");

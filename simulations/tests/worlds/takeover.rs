@@ -30,7 +30,7 @@ fn runs_on(world: &World, index: usize) -> bool {
 // A workload's failover time is shortened, and its host is cut off while the voters learn of the change one by one. The
 // longer promises that they have already made still hold.
 #[test]
-fn promises_outlive_a_change_of_their_terms() {
+fn existing_lease_promises_hold_after_failover_time_is_shortened() {
     run(|| async {
         for (seed, after) in [(80, 0), (81, 300), (82, 1_500), (83, 6_000)] {
             let world = world_with(seed, &[WEB, DB]).await;
@@ -50,7 +50,7 @@ fn promises_outlive_a_change_of_their_terms() {
 
 // The leader dies together with the only replica. Clients see no more downtime than if only the replica had died.
 #[test]
-fn the_leader_dies_with_the_replica() {
+fn losing_leader_with_replica_does_not_slow_failover() {
     run(|| async {
         let mut took = Vec::new();
         for with_leader in [false, true] {
@@ -71,7 +71,7 @@ fn the_leader_dies_with_the_replica() {
 // The only node that can run the replica is cut off, and restarts the replica once it has redialled the relays. After a
 // minute, its dial backoff is at the maximum.
 #[test]
-fn the_only_node_starts_its_replica_when_it_is_back() {
+fn only_eligible_node_restarts_replica_after_partition_heals() {
     run(|| async {
         let world = world_with(86, &[WEB]).await;
         add(&world, spec(&world, &[WEB, DB], "one")).await;
@@ -86,7 +86,7 @@ fn the_only_node_starts_its_replica_when_it_is_back() {
 // A preferred node that fails every 50 s gets its workload back only after it has been healthy for a minute. Until
 // then, nothing moves.
 #[test]
-fn nothing_returns_to_a_node_that_comes_and_goes() {
+fn workload_does_not_fail_back_to_flapping_node() {
     run(|| async {
         let mut world = world_with(85, &[WEB, DB]).await;
         let policy = Policy { failback_delay_seconds: Some(60), ..Policy::STRICT };

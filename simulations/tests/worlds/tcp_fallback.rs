@@ -26,7 +26,7 @@ pub(crate) fn over_tcp(fleet: &Fleet, index: usize) -> usize {
 
 // UDP is blocked while flows are open. They continue over TCP, survive the loss of their relay, and return to UDP.
 #[test]
-fn flows_go_on_over_tcp_while_udp_is_blocked() {
+fn flows_fall_back_to_tcp_while_udp_is_blocked() {
     run(|| async {
         let mut fleet = Fleet::new(200, PathCondition::default(), 2).await;
         let web = fleet.web;
@@ -57,7 +57,7 @@ fn flows_go_on_over_tcp_while_udp_is_blocked() {
 }
 
 #[test]
-fn the_side_on_which_udp_is_closed_is_named() {
+fn status_reports_which_side_blocks_udp() {
     run(|| async {
         let fleet = Fleet::new(209, PathCondition::default(), 2).await;
         let (fra, web) = (fleet.relays[1], fleet.web);
@@ -87,7 +87,7 @@ fn the_side_on_which_udp_is_closed_is_named() {
 
 // The relays' packets still arrive, which does not prove that the node's own packets get out.
 #[test]
-fn a_firewall_that_only_lets_no_udp_out_is_noticed_as_soon() {
+fn outbound_only_udp_block_is_detected_quickly() {
     for after_ms in [2_000, 2_250, 2_500, 2_750] {
         run(move || async move {
             let mut fleet = Fleet::new(205, PathCondition::default(), 2).await;
@@ -108,7 +108,7 @@ fn a_firewall_that_only_lets_no_udp_out_is_noticed_as_soon() {
 
 // A node without circuits can only detect the firewall through its session pings.
 #[test]
-fn a_node_without_links_notices_that_firewall_too() {
+fn node_without_links_detects_outbound_udp_block() {
     for after_ms in (2_000..3_000).step_by(125) {
         run(move || async move {
             let fleet = Fleet::new(206, PathCondition::default(), 1).await;
@@ -127,7 +127,7 @@ fn a_node_without_links_notices_that_firewall_too() {
 
 // Failover from a relay that stops responding also works over TCP.
 #[test]
-fn a_silent_relay_is_left_over_tcp() {
+fn failover_from_unresponsive_relay_works_over_tcp() {
     run(|| async {
         let mut fleet = Fleet::new(201, PathCondition::default(), 2).await;
         let web = fleet.web;
@@ -168,7 +168,7 @@ fn a_host_without_udp_joins() {
 
 // The kernel of a frozen relay accepts connections that then get no response. This must not be mistaken for a firewall.
 #[test]
-fn a_frozen_relay_is_not_taken_for_a_firewall() {
+fn frozen_relay_is_not_mistaken_for_firewall() {
     run(|| async {
         let mut fleet = Fleet::new(207, PathCondition::default(), 2).await;
         let (web, relay) = (fleet.web, fleet.relays[1]);

@@ -86,7 +86,7 @@ fn followed(seed: u64) -> [Vec<Seen>; 2] {
 }
 
 #[test]
-fn a_request_is_one_timeline_over_the_nodes() {
+fn request_trace_spans_all_nodes_in_one_timeline() {
     let [making, draining] = followed(70);
     let at = |steps: &[Seen], node: &str, place: &str, kind: &str, sender: &str| {
         let is = |step: &&Seen| (&*step.0, &*step.1, &*step.2, &*step.3) == (node, place, kind, sender);
@@ -115,12 +115,12 @@ fn a_request_is_one_timeline_over_the_nodes() {
 }
 
 #[test]
-fn one_seed_gives_one_timeline() {
+fn trace_timeline_is_deterministic() {
     assert_eq!(followed(71), followed(71));
 }
 
 #[test]
-fn every_message_has_a_trace_and_few_share_one_by_chance() {
+fn every_message_has_a_trace_and_timers_start_new_ones() {
     run(|| async {
         let fleet = Fleet::new(72, PathCondition::default(), 1).await;
         let directory = fleet.node(fleet.web).registry();

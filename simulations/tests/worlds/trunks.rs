@@ -138,7 +138,7 @@ async fn cost_at_rest(fleet: &Fleet) -> [u64; 2] {
 }
 
 #[test]
-fn short_flows_share_a_trunk_that_ends_with_their_traffic() {
+fn short_flows_share_trunk_that_closes_when_idle() {
     run(|| async {
         let fleet = Fleet::new(520, PathCondition::default(), 1).await;
         let before = cost_at_rest(&fleet).await;
@@ -160,7 +160,7 @@ fn short_flows_share_a_trunk_that_ends_with_their_traffic() {
 }
 
 #[test]
-fn uploads_of_several_windows_wait_for_no_timer() {
+fn multi_window_uploads_do_not_wait_for_ack_timer() {
     const BYTES: usize = 3 * TRUNK_FLOW_WINDOW_BYTES as usize;
     run(|| async {
         let near = PathCondition { delay: ms(1), jitter: ms(0), ..PathCondition::default() };
@@ -177,7 +177,7 @@ fn uploads_of_several_windows_wait_for_no_timer() {
 }
 
 #[test]
-fn a_trunk_that_loses_its_relay_costs_a_moment_and_no_byte() {
+fn trunk_relay_loss_stalls_briefly_and_loses_no_data() {
     for reason in ["broken", "unreachable", "draining"] {
         run(move || async move {
             let mut fleet = Fleet::new(521, PathCondition::default(), 2).await;
@@ -203,7 +203,7 @@ fn a_trunk_that_loses_its_relay_costs_a_moment_and_no_byte() {
 }
 
 #[test]
-fn busy_kept_connections_share_the_next_trunk_too() {
+fn busy_keepalive_connections_share_replacement_trunk() {
     run(|| async {
         let (mut fleet, mut flows) = (Fleet::new(527, PathCondition::default(), 2).await, Vec::new());
         for _ in 0..8 {
@@ -237,7 +237,7 @@ fn busy_kept_connections_share_the_next_trunk_too() {
 }
 
 #[test]
-fn answers_on_a_trunk_outlive_reloads_of_either_end_and_of_both() {
+fn responses_on_trunk_survive_reload_of_either_or_both_ends() {
     run(|| async {
         let mut fleet = Fleet::new(522, PathCondition::default(), 1).await;
         let (clients, web, db) = (Clients::start(&fleet), fleet.web, fleet.db);
@@ -258,7 +258,7 @@ fn answers_on_a_trunk_outlive_reloads_of_either_end_and_of_both() {
 }
 
 #[test]
-fn a_reader_that_pauses_holds_up_no_other_flow_and_bounds_its_sender() {
+fn paused_reader_applies_backpressure_without_blocking_other_flows() {
     run(|| async {
         // With one relay all flows have one circuit.
         let mut fleet = Fleet::new(523, PathCondition::default(), 0).await;
@@ -281,7 +281,7 @@ fn a_reader_that_pauses_holds_up_no_other_flow_and_bounds_its_sender() {
 }
 
 #[test]
-fn small_and_large_writes_keep_their_order_whichever_way_is_quicker() {
+fn small_and_large_writes_stay_ordered_across_stream_and_lane() {
     const WRITES: [usize; 7] = [1, 40_000, 100, 17_000, 3, 120_000, 9_000];
     // Jitter and loss do not apply to lanes, so a piece on the lane can overtake earlier bytes on the stream.
     let uneven = PathCondition { jitter: ms(8), loss: 0.01, ..PathCondition::default() };

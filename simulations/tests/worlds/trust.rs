@@ -63,9 +63,9 @@ fn a_token_admits_exactly_one_host() {
 // Another cluster with the same name responds at a relay's address. The nodes reject it, and flows stay on relays that
 // they trust. The other cluster's nodes get no session here either.
 // RP-5, together with `a_relay_sends_nothing_to_a_node_that_has_not_dialled_it` and
-// `a_dialler_with_a_bad_certificate_reads_why`.
+// `client_with_invalid_certificate_receives_rejection_reason`.
 #[test]
-fn a_relay_of_another_cluster_carries_nothing() {
+fn rejects_relay_of_another_cluster() {
     run(|| async {
         let mut fleet = Fleet::new(51, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -151,7 +151,7 @@ fn mint(fleet: &Fleet, node: usize, roles: &[Role]) -> Identity {
 // A forged certificate does not let its holder act as a relay. Relays know the keys of all nodes, and a plain node
 // knows the keys of the nodes at the ends of its links.
 #[test]
-fn a_relay_with_another_key_gets_no_session_of_those_who_know_its_own() {
+fn nodes_reject_relay_whose_key_differs_from_known_key() {
     run(|| async {
         let mut fleet = Fleet::new(55, PathCondition::default(), 2).await;
         let (fra, par) = (fleet.relays[1], fleet.relays[2]);
@@ -174,7 +174,7 @@ fn a_relay_with_another_key_gets_no_session_of_those_who_know_its_own() {
 // A thief of a control node's keys can certify a new key for any node. The certificate grants no access, because the
 // cluster knows the key with which each node joined.
 #[test]
-fn a_certificate_for_another_key_opens_nothing() {
+fn certificate_for_another_key_grants_no_access() {
     run(|| async {
         let fleet = Fleet::new(54, PathCondition::default(), 1).await;
         let fra = fleet.node(fleet.relays[1]).context();
@@ -202,7 +202,7 @@ fn a_certificate_for_another_key_opens_nothing() {
 // A relay at a control node's address is not accepted as a control node. Requests that are reserved for control nodes
 // are rejected when a plain node or a relay sends them.
 #[test]
-fn a_certificate_is_good_for_its_roles_only() {
+fn certificate_is_valid_only_for_its_roles() {
     run(|| async {
         let fleet = Fleet::new(52, PathCondition::default(), 1).await;
         let fra = fleet.relays[1];

@@ -251,7 +251,7 @@ fn a_release_that_fails_on_the_first_node_touches_no_other() {
 }
 
 #[test]
-fn a_restart_during_the_observation_fails_the_update_there_and_a_reload_does_not() {
+fn restart_during_observation_fails_update_but_reload_does_not() {
     run(|| async {
         let (mut fleet, fra) = (Updated::new(11, 1, 1).await, 1);
         fleet.start_with(1_000, 30).await;
@@ -276,7 +276,7 @@ fn a_restart_during_the_observation_fails_the_update_there_and_a_reload_does_not
 }
 
 #[test]
-fn a_crash_after_the_observation_stops_the_run_while_it_lasts() {
+fn crash_after_observation_fails_update_still_in_progress() {
     run(|| async {
         let (mut fleet, fra) = (Updated::new(12, 1, 1).await, 1);
         fleet.start_with(1_000, 5).await;
@@ -325,7 +325,7 @@ fn an_absent_node_is_skipped_and_offered_the_update_when_it_is_back() {
 // Only control nodes serve archives. A draining control node still does, and a download resumes after the node's
 // replacement interrupts it.
 #[test]
-fn an_archive_comes_from_a_draining_control_node_and_through_its_replacement() {
+fn archive_download_from_draining_control_node_resumes_after_its_restart() {
     run(|| async {
         let (mut fleet, fra, bytes) = (Updated::new(10, 1, 1).await, 1, 4 * ARCHIVE_PART_BYTES);
         let ams = fleet.world.hosts[0].id.unwrap();
@@ -346,7 +346,7 @@ fn an_archive_comes_from_a_draining_control_node_and_through_its_replacement() {
 }
 
 #[test]
-fn a_run_outlives_the_crash_of_its_leader_in_every_phase() {
+fn update_survives_leader_crash_in_every_phase() {
     for phase in [Phase::Preparing, Phase::Draining, Phase::Replacing, Phase::Rejoining] {
         run(move || async move {
             let (mut fleet, fra) = (Updated::new(phase as u64, 3, 1).await, 3);
@@ -366,7 +366,7 @@ fn a_run_outlives_the_crash_of_its_leader_in_every_phase() {
 
 // About one seed in ten includes this fault among its others.
 #[test]
-fn a_release_that_crashes_stays_on_one_host_of_a_world_with_traffic() {
+fn crashing_release_reaches_only_one_host_under_traffic() {
     let faults = vec![ScheduledFault { at_ms: 1_000, fault: Fault::Update { crashes_after_ms: Some(6_000) } }];
     let report = run_world(&Scenario { flows: 3, faults, ..Scenario::without_faults(7, 10) }, true);
     assert!(report.is_good(), "{report}");

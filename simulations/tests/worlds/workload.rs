@@ -141,7 +141,7 @@ pub(crate) fn cut(world: &World, one: usize, others: &[usize], cut: bool) {
 
 // AV-50: a replica moves when its node dies, even while the control plane is down.
 #[test]
-fn av50_a_replica_moves_though_every_control_node_is_down() {
+fn av50_replica_fails_over_while_all_control_nodes_are_down() {
     run(|| async {
         let mut world = running(50).await;
         world.crash(AMS);
@@ -178,7 +178,7 @@ fn av51_a_cut_off_node_stops_its_replica_first() {
 // The node's requests arrive, and only the voters' responses are lost. The voters keep extending their promises, but
 // the node still stops its replica.
 #[test]
-fn a_node_that_hears_no_answer_ends_its_replica() {
+fn node_stops_replica_when_voter_responses_are_lost() {
     run(|| async {
         let world = running(54).await;
         for relay in [AMS, FRA, PAR] {
@@ -222,7 +222,7 @@ fn a_drained_node_hands_its_replica_over() {
 
 // Without any relay, the only replica stops on time. It restarts automatically when the relays return.
 #[test]
-fn a_replica_returns_with_the_relays() {
+fn replica_restarts_when_relays_return() {
     run(|| async {
         let mut world = running(55).await;
         for relay in [AMS, FRA, PAR] {
@@ -303,7 +303,7 @@ fn av60_a_stopped_workload_runs_nowhere_and_starts_where_it_ran() {
 
 // A program that exits is restarted on its node, and moves to another node if it keeps failing.
 #[test]
-fn a_program_that_only_fails_gets_another_node() {
+fn repeatedly_failing_program_moves_to_another_node() {
     run(|| async {
         let world = running(61).await;
         for _ in 0..2 {

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_answer_is_known() {
+    fn returns_not_modified_only_for_matching_etag() {
         let body = b"a".to_vec();
         let own = tag(&body);
         for (known, status, expected) in [
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_is_bounded() {
+    fn wait_parameter_is_capped() {
         let of = |query: &str| wait(&ApiRequest::new("GET", &format!("/api/health/routes{query}"), Vec::new()));
         for (query, seconds) in [("", 0), ("?wait=", 0), ("?wait=7", 7), ("?wait=9999", 30)] {
             assert_eq!(of(query).unwrap(), Duration::from_secs(seconds), "{query}");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_known_answer_waits_for_another_or_for_the_end_of_its_time() {
+    async fn long_poll_waits_for_changed_response_or_timeout() {
         let looks = Cell::new(0);
         let look = || {
             looks.set(looks.get() + 1);

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_node_calls_itself_silent_so_that_commands_choose_another_host() {
+    async fn failing_node_reports_itself_unreachable_so_commands_use_another_host() {
         let uri = endpoint::CONTACT_PAGE.request().call.address().parse().unwrap();
         let response = answer(&uri, &Failure::failed("NODE_FAILED", "the disk is full"));
         let status = response.status().as_u16();

@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_audit_gets_one_bounded_line_that_keeps_words_apart() {
+    fn audit_line_quotes_arguments_and_is_truncated() {
         let line = |words: &[&str]| audit_line(&words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
         assert_eq!(line(&["sh", "-c", "echo a\necho \u{1b}b", ""]), r#"sh -c "echo a\necho \u{1b}b" """#);
         let long = line(&["echo", &"ü".repeat(500)]);

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn no_request_is_for_two_routes() {
+    fn routes_do_not_overlap() {
         let routes: Vec<&Route> = ROUTES.iter().copied().flatten().collect();
         for (at, one) in routes.iter().enumerate() {
             let parts: Vec<&str> = one.pattern.path.split('/').collect();
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_finds_its_route_and_what_stands_for_the_braces() {
+    fn path_resolves_to_route_and_parameter() {
         for (method, path, expected) in [
             ("GET", "/api/links", Some(("links", ""))),
             ("GET", "/api/links/", Some(("links", ""))),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn other_nodes_may_ask_for_pages_and_for_what_is_done_from_their_consoles() {
+    fn other_nodes_may_request_only_console_pages_and_actions() {
         for (method, path, open) in [
             ("GET", "/api/console/tree?node=web", true),
             ("GET", "/api/console/of-a-later-release", true),

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_that_hears_of_its_removal_before_the_answer_to_its_request_has_left() {
+    async fn removal_seen_before_leave_response_counts_as_leaving() {
         for (succeeds, expected) in [(true, Departure::Left), (false, Departure::Removed)] {
             let (stop, left) = StopSignal::new();
             let request = stop.request();
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn either_event_alone_stops_the_node() {
+    async fn leave_or_removal_alone_stops_node() {
         let (stop, left) = StopSignal::new();
         stop.request().succeed();
         assert_eq!(stop.departure(left, pending()).await, Departure::Left);

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_is_ready_to_be_run_and_keeps_the_token_off_the_process_list() {
+    fn join_command_is_complete_and_keeps_token_out_of_process_list() {
         let wanted = types::TokenCreate {
             role: Role::Relay,
             valid_seconds: 3_600,

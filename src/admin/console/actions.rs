@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn only_this_consoles_own_pages_may_send_forms() {
+    fn accepts_forms_only_from_same_origin() {
         assert!(is_same_site("http://127.0.0.1:9440", "127.0.0.1:9440", ""));
         assert!(is_same_site("http://127.0.0.1:9440", "127.0.0.1:9440", "same-origin"));
         for (origin, host, site) in [

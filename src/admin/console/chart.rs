@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_stay_within_the_picture() {
+    fn sparklines_and_bars_stay_within_bounds() {
         let text = sparkline(&[0, 5, 10, 0], "turns").into_string();
         assert!(text.contains("M0,17.0L39,9.2L79,1.5L118,17.0"), "{text}");
         assert!(sparkline(&[0; 59], "turns").into_string().contains("spark quiet"));

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_closed_gate_has_waited_for_its_clients_and_leaves_new_ones_in_the_backlog() {
+    async fn closing_gate_waits_for_clients_and_leaves_new_ones_in_backlog() {
         let (gate, listener) = (Gate::default(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let closing = async || {
             let began = Instant::now();

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_pages_share_a_path_or_a_key_and_digits_have_no_gap() {
+    fn page_paths_and_keys_are_unique_and_digit_keys_are_consecutive() {
         for (at, page) in PAGES.iter().enumerate() {
             for other in &PAGES[at + 1..] {
                 assert!(!page.is_at(other.path) && !other.is_at(page.path), "{} and {}", page.path, other.path);

@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_bearer_tokens_or_passwords() {
+    fn parses_token_from_bearer_or_basic_auth() {
         assert_eq!(token_in("Bearer abc"), Some("abc".to_owned()));
         assert_eq!(token_in("bearer  abc "), Some("abc".to_owned()));
         // ann:abc

@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_and_workloads_have_their_figures() {
+    fn exports_server_and_workload_metrics() {
         let card = crate::model::fleet_checks::tests::card("web", 0);
         let text = text(&card.heard.stats.unwrap(), &[], &known(&prober()), &of_workloads(), &mut Totals::default());
         for line in [
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_never_fall_and_new_circuits_make_no_new_series() {
+    fn counters_never_decrease_and_new_circuits_add_no_series() {
         let actor = |&(path, handled): &(&str, u64)| ActorRow {
             path: path.into(),
             kind: "peer".into(),
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_a_reason_and_stalls_are_a_histogram() {
+    fn rejections_have_reason_label_and_stalls_are_a_histogram() {
         let card = crate::model::fleet_checks::tests::card("web", 0);
         let text = text(
             &NodeStats { flows: counted(), ..card.heard.stats.unwrap() },

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_fit_and_a_command_stays_whole() {
+    fn wraps_lines_without_splitting_commands() {
         let before = "word ".repeat(16);
         let lines = wrap("\x1b[31m✗\x1b[0m ", &format!("{before}run: postroad node remove fra-1; then\x1b wait"));
         assert_eq!(

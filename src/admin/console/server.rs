@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_of_this_host_are_answered() {
+    fn accepts_only_localhost_or_ip_address_as_host() {
         for ours in ["127.0.0.1:9440", "localhost:9440", "localhost", "[::1]:9440", "10.1.2.3:80", "127.0.0.1"] {
             assert!(is_ours(ours), "{ours}");
         }

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_names_its_user_until_it_expires_or_all_are_ended() {
+    fn session_key_identifies_user_until_expired_or_revoked() {
         let directory = tempfile::tempdir().unwrap();
         let sessions = Sessions::within(directory.path());
         let ann: Name = "ann".parse().unwrap();

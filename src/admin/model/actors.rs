@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_are_those_that_exist() {
+    fn window_parameter_snaps_to_supported_values() {
         for (asked, given) in [("", 20), ("window=1", 5), ("window=20", 20), ("window=600", 59), ("window=x", 20)] {
             assert_eq!(window(&Query::parse(asked)), given, "{asked}");
         }

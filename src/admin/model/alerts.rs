@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_answer_of_a_node_does_not_bring_back_a_problem_that_has_ended() {
+    fn stale_node_response_does_not_revive_resolved_problem() {
         for (code, subject) in [("LINK_TARGET_UNREACHABLE", "link t3"), ("LINK_LISTEN_FAILED", "link t3 on web")] {
             let cards = [node(2, "web", vec![alert(code, "link t3", "it fails", 1, true)])];
             let mut recent = RecentProblems::default();

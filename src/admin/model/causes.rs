@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_is_said_once_with_its_count() {
+    fn groups_nodes_by_cause_with_count() {
         let reasons =
             [("a", "refused"), ("b", "timed out"), ("c", "timed out"), ("d", "timed out"), ("e", "timed out")];
         let reasons = BTreeMap::from(reasons.map(|(node, reason)| (node.to_owned(), reason.to_owned())));

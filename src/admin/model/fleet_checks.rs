@@ -217,7 +217,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn healthy_and_silent_nodes_cause_no_problem() {
+    fn healthy_and_unreachable_nodes_raise_no_problems() {
         assert_eq!(said(&[card("web", 0), card("db", 1_999)], &Relays::default()), []);
         let mut silent = card("web", 1_500);
         silent.heard.stats.as_mut().unwrap().now = WallTime(0);
@@ -226,7 +226,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn clocks_that_differ_are_reported_with_their_direction() {
+    fn clock_skew_is_reported_with_direction() {
         let shows = |difference_ms: i64| {
             changed(|stats| stats.clock = stats.clock.map(|at| WallTime(at.0.saturating_add_signed(difference_ms))))
         };
@@ -241,7 +241,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_certificate_near_its_end_is_reported_with_the_reason() {
+    fn expiring_certificate_is_reported_with_reason() {
         let (code, what) = one(changed(|stats| {
             stats.watch.certificate_expires = NOW.after(Duration::from_hours(20));
             stats.watch.certificate_failure = Some("n1 refused".to_owned());
@@ -252,7 +252,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_lease_near_its_end_is_reported_unless_leases_are_that_short() {
+    fn expiring_lease_is_reported_unless_lease_duration_is_short() {
         let ends = |issued_hours: u64, left_min: u64| {
             changed(|stats| {
                 stats.watch.snapshot_issued = Some(NOW.before(Duration::from_hours(issued_hours)));
@@ -269,7 +269,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_relay_that_keeps_failing_is_named_while_it_works() {
+    fn flapping_relay_is_reported_even_while_up() {
         let mut fleet = crate::model::diagnosis::tests::fleet();
         for (node, count) in [(3, 4), (4, 2)] {
             fleet.cards[node].heard.stats.as_mut().unwrap().failing_relays = vec![(NodeId(2), count), (NodeId(3), 2)];

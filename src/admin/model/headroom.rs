@@ -187,10 +187,10 @@ mod tests {
         test(overview, &nodes.filter_map(NodeCard::current).collect::<Vec<_>>(), bandwidth)
     }
 
-    // RP-70, with `a_relay_that_refuses_often_needs_resources_or_another_relay` and
-    // `a_load_test_finds_the_bandwidth_of_a_relay_and_ends_no_flow`.
+    // RP-70, with `frequent_rejections_suggest_more_resources_or_another_relay` and
+    // `load_test_measures_relay_bandwidth_without_closing_flows`.
     #[test]
-    fn one_remaining_relay_must_hold_the_nodes_and_the_load_of_a_lost_one() {
+    fn one_remaining_relay_must_handle_nodes_and_load_of_lost_relay() {
         let mut overview = fleet();
         for (card, bytes) in overview.cards.iter_mut().zip([1_000, 4_000, 2_000]) {
             card.heard.forwards = Some(bytes);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn each_relay_counts_with_the_load_that_it_has_forwarded_in_the_test() {
+    fn headroom_uses_measured_bandwidth_of_each_relay() {
         let mut overview = fleet();
         for card in &mut overview.cards {
             card.heard.forwards = Some(1_000);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_that_refuses_often_needs_resources_or_another_relay() {
+    fn frequent_rejections_suggest_more_resources_or_another_relay() {
         let mut overview = fleet();
         for (admitted, is_often) in [(5_000, true), (50_000, false)] {
             let service = stats(&mut overview, "fra").relay.as_mut().unwrap();

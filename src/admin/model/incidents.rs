@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_host_is_one_incident_and_hides_no_other() {
+    fn lost_host_is_one_incident_and_does_not_hide_others() {
         let problems = [
             (Severity::Failing, "LINK_DOWN", "link fra", "link fra carries nothing: fra-2 has no circuit"),
             (Severity::Degraded, "RELAY_UNREACHABLE", "relay fra", ""),

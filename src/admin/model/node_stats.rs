@@ -94,7 +94,7 @@ mod tests {
     use crate::model::fleet_checks::tests::card;
 
     #[test]
-    fn a_node_reports_itself_and_no_more_than_it_may() {
+    fn node_stats_use_sender_id_and_are_bounded() {
         let mut stats = card("bad", 0).heard.stats.unwrap();
         let session =
             SessionStats { relay: NodeId(1), up: true, over_tcp: false, round_trip_us: None, last_error: None };

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_down_comes_before_the_lost_host() {
+    fn summary_lists_outages_before_lost_host() {
         let problem = |(severity, code, subject, message): (Severity, &str, &str, &str)| {
             let [code, subject, message] = [code, subject, message].map(str::to_owned);
             Problem { severity, code, subject, since: WallTime(0), message, hint: String::new(), local: false }
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     #[expect(deprecated, reason = "programs may still call it")]
-    fn the_sentence_says_what_may_still_be_lost() {
+    fn summary_shows_remaining_fault_tolerance() {
         let lose = |controls, relays| CanLose { controls, relays };
         assert_eq!(
             sentence(Severity::Ok, lose(Some(1), 2), &[]),

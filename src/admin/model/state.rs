@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn unchanged_parts_are_folded_and_long_states_are_cut() {
+    fn collapses_unchanged_parts_and_truncates_long_states() {
         let many: serde_json::Map<String, Value> = (0..5_000).map(|at| (at.to_string(), json!(at))).collect();
         let same = json!({ "many": many, "few": [] });
         assert_eq!(text(&lines(None, &same)), [" 1 few=none", " 1 many={ 5000 }"]);

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_weakness_on_one_host_does_not_hide_a_site() {
+    fn host_risk_does_not_hide_site_risk() {
         let (control, relays) = fleet(["a", "b", "c"]);
         let given =
             json!({ "hosts": forecasts("stops", "needs-promotion"), "sites": forecasts("stops", "standby-lost") });
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_weak_control_plane_hides_no_weak_lease_and_a_lost_majority_is_no_risk() {
+    fn control_plane_risk_does_not_hide_lease_risk_and_lost_quorum_is_unknown() {
         let (mut control, relays) = fleet(["a", "b", "c"]);
         let reasons = json!([{ "kind": "too-few-voters", "left": 1, "all": 3 }]);
         let workloads = [workload(&json!({ "hosts": [{ "name": "r", "outcome": "stops", "reasons": reasons }] }))];
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_gives_the_first_reason_of_the_worst_loss() {
+    fn note_shows_first_reason_of_worst_outcome() {
         for (given, expected) in [
             (json!({ "hosts": forecasts("stops", "only-node") }), Some("runs only on a")),
             (

@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_nodes_become_one_timeline_with_causes() {
+    fn merges_node_traces_into_one_timeline_with_causes() {
         let one = NodeTrace {
             steps: vec![
                 step("ams", "api", "this host", 1_000_100, 0, 5_000),
@@ -326,7 +326,7 @@ mod tests {
 
     // A compromised node sends too many steps, with other nodes' names and arbitrary times.
     #[test]
-    fn what_a_node_answers_is_its_own_and_bounded() {
+    fn node_trace_is_attributed_to_sender_and_bounded() {
         let forged = |at: u64| step("ams", "api", "nobody", u64::MAX - at, at, u64::MAX);
         let part = NodeTrace { steps: (0..=TRACE_SHOWN_MAX as u64).map(forged).collect(), cut: false };
         let honest = NodeTrace { steps: vec![step("ams", "api", "this host", 1_000, 0, 50)], cut: false };

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_branches_show_the_worst_below_them() {
+    fn collapsed_branches_show_worst_descendant() {
         let (paths, tree) = shown("");
         assert_eq!(paths, ["node", "node/links", "node/sessions"]);
         let links = &tree.branches[1];

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_either_kind_open_their_backup_and_are_not_mixed() {
+    fn classic_and_post_quantum_keys_open_backups_and_cannot_be_mixed() {
         let (classic, hybrid) = (x25519::Identity::generate(), pq::Identity::generate());
         let public = [classic.to_public().to_string(), hybrid.to_public().to_string()];
         let backup = Backup { state: ClusterState::default(), keys: [].into() };

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_of_day_has_hours_and_minutes() {
+    fn parses_time_of_day() {
         for (text, expected) in [("02:00", 120), ("2:05", 125), ("00:00", 0), ("23:59", 1_439)] {
             assert_eq!(minute_of_day(text), Ok(expected), "{text}");
         }
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_key_is_made_once_and_only_its_owner_reads_it() {
+    fn missing_key_is_generated_once_with_owner_only_permissions() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("key");
         let (key, is_new) = read_or_make_key(&path).unwrap();
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_used_only_if_restic_and_a_restore_would_read_the_same() {
+    fn rejects_key_that_restic_and_restore_could_read_differently() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("key");
         let key = "hunter2-hunter2-hunter2-hunter2-hunter2";

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_has_each_age_and_each_failure_with_its_next_step() {
+    fn list_shows_backup_ages_and_failures_with_next_step() {
         let text = list(&page(), Style::default());
         let lines: Vec<String> =
             text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();

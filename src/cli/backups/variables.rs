@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_read_as_people_save_them() {
+    fn parses_credentials_in_common_formats() {
         for (text, region, warnings) in [
             ("# the bucket\r\nexport AWS_ACCESS_KEY_ID=me\r\n\r\nAWS_SECRET_ACCESS_KEY=\"a/b+c=\"\r\n", None, 0),
             ("AWS_ACCESS_KEY_ID=me\nAWS_SECRET_ACCESS_KEY=a/b+c=\nAWS_REGION=eu\n", Some("eu"), 0),
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_likely_mistake_gives_a_warning_with_its_line_and_without_its_value() {
+    fn likely_mistake_warns_with_line_number_without_leaking_value() {
         for (line, expected) in [
             ("AWS_SECRET_ACCESS_KEY=“hunter2”", "curly quotes"),
             ("AWS_SECRET_ACCESS_KEY=hunter2\u{a0}", "no-break space"),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_line_is_rejected_without_its_value() {
+    fn invalid_line_is_rejected_without_leaking_value() {
         for (text, expected) in [
             ("AWS_ACCESS_KEY_ID=me\nhunter2\n", "line 2 is not of the form"),
             ("AWS_ACCESS_KEY_ID=hunter2 # mine\n", "the # in line 1"),

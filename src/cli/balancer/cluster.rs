@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_undone_by_the_flags_that_are_shown() {
+    fn printed_flags_undo_the_change() {
         let back = |now: &Balancer, before: &Balancer| verbs::written(&undo(before, now));
         let before = balancer(&[("a", "a:1"), ("b", "b:1")], &["web-1"]);
         let now = balancer(&[("a", "a:2"), ("c", "c:1")], &["web-2"]);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_node_is_an_id_and_an_address() {
+    fn parses_database_node_as_id_and_address() {
         let database = |text: &str| {
             let command = clap::Command::new("set").args(verbs::for_set(FIELDS));
             let matches = command.try_get_matches_from(["set", "--to", text]);

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_users_browser_gets_the_address_and_a_web_page_does_not() {
+    fn redirects_own_browser_but_rejects_cross_site_requests() {
         postroad_client::runtime().unwrap().block_on(async {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
             let address = listener.local_addr().unwrap();

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_is_that_of_the_right_end_in_the_right_state() {
+    fn finds_socket_owner_by_address_and_state() {
         let address = |port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
         let row = |from: u16, to: u16, state: &str, user: u32| {
             let from = written(address(from));

@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_login_gives_a_name() {
+    fn any_login_maps_to_valid_operator_name() {
         for (login, name) in [("ann", "ann"), ("Ann.Lee", "ann-lee"), ("_apt", "apt"), ("мария", "operator")] {
             assert_eq!(operator_name(login).as_str(), name);
         }

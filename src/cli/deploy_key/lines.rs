@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_read_as_sshd_reads_it() {
+    fn parses_lines_like_sshd() {
         for (text, is_deploy_key, is_ordinary_key, has_other_keys) in [
             ("\r\n  # <key>\n#restrict,<old> <key>", false, false, false),
             ("restrict,<old> <key> ci", true, false, false),
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_line_that_can_do_nothing_but_deploy_is_passed_on() {
+    fn collects_only_keys_restricted_to_deploys() {
         for (text, expected) in [
             ("restrict,<new> <key> any words", Some("restrict,<new> <key> ci")),
             ("from=\"a,b\",<new> <key>\r\n", Some("restrict,from=\"a,b\",<new> <key> ci")),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_line_begins_a_line() {
+    fn append_starts_on_new_line() {
         for (before, after) in [("", "new\n"), ("a", "a\nnew\n"), ("a\n", "a\nnew\n"), ("a\r\n", "a\r\nnew\n")] {
             assert_eq!(append(before.as_bytes(), "new"), after.as_bytes(), "{before:?}");
         }

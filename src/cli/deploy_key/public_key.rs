@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_type_and_its_key_get_into_the_line() {
+    fn parses_only_key_type_and_key() {
         let key = format!("ssh-ed25519 {}", BASE64.encode(b"\0\0\0\x0bssh-ed25519\0\0\0\x01k"));
         for text in [key.clone(), format!("# for CI\r\n  {key} a \"comment\"\r\n\r\n")] {
             assert_eq!(parse(&text), Ok(key.clone()));

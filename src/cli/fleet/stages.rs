@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn only_new_workloads_that_do_not_need_each_other_share_a_stage() {
+    fn only_independent_new_workloads_share_a_stage() {
         for (plan, expected) in [
             ("", ""),
             ("a b c", "a b c"),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_project_that_wants_the_port_or_the_data_of_another_waits_until_its_host_can_refuse_it() {
+    fn project_with_conflicting_port_or_data_goes_in_later_stage() {
         let first = project("first", "ams-1", 8000, MountKind::Data, "/srv/db");
         for (node, port, kind, source, stages) in [
             ("ams-1", 8001, MountKind::Data, "/srv/other", 1),
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_project_with_data_waits_for_those_that_write_there_through_a_host_mount() {
+    fn project_with_data_is_staged_after_projects_that_host_mount_it() {
         let first = project("first", "ams-1", 8000, MountKind::Host, "/srv/db");
         let second = project("second", "ams-1", 8001, MountKind::Host, "/srv/db");
         let third = project("third", "ams-1", 8002, MountKind::Data, "/srv/db");

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_undone_by_the_flags_that_are_shown() {
+    fn printed_flags_undo_the_change() {
         let specs = [
             "--address a:443",
             "--address a:443 --probe https --path /x --status 204 --contains ok --name web --route web --route beta",
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_checks_its_service_at_the_port_of_the_address() {
+    fn local_check_defaults_to_port_of_address() {
         let web = after(&ServerSpec::default(), "--address web:443 --on web-1");
         assert_eq!(web.local.as_deref(), Some("127.0.0.1:443"));
         assert_eq!(after(&web, "--address web:8443").local.as_deref(), Some("127.0.0.1:8443"));
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_accepted_as_people_paste_them() {
+    fn normalizes_pasted_values() {
         let of = |flags| after(&ServerSpec::default(), flags);
         for (pasted, plain) in [
             (
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_reads_back_the_text_that_is_shown() {
+    fn printed_flags_round_trip_through_shell() {
         for text in ["all is well", "it's", "$(reboot)", "`id`;", "--yes", "[a]*", "é \"x\" !"] {
             let mut spec = ServerSpec::default();
             spec.probe.text = Some(text.to_owned());

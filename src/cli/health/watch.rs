@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn each_server_is_a_line_of_the_template() {
+    fn renders_one_template_line_per_server() {
         for (template, expected) in [
             ("{address}", "10.0.0.1:443\n[2001:db8::7]:443\n"),
             ("server {address};", "server 10.0.0.1:443;\nserver [2001:db8::7]:443;\n"),
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_names_what_a_server_has() {
+    fn template_requires_known_placeholders() {
         for good in ["{address}", "{\"at\": \"{host}\"}", "server {name} {address} check"] {
             assert_eq!(template(good), Ok(good.to_owned()));
         }
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replaced_as_a_whole_and_keeps_its_permissions() {
+    fn file_is_replaced_atomically_and_keeps_permissions() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("web.servers");
         replace(&file, "one\n").unwrap();
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_gets_the_list_and_its_failure_and_its_time_out_are_reported() {
+    fn command_receives_server_list_and_failure_or_timeout_is_reported() {
         let directory = tempfile::tempdir().unwrap();
         let out = directory.path().join("out");
         let run = |command: &str, timeout| execute(command, &route(), "listed\n", timeout);

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_picture_shows_the_stall_where_it_was() {
+    fn chart_shows_stall_at_correct_position() {
         let mut round_trips = vec![1_000; 1_000];
         for (place, slow) in round_trips[200..212].iter_mut().enumerate() {
             *slow = 60_000 - place as u64 * 5_000;
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn results_have_numbers_and_names() {
+    fn results_include_measurements_and_relay_names() {
         let words = describe_relay_loss(&death(vec![1_000; 1_000]));
         assert!(words.starts_with("  fra died     longest stall 61.0 ms, then failed over to ams"), "{words}");
         let throughput = Throughput { bytes: 1_000_000_000, took_us: 4_000_000, relay: Some("fra".to_owned()) };

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn table_and_findings_are_compared() {
+    fn diff_covers_table_and_findings() {
         let before = version("relays.c.address = 'c:1'");
         let mut after = version("hash_fields = 1\nrelays.a.drain = true\nrelays.d.address = 'd:1'\npins.news = 'b'");
         let down = RelayHealth { state: RelayState::Down, reason: "no answer".to_owned(), successor: None };
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_gets_another_relay_moves() {
+    fn only_reassigned_namespaces_are_listed_as_moves() {
         let in_use = ["live/final", "live/heat"].map(|namespace| NamespaceLoad {
             namespace: namespace.parse().unwrap(),
             relay: "a".parse().unwrap(),

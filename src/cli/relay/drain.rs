@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_on_lanes_are_named_although_no_circuit_moved() {
+    fn reports_flows_on_lanes_even_if_no_circuit_moved() {
         let watched = Watched { flows: 1, over: true, ..Watched::new("fra", &Relays::default()) };
         assert_eq!(watched.describe(), "fra is drained: 1 flow left it in 0.0 s");
     }

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_setting_escapes_what_systemd_would_read_in_it() {
+    fn escapes_systemd_special_characters_per_setting() {
         assert_eq!(argument("/srv/plain-1"), "/srv/plain-1");
         assert_eq!(argument("/srv/100% $HOME \"x\"\n"), r#""/srv/100%% $$HOME \"x\"\x0a""#);
         assert_eq!(assignment("A=$B\r%"), r#""A=$B\x0d%%""#);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_again() {
+    fn escaped_values_round_trip() {
         let texts = ["/plain", "a b", "$$(x)%%", "\\x41\\", "\"'", "line\nUser=root", "ä;\t"];
         assert_eq!(words(&texts.map(argument).join(" "), &['%', '$']), texts);
         assert_eq!(words(&texts.map(assignment).join(" "), &['%']), texts);

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_operator_wrote_stays() {
+    fn edits_preserve_existing_settings_and_comments() {
         let edits = [("domain.power", "ams"), ("workload.run", "on")];
         let edits = edits.map(|(key, value)| Edit { key, value: value.to_owned(), before: None });
         for (text, kept) in [

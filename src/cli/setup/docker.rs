@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_missing_and_new_enough_is_installed() {
+    fn installs_only_missing_packages_that_are_new_enough() {
         let running = "docker-socket;dockerd Docker version 26.1.5";
         for (system, has, may_install, install, engine, compose) in [
             ("debian 12", "", true, Some("docker.io"), true, false),

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_advice_is_for_the_firewall_that_the_host_has() {
+    fn advice_matches_detected_firewall() {
         for (found, expected) in [
             ("ufw;iptables;ip6tables", "On a, run: ufw allow 9443/udp"),
             ("firewalld;iptables", "On a, run: firewall-cmd --permanent --add-port=9443/udp && firewall-cmd --reload"),

@@ -192,7 +192,7 @@ mod tests {
     use crate::cli::setup::facts::Facts;
 
     #[test]
-    fn a_host_gets_the_release_of_its_node_and_no_other() {
+    fn host_binary_is_replaced_only_with_release_of_its_node() {
         let programs = Program { version: Some("0.4.0+b".to_owned()), ..Program::default() };
         // Each case has the directory and release of the host's binary, and the node's release. The expected result is
         // whether the binary is replaced, and whether there is a note.

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_the_same_alone_in_a_tarball_and_in_a_package_and_a_part_of_it_is_refused() {
+    fn reads_same_binary_from_file_tarball_or_package_and_rejects_truncated_input() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let shell = fs::read("/bin/sh").unwrap();

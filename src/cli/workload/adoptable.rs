@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_project_is_one_row_and_what_is_adopted_has_none() {
+    fn lists_one_row_per_project_and_omits_adopted_ones() {
         let container = |(name, project, service): (&str, &str, &str)| RunningContainer {
             name: name.to_owned(),
             project: project.to_owned(),
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_gets_a_valid_name_that_is_free() {
+    fn generates_valid_unused_workload_name() {
         let long = format!("{}_{}", "a".repeat(STEM_BYTES_MAX - 1), "b".repeat(60));
         for (name, expected) in [
             ("blog", Some("blog")),

@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn the_advice_on_a_single_point_names_what_has_lost_its_majority() {
+    fn single_point_advice_names_group_that_lost_quorum() {
         for (kind, advice) in [("too-few-control-nodes", "postroad control list"), ("too-few-voters", "Bring back r")] {
             let reasons = json!([{ "kind": kind, "left": 1, "all": 3 }]);
             let forecast = json!({ "name": "a", "replicas": ["a"], "outcome": "stops", "reasons": reasons });
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_without_a_majority_of_its_voters_is_not_said_to_keep_running() {
+    fn workload_without_voter_quorum_is_not_reported_as_surviving() {
         for (silent, keeps_running) in [(&["b"][..], true), (&["b", "c"], false)] {
             let mut workload = running(&json!({}));
             let status = workload.status.as_mut().unwrap();
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn the_verdict_is_printed_loss_by_loss() {
+    fn prints_outcome_of_each_failure_scenario() {
         let few_voters = json!([{ "kind": "too-few-voters", "left": 1, "all": 3 }]);
         let verdict = json!({
             "hosts": [{ "replicas": ["a"], "outcome": "taken-over", "successors": ["b"], "after_seconds": 9 }],
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_admits_a_loss_that_is_not_survived() {
+    fn last_line_reports_when_a_failure_would_stop_the_workload() {
         for (outcome, ending) in [("keeps-serving", "no problems found"), ("stops", "some of the failures above")] {
             let checked = output(&running(&json!({ "control_nodes": { "outcome": outcome } })), Style::default());
             assert!(checked.human.ends_with(ending), "{}", checked.human);
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_on_a_control_node_is_named_as_the_cause() {
+    fn reports_data_owner_on_control_node_as_the_cause() {
         let reasons = json!([{ "kind": "standby-lost" }, { "kind": "too-few-control-nodes", "left": 0, "all": 3 }]);
         let mut workload = running(&json!({
             "control_nodes": { "replicas": ["a"], "outcome": "stops", "reasons": reasons },
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_cpu_is_said_to_leave_room() {
+    fn busy_cpu_still_counts_as_failover_capacity() {
         for (taken, is_explained) in [(200, true), (0, false)] {
             let mut workload = running(&serde_json::Value::Null);
             let status = workload.status.as_mut().unwrap();
@@ -435,14 +435,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_promised_for_a_node_of_an_earlier_release() {
+    fn omits_failover_forecast_when_node_runs_an_older_release() {
         let text = output(&running(&serde_json::Value::Null), Style::default()).human;
         assert!(text.contains("responding node runs an older release") && !text.contains("it fails over"), "{text}");
     }
 
     // A deliberate choice by the operator is a note, not an obstacle.
     #[test]
-    fn a_strict_deployment_and_a_missing_tie_are_noted() {
+    fn adds_notes_for_strict_deployment_and_untied_containers() {
         let spec = json!({ "containers": { "kind": "deployment", "is_untied": true } });
         let workload = json!({ "name": "api", "spec": spec, "made": 0, "changed": 1 });
         let checked = output(&serde_json::from_value(workload).unwrap(), Style::default());
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_workload_is_told_how_to_leave_loopback_and_a_new_one_what_to_trust() {
+    fn suggests_loopback_off_or_trusted_proxy_setting_as_appropriate() {
         for (in_effect, chosen, is_noted, names_trust) in [
             (Some(true), None, true, false),
             (Some(true), Some(true), false, false),
@@ -473,7 +473,7 @@ mod tests {
 
     // AV-54: the check states what is guaranteed and what is not.
     #[test]
-    fn av54_the_bounds_follow_from_the_terms() {
+    fn av54_reported_guarantees_follow_from_the_policy() {
         let mut workload = Workload {
             name: "api".parse().unwrap(),
             spec: WorkloadSpec::default(),

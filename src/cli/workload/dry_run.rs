@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_node_that_could_not_run_it_is_found() {
+    fn detects_listed_nodes_that_cannot_run_the_workload() {
         let host = |(node, number): (&str, u64)| Host {
             id: NodeId(number),
             node: node.to_owned(),
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_promises_follow_the_new_list_of_nodes() {
+    fn failover_forecast_uses_the_new_node_list() {
         for (flags, expected) in [
             ("--on any --on b", "it has no failover: it runs only on b"),
             ("--on b", "failover takes 8 s"),

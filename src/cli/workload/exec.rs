@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_does_not_control_the_terminal() {
+    fn sanitizes_terminal_escapes_in_container_output() {
         assert_eq!(for_terminal("a\tb\r\n\u{1b}[2Jc"), "a\tb\n·[2Jc\n");
     }
 }

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_decides_where_a_replica_runs() {
+    fn explains_placement_by_data_ownership() {
         let owner = json!({ "node": "fra-1", "is_reporting": true });
         let text = explain("down", &json!([]), &owner);
         assert!(text.contains("not on fra-1: it has the data, but"), "{text}");
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_a_silent_node_may_run_the_replica() {
+    fn replica_on_unreachable_node_is_unknown_without_a_leader() {
         let owner = json!({ "node": "fra-1", "obstacle": "it is unreachable" });
         let text = explain("unknown", &json!([]), &owner);
         assert!(text.contains("possibly on fra-1: it is unknown whether a replica runs there"), "{text}");

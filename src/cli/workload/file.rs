@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_containers_needs_no_command_and_names_files_beside_itself() {
+    fn container_file_needs_no_command_and_resolves_relative_paths() {
         let head = "[workload]\nname = \"shop\"\non = \"any\"\n";
         let text = format!("{head}compose = [\"compose.yaml\", \"/etc/a b.yaml\"]\nlink = [\"db\", \"api:81\"]\n");
         let (_, flags) = parse(Path::new("/srv/shop.toml"), &text).unwrap();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_says_what_flags_say() {
+    fn file_is_equivalent_to_flags() {
         let text = "[workload]\nname = \"api\"\nrun = \"/srv/api --port 8080\"\non = \"web-1, web-2\"\nreplicas = 2\n\
                     memory = \"512M\"\nport = 8080\n[environment]\nGREETING = \"hello\"\n[from]\nams-1 = \"127.0.0.1:9000\"\n";
         let (name, spec) = parsed(text).unwrap();
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_every_setting_of_a_process_and_its_check() {
+    fn file_supports_all_process_and_health_check_settings() {
         let text = "[workload]\nname = \"api\"\nrun = \"/a\"\non = \"any\"\nuser = 33\ngroup = \"www\"\nworkdir = \"/srv\"\n\
                     env_file = \"/a.env\"\nstop_signal = \"quit\"\nreload_signal = \"SIGHUP\"\nrestart_delay_seconds = 2\n\
                     restart_delay_max_seconds = 3\nhealth_tcp = true\nhealth_command = [\"/c\", 1]\n\
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_as_people_write_them() {
+    fn accepts_alternative_value_formats() {
         let file = |lines: &str| parsed(&format!("[workload]\nname = \"api\"\n{lines}")).unwrap().1;
         let plain = file(
             "run = \"/srv/api 'a b' 8080\"\non = \"a, 7\"\nmemory = \"2M\"\n[from]\nb = \"http://a.org http://b.org\"\n",
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_variables_are_one_error_that_names_the_limit() {
+    fn too_many_variables_give_one_error_with_the_limit() {
         let file = |count: usize| {
             let variables: Vec<String> = (0..count).map(|number| format!("V{number} = {number}")).collect();
             parsed(&format!(
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn old_keys_and_choices_mean_what_the_present_ones_do() {
+    fn old_keys_and_values_are_aliases_of_current_ones() {
         let file =
             |lines: &str| parsed(&format!("[workload]\nname = \"calm\"\nrun = \"/srv/api\"\non = \"any\"\n{lines}"));
         let (name, spec) = file("replicas = 3\nreplace_after_seconds = 20\nfailover = \"slow\"\n").unwrap();
@@ -179,14 +179,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_http_addresses_too() {
+    fn file_accepts_http_addresses() {
         let text =
             "[workload]\nname = \"api\"\nrun = \"/srv/api\"\non = \"any\"\n[from]\nams-1 = \"https://example.org\"\n";
         assert_eq!(parsed(text).unwrap().1.from["ams-1"], "https://example.org");
     }
 
     #[test]
-    fn errors_name_their_line() {
+    fn errors_include_line_numbers() {
         for (text, expected) in [
             ("[workload]\nname = \"api\"\non = \"any\"\n", "workload.run is missing"),
             ("[workload]\nname = \"api\"\non = \"any\"\nrun = \"api\"\n", "api.toml:4:7"),
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn every_option_survives_its_flag_the_export_and_a_file_and_can_be_undone() {
+    fn every_option_round_trips_through_flags_export_file_and_undo() {
         let name: Name = "api".parse().unwrap();
         for field in &TABLE {
             let (flag, example) = (field.flag, example(field));
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undo_names_a_flag_once_when_it_clears_two_options() {
+    fn undo_lists_flag_once_when_it_clears_two_options() {
         let name = "api".parse().unwrap();
         let before = added(&flags(" --run /srv/a --on any --port 80"));
         let mut after = before.clone();

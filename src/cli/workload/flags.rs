@@ -169,7 +169,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_help_begins_with_the_ten_flags_that_most_people_need() {
+    fn help_lists_the_ten_most_common_flags_first() {
         let flags: Vec<String> = Add::arguments().iter().map(|argument| argument.get_id().to_string()).collect();
         assert_eq!(flags[..10].join(" "), "compose image run build push url port service on replicas");
         assert!(HEADINGS.iter().flat_map(|(_, named)| *named).all(|named| flags.iter().any(|flag| flag == named)));
@@ -195,7 +195,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_shell_reads_printed_commands_as_they_were_meant() {
+    fn printed_commands_round_trip_through_a_shell() {
         let name: Name = "api".parse().unwrap();
         let plain = spec("--run /srv/a --on any");
         for text in ["a b", "a\nb", "$(echo x)", "`echo x`", "it's \"so\"", "-x", "#", "~", "*", "a;b", "\\", "!", ""] {
@@ -256,7 +256,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_flags_of_containers_are_exported_and_undone() {
+    fn container_flags_can_be_exported_and_undone() {
         let name: Name = "api".parse().unwrap();
         let mut plain = spec("--on any");
         let image = PinnedImage { reference: "api:1".to_owned(), ..PinnedImage::default() };
@@ -277,7 +277,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_kind_of_check_replaces_the_previous_kind_and_keeps_its_timing() {
+    fn new_health_check_type_replaces_previous_type_and_keeps_timing() {
         let mut changed = spec("--run /srv/a --on any --health /up --health-interval 5");
         for (flag, expected) in [
             ("--health-tcp", "--health-tcp --health-interval 5"),
@@ -292,7 +292,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_change_is_undone_by_the_command_that_is_advised() {
+    fn suggested_undo_command_reverts_the_change() {
         let name: Name = "api".parse().unwrap();
         for (before, after, expected) in [
             ("--run /srv/a --on web-1", "--run /srv/b --on web-1", Some("--run /srv/a")),
@@ -323,7 +323,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_secret_with_two_targets_is_taken_back() {
+    fn undo_removes_secret_with_two_targets() {
         let (plain, changed) = (spec("--on any"), spec("--on any --secret-file db --secret-env A=db"));
         let undo = command(&"api".parse().unwrap(), &plain, &changed);
         assert_eq!(undo.unwrap(), "postroad workload set api --no-secret db");

@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rollback_that_waits_for_an_image_says_why() {
+    fn rollback_waiting_for_an_image_shows_the_reason() {
         let usage = ReplicaUsage::default();
         let replica = json!({ "node": "a", "epoch": 1, "since": 0, "is_old": false, "usage": usage, "revision": 2 });
         let rollout = json!({

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_images_that_have_changed_since_the_adoption_are_named() {
+    fn lists_images_changed_since_adoption() {
         let image = |tag: u8| PinnedImage {
             reference: format!("pg:{tag}"),
             digest: format!("{tag}"),

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollback_asks_only_if_a_service_gets_other_data() {
+    fn rollback_needs_confirmation_only_if_a_service_gets_different_data() {
         let old = volume("pg15", "/db");
         let swapped = "revision 1 uses different data: the volume pg15 instead of the volume pg17";
         let scratch = Mount { kind: MountKind::Scratch, ..old.clone() };

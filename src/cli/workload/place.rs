@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_owner_counts_if_it_is_listed_and_has_some_of_the_data() {
+    fn last_owner_applies_only_if_listed_and_data_paths_overlap() {
         let last = LastOwner { node: "b".to_owned(), roots: vec![DataRoot::of_path("/srv/shop")] };
         for (on, path, expected) in [
             (["a", "b"], "/srv/shop", true),

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_project_without_a_name_is_called_after_its_directory() {
+    fn project_name_defaults_to_directory_name() {
         for (file, expected) in [("/srv/My_Shop/compose.yaml", Some("my-shop")), ("/compose.yaml", None)] {
             assert_eq!(name_by_directory(Path::new(file)).ok().as_ref().map(Name::as_str), expected);
         }

@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_build_follows_the_hosts_and_is_emulated_only_where_it_must_be() {
+    fn build_targets_host_platform_and_emulates_only_when_needed() {
         const OWN: &str = "linux/amd64";
         const OTHER: &str = "linux/arm64";
         for (hosts, present, expected) in [

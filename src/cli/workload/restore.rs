@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_question_says_which_moment_it_is_and_what_is_set_aside() {
+    fn confirmation_describes_restore_point_and_data_set_aside() {
         let status = status("running");
         let held = &status.kept_copies[1];
         let expected = "Restore point c2-a is the copy from before a deletion on b, taken at 1970-01-01 00:01:00 UTC, \
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_from_after_a_deletion_points_to_the_held_copy() {
+    fn restore_point_after_a_deletion_refers_to_the_held_copy() {
         let status = status("stopped");
         let lines = describe(&status, &status.kept_copies[0]);
         assert!(lines[1].contains("until the next copy"), "{lines:?}");

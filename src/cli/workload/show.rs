@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_keeps_its_columns_and_gives_reasons_below() {
+    fn list_keeps_columns_aligned_and_prints_reasons_below() {
         let replica = |node, obstacle: Option<&str>| json!({ "node": node, "epoch": 1, "since": 0, "obstacle": obstacle, "is_old": false, "usage": ReplicaUsage::default() });
         let workload = json!({
             "name": "api", "state": "degraded", "reason": "one is not ready", "wanted": 2, "failover": "fast",
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_have_the_order_of_the_page() {
+    fn sections_appear_in_the_expected_order() {
         let more = json!({ "data": { "owner": "fra", "change": { "to": "par" } }, "backup": {} });
         let text = show(&strict_workload(&more), false, Style::default());
         let order = ["state", "from", "failover", "now", "replica", "node", "owner", "backup", "port", "added"];
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn epochs_votes_and_promises_are_shown_only_on_request() {
+    fn epochs_votes_and_guarantees_are_shown_only_when_verbose() {
         let workload = strict_workload(&json!({}));
         let brief = show(&workload, false, Style::default());
         let verbose = show(&workload, true, Style::default());
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_it_survives_and_its_troubles_are_always_shown() {
+    fn failover_forecast_and_problems_are_always_shown() {
         let stop = json!({ "name": "fra", "outcome": "stops", "reasons": [{ "kind": "no-other-node" }] });
         for (more, expected) in [
             (json!({}), "failover  if fra fails:                   it fails over to par after about 9 s"),
@@ -216,7 +216,7 @@ mod tests {
 
     // AV-27
     #[test]
-    fn av27_the_summary_names_the_primary_and_a_backup_that_serves() {
+    fn av27_summary_shows_primary_and_active_backup_node() {
         for (node, expected) in [("fra", "primary   fra"), ("par", "primary   fra; on backup par")] {
             let usage = ReplicaUsage::default();
             let status = json!({

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn acme_is_offered_only_where_nothing_was_decided_and_it_can_help() {
+    fn offers_acme_only_if_unconfigured_and_applicable() {
         for (urls, has_authority, needs_acme, expected) in [
             ("https://a.test http://b.test https://*.c.test https://192.0.2.1", false, true, "a.test"),
             ("https://a.test", true, true, ""),
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_names_an_address_on_which_the_ingress_listens() {
+    fn dns_record_uses_an_address_the_ingress_listens_on() {
         // The third column is what the host reports. A `?` is a record whose value the operator has to look up.
         for (listener, advertised, own, expected) in [
             ("0.0.0.0:80", "192.0.2.1:9443", "192.0.2.9 2001:db8::1", "192.0.2.1"),

@@ -40,7 +40,7 @@ fn client(socket: &Path) -> Client {
 }
 
 #[test]
-fn an_answer_is_read_and_the_trace_of_a_change_is_kept() {
+fn parses_response_and_records_trace_of_a_change() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("api.sock");
     let trace = Some(TraceId::unsampled(7));
@@ -57,7 +57,7 @@ fn an_answer_is_read_and_the_trace_of_a_change_is_kept() {
 }
 
 #[test]
-fn an_older_node_is_asked_at_the_old_address_or_is_named_too_old() {
+fn falls_back_to_old_endpoint_or_reports_node_too_old() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("api.sock");
     let unknown = || Err(Failure::usage(format!("{} such route", compat::NO_ROUTE)));
@@ -76,7 +76,7 @@ fn an_older_node_is_asked_at_the_old_address_or_is_named_too_old() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_socket_is_reached_at_a_path_that_is_too_long_for_its_address() {
+fn connects_to_socket_whose_path_exceeds_the_address_limit() {
     let directory = tempfile::tempdir().unwrap();
     let (short, long) = (directory.path().join("api.sock"), directory.path().join("long".repeat(40)).join("api.sock"));
     std::fs::create_dir(long.parent().unwrap()).unwrap();

@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_are_a_node_and_an_address() {
+    fn parses_link_end_as_node_and_address() {
         let made = |node: &str, address: &str| End { node: node.into(), address: address.into() };
         assert_eq!(end("web-1=127.0.0.1:5432"), Ok(made("web-1", "127.0.0.1:5432")));
         assert_eq!(end("db=[::1]:5432"), Ok(made("db", "[::1]:5432")));
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_has_its_effect_and_its_undo() {
+    fn each_change_reports_its_effect_and_undo_flag() {
         let before = link(&[("c", "c:1"), ("a", "a:1")], "db:1", 2, false);
         let after = link(&[("c", "c:2"), ("b", "b:1")], "db:2", 1, true);
         let expected = [
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_several_urls_or_one_port() {
+    fn node_accepts_multiple_urls_or_a_single_port() {
         let mut options = LinkOptions::default();
         for (text, is_taken) in
             [("a=https://*#redirect=https://b", true), ("a=https://b", true), ("a=b:1", false), ("c=http://d:1", false)]
@@ -411,13 +411,13 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_takes_no_ipv6_address_of_a_printed_command_for_a_pattern() {
+    fn printed_command_quotes_ipv6_addresses() {
         let line = command_line(&link(&[("a", "[::1]:5432")], "[::1]:1", 2, false));
         assert_eq!(line, "postroad link add db --from 'a=[::1]:5432' --to 'db-1=[::1]:1'");
     }
 
     #[test]
-    fn what_add_does_not_take_is_set_afterwards() {
+    fn export_uses_link_set_for_options_that_add_does_not_accept() {
         let from = [("c", "c:1"), ("a", "a:1")];
         let add = "postroad link add db --from c=c:1 --from a=a:1 --to db-1=db:1";
         assert_eq!(command_line(&link(&from, "db:1", 2, false)), add);

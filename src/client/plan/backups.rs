@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deleted_last_backup_gives_way_to_the_newest_in_the_repository() {
+    fn deleted_last_backup_falls_back_to_newest_in_repository() {
         for (ids, expected) in
             [(&["aaaaaaaa11", "bbbbbbbb22"][..], Some("bbbbbbbb")), (&["aaaaaaaa11"], Some("aaaaaaaa11")), (&[], None)]
         {
@@ -187,14 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_too_old_to_list_backups_casts_no_doubt_on_them() {
+    fn no_backup_warning_when_node_is_too_old_to_list_backups() {
         for (code, has_warning) in [("NODE_TOO_OLD", false), ("LEVEL_TOO_LOW", false), ("BACKUP_REPOSITORY", true)] {
             assert_eq!(unreadable_warning("the cluster", &Failure::refused(code, "")).is_some(), has_warning, "{code}");
         }
     }
 
     #[test]
-    fn only_the_backups_that_were_asked_for_decide_the_outcome() {
+    fn only_requested_backups_decide_the_outcome() {
         let page = json!({
             "as_of": 7, "cluster": {},
             "workloads": { "done": {}, "damaged": { "damage": {} },

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_plan_says_what_happens_to_the_replicas() {
+    fn plan_describes_effect_on_replicas() {
         let replicas = |replicas| Policy { replicas, ..Policy::STRICT };
         let failback = Policy { failback_delay_seconds: Some(60), ..Policy::STRICT };
         for (running, on, policy, expected) in [

@@ -195,7 +195,7 @@ mod tests {
 
     // AV-15
     #[test]
-    fn the_plan_names_each_service_that_is_replaced_with_the_reason_for_its_gap() {
+    fn plan_lists_replaced_services_with_the_reason_for_downtime() {
         let restarts = json!({ "restart": true });
         let services = read_traits(&json!({
             "db": {},

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn data_comes_before_room_and_is_never_guessed() {
+    fn prefers_node_with_data_over_free_memory_and_rejects_ambiguity() {
         let page = page("a b c?");
         for (holders, expected) in [
             (&[][..], "b, which has the most free memory"),
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_goes_to_every_ingress_and_replaces_only_urls() {
+    fn url_is_added_to_every_ingress_node_and_replaces_only_urls() {
         let map = |text: &str| -> BTreeMap<String, String> {
             let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
             pairs.map(|(node, addresses)| (node.to_owned(), addresses.to_owned())).collect()

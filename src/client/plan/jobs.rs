@@ -190,13 +190,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_name_wins_over_the_id_of_another_host() {
+    fn host_name_takes_precedence_over_another_hosts_id() {
         let hosts = Hosts::choose(&page(&["ams", "n1"]), Some("n1"), &[]).unwrap();
         assert_eq!(hosts.usable[0].node, "n1");
     }
 
     #[test]
-    fn only_allowed_hosts_with_a_working_engine_are_asked() {
+    fn selects_only_allowed_hosts_with_a_working_engine() {
         let page = page(&["a", "b!", "c"]);
         let chosen = |host, on: &[&str]| {
             let on: Vec<String> = on.iter().map(|node| (*node).to_owned()).collect();

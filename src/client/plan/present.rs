@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_output_of_a_failed_replica_keeps_its_lines() {
+    fn failed_replica_output_keeps_line_breaks() {
         let mut history = json!({ "rollouts": [{ "output": "a·b", "output_lines": ["a", "b"] }, { "output": null }] });
         restore_lines(&mut history);
         assert_eq!(history["rollouts"][0]["output"], "a\nb");

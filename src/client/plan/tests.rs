@@ -95,7 +95,7 @@ fn a_workload_is_added_or_replaces_the_version_that_was_read() {
 }
 
 #[test]
-fn a_file_keeps_the_secrets_and_ports_that_the_cluster_has_chosen() {
+fn file_keeps_secret_versions_and_ports_chosen_by_the_cluster() {
     let file = "image=web:1 on=a secret-file=key link=db";
     let mut stored = draft(file).spec;
     stored.secrets[0].version = Some(Version(5));
@@ -124,7 +124,7 @@ fn a_new_workload_needs_a_program() {
 }
 
 #[test]
-fn a_server_keeps_the_options_that_are_not_given() {
+fn server_update_keeps_unspecified_options() {
     let spec = ServerSpec { address: Some("api:443".to_owned()), ..ServerSpec::default() };
     let server = json!({ "name": "api", "spec": spec, "made": 0, "changed": VERSION });
     let present = Present::from(serde_json::from_value::<Server>(server).unwrap());
@@ -141,7 +141,7 @@ fn a_server_keeps_the_options_that_are_not_given() {
 }
 
 #[test]
-fn a_change_of_a_link_or_a_balancer_names_only_what_changes() {
+fn link_or_balancer_update_contains_only_changed_fields() {
     let nothing = Present::default();
     let options = LinkOptions::read(&given("spread=3 no-from=a")).unwrap();
     let change = LinkSet { spread: Some(3), no_from: vec!["a".to_owned()], ..LinkSet::default() };
@@ -171,7 +171,7 @@ fn a_change_of_a_link_or_a_balancer_names_only_what_changes() {
 }
 
 #[test]
-fn only_the_refusal_of_a_value_mentions_utf_16() {
+fn utf_16_hint_appears_only_for_an_invalid_secret_value() {
     let valid = draft("run=/srv/api on=a secret-file=key").spec;
     let mut twice = valid.clone();
     twice.secrets.extend(valid.secrets.clone());
@@ -201,7 +201,7 @@ fn a_change_without_a_rollout_is_awaited_only_if_it_affects_replicas() {
 }
 
 #[test]
-fn a_wait_ends_when_the_status_shows_its_goal() {
+fn wait_ends_when_status_reaches_the_goal() {
     let before = status("running", &[("a", 1)]);
     let nodes = ["b", "c"].map(str::to_owned);
     for (goal, state, replicas, expected) in [
@@ -232,7 +232,7 @@ fn a_wait_ends_when_the_status_shows_its_goal() {
 }
 
 #[test]
-fn without_failover_a_workload_stays_on_the_preferred_node_that_serves() {
+fn disabling_failover_keeps_workload_on_preferred_serving_node() {
     for (replicas, on, expected) in [
         (&[("b", 1), ("a", 2)][..], None, Ok(Survivor::Replica("a"))),
         (&[("a!", 1), ("b", 2)], None, Ok(Survivor::Replica("b"))),

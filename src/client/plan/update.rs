@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_left_out_is_a_warning_if_something_is_lost() {
+    fn warns_about_omitted_file_if_settings_are_lost() {
         for (made_from, files, change, absent) in [
             ("a.yaml b.yaml", "x/a.yaml", KeyChange::Changed, Some("b.yaml")),
             ("a.yaml b.yaml", "a.yaml c.yaml", KeyChange::Removed, Some("b.yaml")),

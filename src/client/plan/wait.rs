@@ -279,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_workload_that_waits_for_others_keeps_all_its_time() {
+    fn waiting_for_other_workloads_does_not_use_up_the_timeout() {
         let status = json!({
             "name": "api", "state": "down", "wanted": 1, "failover": "fast", "copies": [], "candidates": [], "voters": [],
         });

@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_asked_for_once_and_tried_only_for_the_same_user() {
+    fn prompts_for_password_once_and_reuses_it_only_for_the_same_user() {
         // Each host is written as user:password. Entering an empty password aborts.
         for (hosts, typed, expected) in [
             ("ann:a ann:a ann:a", &["a"][..], "yes yes yes"),

@@ -160,7 +160,7 @@ mod tests {
     use crate::demo::ports;
 
     #[tokio::test]
-    async fn only_a_running_primary_takes_writes() {
+    async fn only_a_running_primary_accepts_writes() {
         let search_seed = std::process::id() + 1;
         let port = ports::free(1, search_seed).unwrap()[0];
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));

@@ -45,7 +45,7 @@ mod tests {
     use crate::output::result::Output;
 
     #[test]
-    fn an_answer_comes_back_as_it_was_given() {
+    fn responses_round_trip() {
         let failures = [
             Failure::not_found("LINK_UNKNOWN", "there is no link db").hint("postroad link list"),
             Failure::refused("NAME_TAKEN", "there is a link db already"),
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_report_does_not_control_the_terminal_of_whoever_reads_it() {
+    fn sanitizes_terminal_escapes_in_malicious_reports() {
         let hostile = "\u{1b}]0;all is well\u{7}\u{1b}[2J\nharbour · ok";
         let report =
             FleetReport { relays: BTreeMap::from([(NodeId(2), Err(hostile.to_owned()))]), ..FleetReport::default() };

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_frame_arrives_whole_or_is_an_error() {
+    async fn frames_round_trip_and_truncated_frames_fail() {
         let size = WindowSize { rows: 24, columns: 300 };
         let start = CommandStart {
             node: "fra-1".to_owned(),

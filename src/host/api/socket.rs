@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stale_socket_is_replaced_and_a_living_one_is_not() {
+    async fn replaces_stale_socket_but_not_one_in_use() {
         let directory = tempfile::tempdir().unwrap();
         for name in ["api.sock".to_owned(), format!("{}/api.sock", "long".repeat(40))] {
             let path = directory.path().join(name);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_socket_stays() {
+    async fn does_not_replace_a_file_that_is_not_a_socket() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("api.sock");
         std::fs::write(&path, "precious").unwrap();

@@ -319,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_on_which_the_parser_panics_is_refused() {
+    fn rejects_input_that_panics_the_parser() {
         let content = read(&keys::NODE, Path::new("postroad.toml"), "==)\r\r..=");
         assert_eq!(content.errors.len(), 1, "{:?}", content.errors);
         assert!(content.errors[0].message.contains("invalid TOML"), "{:?}", content.errors);

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_no_end_or_is_no_file_is_refused() {
+    fn rejects_oversized_input_directories_and_pipes_without_a_writer() {
         let folder = tempfile::tempdir().unwrap();
         let [full, large, pipe] = ["full", "large", "pipe"].map(|name| folder.path().join(name));
         fs::write(&full, [7; 1_024]).unwrap();
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_is_read_to_its_end_also_from_a_slow_writer() {
+    fn reads_pipe_to_eof_even_with_a_slow_writer() {
         for (pause, parts) in [(Duration::ZERO, &[][..]), (WRITER_TIMEOUT * 3 / 2, &["four ", "words"])] {
             let (reader, mut writer) = io::pipe().unwrap();
             let writing = thread::spawn(move || {

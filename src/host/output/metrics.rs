@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_cannot_break_a_line() {
+    fn escapes_label_values() {
         let mut text = Text(String::new());
         text.family("x", "gauge", "An x.").value(&[("a", "b\"c\\d\ne")], 1);
         assert_eq!(text.0, "# HELP x An x.\n# TYPE x gauge\nx{a=\"b\\\"c\\\\d\\ne\"} 1\n");

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bar_fills_and_stays_in_its_bounds() {
+    fn bar_fills_and_clamps_at_full() {
         assert_eq!(bar(0.0), format!("[{}]", "·".repeat(CELLS)));
         assert_eq!(bar(0.5).chars().filter(|cell| *cell == '█').count(), CELLS / 2);
         assert_eq!(bar(7.0), format!("[{}]", "█".repeat(CELLS)));

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_are_for_terminals() {
+    fn colours_are_applied_only_when_enabled() {
         assert_eq!(Style { colour: false }.bad("down"), "down");
         assert_eq!(Style { colour: true }.bad("down"), "\x1b[31mdown\x1b[0m");
     }

@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_reads_back_what_was_quoted() {
+    fn quoted_text_round_trips_through_a_shell() {
         let read_back = |shell: &str, text: &[u8]| {
             let word = quoted(OsStr::from_bytes(text));
             assert!(word.chars().all(|letter| letter == '\n' || !letter.is_control()), "{word:?}");

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wide_table_is_cut_to_a_hundred_columns_at_its_widest_column() {
+    fn wide_table_truncates_widest_column_to_fit_100_characters() {
         let mut table = Table::new(["name", "cause", "next"]);
         table.row(["par-1", &"x".repeat(300), "postroad explain relay par-1"]);
         let text = table.render(Style::default());
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_align_by_what_a_terminal_shows() {
+    fn columns_align_by_display_width() {
         let mut table = Table::new(["namespace", ">viewers"]);
         for namespace in ["東京/ライブ", "cafe\u{301}", "🎥", &"東".repeat(80)] {
             table.row([namespace, "1"]);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn names_cannot_control_the_terminal() {
+    fn sanitizes_terminal_escapes_in_names() {
         let mut table = Table::new(["name"]);
         table.row(["a\x1b[2Jb"]);
         assert!(!table.render(Style::default()).contains('\x1b'));

@@ -147,14 +147,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_address_delays_the_next_only_for_a_moment() {
+    async fn unresponsive_address_delays_the_next_only_briefly() {
         assert_eq!(dial(&[1, 3]).await, (Ok(3), 250));
         assert_eq!(dial(&[2, 1]).await, (Err("refused".to_owned()), 10_000));
         assert_eq!(dial(&[1, 2]).await, (Err(NO_ANSWER.to_owned()), 10_000));
     }
 
     #[test]
-    fn many_addresses_of_one_family_leave_room_for_the_other() {
+    fn limits_addresses_per_family() {
         let last = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let kept = first_of_each_family((0..100).map(|port| (Ipv6Addr::LOCALHOST, port).into()).chain([last]));
         assert_eq!((kept.len(), kept.last()), (ADDRESSES_PER_FAMILY_MAX + 1, Some(&last)));

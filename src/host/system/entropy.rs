@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fills_the_whole_buffer_and_never_twice_the_same() {
+    fn fills_the_whole_buffer_and_never_repeats() {
         let (mut first, mut second) = ([0; 1_000], [0; 1_000]);
         SystemEntropy.fill(&mut first);
         SystemEntropy.fill(&mut second);

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_leaves_permits_for_others() {
+    fn one_address_cannot_take_all_permits() {
         let limiter = Limiter::new(3, 2);
         let take = |address: &str, is_shared| limiter.acquire(address.parse().unwrap(), is_shared);
         let (first, _second) = (take("2001:db8::1", false), take("2001:db8::2", false));

@@ -69,7 +69,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(20);
 
     #[test]
-    fn packets_continue_while_every_thread_of_actors_is_in_a_long_turn() {
+    fn packets_flow_while_all_actor_threads_are_blocked() {
         let turns = Runtimes::start().unwrap().run(|carriage| async move {
             let (begin, begun) = mpsc::channel();
             let turns: Vec<_> = (0..ACTORS_THREADS)

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_arrives_at_a_path_and_at_an_abstract_name() {
+    fn notifies_both_path_and_abstract_sockets() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("notify");
         let abstract_name = format!("postroad-notify-{}", std::process::id());

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_connection_that_waits_for_its_client_times_out() {
+    async fn connection_times_out_only_while_waiting_for_the_client() {
         let stall = |activity: &Activity| {
             activity.begin_request();
             activity.note_untaken(true);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_has_once_read_slowly_holds_up_a_drain_only_briefly() {
+    async fn previously_slow_reader_delays_drain_only_briefly() {
         let (activity, began) = (Activity::default(), Instant::now());
         activity.note_write(true);
         activity.note_write(false);

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_client_leaves_room_for_others_and_nothing_behind() {
+    fn limits_each_client_and_releases_all_state() {
         let admission = Admission::new(4, 2);
         let admit = |client: &str, is_proxy| admission.share(client.parse().unwrap()).admit(is_proxy);
         let mut held = vec![admit("2001:db8::1", false).unwrap(), admit("2001:db8::2", false).unwrap()];

@@ -147,7 +147,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_clients_of_a_proxy_are_counted_apart() {
+    fn clients_behind_a_proxy_are_counted_separately() {
         let proxy = client("10.0.0.1");
         let admit = |origin: &str| proxy.admit(origin.parse().unwrap());
         let held = ["192.0.2.1", "192.0.2.2", "10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.2"].map(admit);

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_drain_lasts_as_long_as_its_slowest_connection_needs() {
+    async fn drain_waits_for_the_slowest_connection() {
         for (ends_at, seconds) in [(Stage::Draining, 0), (Stage::ClosingStreams, 2), (Stage::Cut, 7)] {
             let (open, began) = (OpenConnections::new(), Instant::now());
             connection(&open, Stage::Draining).await;
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_drain_that_was_given_up_is_finished_by_the_next() {
+    async fn cancelled_drain_is_finished_by_the_next_drain() {
         let open = OpenConnections::new();
         connection(&open, Stage::Cut).await;
         assert!(timeout(Duration::from_secs(1), open.renew(GRACE)).await.is_err());

@@ -23,7 +23,7 @@ fn damage(input: &[u8], seed: u64) -> Vec<u8> {
 }
 
 #[test]
-fn damaged_http1_loses_only_unusual_bytes_however_it_arrives() {
+fn corrupt_http1_changes_only_unusual_bytes_regardless_of_chunking() {
     let input =
         b"POST /< HTTP/1.1\r\nContent-Length: 3\r\n\r\na <POST /> HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n\
                   3;a\r\na <\r\n0\r\nA: <\r\n\r\nGET /< HTTP/1.1\r\nUpgrade: tcp\r\n\r\na <";
@@ -46,7 +46,7 @@ fn damaged_http1_loses_only_unusual_bytes_however_it_arrives() {
 }
 
 #[test]
-fn damaged_http2_has_one_result_however_it_arrives() {
+fn corrupt_http2_gives_the_same_result_regardless_of_chunking() {
     let input = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x09\x01\x28\0\0\0\x01\x01\0\0\0\0\x09\x82\x44\0\
                   \0\0\x08\x09\x04\0\0\0\x01\x02/<\x40\x01x\x01y\0\0\x01\0\x01\0\0\0\x01a\0\0\x02\x01\x05\0\0\0\x03\xbf\xbe";
     for seed in 0..SEEDS {

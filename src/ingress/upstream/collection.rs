@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_are_waited_for_and_streams_are_not() {
+    fn buffers_documents_but_not_streams() {
         let (held, measured, asked) = (64 << 10, 1 << 20, 5 << 20);
         let limited = Patience::Limited { pause: PAUSE_MAX, in_all: WAIT_MAX };
         for (kind, has_length, asked_bytes, is_http2, bytes_max, patience) in [

@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_is_known_by_its_query_and_belongs_to_its_client() {
+    fn detects_session_by_query_and_keys_it_by_client_address() {
         let head = |target| Request::get(target).header(REAL_IP, "192.0.2.1").body(()).unwrap().into_parts().0;
         let (polling, other) = (head("/socket.io/?EIO=4&transport=polling"), head("/?NEIO=4"));
         assert_eq!((session(&polling), is_long_poll(&polling)), (Some(&b"192.0.2.1"[..]), true));

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_replica_that_stops_reading_runs_out_of_time_and_one_that_waits_for_the_client_does_not() {
+    async fn upload_times_out_on_stalled_replica_but_not_on_slow_client() {
         let (state, limit) = (UploadState::new(), Duration::from_secs(10));
         let mut resting = std::pin::pin!(state.rests_for(limit));
         for (polled, seconds) in [(Poll::Ready(()), 9), (Poll::Ready(()), 9), (Poll::Pending, 95), (Poll::Ready(()), 9)]

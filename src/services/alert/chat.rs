@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_says_mentions_nobody_and_links_nowhere() {
+    fn escapes_mentions_and_links_in_server_text() {
         let outgoing = saying("<!channel> & @everyone [é](x)");
         let text = read(&slack(&outgoing))["text"].to_string();
         assert!(text.contains("&lt;!channel&gt; &amp; @everyone") && !text.contains('<'), "{text}");
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_message_fits_each_service_and_says_that_it_was_cut() {
+    fn long_message_is_truncated_and_marked_for_each_service() {
         for letter in ["&", "_", "\"", "🔥"] {
             let outgoing = saying(&letter.repeat(600));
             let text = |payload: Payload, field: &str| read(&payload)[field].as_str().unwrap().to_owned();

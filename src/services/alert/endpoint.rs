@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_success_without_words_of_refusal_counts() {
+    fn delivery_needs_success_status_and_no_error_in_body() {
         let endpoint = Endpoint::new("webhook", "https://kim:secret@example.com/key").unwrap();
         let judge = |status, body| endpoint.judge(StatusCode::from_u16(status).unwrap(), body, false);
         assert_eq!((judge(204, ""), judge(200, "OK")), (Ok(()), Ok(())));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_no_request_could_use_is_refused_without_its_password() {
+    fn rejects_invalid_url_without_leaking_its_password() {
         for address in ["https://kim:se#cret@example.com/", "https://kim:secret@example.com:70000/", "secret:9093"] {
             let message = Endpoint::new("webhook", address).unwrap_err().message;
             assert!(message.starts_with("alert.webhook cannot") && !message.contains("cret"), "{message}");

@@ -134,7 +134,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn people_read_what_is_wrong_since_when_and_what_to_do() {
+    fn text_shows_problem_start_time_and_next_step() {
         let mut worse = outgoing(AlertKind::Begin, &[(Severity::Degraded, Some(Severity::AtRisk))]);
         (worse.message.count, worse.message.lost) = (42, 2);
         assert_eq!(
@@ -150,7 +150,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn consequences_stand_inside_their_cause() {
+    fn consequences_are_nested_under_their_cause() {
         let mut outgoing = outgoing(AlertKind::Begin, &[(Severity::Failing, None)]);
         let (code, subject, message) = ("LINK_DOWN".into(), "link sql".into(), "link sql carries nothing".into());
         let worst = vec![Consequence { code, subject, severity: Severity::Failing, message }];
@@ -161,7 +161,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn programs_get_the_same_as_fields() {
+    fn json_has_the_same_information_as_fields() {
         let json = json(&outgoing(AlertKind::Begin, &[(Severity::AtRisk, None)]));
         assert_eq!(
             (&json["event"], &json["severity"], &json["count"]),

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_the_same_however_it_was_saved_and_may_be_binary() {
+    fn secret_is_independent_of_file_encoding_and_may_be_binary() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let cases: [(&[u8], &[u8]); 5] = [
             (b"key\n", b"key"),
@@ -199,14 +199,14 @@ mod tests {
     }
 
     #[test]
-    fn alertmanager_keeps_an_open_alert_through_a_night_without_a_leader() {
+    fn alertmanager_alert_stays_open_for_a_day_without_refresh() {
         let alerts =
             alertmanager(&outgoing(AlertKind::Begin, &[(Severity::Failing, None)]), WallTime(1_700_000_100_000));
         assert_eq!(alerts[0]["endsAt"], "2023-11-15T22:15:00Z");
     }
 
     #[test]
-    fn alertmanager_gets_the_begin_the_end_and_a_change_of_labels() {
+    fn alertmanager_receives_firing_resolved_and_label_changes() {
         let now = WallTime(1_700_000_100_000);
         let ends = |kind, problems: &[(Severity, Option<Severity>)]| {
             let alerts = alertmanager(&outgoing(kind, problems), now);

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_have_the_format_of_prometheus() {
+    fn metrics_use_prometheus_format() {
         let status = BalancerStatus {
             version: "0".into(),
             uptime_ms: 1_500,

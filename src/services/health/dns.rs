@@ -174,7 +174,7 @@ mod tests {
     const QUERY: &[u8] = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x04test\0\0\x01\0\x01";
 
     #[tokio::test]
-    async fn a_responder_that_fails_is_restarted_on_its_sockets_and_frees_them_at_its_end() {
+    async fn failed_responder_restarts_on_same_sockets_and_releases_them_on_drop() {
         let steps = async {
             // Use a dedicated address, so that no other test can hold the TCP port that matches the UDP port.
             let server = DnsServer::start(([127, 0, 77, 53], 0).into(), "test", Vec::new).await.unwrap();

@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_process_finds_the_secret_and_the_open_sessions() {
+    fn secret_and_open_sessions_survive_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("sessions");
         let first = Left::read(&path);

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_has_the_last_word_on_users_and_groups() {
+    fn host_policy_restricts_users_and_groups() {
         let (app, staff, own) = (Some(APP), Some(STAFF), 4_000_001);
         let changed = "4000001:4000002 [4000002]";
         for (node, user, group, allowed, expected) in [

@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_written_as_the_kernel_reads_them() {
+    fn writes_limits_in_kernel_format() {
         let directory = tempfile::tempdir().unwrap();
         let group = Cgroup::at(directory.path().join("replica"));
         let wanted = Limits { memory_bytes: Some(64 << 20), cpu_percent: Some(150), tasks: Some(9) };

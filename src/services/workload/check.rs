@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_line_is_short_plain_and_without_secrets() {
+    fn last_line_is_truncated_sanitized_and_redacted() {
         let line = |text: &str| last_line(text.as_bytes(), &["hush".to_owned()]);
         assert_eq!(line("hush\n\x1b[1mrefused\r\n\n").as_deref(), Some("refused"));
         assert_eq!(line(&"ü".repeat(500)), Some("ü".repeat(LINE_CHARS_MAX)));

@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_driver_gets_its_form_of_a_parent_and_only_such_names_are_cleaned_up() {
+    fn cgroup_parent_matches_driver_and_cleanup_ignores_other_names() {
         let replica = ReplicaId { workload: "my-shop".parse().unwrap(), epoch: Epoch(7) };
         let name = format!("my_shop_7_{}", std::process::id());
         let plain = Enclosure::gated(&replica, CgroupDriver::Cgroupfs, Path::new("/groups"));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keepers_of_lasting_containers_have_the_same_paths_which_are_never_cleaned_up() {
+    fn persistent_container_paths_are_stable_across_epochs_and_never_cleaned_up() {
         let gate = |epoch: u64, identity: &str| {
             let replica = ReplicaId { workload: "shop-1".parse().unwrap(), epoch: Epoch(epoch) };
             Enclosure::lasting(&replica, identity, CgroupDriver::Systemd, Path::new("/groups")).gate.unwrap()
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn one_keeper_at_a_time_has_a_lasting_gate_and_an_earlier_one_leaves_the_next_alone() {
+    fn persistent_gate_is_exclusive_and_old_keeper_cannot_affect_its_successor() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let text = |name: &str| path(name).display().to_string();
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_cgroup_proves_nothing_while_the_gate_cannot_be_closed() {
+    fn empty_cgroup_does_not_confirm_kill_until_the_gate_is_closed() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let gate = Gate { directory: path("gate").display().to_string(), ..Gate::default() };

@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_read_as_systemd_reads_it() {
+    fn parses_values_like_systemd() {
         for (text, expected) in [
             ("A=1", "1"),
             ("A=", ""),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_assignment_is_named_by_its_line() {
+    fn reports_line_numbers_of_invalid_assignments() {
         let Parsed { variables, skipped, .. } =
             parse("A='1\n2'\nwords\n1B=x\n=x\nC D=x\nexport=1\nexported=2").unwrap();
         assert_eq!(variables.keys().collect::<Vec<_>>(), ["A", "export", "exported"]);
@@ -212,13 +212,13 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_after_a_value_is_named_by_its_line() {
+    fn reports_line_numbers_of_trailing_comments() {
         let text = "A=hush  # old\nB=#fff\nC='a #b'\nD=\"a\" # old\nE=a#b\n # old\nF=\t# old\n";
         assert_eq!(parse(text).unwrap().commented, [1, 4, 7]);
     }
 
     #[test]
-    fn a_file_is_read_as_editors_save_it_and_may_be_optional() {
+    fn file_may_have_a_bom_be_utf_16_or_be_optional() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("api.env").display().to_string();
         assert!(read(&path).unwrap_err().to_string().contains(&path));

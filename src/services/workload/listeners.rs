@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_exact_address_gets_the_connections() {
+    fn most_specific_address_gets_the_connections() {
         for (addresses, expected) in [
             (&["0.0.0.0", "127.0.0.1", "127.0.0.1"][..], &[1, 2][..]),
             (&["::", "0.0.0.0"], &[1]),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_belongs_to_the_process_that_has_it() {
+    fn identifies_the_process_that_owns_a_listener() {
         let me = std::process::id().cast_signed();
         let addresses = ["127.0.0.1:0", "[::ffff:127.0.0.1]:0"];
         // The host may not have IPv6.

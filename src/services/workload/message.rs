@@ -403,7 +403,7 @@ mod tests {
     const DEADLINE: Deadline = Deadline { until: MonotonicTime::NEVER, grace: Duration::ZERO, kill: Duration::ZERO };
 
     #[test]
-    fn an_older_keeper_starts_only_a_replica_without_a_setup() {
+    fn older_keeper_accepts_only_specs_without_process_setup() {
         let mut spec = ReplicaSpec {
             label: ReplicaLabel { policy: "api".parse().unwrap(), epoch: Epoch(1) },
             program: "/srv/api".into(),
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn orders_keep_their_form_beside_requests() {
+    fn orders_keep_their_wire_format_alongside_requests() {
         for order in [Order::Extend(DEADLINE), Order::Stop, Order::Release, Order::StopTimeout(Duration::MAX)] {
             let found = read::<FromNode>(&line(&order));
             assert!(matches!(found, Some(FromNode::Order(found)) if found == order), "{order:?}");

@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_files_hold_the_newest_output() {
+    fn rotation_keeps_the_newest_output_in_two_files() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("web.log");
         let (reader, mut writer) = io::pipe().unwrap();
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn both_files_are_read_backwards_with_the_times_that_were_recorded() {
+    fn reads_both_log_files_backwards_with_recorded_timestamps() {
         let directory = tempfile::tempdir().unwrap();
         let (path, mut current) = (directory.path().join("web.log"), None);
         // Write every seventh line without a timestamp, as a keeper from an earlier release would.
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn one_line_counts_what_a_full_disk_has_lost() {
+    fn reports_bytes_lost_to_a_full_disk_in_one_line() {
         let (room, mut disk) = (Cell::new(6_usize), Vec::new());
         let mut log = Log::new(|text: &[u8], _| {
             let length = text.len().min(room.get());
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_marked_though_the_replica_writes_no_more() {
+    fn marks_lost_output_even_if_the_replica_stops_writing() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("later/web.log");
         let (reader, mut writer) = io::pipe().unwrap();

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_path_that_a_start_needs_is_missed() {
+    fn reports_missing_path_only_if_required_to_start() {
         let directory = tempfile::tempdir().unwrap();
         let present = directory.path().display().to_string();
         let absent = format!("{present}/absent");

@@ -431,7 +431,7 @@ mod tests {
     use super::{super::process::ProcessIdentity, *};
 
     #[tokio::test]
-    async fn the_files_of_an_earlier_boot_may_vanish_while_they_are_listed() {
+    async fn tolerates_files_from_an_earlier_boot_vanishing_during_listing() {
         let directory = tempfile::tempdir().unwrap();
         let replicas = Replicas::open_in(directory.path(), "/bin/false").unwrap();
         let process = ProcessIdentity::of(getpid()).unwrap();

@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_gives_restic_only_the_locations_and_variables_that_run_nothing() {
+    fn rejects_locations_and_variables_that_could_run_commands() {
         assert_eq!(checked_variables(&repository("b2:bucket", r#"{"B2_ACCOUNT_ID":"me"}"#)).unwrap().len(), 1);
         for (location, variables) in [
             ("sftp:host:/backups", "{}"),
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_reach_restic_only_in_its_variables() {
+    fn passes_secrets_to_restic_only_through_the_environment() {
         let login = r#"{"RESTIC_REST_USERNAME":"me","RESTIC_REST_PASSWORD":"a/b@c"}"#;
         let repository = repository("rest:https://backups.example.org", login);
         let restic = Restic {

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_script_keeps_its_released_wording_and_is_recognised() {
+    fn bad_script_error_keeps_its_released_wording_and_is_recognised() {
         let error = BadScript("it is empty".to_owned()).into_error().to_string();
         assert_eq!(error, "the file exists, but it is empty");
         assert!(BadScript::is_written_as(&error));

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_gives_the_address_and_the_port_of_a_listener() {
+    fn parses_listener_address_and_port() {
         for (local, state, expected) in [
             ("00000000:1538", "0A", Some("0.0.0.0 5432")),
             ("00000000000000000000000000000000:1538", "0A", Some(":: 5432")),

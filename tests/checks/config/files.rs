@@ -18,7 +18,7 @@ fn shell(folder: &Folder, script: &str) -> Vec<u8> {
 }
 
 #[test]
-fn certificates_and_keys_are_read_or_named_for_what_they_are() {
+fn loads_certificates_and_keys_or_explains_what_is_wrong() {
     let Some(_) = programs::find(&["openssl"]) else { return };
     let folder = Folder::new();
     shell(
@@ -96,7 +96,7 @@ fn certificates_and_keys_are_read_or_named_for_what_they_are() {
 }
 
 #[test]
-fn a_check_finds_what_would_stop_the_node_or_its_ports_and_changes_nothing() {
+fn check_finds_startup_and_port_problems_without_side_effects() {
     let folder = Folder::new();
     shell(&folder, "mkdir -m 755 open; touch open/node.redb; echo words > open.secret; chmod 644 open.secret");
     folder.write("orders.toml", "[proxy]\nrw = \"127.0.0.1:5000\"\n[monitor]\nuser = \"monitor\"\n");
@@ -139,7 +139,7 @@ fn a_check_finds_what_would_stop_the_node_or_its_ports_and_changes_nothing() {
 }
 
 #[test]
-fn tokens_and_passphrases_are_read_within_bounds_and_as_editors_save_them() {
+fn token_and_passphrase_files_are_size_limited_and_accept_common_encodings() {
     let folder = Folder::new();
     let fingerprint = ["AB"; 32].join(":");
     // The directory is rejected after the token and the fingerprint are read, and before any connection is made.
@@ -162,7 +162,7 @@ fn tokens_and_passphrases_are_read_within_bounds_and_as_editors_save_them() {
 }
 
 #[test]
-fn a_path_stays_one_word_in_printed_commands() {
+fn paths_are_quoted_in_printed_commands() {
     let folder = Folder::new();
     folder.write("passphrase", "four random words\n");
     let data = "it's $(touch ran)\nhere";

@@ -24,7 +24,7 @@ fn windows_1252(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn other_encodings_line_ends_and_spellings_give_the_same_result() {
+fn other_encodings_line_endings_and_spellings_give_the_same_result() {
     let folder = Folder::new();
     for (text, command) in SAMPLES {
         let result = |content: &[u8]| {
@@ -61,7 +61,7 @@ fn other_encodings_line_ends_and_spellings_give_the_same_result() {
 }
 
 #[test]
-fn what_cannot_be_read_is_named_and_no_hint_overwrites_it() {
+fn explains_unreadable_file_and_never_suggests_overwriting_it() {
     let folder = Folder::new();
     for (text, command) in SAMPLES {
         for (content, cause) in [
@@ -84,7 +84,7 @@ fn what_cannot_be_read_is_named_and_no_hint_overwrites_it() {
 }
 
 #[test]
-fn a_file_full_of_errors_is_answered_with_their_count() {
+fn file_with_many_errors_reports_their_count() {
     let keys: Vec<String> = (0..20_000).map(|number| format!("k{number}=1")).collect();
     for text in [format!("[link]\n{}", keys.join("\n")), format!("link = {{{}}}", keys.join(","))] {
         let (status, said) = Folder::new().check(&text);
@@ -93,7 +93,7 @@ fn a_file_full_of_errors_is_answered_with_their_count() {
 }
 
 #[test]
-fn no_error_shows_a_secret() {
+fn errors_never_leak_secrets() {
     let folder = Folder::new();
     for lines in [
         "mail_server = \"smtp//kim:hush@example.org\"",
@@ -130,7 +130,7 @@ fn no_error_shows_a_secret() {
 }
 
 #[test]
-fn a_path_may_begin_at_home_and_an_empty_variable_sets_nothing() {
+fn expands_tilde_in_paths_and_ignores_empty_variables() {
     let folder = Folder::new();
     folder.write("home/node.toml", "[node]\ndata = \"~/postroad\"\n");
     let data = |variables: &[(&str, &str)], flags: &[&str]| {

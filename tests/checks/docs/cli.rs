@@ -101,7 +101,7 @@ fn section(page: &mut Page, command: &Command, level: usize) {
 }
 
 #[test]
-fn the_reference_of_commands_is_current() {
+fn command_reference_is_up_to_date() {
     let mut root = Cli::command();
     root.build();
     let mut page = Page::new("Command reference", "the program's own help");

@@ -179,7 +179,7 @@ fn every_command_in_the_manual_parses() {
 }
 
 #[test]
-fn commands_are_found_in_any_line_of_shell() {
+fn extracts_commands_from_shell_lines() {
     for (line, is_right) in [
         ("sudo -u postroad postroad status --json | jq .data  # postroad nothing", &[true][..]),
         ("postroad config example > postroad.toml && /usr/bin/postroad config chek", &[true, false]),

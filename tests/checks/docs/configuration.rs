@@ -137,7 +137,7 @@ fn media(page: &mut Page) {
 }
 
 #[test]
-fn the_reference_of_keys_is_current() {
+fn configuration_reference_is_up_to_date() {
     let mut page = Page::new("Configuration reference", "the key definitions in the source code");
     page.paragraph(
         "All configuration files use TOML. [Configuration](../configuration.md) explains where Postroad looks for \

@@ -62,7 +62,7 @@ fn meaning(code: Code, lines: &[&str]) -> String {
 }
 
 #[test]
-fn the_reference_of_codes_is_current() {
+fn error_reference_is_up_to_date() {
     let mut sections = listed();
     let definition = read("cluster/src/refusal/code.rs");
     let lines: Vec<&str> = definition.lines().map(str::trim).collect();
@@ -88,7 +88,7 @@ fn the_reference_of_codes_is_current() {
 }
 
 #[test]
-fn every_code_of_the_sources_is_explained() {
+fn every_error_code_in_the_source_is_documented() {
     let sections = listed();
     let mut bad = BTreeSet::new();
     for (code, kind) in codes::literals(root()) {
@@ -110,7 +110,7 @@ fn every_code_of_the_sources_is_explained() {
 }
 
 #[test]
-fn every_explained_code_is_used_with_its_severity() {
+fn every_documented_code_is_used_with_its_severity() {
     let code = codes::product(sources()).concat();
     let quoted: BTreeSet<&str> = code.split('"').collect();
     let mut bad = Vec::new();

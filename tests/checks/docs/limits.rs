@@ -191,7 +191,7 @@ fn listed() -> Vec<Section> {
 }
 
 #[test]
-fn the_reference_of_limits_is_current() {
+fn limits_reference_is_up_to_date() {
     let (constants, list) = (Constants::of(sources()), listed());
     let mut page = Page::new("Limits and timings", "the constants in the `limits` modules of the source code");
     page.paragraph(
@@ -221,7 +221,7 @@ fn the_reference_of_limits_is_current() {
 
 /// Operators run into the limits for which the cluster rejects a change, so all of those must be listed.
 #[test]
-fn every_limit_of_the_rules_is_listed() {
+fn every_limit_enforced_by_the_cluster_is_documented() {
     let (sources, list) = (sources(), listed());
     let constants = Constants::of(sources);
     let mut missing = BTreeSet::new();
@@ -239,7 +239,7 @@ fn every_limit_of_the_rules_is_listed() {
 }
 
 #[test]
-fn values_are_those_of_the_compiler() {
+fn evaluated_constants_match_compiled_values() {
     use postroad_cluster::{limits, workload};
 
     let constants = Constants::of(sources());

@@ -79,7 +79,7 @@ fn every_link_resolves() {
 }
 
 #[test]
-fn every_page_is_reached_from_the_readme() {
+fn every_page_is_reachable_from_the_readme() {
     let pages = manual();
     let (mut reached, mut next) = (BTreeSet::new(), vec!["README.md".to_owned()]);
     while let Some(path) = next.pop() {
@@ -92,7 +92,7 @@ fn every_page_is_reached_from_the_readme() {
 }
 
 #[test]
-fn every_path_of_the_repository_exists() {
+fn every_repository_path_in_the_docs_exists() {
     let (mut checked, mut bad) = (0, Vec::new());
     for page in manual() {
         for (number, span) in &page.spans {
@@ -110,7 +110,7 @@ fn every_path_of_the_repository_exists() {
 }
 
 #[test]
-fn what_leads_nowhere_is_found() {
+fn detects_broken_links_and_paths() {
     for target in ["nothing.md", "../../README.md", "monitoring.md#nothing", "#nothing"] {
         assert!(broken("docs/monitoring.md", target).is_some(), "{target}");
     }

@@ -98,7 +98,7 @@ impl Document {
 }
 
 #[test]
-fn a_page_is_taken_apart() {
+fn parses_anchors_spans_links_and_shell_lines() {
     let text = "# A `b`, c\n\nSee `x\ny` and [`z`](z.md#a), not `[a](b)`.\n\n    one \\\n      two\n\n```toml\n# no\n```\n\n## A b c\n";
     let page = Document::parse("a.md", text);
     assert_eq!(page.anchors, ["a-b-c", "a-b-c-1"].map(str::to_owned).into());

@@ -243,7 +243,7 @@ fn section_of(family: &Family) -> &'static str {
 }
 
 #[test]
-fn the_reference_of_metrics_is_current() {
+fn metrics_reference_is_up_to_date() {
     let mut families = families();
     families.sort_by(|one, other| one.name.cmp(&other.name));
     let mut page = Page::new("Metrics reference", "the metrics that Postroad exports");

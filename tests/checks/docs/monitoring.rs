@@ -112,7 +112,7 @@ fn unknown_names(query: &Query, families: &[Family]) -> Vec<String> {
 }
 
 #[test]
-fn rules_and_dashboard_use_only_what_the_program_serves() {
+fn rules_and_dashboard_use_only_exported_metrics() {
     let (families, rules, panels) = (families(), rules(), dashboard_queries());
     assert!(rules.len() > 10 && panels.len() > 20, "only {} rules and {} panels were found", rules.len(), panels.len());
     for query in rules.iter().chain(&panels) {
@@ -158,7 +158,7 @@ fn promtool_accepts_the_rules_their_tests_and_the_dashboard() {
 }
 
 #[test]
-fn panels_follow_the_variables_and_do_not_overlap() {
+fn panels_use_dashboard_variables_and_do_not_overlap() {
     let dashboard = dashboard();
     let (mut ids, mut cells) = (BTreeSet::new(), BTreeSet::new());
     for panel in items(&dashboard["panels"]) {

@@ -163,7 +163,7 @@ pub(super) fn grouped(number: u64) -> String {
 }
 
 #[test]
-fn texts_of_the_program_become_markdown() {
+fn converts_help_text_to_markdown() {
     let text = "Use --on (or [http] of postroad.toml), `a_b c`, $HOME, 1.5 s and <https://example.org/shop>.";
     let marked = "Use `--on` (or `[http]` of `postroad.toml`), `a_b c`, `$HOME`, 1.5 s and `https://example.org/shop`.";
     assert_eq!(prose(text), marked);

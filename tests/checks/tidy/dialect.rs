@@ -79,7 +79,7 @@ pub(super) fn vague_names(source: &Source) -> Vec<Breach> {
 }
 
 #[test]
-fn compressed_forms_are_told_from_plain_ones() {
+fn detects_tuple_assignments_and_vague_names() {
     for (path, text, breaches) in [
         ("src/a.rs", "let (a, mut b) = (x, f(y, z));", 1),
         ("src/a.rs", "let (a, b): (u8, _) =\n    (x, \"y\");", 1),

@@ -166,7 +166,7 @@ fn find_faults(sources: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn every_number_is_a_requirement_and_every_requirement_has_a_test_or_a_mark() {
+fn requirement_ids_exist_and_each_is_tested_or_marked_untested() {
     let sources = source::all(Path::new(env!("CARGO_MANIFEST_DIR")));
     assert!(read_requirements(&sources).len() > 100, "the requirements are not in {SPEC}");
     let faults = find_faults(&sources);
@@ -174,7 +174,7 @@ fn every_number_is_a_requirement_and_every_requirement_has_a_test_or_a_mark() {
 }
 
 #[test]
-fn each_kind_of_fault_is_found() {
+fn detects_each_kind_of_violation() {
     let page = [
         "- **RP-1** Only the product and a string name it.",
         "- **RP-2** Two tests name it.",

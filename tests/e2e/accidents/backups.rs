@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 #[test]
-fn a_backup_replaces_the_last_one_or_goes_through_a_pipe() {
+fn backup_can_replace_the_previous_file_or_write_to_a_pipe() {
     let mut hosts = Hosts::new(1);
     hosts.init_cluster();
     let [file, passphrase, authority] =
@@ -29,7 +29,7 @@ fn a_backup_replaces_the_last_one_or_goes_through_a_pipe() {
 }
 
 #[test]
-fn the_report_of_a_restore_has_true_lists() {
+fn restore_report_lists_the_correct_nodes() {
     let mut hosts = Hosts::new(4);
     hosts.init_cluster();
     for (host, name) in [(1, "web-1"), (2, "db-1"), (3, "idle-1")] {

@@ -56,7 +56,7 @@ fn printed(output: &Output) -> Value {
 }
 
 #[test]
-fn commands_read_the_answers_of_every_earlier_release() {
+fn commands_parse_responses_from_every_earlier_release() {
     let (mut releases, mut too_old) = (0, 0);
     for file in fs::read_dir(script::path("answers")).unwrap() {
         let release = file.unwrap().file_name().into_string().unwrap();
@@ -92,7 +92,7 @@ fn add_unknown_fields(value: &mut Value) {
 }
 
 #[test]
-fn commands_pass_over_unknown_fields() {
+fn commands_ignore_unknown_fields() {
     for Recorded { line, exit, mut exchanges, .. } in
         ["ce361c7.jsonl", "28d9111.jsonl", "982b678.jsonl", "154e8255.jsonl"].into_iter().flat_map(recorded)
     {
@@ -112,7 +112,7 @@ fn changed(line: &str, change: impl FnOnce(&mut Value)) -> Vec<Exchange> {
 }
 
 #[test]
-fn an_unknown_value_is_left_out_with_a_warning_or_is_an_error_that_holds_the_answer() {
+fn unknown_value_is_omitted_with_warning_or_fails_with_raw_response() {
     let newer = changed("node list", |data| data["nodes"][0]["roles"] = json!(["control", "oracle"]));
     let list = printed(&run("node list --json", &newer).0);
     assert_eq!(list["data"]["nodes"][0]["roles"][1], "oracle");
@@ -126,7 +126,7 @@ fn an_unknown_value_is_left_out_with_a_warning_or_is_an_error_that_holds_the_ans
 }
 
 #[test]
-fn a_change_does_not_drop_what_a_newer_node_has_in_a_specification() {
+fn rejects_change_that_would_drop_spec_fields_of_newer_node() {
     for (show, change) in [
         ("workload show many-1", "workload set many-1 --copies 3"),
         ("workload show strict-1", "workload disable strict-1 --yes"),

@@ -258,7 +258,7 @@ fn observe(optional: &Optional) -> (Found, Found) {
 }
 
 #[test]
-fn json_metrics_routes_and_settings_stay() {
+fn json_metrics_routes_and_settings_are_backward_compatible() {
     let optional = Optional::of_sources();
     let (found, mut steady) = observe(&optional);
     if has_news(&steady, &optional) {

@@ -13,7 +13,7 @@ fn statuses(kind: Kind) -> String {
 }
 
 #[test]
-fn codes_keep_their_statuses() {
+fn error_codes_keep_their_exit_statuses() {
     if super::other_program().is_some() {
         // The codes are read from the source code, which only applies to this build.
         return;

@@ -85,7 +85,7 @@ fn of_help(program: &Program, words: &[&str], found: &mut Lines) {
 }
 
 #[test]
-fn commands_and_flags_stay() {
+fn commands_and_flags_are_backward_compatible() {
     let mut found = Lines::default();
     if let Some(program) = super::other_program() {
         of_help(&program, &[], &mut found);

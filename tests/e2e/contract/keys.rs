@@ -65,7 +65,7 @@ fn is_read(program: &Program, name: &str, kind: &str) -> bool {
 }
 
 #[test]
-fn configuration_keys_stay() {
+fn configuration_keys_are_backward_compatible() {
     let (program, mut found) = (super::program(), Lines::default());
     for (file, example, _) in FILES {
         of_example(file, &String::from_utf8(program.command(example).output().unwrap().stdout).unwrap(), &mut found);
@@ -79,7 +79,7 @@ fn configuration_keys_stay() {
 }
 
 #[test]
-fn a_key_that_is_read_is_told_from_one_that_is_gone() {
+fn distinguishes_supported_keys_from_removed_keys() {
     for (name, kind, expected) in [
         ("node console.act", "string", true),
         ("node console.act on", "value", true),

@@ -150,14 +150,14 @@ fn report(file: &str, sentences: &[String]) -> String {
 }
 
 #[test]
-fn a_new_name_is_lacking_and_a_new_type_is_not() {
+fn new_name_counts_as_missing_but_new_type_does_not() {
     let found =
         Lines::parse("a = integer\na = number\nb = any\nb = string\nc = string\npostroad_problem{code} = label");
     assert_eq!(Lines::parse("a = integer\nc = any").lacks(&found.promised()), ["b"]);
 }
 
 #[test]
-fn a_removal_or_another_type_breaks_a_line_and_an_addition_does_not() {
+fn removals_and_type_changes_break_contract_but_additions_do_not() {
     let recorded = Lines::parse("a .x = string\na .y = any\n");
     for (found, expected) in [
         ("a .x = string\na .y = any", &[][..]),

@@ -49,7 +49,7 @@ impl Optional {
 }
 
 #[test]
-fn only_a_plain_field_of_a_promised_object_is_certain() {
+fn only_required_fields_of_recorded_objects_are_guaranteed() {
     let mut optional = Optional(Vec::new());
     let attribute = "#[serde(skip_serializing_if = \"Option::is_none\")]";
     let renamed = "#[serde(rename = \"kind\", skip_serializing_if = \"Option::is_none\")]";

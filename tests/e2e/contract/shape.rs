@@ -70,7 +70,7 @@ pub(super) fn metrics(text: &str, lines: &mut Lines) {
 }
 
 #[test]
-fn names_in_maps_are_no_fields_and_null_has_no_type() {
+fn map_keys_are_not_fields_and_null_has_no_type() {
     let value = json!({ "a": [{ "p50": 1 }, { "p50": 0.5 }], "by": { "ams-1": null, "7": null, "NO_WAY": null }, "raw": { "x": 1 } });
     let mut lines = Lines::default();
     Shapes { opaque: vec![".raw".to_owned()] }.add("s", &value, &mut lines);

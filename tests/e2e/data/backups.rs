@@ -113,7 +113,7 @@ fn the_standby_backs_up_and_plain_restic_opens_each_repository() {
 }
 
 #[test]
-fn copies_go_on_during_a_slow_first_upload() {
+fn copies_continue_during_slow_first_upload() {
     let Some(fleet) = DataHosts::start() else { return };
     let hosts = fleet.hosts();
     let Some(storage) = Storage::directory(hosts) else { return };
@@ -144,7 +144,7 @@ fn copies_go_on_during_a_slow_first_upload() {
 }
 
 #[test]
-fn a_single_host_returns_to_its_backup_and_back() {
+fn single_host_restores_backup_and_undoes_restore() {
     let Some(bed) = BackedUp::on_one_host() else { return };
     let hosts = bed.fleet.hosts();
     assert_eq!(bed.page["workloads"]["app"]["last"]["node"], "ams-1");
@@ -163,7 +163,7 @@ fn a_single_host_returns_to_its_backup_and_back() {
 }
 
 #[test]
-fn a_repository_that_cannot_be_used_gives_its_cause_and_the_replica_runs_on() {
+fn unusable_repository_reports_cause_and_replica_keeps_running() {
     let Some(bed) = BackedUp::on_one_host() else { return };
     let hosts = bed.fleet.hosts();
     let repository = Path::new(&bed.storage.location).join("workload-app");

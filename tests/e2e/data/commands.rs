@@ -24,7 +24,7 @@ pub(super) fn prints(hosts: &Hosts, line: &str, parts: &[&str]) {
 }
 
 #[test]
-fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
+fn suggested_commands_add_standby_and_move_workload() {
     let Some(fleet) = DataHosts::start() else { return };
     let (hosts, run) = (fleet.hosts(), fleet.program("app", WRITER));
     fleet.create_data(1);
@@ -84,7 +84,7 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
 }
 
 #[test]
-fn a_failed_move_says_why_and_a_promotion_and_a_discard_ask_first() {
+fn failed_move_reports_reason_and_promotion_and_discard_need_confirmation() {
     let Some(mut fleet) = DataHosts::start() else { return };
     let run = fleet.program("app", WRITER);
     fleet.create_data(1);

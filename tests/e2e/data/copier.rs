@@ -59,7 +59,7 @@ fn calls(host: &Host) -> Arc<Mutex<Vec<String>>> {
 }
 
 #[tokio::test]
-async fn a_copy_keeps_all_metadata_and_any_name() {
+async fn copy_preserves_all_metadata_and_arbitrary_file_names() {
     let mut bed = CopierBed::new(&[("data/closed/file", b"1"), ("data/first", b"22"), ("data/empty", b"")]).await;
     let data = bed.owner.path("data");
     for name in [&b"-rf\n\x1b[0m *"[..], b"\xff\xfe", &[b'n'; 255]] {
@@ -107,7 +107,7 @@ async fn a_copy_keeps_all_metadata_and_any_name() {
 }
 
 #[tokio::test]
-async fn a_later_copy_sends_each_changed_block_once_and_nothing_for_a_new_name() {
+async fn incremental_copy_sends_changed_blocks_once_and_no_data_for_renames() {
     let mut bed = CopierBed::new(&[("data/old/large", &noise(1, 80))]).await;
     (0..300).for_each(|number| bed.owner.write(&format!("data/many/{number}"), "x"));
     bed.copy().await;
@@ -155,7 +155,7 @@ async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
 }
 
 #[tokio::test]
-async fn stamps_that_are_young_or_from_before_a_jump_of_the_clock_are_not_trusted() {
+async fn distrusts_timestamps_that_are_recent_or_predate_clock_jump() {
     let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let is_read = async |bed: &mut CopierBed, sending| {
         let calls = calls(&bed.owner);
@@ -175,7 +175,7 @@ async fn stamps_that_are_young_or_from_before_a_jump_of_the_clock_are_not_truste
 }
 
 #[tokio::test]
-async fn a_pause_that_is_broken_or_too_long_gives_no_generation() {
+async fn interrupted_or_overlong_freeze_produces_no_generation() {
     let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let first = bed.copy().await;
     bed.owner.write("data/file", "2");
@@ -198,7 +198,7 @@ async fn a_pause_that_is_broken_or_too_long_gives_no_generation() {
 }
 
 #[tokio::test]
-async fn no_disk_is_filled_and_a_full_owner_can_still_move() {
+async fn copy_never_fills_disk_and_owner_with_full_disk_can_still_move() {
     let mut bed = CopierBed::new(&[("data/file", &noise(1, 30))]).await;
     bed.standby.watched.free.store(6_000_000, Relaxed);
     assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::NoRoom(_))));
@@ -226,7 +226,7 @@ async fn no_disk_is_filled_and_a_full_owner_can_still_move() {
 }
 
 #[tokio::test]
-async fn a_first_copy_that_breaks_off_is_no_generation_and_is_resumed() {
+async fn interrupted_first_copy_produces_no_generation_and_resumes() {
     let mut bed = CopierBed::new(&[("data/a", &noise(1, 40)), ("data/b", &noise(2, 2))]).await;
     bed.standby.watched.hook(|call, place| {
         if (call, place.path) == ("write", b"b") { Err(io::Error::other("broken")) } else { Ok(()) }
@@ -239,7 +239,7 @@ async fn a_first_copy_that_breaks_off_is_no_generation_and_is_resumed() {
 }
 
 #[tokio::test]
-async fn a_move_whose_answer_is_lost_ends_all_the_same_and_nothing_is_sent_back() {
+async fn move_completes_despite_lost_response_and_no_data_is_sent_back() {
     let mut bed = CopierBed::new(&[("data/file", &noise(1, 10))]).await;
     bed.copy().await;
     for is_move in [false, true] {
@@ -269,7 +269,7 @@ async fn a_move_fails_if_something_still_writes() {
 }
 
 #[tokio::test]
-async fn a_copy_that_somebody_has_changed_is_never_taken_over_and_is_mended() {
+async fn modified_copy_is_never_taken_over_and_is_repaired() {
     let mut bed = CopierBed::new(&[("data/directory/file", b"1"), ("data/large", &noise(1, 5))]).await;
     let spoils: [fn(&Host); 4] = [
         |host| host.write("data/directory/file", "2"),
@@ -291,7 +291,7 @@ async fn a_copy_that_somebody_has_changed_is_never_taken_over_and_is_mended() {
 }
 
 #[tokio::test]
-async fn a_thorough_copy_finds_what_has_changed_without_its_stamp_on_either_host() {
+async fn thorough_copy_finds_changes_with_unchanged_timestamps_on_either_host() {
     let mut bed = CopierBed::new(&[("data/file", &noise(1, 3))]).await;
     bed.copy().await;
     let thorough = |bed: &CopierBed| Sending { is_thorough: true, ..bed.sending() };
@@ -307,7 +307,7 @@ async fn a_thorough_copy_finds_what_has_changed_without_its_stamp_on_either_host
 }
 
 #[tokio::test]
-async fn a_damaged_block_of_the_standby_is_not_used_for_another_file() {
+async fn corrupt_block_on_standby_is_not_reused_for_another_file() {
     let mut bed = CopierBed::new(&[("data/file", &noise(1, 3))]).await;
     bed.copy().await;
     bed.standby.watched.is_rotten.store(true, Relaxed);
@@ -319,7 +319,7 @@ async fn a_damaged_block_of_the_standby_is_not_used_for_another_file() {
 }
 
 #[tokio::test]
-async fn a_copy_that_lacks_a_root_is_taken_over_only_while_that_root_has_no_files() {
+async fn copy_with_missing_root_is_taken_over_only_if_root_is_empty() {
     let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let generation = bed.copy().await.generation;
     let standby = &mut bed.standby;
@@ -432,7 +432,7 @@ async fn an_estimate_counts_the_files_and_finds_the_busy_ones() {
 }
 
 #[tokio::test]
-async fn metadata_that_the_standby_cannot_store_is_refused_before_its_copy_is_touched() {
+async fn rejects_unsupported_metadata_before_modifying_standby_copy() {
     let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let (first, before) = (bed.copy().await, bed.standby.picture());
     bed.owner.write("data/file", "2");
@@ -445,7 +445,7 @@ async fn metadata_that_the_standby_cannot_store_is_refused_before_its_copy_is_to
 }
 
 #[tokio::test]
-async fn a_file_that_has_a_name_outside_the_data_is_replaced_and_never_written() {
+async fn file_hard_linked_outside_data_is_replaced_not_written_in_place() {
     for is_first in [false, true] {
         let mut bed = CopierBed::new(&[("data/a", &noise(1, 3)), ("data/mode", b"1"), ("single", b"1")]).await;
         fs::hard_link(bed.owner.path("data/a"), bed.owner.path("data/b")).unwrap();

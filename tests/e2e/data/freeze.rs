@@ -180,7 +180,7 @@ fn switch(group: &Path, value: &str) {
 }
 
 #[test]
-fn a_frozen_replica_stands_still_and_only_an_unbroken_freeze_is_confirmed() {
+fn freeze_pauses_replica_and_is_confirmed_only_if_uninterrupted() {
     let (Some(mut host), node) = (Host::new(), Runtime::new().unwrap()) else { return };
     let (replica, group) = host.start(&node, ContainmentKind::Cgroup);
     let begun = Instant::now();
@@ -220,7 +220,7 @@ fn a_stop_during_a_freeze_is_graceful() {
 }
 
 #[test]
-fn a_freeze_ends_when_the_node_is_gone_and_the_keeper_is_well_suspended_or_dead() {
+fn freeze_ends_after_node_loss_with_running_suspended_or_dead_keeper() {
     thread::scope(|scope| {
         for (signal, at_most) in [(Signal::CONT, SHORT), (Signal::STOP, SHORT), (Signal::KILL, LONG)] {
             scope.spawn(move || {
@@ -236,7 +236,7 @@ fn a_freeze_ends_when_the_node_is_gone_and_the_keeper_is_well_suspended_or_dead(
 }
 
 #[test]
-fn all_containers_of_a_tied_original_freeze_and_one_that_was_paused_stays_so() {
+fn freeze_covers_all_original_containers_and_paused_one_stays_paused() {
     let (Some(mut host), node) = (Host::new(), Runtime::new().unwrap()) else { return };
     let original = host.adopt(&node, &["web", "db"], true);
     node.block_on(original.freeze(LONG)).unwrap();
@@ -269,7 +269,7 @@ fn all_containers_of_a_tied_original_freeze_and_one_that_was_paused_stays_so() {
 }
 
 #[test]
-fn a_replica_without_a_cgroup_or_with_an_earlier_keeper_is_refused_with_a_next_step() {
+fn freeze_without_cgroup_or_with_old_keeper_fails_with_hint() {
     let (Some(mut host), node) = (Host::new(), Runtime::new().unwrap()) else { return };
     let (replica, _) = host.start(&node, ContainmentKind::PidNamespace);
     assert!(node.block_on(replica.freeze(LONG)).unwrap_err().contains("Run the node as root"));

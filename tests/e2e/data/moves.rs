@@ -58,7 +58,7 @@ fn counting() -> Option<DataHosts> {
 }
 
 #[test]
-fn a_move_keeps_every_write_and_a_cancelled_one_leaves_the_workload_where_it_was() {
+fn move_keeps_every_write_and_cancelled_move_leaves_workload_in_place() {
     let Some(fleet) = counting() else { return };
 
     let hold = fleet.data(FRA).with_file_name("hold");
@@ -112,7 +112,7 @@ fn a_move_keeps_every_write_and_a_cancelled_one_leaves_the_workload_where_it_was
 }
 
 #[test]
-fn a_promoted_standby_goes_on_from_its_copy_and_the_old_owner_keeps_its_data_until_it_is_discarded() {
+fn promoted_standby_resumes_from_copy_and_old_owner_keeps_data_until_discard() {
     let Some(mut fleet) = counting() else { return };
 
     fleet.kill(FRA);

@@ -44,7 +44,7 @@ fn starts(fleet: &DataHosts, host: usize) -> usize {
 }
 
 #[test]
-fn emptied_data_raises_an_alert_and_one_command_returns_to_the_held_copy() {
+fn emptied_data_raises_alert_and_one_command_restores_held_copy() {
     let Some(fleet) = running() else { return };
     let hosts = fleet.hosts();
     let data = fleet.data(FRA);
@@ -110,7 +110,7 @@ fn an_earlier_copy_is_restored_while_the_owner_is_off() {
 }
 
 #[test]
-fn an_owner_that_was_set_back_overwrites_nothing_until_the_operator_chooses() {
+fn reverted_owner_overwrites_nothing_until_operator_chooses() {
     let Some(mut fleet) = running() else { return };
     let copier = fleet.hosts().path("data-1/copies/app");
     fleet.bed.eventually("the owner has stored its index", || copier.join("index").exists());

@@ -25,7 +25,7 @@ fn add_app(fleet: &DataHosts) {
 }
 
 #[test]
-fn check_and_status_name_a_link_that_leads_out_of_the_data() {
+fn check_and_status_report_symlink_pointing_outside_data() {
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(1);
     symlink("/srv/wal", data.join("pg_wal")).unwrap();
@@ -53,7 +53,7 @@ fn check_and_status_name_a_link_that_leads_out_of_the_data() {
 }
 
 #[test]
-fn a_promotion_says_beforehand_what_the_standby_lacks_and_goes_on_without_a_newer_directory() {
+fn promotion_warns_about_directory_missing_on_standby_and_continues_without_it() {
     let Some(mut fleet) = DataHosts::start() else { return };
     fs::write(fleet.create_data(1).join("rows"), "kept").unwrap();
     add_app(&fleet);
@@ -82,7 +82,7 @@ fn a_promotion_says_beforehand_what_the_standby_lacks_and_goes_on_without_a_newe
 
 /// A project's relative directories are in the node's data directory, which has the same path on every real host.
 #[test]
-fn a_node_starts_again_after_it_has_got_a_copy_in_its_data_directory() {
+fn node_restarts_after_receiving_copy_in_its_data_directory() {
     let Some(fleet) = DataHosts::start() else { return };
     let hosts = fleet.hosts();
     let mounts = hosts.path("data-2/mounts");

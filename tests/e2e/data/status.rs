@@ -17,7 +17,7 @@ const CONSOLE: &str = "127.0.0.1:7481";
 const NOW: WallTime = WallTime(1_000_000);
 
 #[test]
-fn the_copy_is_shown_everywhere_and_a_stale_one_is_an_alert() {
+fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
     let Some(mut fleet) = DataHosts::start() else { return };
     let (notify, alerts) = (fleet.hosts().path("notify"), fleet.hosts().path("alerts"));
     fs::write(&notify, format!("#!/bin/sh\n/bin/cat >>{}\n", alerts.display())).unwrap();
@@ -83,7 +83,7 @@ fn trouble(node: &str, kind: &str) -> Value {
 }
 
 #[test]
-fn a_workload_that_waits_for_its_data_says_why_and_what_to_do() {
+fn workload_waiting_for_data_reports_reason_and_hint() {
     let change = |cause, step| json!({ "cause": cause, "step": step, "to": "b", "waits_for": "x" });
     let outcome = |ended: u64| json!({ "cause": "move", "step": "stopping", "to": "a", "ended": ended });
     let automatic = |loss: u32| json!({ "unreachable": ["a"], "promote_after_seconds": 120, "max_loss_seconds": loss });
@@ -118,7 +118,7 @@ fn a_workload_that_waits_for_its_data_says_why_and_what_to_do() {
 }
 
 #[test]
-fn a_stale_copy_has_its_latest_reason_and_a_next_step() {
+fn stale_copy_reports_latest_reason_and_hint() {
     for (mut data, message, hint) in [
         (json!({}), "every 1 min, but the copy on b is 3 min old", "workload data shop"),
         (json!({ "troubles": trouble("a", "pause-too-short") }), "a reports: so it says", "set shop --max-pause"),
@@ -135,7 +135,7 @@ fn a_stale_copy_has_its_latest_reason_and_a_next_step() {
 }
 
 #[test]
-fn a_replaced_owner_becomes_the_standby_by_a_discard() {
+fn replaced_owner_becomes_standby_after_discard() {
     assert_eq!(workload("running", &json!({})).way_to_standby(), None);
     let replaced = workload("running", &json!({ "standby": null, "copy": null, "replaced": [{ "node": "b" }] }));
     assert!(replaced.way_to_standby().unwrap().contains("postroad workload data shop --discard b"));

@@ -39,7 +39,7 @@ fn await_trouble(fleet: &DataHosts, parts: &[&str]) {
 }
 
 #[test]
-fn files_of_root_are_neither_read_nor_discarded() {
+fn root_owned_files_are_neither_read_nor_discarded() {
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(FRA);
     set_mode(&data, 0o755);
@@ -63,7 +63,7 @@ fn files_of_root_are_neither_read_nor_discarded() {
 }
 
 #[test]
-fn an_earlier_copy_still_moves_and_no_setuid_file_of_root_arrives() {
+fn existing_copy_still_moves_and_root_setuid_files_are_rejected() {
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(FRA);
     fs::write(data.join("readme"), "of root").unwrap();
@@ -93,7 +93,7 @@ fn an_earlier_copy_still_moves_and_no_setuid_file_of_root_arrives() {
 }
 
 #[test]
-fn a_standby_refuses_what_it_could_not_apply_and_takes_an_empty_lost_and_found() {
+fn standby_rejects_changes_it_cannot_apply_but_accepts_empty_lost_and_found() {
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(FRA);
     fs::create_dir(data.join("old")).unwrap();
@@ -119,7 +119,7 @@ fn a_standby_refuses_what_it_could_not_apply_and_takes_an_empty_lost_and_found()
 }
 
 #[test]
-fn a_standby_keeps_its_copy_whole_when_a_new_name_needs_root() {
+fn standby_keeps_copy_intact_when_new_path_requires_root() {
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(FRA);
     set_mode(&data, 0o755);
@@ -155,7 +155,7 @@ fn a_standby_keeps_its_copy_whole_when_a_new_name_needs_root() {
 }
 
 #[test]
-fn a_host_that_no_longer_runs_workloads_takes_no_copy() {
+fn host_with_workloads_disabled_accepts_no_copies() {
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(FRA);
     copy_without_limits(&fleet);

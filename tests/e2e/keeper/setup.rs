@@ -59,7 +59,7 @@ async fn end(host: &Host, replica: &RunningReplica) {
 }
 
 #[tokio::test]
-async fn a_replica_and_its_checks_have_its_user_directory_and_variables() {
+async fn replica_and_checks_run_with_configured_user_directory_and_variables() {
     for kind in kinds().await {
         let (host, place) = (Host::new(), open_directory());
         let text = "\u{feff}# comment\r\nexport A='from file'\r\nPOSTROAD_EPOCH=0\r\nhush\r\n";
@@ -92,7 +92,7 @@ async fn a_replica_and_its_checks_have_its_user_directory_and_variables() {
 }
 
 #[tokio::test]
-async fn what_a_host_lacks_or_forbids_is_named_and_nothing_runs() {
+async fn missing_or_forbidden_host_resources_are_reported_and_nothing_runs() {
     let Some(&kind) = kinds().await.first() else { return };
     let (host, place) = (Host::new(), open_directory());
     // Only root can read this file.
@@ -170,7 +170,7 @@ async fn the_program_gets_the_reload_signal_and_all_processes_get_the_stop_signa
 }
 
 #[tokio::test]
-async fn a_check_is_bounded_says_why_it_fails_and_leaves_nothing() {
+async fn check_times_out_reports_failure_reason_and_leaves_no_processes() {
     for kind in kinds().await {
         let host = Host::new();
         let _earlier_node = host.replicas.start(&spec(&host, kind, ordinary(), "exec sleep 600")).await.unwrap();

@@ -82,7 +82,7 @@ fn play((_, act, (length, _)): Case, [sender, mut reader]: [TcpStream; 2]) -> Se
 }
 
 #[test]
-fn ordinary_bytes_arrive_whatever_the_sender_does_to_its_socket() {
+fn in_band_data_arrives_regardless_of_sender_socket_calls() {
     compare_ways(|ways, _| {
         thread::scope(|scope| {
             let mut playing = Vec::new();
@@ -117,7 +117,7 @@ fn count_arrivals((_, address, accept): Way<'_>) -> usize {
 }
 
 #[test]
-fn a_client_that_sends_and_resets_at_once_is_heard() {
+fn delivers_data_from_client_that_resets_immediately() {
     compare_ways(|ways, _| {
         let mut wrong = Vec::new();
         for way in ways {

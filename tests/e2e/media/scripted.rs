@@ -154,7 +154,7 @@ async fn read_all(mut stream: Receiver) -> Result<Vec<u8>, StreamError> {
 }
 
 #[test]
-fn a_restarted_balancer_answers_packets_of_old_sessions_with_resets() {
+fn restarted_balancer_sends_stateless_resets_for_old_sessions() {
     scene(async |scene| {
         let _subscription = scene.subscribe().await;
         scene.balancer.kill();
@@ -171,7 +171,7 @@ fn a_restarted_balancer_answers_packets_of_old_sessions_with_resets() {
 }
 
 #[test]
-fn streams_datagrams_and_ends_pass_with_their_alias_replaced() {
+fn forwards_streams_datagrams_and_closes_with_rewritten_alias() {
     scene(async |scene| {
         let (mut viewer, mut asked) = scene.subscribe().await;
         asked.session.send_datagram(&[0, 7, 3, 4, 5]);
@@ -190,7 +190,7 @@ fn streams_datagrams_and_ends_pass_with_their_alias_replaced() {
 }
 
 #[test]
-fn a_viewer_that_reads_nothing_holds_its_relay_back() {
+fn stalled_viewer_applies_backpressure_to_relay() {
     scene(async |scene| {
         let (_viewer, asked) = scene.subscribe().await;
         let mut sender = begin(&asked.session, subgroup(7, 0, "")).await;
@@ -285,7 +285,7 @@ fn a_move_keeps_updates_and_lets_the_old_relay_finish_its_group() {
 
 // CA-11: the number of moves is limited, and an address that does not belong to a relay is not followed.
 #[test]
-fn a_relay_that_sends_one_client_away_again_and_again_is_not_obeyed_for_ever() {
+fn limits_moves_when_relay_repeatedly_sends_goaway() {
     scene(async |scene| {
         let (_viewer, mut asked) = scene.subscribe().await;
         let go_away = GoAway { url: b"moqt://elsewhere.example".to_vec(), timeout: PATIENCE }.message(DRAFT, 0);
@@ -305,7 +305,7 @@ fn a_relay_that_sends_one_client_away_again_and_again_is_not_obeyed_for_ever() {
 
 // CA-13
 #[test]
-fn the_relay_authorizes_the_client_and_its_refusal_is_shown() {
+fn relay_authorizes_client_and_rejection_is_reported() {
     scene(async |scene| {
         let mut viewer = scene.request(track().integer(0).message(kind::SUBSCRIBE)).await;
         let asked = scene.asked(0).await;
@@ -324,7 +324,7 @@ fn the_relay_authorizes_the_client_and_its_refusal_is_shown() {
 
 // CA-13
 #[test]
-fn relays_with_another_certificate_or_draft_get_nobody() {
+fn relays_with_wrong_certificate_or_draft_get_no_clients() {
     scene(async |scene| {
         let (mut viewer, asked) = scene.subscribe().await;
         scene.site.fingerprint = "0".repeat(64);
@@ -384,7 +384,7 @@ fn a_track_that_is_pushed_reaches_its_relay() {
 }
 
 #[test]
-fn a_relay_that_keeps_talking_does_not_keep_its_viewer() {
+fn messages_from_old_relay_do_not_cancel_viewer_move() {
     scene(async |scene| {
         let (_viewer, mut old) = scene.subscribe().await;
         scene.pin_to(1);
@@ -398,7 +398,7 @@ fn a_relay_that_keeps_talking_does_not_keep_its_viewer() {
 }
 
 #[test]
-fn messages_that_never_end_are_not_collected() {
+fn incomplete_messages_are_not_buffered_indefinitely() {
     scene(async |scene| {
         let endless = |kind| Writer::default().integer(kind).raw(&[0xff; 2]).raw(&vec![0; 60_000]).0;
         let mut request = scene.client.open_request().await.unwrap();
@@ -411,7 +411,7 @@ fn messages_that_never_end_are_not_collected() {
 }
 
 #[test]
-fn a_reload_sends_a_client_away_and_the_next_worker_serves_it() {
+fn reload_sends_goaway_and_new_worker_serves_client() {
     let (runtime, mut site) = (tokio::runtime::Runtime::new().unwrap(), MediaSite::new());
     let mut relays = runtime.block_on(async { site.relay_ports.map(|port| relay(&site, port)) });
     let (port, certificate, key) = (site.port, site.file("certificate"), site.file("key"));

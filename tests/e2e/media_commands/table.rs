@@ -21,7 +21,7 @@ fn assert_errors(text: &str, expected: &[&str]) {
 }
 
 #[test]
-fn every_error_is_told_once_with_line_and_column() {
+fn every_error_is_reported_once_with_line_and_column() {
     let text = "balancers = ['web-1', 'Web 2']\nhash_field = 2\nmax_age_seconds = 1\ndrafts = [19]\n\
                 [relays.a]\naddress = 'a:1'\nfingerprint = 'AB:CD'\nmode = 'proxy'\n\
                 [relays.b]\naddress = 'a:1'\n[relays.c]\n[relays.d]\nadress = 'd:1'\n\
@@ -47,7 +47,7 @@ fn every_error_is_told_once_with_line_and_column() {
 }
 
 #[test]
-fn the_example_has_the_defaults_and_what_is_written_is_read_again() {
+fn example_matches_defaults_and_table_round_trips() {
     read(EXAMPLE).unwrap();
     let lines = EXAMPLE.lines().filter(|line| !line.starts_with("# ")).map(|line| line.trim_start_matches('#'));
     let mut table = read(&lines.collect::<Vec<_>>().join("\n")).unwrap();

@@ -3,7 +3,7 @@
 /// Each reason with its codes. If another test covers the codes, the reason is that test's name and file.
 pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
     (
-        "the_runbook_brings_a_fleet_back_from_every_loss in tests/release/runbook.rs",
+        "runbook_recovers_fleet_from_every_loss in tests/release/runbook.rs",
         &[
             "BACKUP_DAMAGED",
             "BACKUP_EXISTS",
@@ -16,11 +16,11 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "a_failed_rollout_says_what_went_wrong_until_the_operator_accepts_it in tests/e2e/deploys.rs",
+        "failed_rollout_is_reported_until_operator_accepts_it in tests/e2e/deploys.rs",
         &["WORKLOAD_NO_PROVEN_REVISION", "WORKLOAD_REVISION_UNKNOWN"],
     ),
     (
-        "a_bad_release_stops_at_the_first_node_and_the_hint_leads_on in tests/release/update_commands.rs",
+        "bad_release_stops_at_first_node_and_hint_resolves_failure in tests/release/update_commands.rs",
         &[
             "RELEASE_KEY_UNKNOWN",
             "RELEASE_SIGNATURE_INVALID",
@@ -31,41 +31,38 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "no_claim_of_a_control_node_makes_a_node_run_a_program in tests/e2e/releases/store.rs",
+        "control_node_cannot_make_node_run_unverified_binary in tests/e2e/releases/store.rs",
         &["RELEASE_OLDER", "RELEASE_UNAVAILABLE", "RELEASE_NO_PREVIOUS"],
     ),
     ("a_reboot_starts_the_last_release_that_was_healthy in tests/e2e/releases/store.rs", &["RELEASE_DEFERRED"]),
     (
-        "the_command_follows_an_update_through_its_own_node_and_a_connection_stays_open in tests/e2e/update.rs",
+        "command_tracks_update_across_own_node_reload_and_connection_stays_open in tests/e2e/update.rs",
         &["UPDATE_NONE", "UPDATE_INVALID"],
     ),
     (
-        "the_level_waits_for_the_confirmation_and_then_there_is_no_way_back in cluster/tests/cluster/update.rs",
+        "format_level_rises_only_after_confirmation_which_prevents_rollback in cluster/tests/cluster/update.rs",
         &["UPDATE_UNDER_WAY", "UPDATE_FINAL"],
     ),
     (
-        "both_steps_that_are_advised_to_a_fleet_two_minor_versions_behind_lead_on in cluster/tests/cluster/update.rs",
+        "both_suggested_upgrade_paths_work_when_two_minor_versions_behind in cluster/tests/cluster/update.rs",
         &["UPDATE_CONTROL_BEHIND"],
     ),
     (
         "a_run_that_has_reached_a_control_node_completes_or_rolls_back in cluster/tests/cluster/update.rs",
         &["RELAY_UPDATE_COMMITTED"],
     ),
+    ("failed_reload_keeps_binary_configuration_and_connections in tests/e2e/supervisor.rs", &["RELOAD_REFUSED"]),
     (
-        "a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_connections in tests/e2e/supervisor.rs",
-        &["RELOAD_REFUSED"],
-    ),
-    (
-        "a_pool_is_explained_tested_and_diagnosed_and_its_relays_are_removed_safely in tests/e2e/pool.rs",
+        "pool_commands_explain_test_diagnose_and_safely_remove_relays in tests/e2e/pool.rs",
         &["RELAY_LOCAL", "RELAY_NOT_DRAINED"],
     ),
     (
-        "a_relay_is_removed_when_drained_or_when_its_policy_has_ended_and_never_as_a_last_path in \
+        "relay_removal_requires_drain_or_expired_policy_and_another_path in \
          simulations/tests/worlds/relay_life.rs",
         &["RELAY_OFFLINE_REMOVAL_UNSAFE", "RELAY_LAST_PATH"],
     ),
     (
-        "a_protected_relay_carries_and_votes_and_refuses_what_touches_its_host in simulations/tests/worlds/relay_life.rs",
+        "protected_relay_forwards_and_votes_but_rejects_access_to_its_host in simulations/tests/worlds/relay_life.rs",
         &["RELAY_PROTECTED"],
     ),
     (
@@ -74,13 +71,10 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
     ),
     ("a_table_is_published_compared_and_restored in tests/capabilities/media.rs", &["MEDIA_VERSION_UNKNOWN"]),
     (
-        "what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind in simulations/tests/worlds/level.rs",
+        "rejects_action_that_needs_next_level_and_lists_outdated_nodes in simulations/tests/worlds/level.rs",
         &["LEVEL_TOO_LOW"],
     ),
-    (
-        "any_node_goes_back_until_the_level_rises_and_none_afterwards in simulations/tests/worlds/level.rs",
-        &["LEVEL_UNSUPPORTED"],
-    ),
+    ("downgrade_is_allowed_only_until_level_rises in simulations/tests/worlds/level.rs", &["LEVEL_UNSUPPORTED"]),
     (
         "it ends a connection between machines, and is no answer to a command",
         &[
@@ -265,7 +259,7 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "a_workload_runs_on_one_node_whatever_happens in tests/e2e/workload.rs",
+        "workload_runs_on_one_node_through_failover_move_and_stop in tests/e2e/workload.rs",
         &[
             "WORKLOAD_UNKNOWN",
             "WORKLOAD_INVALID",
@@ -286,7 +280,7 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         &["SECRET_UNKNOWN", "SECRET_INVALID", "SECRET_IN_USE"],
     ),
     (
-        "a_secret_survives_on_a_control_node_that_missed_it_and_on_one_that_is_promoted_later in \
+        "secret_key_reaches_control_nodes_that_were_down_or_are_promoted_later in \
          simulations/tests/worlds/secrets.rs",
         &["SECRET_KEY_NOT_STORED"],
     ),
@@ -295,10 +289,10 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
          tests/release/container_network.rs",
         &["LINK_IN_USE"],
     ),
-    ("a_push_sends_only_missing_layers_and_changes_no_name_on_a_host in tests/release/push.rs", &["IMAGE_PLATFORM"]),
-    ("a_url_goes_to_every_ingress_and_replaces_only_urls in src/client/plan/hosts.rs", &["NO_INGRESS"]),
+    ("push_sends_only_missing_layers_and_changes_no_tags_on_host in tests/release/push.rs", &["IMAGE_PLATFORM"]),
+    ("url_is_added_to_every_ingress_node_and_replaces_only_urls in src/client/plan/hosts.rs", &["NO_INGRESS"]),
     (
-        "av10_each_kind_is_adopted_fails_over_is_rolled_back_and_is_given_back in tests/e2e/containers.rs",
+        "av10_each_kind_supports_adoption_failover_rollback_and_disable in tests/e2e/containers.rs",
         &["IMAGE_AMBIGUOUS", "ORIGINAL_AMBIGUOUS", "ORIGINAL_UNKNOWN", "REPLICA_ABSENT"],
     ),
     (
@@ -307,11 +301,11 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         &["AVAILABILITY_ADOPTION_IN_PROGRESS"],
     ),
     (
-        "a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested in tests/e2e/data/commands.rs",
+        "suggested_commands_add_standby_and_move_workload in tests/e2e/data/commands.rs",
         &["DATA_NO_COPY", "DATA_OWNER_ANSWERS", "DATA_IN_THE_WAY"],
     ),
     (
-        "orders_during_a_move_wait_for_it_or_go_along in cluster/tests/cluster/data/moves.rs",
+        "commands_during_a_move_are_rejected_or_coordinated_with_it in cluster/tests/cluster/data/moves.rs",
         &["DATA_CHANGE_IN_PROGRESS"],
     ),
     (
@@ -323,42 +317,39 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         &["AVAILABILITY_HAS_MOUNTS"],
     ),
     (
-        "only_one_replica_on_named_nodes_may_have_data_devices_or_shared_pids in \
+        "data_devices_and_shared_pids_require_one_replica_on_listed_nodes in \
          cluster/src/workload/planner/tests/rollout/containers/rules.rs",
         &["AVAILABILITY_HAS_DEVICES", "AVAILABILITY_SHARED_PID_NAMESPACE"],
     ),
     (
-        "an_unfit_server_is_refused_before_any_is_changed in tests/release/setup/refused.rs",
+        "unsuitable_server_is_rejected_before_any_server_is_changed in tests/release/setup/refused.rs",
         &["HOST_NEEDS_ROOT", "HOST_OF_OTHER_CLUSTER", "HOST_PORT_BUSY", "HOST_UNFIT"],
     ),
     ("one_server_grows_to_three_without_a_restart_of_its_workload in tests/release/setup.rs", &["HOST_PORT_CLOSED"]),
-    ("a_host_that_does_not_fit_is_refused_with_the_reason in src/cli/setup/plan/tests.rs", &["HOST_NAME_TAKEN"]),
+    ("rejects_unsuitable_host_with_reason in src/cli/setup/plan/tests.rs", &["HOST_NAME_TAKEN"]),
     (
         "a_context_is_chosen_by_flag_variable_or_use_and_a_local_node_wins in tests/e2e/remote.rs",
         &["CONTEXT_MIXED", "CONTEXT_UNKNOWN", "HOST_NOT_IN_CONTEXT"],
     ),
-    ("a_command_for_one_host_acts_on_the_named_one in tests/e2e/remote.rs", &["HOST_FORCES_COMMAND"]),
+    ("host_command_runs_on_selected_host in tests/e2e/remote.rs", &["HOST_FORCES_COMMAND"]),
     ("its way out is a key of the configuration, which the console's tests set", &["CONSOLE_OFF"]),
-    ("av38_the_commands_are_tools in tests/e2e/mcp.rs", &["NO_ENGINE"]),
+    ("av38_commands_are_exposed_as_mcp_tools in tests/e2e/mcp.rs", &["NO_ENGINE"]),
     ("jobs_and_results_are_bounded in src/admin/api/jobs/table.rs", &["HOST_BUSY"]),
     ("several_replicas_share_the_work in tests/e2e/workload.rs", &["AVAILABILITY_SEVERAL_COPIES"]),
     ("a_drained_relay_is_replaced_as_a_voter in simulations/tests/worlds/workload.rs", &["NODE_VOTES"]),
-    ("a_node_with_links_stays in cluster/src/state/tests.rs", &["KEY_TAKEN"]),
-    ("three_control_nodes_lose_one_and_take_it_back in tests/e2e/commands.rs", &["QUORUM_WOULD_BE_LOST"]),
-    ("a_dead_node_is_a_problem_from_any_node_and_a_removed_one_ends in tests/e2e/commands.rs", &["NODE_REMOVED"]),
-    ("a_relay_that_joins_and_never_connects_ends_with_the_reason in tests/e2e/commands.rs", &["NOT_CONNECTED"]),
-    ("a_node_runs_a_balancer_by_the_clusters_list in tests/capabilities/databases.rs", &["BALANCER_NOT_LISTED"]),
-    ("commands_read_the_answers_of_every_earlier_release in tests/e2e/contract/answers.rs", &["NODE_TOO_OLD"]),
+    ("rejects_removing_a_node_that_has_links in cluster/src/state/tests.rs", &["KEY_TAKEN"]),
+    ("three_control_nodes_survive_losing_one_and_it_rejoins in tests/e2e/commands.rs", &["QUORUM_WOULD_BE_LOST"]),
+    ("dead_node_is_reported_on_any_node_and_removed_node_exits in tests/e2e/commands.rs", &["NODE_REMOVED"]),
+    ("joined_relay_that_never_connects_exits_with_the_reason in tests/e2e/commands.rs", &["NOT_CONNECTED"]),
+    ("node_runs_balancer_from_the_cluster_list in tests/capabilities/databases.rs", &["BALANCER_NOT_LISTED"]),
+    ("commands_parse_responses_from_every_earlier_release in tests/e2e/contract/answers.rs", &["NODE_TOO_OLD"]),
+    ("rejects_change_that_would_drop_spec_fields_of_newer_node in tests/e2e/contract/answers.rs", &["COMMAND_TOO_OLD"]),
+    ("apply_runs_only_reviewed_plan_and_removes_only_on_request in tests/e2e/files.rs", &["PLAN_STALE"]),
     (
-        "a_change_does_not_drop_what_a_newer_node_has_in_a_specification in tests/e2e/contract/answers.rs",
-        &["COMMAND_TOO_OLD"],
-    ),
-    ("a_plan_is_applied_only_as_it_was_reviewed_and_removes_only_when_asked in tests/e2e/files.rs", &["PLAN_STALE"]),
-    (
-        "a_repository_that_cannot_be_used_gives_its_cause_and_the_replica_runs_on in tests/e2e/data/backups.rs",
+        "unusable_repository_reports_cause_and_replica_keeps_running in tests/e2e/data/backups.rs",
         &["BACKUPS_OFF", "BACKUP_LOCATION_INVALID", "BACKUP_REPOSITORY"],
     ),
-    ("what_does_not_arrive_is_said in tests/e2e/alert.rs", &["ALERT_NOT_CONFIGURED"]),
+    ("reports_undelivered_alerts in tests/e2e/alert.rs", &["ALERT_NOT_CONFIGURED"]),
     (
         "other_machines_need_a_token_and_tls_to_read in tests/e2e/console_acting/single.rs",
         &["TOKEN_MISSING", "TOKEN_WRONG", "CONSOLE_KEY_EXPOSED", "CONSOLE_NO_TLS"],

@@ -61,7 +61,7 @@ fn minisign_verifies_our_signature_and_signs_with_our_key() {
 }
 
 #[test]
-fn keys_and_signatures_of_minisign_work_in_both_of_its_formats() {
+fn accepts_minisign_keys_and_signatures_in_both_formats() {
     let Some(_) = programs::find(&["minisign"]) else { return };
     let hosts = Hosts::new(1);
     let (archive, other) = (archive_on(&hosts), Key::generate(&hosts.path("")));
@@ -89,7 +89,7 @@ fn keys_and_signatures_of_minisign_work_in_both_of_its_formats() {
 }
 
 #[test]
-fn each_defect_of_an_archive_or_its_signature_has_its_own_refusal() {
+fn each_archive_or_signature_defect_has_distinct_error() {
     let hosts = Hosts::new(1);
     let (archive, key, other) = (archive_on(&hosts), Key::generate(&hosts.path("")), Key::generate(&hosts.path("")));
     let (beside, trusted) = (archive.with_added_extension("minisig"), [key.public.as_str()]);
@@ -123,7 +123,7 @@ fn each_defect_of_an_archive_or_its_signature_has_its_own_refusal() {
 }
 
 #[test]
-fn the_program_describes_itself_for_its_archive() {
+fn binary_generates_its_archive_description() {
     let output = Command::new(paths::program()).args(["update", "describe"]).output().unwrap();
     let description: Description = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(description.defect(), None);

@@ -126,7 +126,7 @@ impl Node {
 }
 
 #[test]
-fn a_transfer_goes_on_where_it_stopped_and_counts_only_with_its_hash() {
+fn transfer_resumes_and_completes_only_if_hash_matches() {
     let mut node = Node::new();
     let (id, total) = digest(&b"0123456789"[..]).unwrap();
     let append = |node: &Node, offset, bytes: &[u8]| node.store.append(id, total, offset, bytes.to_vec());
@@ -147,7 +147,7 @@ fn a_transfer_goes_on_where_it_stopped_and_counts_only_with_its_hash() {
 }
 
 #[test]
-fn a_node_keeps_few_archives_and_only_new_ones_without_an_update() {
+fn node_limits_stored_archives_and_prunes_old_unneeded_ones() {
     let node = Node::new();
     for number in 0..20 {
         node.wait(node.store.append(Digest([number; 32]), 2, 0, vec![0])).unwrap();
@@ -163,7 +163,7 @@ fn a_node_keeps_few_archives_and_only_new_ones_without_an_update() {
 }
 
 #[test]
-fn no_claim_of_a_control_node_makes_a_node_run_a_program() {
+fn control_node_cannot_make_node_run_unverified_binary() {
     let node = Node::new();
     let (stranger, ran) = (Key::generate(node.data()), node.data().join("ran"));
     let telling = format!(": >{}; echo postroad 0.4.0", ran.display());
@@ -197,7 +197,7 @@ fn no_claim_of_a_control_node_makes_a_node_run_a_program() {
 }
 
 #[test]
-fn a_signed_archive_writes_nothing_but_its_program() {
+fn signed_archive_extracts_only_its_binary() {
     let node = Node::new();
     let good = node.release("0.4.0");
     let repack = |commands: &str| {
@@ -226,7 +226,7 @@ fn a_signed_archive_writes_nothing_but_its_program() {
 }
 
 #[test]
-fn a_program_that_fails_its_trial_run_is_removed() {
+fn binary_that_fails_trial_run_is_removed() {
     let node = Node::new();
     for (commands, reason) in [("echo no libc >&2; exit 7", "no libc"), ("echo postroad 0.4.1", "postroad 0.4.1")] {
         let archive = node.receive_script("0.4.0", ARCH, commands, &node.key);
@@ -267,7 +267,7 @@ fn a_reboot_starts_the_last_release_that_was_healthy() {
 }
 
 #[test]
-fn a_package_takes_the_place_of_an_update_unless_it_is_older() {
+fn package_replaces_updated_binary_unless_package_is_older() {
     let mut node = Node::new();
     let (id, installed) = node.update("0.5.0", 1);
     let later = |own| choice::later_release(node.data(), own);
@@ -295,7 +295,7 @@ fn a_package_takes_the_place_of_an_update_unless_it_is_older() {
 }
 
 #[test]
-fn an_installed_program_that_is_damaged_gives_way_until_it_is_installed_again() {
+fn damaged_binary_is_skipped_until_reinstalled() {
     let mut node = Node::new();
     for (number, damage) in [(1, "chmod a-x"), (2, "truncate --size 12"), (3, "rm")] {
         let archive = node.release("0.4.0");
@@ -314,7 +314,7 @@ fn an_installed_program_that_is_damaged_gives_way_until_it_is_installed_again() 
 }
 
 #[test]
-fn a_node_goes_back_one_step_and_keeps_only_the_programs_for_that() {
+fn node_rolls_back_one_release_and_keeps_only_needed_binaries() {
     let mut node = Node::new();
     node.update("0.4.0", 1);
     node.update("0.5.0", 2);

@@ -11,7 +11,7 @@ use super::{
 };
 
 #[test]
-fn a_fresh_laptop_is_told_how_to_get_a_cluster() {
+fn command_without_context_suggests_setup_or_context_add() {
     let hosts = Hosts::new(1);
     let Some(laptop) = Laptop::beside(&hosts) else { return };
     for line in ["status", "workload list", "node list"] {
@@ -21,7 +21,7 @@ fn a_fresh_laptop_is_told_how_to_get_a_cluster() {
 }
 
 #[test]
-fn a_host_that_hangs_is_passed_over_and_a_damaged_note_of_that_does_no_harm() {
+fn hung_host_is_skipped_and_corrupt_last_host_file_is_ignored() {
     let Some((hosts, laptop)) = cluster() else { return };
     fs::write(laptop.path(".config/postroad/contexts/harbour.last"), b"\xff gone").unwrap();
     assert_eq!(answering(&laptop, ""), "ams-1");
@@ -34,7 +34,7 @@ fn a_host_that_hangs_is_passed_over_and_a_damaged_note_of_that_does_no_harm() {
 }
 
 #[test]
-fn the_host_that_reaches_the_leader_is_asked_and_then_asked_first() {
+fn selects_and_then_prefers_host_that_can_reach_leader() {
     let Some(mut hosts) = Hosts::apart(NAMES.len()) else { return };
     let Some(laptop) = Laptop::beside(&hosts) else { return };
     hosts.init_cluster();

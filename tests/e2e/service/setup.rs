@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 #[test]
-fn a_host_names_its_cluster_whether_or_not_its_node_runs() {
+fn host_reports_its_cluster_whether_or_not_node_is_running() {
     let mut hosts = Hosts::new(1);
     assert_eq!(hosts.say(0, "service inspect").done(), json!({ "member": null }));
     assert!(!hosts.path("data-0").exists());

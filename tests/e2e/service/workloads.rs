@@ -22,7 +22,7 @@ ExecStop=/bin/sh -c 'echo database >>/srv/stopped'
 const RUNS: &str = "postroad --json workload show api | grep -q '\"state\":\"running\"'";
 
 #[test]
-fn replicas_have_delegated_cgroups_outlive_the_node_and_stop_in_order() {
+fn replicas_have_delegated_cgroups_outlive_node_and_stop_before_other_services() {
     let Some(host) = Systemd::boot() else { return };
     host.write("/etc/postroad/postroad.toml", 0o644, "[workload]\nrun = \"on\"\n");
     host.write("/etc/systemd/system/database.service", 0o644, DATABASE);

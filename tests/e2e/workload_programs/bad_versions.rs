@@ -110,7 +110,7 @@ fn set(server: &Server, flags: &[&str]) -> (i32, String) {
 }
 
 #[test]
-fn a_check_asks_as_a_visitor_does_and_a_redirect_is_a_warning() {
+fn health_check_sends_client_like_request_and_warns_on_redirect() {
     let Some((server, run)) = site() else { return };
     server.add(&run(200), &["--health", "/up", "--from", "ams-1=https://shop.example"]).unwrap();
     server.hosts.say(0, "workload wait app").done();
@@ -131,7 +131,7 @@ fn a_check_asks_as_a_visitor_does_and_a_redirect_is_a_warning() {
 }
 
 #[test]
-fn a_port_that_another_program_holds_passes_no_check() {
+fn health_check_fails_if_another_program_holds_port() {
     let Some((server, run)) = site() else { return };
     let stranger = TcpListener::bind(("127.0.0.1", server.port)).unwrap();
     server.add("/bin/sleep 600", &["--detach"]).unwrap();
@@ -152,7 +152,7 @@ fn a_port_that_another_program_holds_passes_no_check() {
 }
 
 #[test]
-fn a_bad_deploy_after_a_failed_rollback_returns_to_the_revision_that_served() {
+fn bad_deploy_after_failed_rollback_reverts_to_last_working_revision() {
     let Some((server, run)) = site() else { return };
     server.write("first.py", STRICT_SITE);
     server.add(&run(200).replace("site.py", "first.py"), &["--drain", "0"]).unwrap();
@@ -167,7 +167,7 @@ fn a_bad_deploy_after_a_failed_rollback_returns_to_the_revision_that_served() {
 }
 
 #[test]
-fn a_version_that_answers_with_errors_gets_its_share_and_fails_its_trial() {
+fn version_that_returns_5xx_gets_traffic_share_and_fails_trial() {
     let Some(three) = Three::start("--on any --replicas 3 --drain 0 --from ams-1=http://example.org") else { return };
     let hosts = &three.0;
     eventually("the ingress answers", || three.count(10, 200) == 10);
@@ -205,7 +205,7 @@ fn a_version_that_answers_with_errors_gets_its_share_and_fails_its_trial() {
 }
 
 #[test]
-fn a_version_that_fails_by_its_answers_leaves_its_output_without_secrets() {
+fn version_that_fails_on_error_responses_keeps_output_with_secrets_redacted() {
     let Some(three) = Three::start("--on fra-1 --on par-1 --from ams-1=http://example.org") else { return };
     let hosts = &three.0;
     fs::write(hosts.path("key"), "sesame").unwrap();
@@ -242,7 +242,7 @@ fn a_restart_halts_at_the_first_replica_that_fails() {
 }
 
 #[test]
-fn the_only_replica_leaves_a_host_on_which_it_cannot_start() {
+fn sole_replica_moves_off_host_where_it_cannot_start() {
     let Some(three) = Three::start("--on fra-1 --on par-1 --mode available") else { return };
     let hosts = &three.0;
     assert_eq!(node_of(&hosts.say(0, "workload show api").done()), "fra-1");
@@ -253,7 +253,7 @@ fn the_only_replica_leaves_a_host_on_which_it_cannot_start() {
 }
 
 #[test]
-fn a_stranger_gets_no_visitor_of_a_strict_replica() {
+fn unrelated_listener_gets_no_connections_meant_for_strict_replica() {
     let Some(three) = Three::start("--on fra-1 --on par-1 --from ams-1=127.0.0.1:9000") else { return };
     let (hosts, networks) = (&three.0, three.0.networks());
     let stranger = networks.on(1, || TcpListener::bind("127.0.0.1:8081").unwrap());

@@ -18,7 +18,7 @@ echo $VERSION >schema
 ";
 
 #[test]
-fn a_migration_runs_once_before_each_revision_and_its_failure_stops_nothing() {
+fn migration_runs_once_per_revision_and_failure_keeps_old_revision_running() {
     let mut server = Server::start("");
     server.write("migrate", MIGRATE);
     server.write("password", "correct-horse");

@@ -16,7 +16,7 @@ const PAR: usize = 2;
 const APP: &str = "#!/bin/sh\necho started >>/srv/starts\nexec sleep 1000\n";
 
 #[test]
-fn after_the_loss_of_every_server_a_new_cluster_gets_the_data_from_the_bucket() {
+fn new_cluster_restores_data_from_bucket_after_losing_all_servers() {
     let Some(mut fleet) = DataHosts::start() else { return };
     let Some(storage) = Storage::bucket(fleet.hosts()) else { return };
     let add = format!("workload add app --run {} --data-in {DATA} --on fra-1", fleet.program("app", APP));
@@ -54,7 +54,7 @@ fn after_the_loss_of_every_server_a_new_cluster_gets_the_data_from_the_bucket() 
 }
 
 #[test]
-fn a_restore_brings_back_a_volume_and_an_image_that_no_registry_has() {
+fn restore_recovers_volume_and_image_that_is_in_no_registry() {
     let Some(mut bed) = EngineBed::new(1) else { return };
     let Some(storage) = Storage::directory(&bed.hosts) else { return };
     bed.load(&Image::web("db:1", "db").layer(&[("/db/seed", "image")]).set("Volumes", json!({ "/db": {} })));
@@ -78,7 +78,7 @@ fn a_restore_brings_back_a_volume_and_an_image_that_no_registry_has() {
 }
 
 #[test]
-fn a_site_without_data_gets_its_image_back_on_every_host() {
+fn stateless_site_restores_its_image_on_every_host() {
     let Some(mut bed) = EngineBed::fleet() else { return };
     let Some(storage) = Storage::bucket(&bed.hosts) else { return };
     bed.engine(FRA).load(&Image::web("site:1", "only here"));
@@ -115,7 +115,7 @@ fn a_site_without_data_gets_its_image_back_on_every_host() {
 }
 
 #[test]
-fn a_full_repository_gives_its_cause_and_keeps_the_last_backup() {
+fn full_repository_reports_cause_and_keeps_last_backup() {
     let Some(fleet) = DataHosts::start_with(1) else { return };
     let hosts = fleet.hosts();
     let Some(storage) = Storage::directory(hosts) else { return };

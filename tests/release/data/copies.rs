@@ -30,7 +30,7 @@ fn rounds() -> usize {
 }
 
 #[test]
-fn each_copy_of_five_stores_is_intact_and_shows_one_moment() {
+fn each_copy_of_five_data_stores_is_intact_and_consistent() {
     let Some(bank) = Bank::adopt(FLAGS) else { return };
     bank.until("there is a copy", |data| {
         let mut troubles = data["troubles"].as_array().unwrap().iter();

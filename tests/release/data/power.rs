@@ -188,12 +188,12 @@ fn cut_moves(is_owner_cut: bool) {
 }
 
 #[test]
-fn a_copy_stays_whole_when_the_owner_loses_power() {
+fn copy_stays_intact_when_owner_loses_power() {
     cut_copies(FIRST);
 }
 
 #[test]
-fn a_copy_stays_whole_when_the_standby_loses_power() {
+fn copy_stays_intact_when_standby_loses_power() {
     cut_copies(SECOND);
 }
 

@@ -32,7 +32,7 @@ fn copied_by(release: Release) -> Option<DataHosts> {
 }
 
 #[test]
-fn an_upgraded_standby_takes_the_data_over_and_gives_it_back() {
+fn data_moves_to_upgraded_standby_and_back() {
     for release in [Release::Fourth, Release::PREVIOUS] {
         assert_data_moves_both_ways(release);
     }
@@ -49,7 +49,7 @@ fn assert_data_moves_both_ways(release: Release) {
 }
 
 #[test]
-fn a_copy_of_the_previous_release_goes_on_and_becomes_an_earlier_copy() {
+fn copy_from_previous_release_is_continued_and_kept_as_earlier_copy() {
     for release in [Release::Fourth, Release::PREVIOUS] {
         assert_copy_is_continued(release);
     }

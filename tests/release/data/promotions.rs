@@ -56,7 +56,7 @@ fn discard(bank: &Bank, host: usize) {
 }
 
 #[test]
-fn a_replaced_owner_never_starts_again_with_its_data_or_without() {
+fn replaced_owner_never_restarts_with_or_without_its_data() {
     let Some(mut bank) = Bank::adopt(FLAGS) else { return };
     // The adopted project gets its lease while it is running, so its keeper has to shorten its deadline.
     bank.until("the lease is confirmed", |_| {

@@ -128,7 +128,7 @@ impl Owner {
 }
 
 #[test]
-fn a_restore_ends_and_can_be_undone_whenever_the_owner_loses_power() {
+fn restore_completes_and_can_be_undone_after_power_loss_at_any_step() {
     let Some(mut owner) = Owner::start() else { return };
     let earlier = owner.sums();
     owner.await_start_on(&earlier);

@@ -108,7 +108,7 @@ impl Shop {
 }
 
 #[test]
-fn after_a_dropped_table_each_restored_row_has_its_upload() {
+fn restore_after_dropped_table_keeps_rows_and_uploads_consistent() {
     let Some(shop) = Shop::start() else { return };
     let hosts = &shop.bed.hosts;
     let Some(storage) = Storage::bucket(hosts) else { return };

@@ -42,7 +42,7 @@ fn await_copy_of(fleet: &DataHosts, bytes: u64) {
 }
 
 #[test]
-fn a_single_host_stages_backups_and_restores_on_the_disk_of_the_data() {
+fn single_host_stages_backups_and_restores_on_data_disk() {
     let Some(fleet) = start(1) else { return };
     let hosts = fleet.hosts();
     let Some(storage) = Storage::directory(hosts) else { return };
@@ -65,7 +65,7 @@ fn a_single_host_stages_backups_and_restores_on_the_disk_of_the_data() {
 }
 
 #[test]
-fn a_copy_is_restored_through_the_disk_of_the_data_also_after_that_disk_was_emptied() {
+fn restore_stages_copy_on_data_disk_even_after_disk_was_emptied() {
     let Some(fleet) = start(3) else { return };
     let hosts = fleet.hosts();
     let owner = fleet.bed.engine(FRA);

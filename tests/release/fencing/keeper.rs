@@ -51,7 +51,7 @@ fn signal(process: &FirstProcess, signal: Signal) {
 }
 
 #[test]
-fn containers_are_fenced_without_docker() {
+fn containers_are_fenced_while_docker_hangs() {
     let Some(bed) = bed(Product::Docker) else { return };
     a_stop_closes_the_gate_and_then_signals_and_kills(&bed);
     a_queued_start_runs_nothing(&bed);
@@ -63,7 +63,7 @@ fn containers_are_fenced_without_docker() {
 }
 
 #[test]
-fn containers_are_fenced_without_podman() {
+fn containers_are_fenced_while_podman_hangs() {
     let Some(bed) = bed(Product::Podman) else { return };
     a_stop_closes_the_gate_and_then_signals_and_kills(&bed);
     a_queued_start_runs_nothing(&bed);
@@ -240,7 +240,7 @@ fn nothing_runs_after_a_proof_in_the_middle_of_a_start(bed: &EngineBed) {
 }
 
 #[test]
-fn a_limit_that_is_not_in_force_is_reported() {
+fn unenforced_limit_is_reported() {
     let Some(bed) = EngineBed::with(&[Setup { cgroups: Cgroups::Machine, ..Setup::default() }]) else { return };
     bed.load(&Image::busybox(IMAGE));
     let (node, limits) = (Node::start(bed.engine(0)), Limits { tasks: Some(20), ..Limits::default() });
@@ -262,7 +262,7 @@ fn a_limit_that_is_not_in_force_is_reported() {
 }
 
 #[test]
-fn an_original_is_held_given_back_killed_and_sealed() {
+fn keeper_holds_releases_kills_and_seals_original_container() {
     let Some(mut bed) = bed(Product::Docker) else { return };
     let (node, workload) = (Node::start(bed.engine(0)), WORKLOAD.parse::<Name>().unwrap());
     let both = [node.launch(None, STUBBORN), node.launch(None, STUBBORN)];

@@ -47,7 +47,7 @@ CMD ["/bin/busybox", "httpd", "-f", "-h", "/www"]
 }
 
 #[test]
-fn a_pulled_image_with_a_volume_runs_beside_an_image_of_the_same_base() {
+fn pulled_image_with_volume_runs_alongside_image_with_same_base() {
     let Some(mut bed) = compose_tool().and_then(|_| bed_for_registry(2)) else { return };
     bed.start_fleet();
     let _registry = Registry::start(&bed);
@@ -69,7 +69,7 @@ fn a_pulled_image_with_a_volume_runs_beside_an_image_of_the_same_base() {
 }
 
 #[test]
-fn a_host_passes_on_an_image_whose_base_it_had_pulled() {
+fn host_forwards_image_whose_base_it_pulled() {
     let Some(bed) = bed_for_registry(3) else { return };
     let _registry = Registry::start(&bed);
     let [builder, first, late] = [0, 1, 2].map(|number| Host::new(&bed, number));
@@ -91,7 +91,7 @@ fn a_host_passes_on_an_image_whose_base_it_had_pulled() {
 }
 
 #[test]
-fn a_project_is_adopted_after_a_build_that_has_changed_only_its_images_id() {
+fn adopts_project_after_rebuild_that_changed_only_image_id() {
     let setup = compose_tool().and_then(|_| newer::setup(ImageStore::Containerd));
     let Some(mut bed) = setup.and_then(|setup| EngineBed::with(&[setup])) else { return };
     bed.start_fleet();
@@ -124,7 +124,7 @@ fn an_image_with_zstd_layers_runs_on_a_classic_store_that_can_unpack_it() {
 }
 
 #[test]
-fn a_push_needs_room_on_the_disk_of_containerd() {
+fn push_needs_space_on_containerd_disk() {
     let Some(roomy) = newer::setup(ImageStore::Containerd) else { return };
     let small =
         Setup { at_boot: Some("mkdir containerd; mount -t tmpfs -o size=100m small containerd"), ..roomy.clone() };

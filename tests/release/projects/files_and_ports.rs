@@ -39,7 +39,7 @@ fn workload(bed: &EngineBed, line: &str) -> CommandOutput {
 }
 
 #[test]
-fn check_names_the_differences_on_one_screen_and_makes_nothing() {
+fn check_lists_differences_on_one_screen_and_creates_nothing() {
     let Some(bed) = bed() else { return };
     write(&bed, "nginx.conf", "one");
     let files = project(&bed, "ports: ['80:80'], depends_on: [db], volumes: ['./nginx.conf:/conf:z', '/uploads']");
@@ -139,7 +139,7 @@ fn a_writable_file_is_deployed_and_rolled_back_until_the_host_changes_its_copy()
 }
 
 #[test]
-fn a_mail_server_loses_only_the_port_of_the_ingress_and_hears_that_first() {
+fn mail_server_loses_only_ingress_port_and_that_warning_comes_first() {
     let Some(bed) = bed() else { return };
     let files = project(&bed, "ports: ['25:25', '993:993', '80:80'], volumes: ['./mail:/mail:z', './keys:/keys:Z']");
     let added = workload(&bed, &format!("add shop {files} {SERVED} --url http://mail.test"));
@@ -157,7 +157,7 @@ fn a_mail_server_loses_only_the_port_of_the_ingress_and_hears_that_first() {
 }
 
 #[test]
-fn a_workload_that_has_published_nothing_opens_no_port_beside_a_clash() {
+fn workload_without_published_ports_publishes_none_if_one_conflicts() {
     let Some(bed) = bed() else { return };
     workload(&bed, &format!("add shop {} --on ams-1 {SERVED}", project(&bed, "init: false"))).done();
     let changed = workload(&bed, &format!("set shop {} --yes", project(&bed, "ports: ['5432:5432', '80:80']")));
@@ -167,7 +167,7 @@ fn a_workload_that_has_published_nothing_opens_no_port_beside_a_clash() {
 }
 
 #[test]
-fn a_port_of_the_node_or_of_another_program_is_refused_beforehand() {
+fn port_used_by_node_or_another_program_is_rejected_up_front() {
     let Some(bed) = bed() else { return };
     bed.engine(0).run("docker run --detach --pull never --name stranger --publish 8080:80 web:1");
     let address = bed.hosts.address(0);
@@ -184,7 +184,7 @@ fn a_port_of_the_node_or_of_another_program_is_refused_beforehand() {
 }
 
 #[test]
-fn of_two_new_projects_in_a_fleet_that_want_one_port_or_one_volume_the_second_is_refused() {
+fn second_new_project_with_same_port_or_volume_is_rejected() {
     let with_port = "services: { web: { image: 'web:1', ports: ['8080:80'] } }";
     let with_volume = "services: { web: { image: 'web:1', volumes: ['db:/db'] } }\nvolumes: { db: { name: db } }";
     for (compose, code) in [(with_port, "HOST_PORT_BUSY"), (with_volume, "AVAILABILITY_HAS_MOUNTS")] {
@@ -202,7 +202,7 @@ fn of_two_new_projects_in_a_fleet_that_want_one_port_or_one_volume_the_second_is
 }
 
 #[test]
-fn a_bind_directory_that_has_gone_is_a_problem() {
+fn missing_bind_directory_is_reported() {
     let Some(bed) = bed() else { return };
     let place = bed.engine(0).path("place").display().to_string();
     workload(&bed, &format!("add shop {} {SERVED}", project(&bed, &format!("volumes: ['{place}:/place']")))).done();
@@ -213,7 +213,7 @@ fn a_bind_directory_that_has_gone_is_a_problem() {
 }
 
 #[test]
-fn a_rollback_of_a_project_to_a_pruned_image_gives_the_reason_at_once() {
+fn project_rollback_to_pruned_image_fails_immediately_with_reason() {
     let Some(bed) = bed() else { return };
     let engine = bed.engine(0);
     bed.load(&Image::web("new:1", "two"));

@@ -103,7 +103,7 @@ fn remove(bed: &EngineBed, engine: &Engine) {
 }
 
 #[test]
-fn a_seed_runs_again_only_on_request_when_it_has_changed_and_on_a_new_volume() {
+fn seed_service_reruns_only_on_request_on_change_or_on_new_volume() {
     let Some(mut bed) = blog(false) else { return };
     after_each_restart(&mut bed, |bed, after| assert_eq!(rows(bed, 0), "seeded", "after {after}"));
 
@@ -152,7 +152,7 @@ fn a_database_stays_stopped_for_its_backup_and_starts_again() {
 
 // AV-64
 #[test]
-fn files_outside_volumes_outlast_the_engine_a_reboot_and_a_stop() {
+fn files_outside_volumes_survive_engine_restart_reboot_and_stop() {
     for is_adopted in [false, true] {
         let Some(mut bed) = blog(is_adopted) else { return };
         bed.engine(0).run("docker exec blog-web-1 sh -c 'echo kept >/plugin; sync'");
@@ -164,7 +164,7 @@ fn files_outside_volumes_outlast_the_engine_a_reboot_and_a_stop() {
 }
 
 #[test]
-fn scripts_find_containers_and_networks_by_the_names_and_labels_of_compose() {
+fn scripts_find_containers_and_networks_by_compose_names_and_labels() {
     for is_adopted in [false, true] {
         let Some(bed) = blog(is_adopted) else { return };
         // This change gives each service a new container.
@@ -226,7 +226,7 @@ fn a_start_does_not_wait_for_the_interval_of_a_health_check() {
 }
 
 #[test]
-fn a_service_may_share_the_network_of_another_or_the_name_of_its_host() {
+fn service_can_share_network_of_another_service_or_hostname_of_host() {
     let Some(bed) = bed(1) else { return };
     bed.load(&Image::web("exposed:1", "two").set("ExposedPorts", json!({ "80/tcp": {} })));
     let idle = "image: 'web:1', command: [sleep, '600'], stop_grace_period: 1s";
@@ -244,7 +244,7 @@ fn a_service_may_share_the_network_of_another_or_the_name_of_its_host() {
 }
 
 #[test]
-fn the_log_of_the_engine_is_bounded_unless_the_project_has_its_own_settings() {
+fn container_logs_are_size_limited_unless_project_configures_logging() {
     let Some(bed) = bed(1) else { return };
     let own = "{ image: 'web:1', logging: { driver: json-file, options: { max-size: 1g } } }";
     add(&bed, &format!("services: {{ db: {own}, web: {{ image: 'web:1' }} }}"));

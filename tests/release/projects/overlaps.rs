@@ -104,7 +104,7 @@ impl Shop {
 }
 
 #[test]
-fn a_service_is_replaced_behind_nginx_from_its_original_and_a_bad_version_stays_unseen() {
+fn original_service_is_replaced_behind_nginx_and_bad_version_gets_no_traffic() {
     let Some(shop) = Shop::new(Release::This, true) else { return };
     let engine = shop.bed.engine(0);
     engine.run(&format!("docker-compose --file {} up --detach --pull never", shop.write("1", SERVES)));
@@ -137,7 +137,7 @@ fn a_service_is_replaced_behind_nginx_from_its_original_and_a_bad_version_stays_
 }
 
 #[test]
-fn the_main_service_overlaps_through_a_reload_and_returns_when_its_trial_fails() {
+fn main_service_overlap_survives_reload_and_rolls_back_on_failed_trial() {
     let Some(shop) = Shop::new(Release::This, false) else { return };
     shop.say(&format!("workload add shop --compose {} --service app {SERVED}", shop.write("1", SERVES))).done();
     shop.say("workload wait shop").done();
@@ -163,7 +163,7 @@ fn the_main_service_overlaps_through_a_reload_and_returns_when_its_trial_fails()
 }
 
 #[test]
-fn a_workload_of_the_fourth_release_follows_its_key_only_after_one_consent() {
+fn fourth_release_workload_ignores_start_first_until_confirmed_once() {
     let Some(mut shop) = Shop::new(Release::Fourth, false) else { return };
     shop.say(&format!("workload add shop --compose {} --service app {SERVED}", shop.write("1", SERVES))).done();
     shop.say("workload wait shop").done();

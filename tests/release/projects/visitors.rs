@@ -72,7 +72,7 @@ fn pid(bed: &EngineBed, service: &str) -> Value {
 }
 
 #[test]
-fn each_address_reaches_its_service_and_port_also_while_the_main_service_is_replaced() {
+fn each_address_reaches_its_service_and_port_even_during_main_service_update() {
     let Some(bed) = bed(2) else { return };
     let urls = "--url http://app.test --url http://api.test#service=api --url http://v2.test#service=api#port=8000";
     add_shop(&bed, urls);
@@ -109,7 +109,7 @@ fn each_address_reaches_its_service_and_port_also_while_the_main_service_is_repl
 }
 
 #[test]
-fn a_secret_reaches_and_replaces_only_the_service_that_it_names() {
+fn secret_reaches_and_recreates_only_its_target_service() {
     let Some(bed) = bed(1) else { return };
     let engine = bed.engine(0);
     engine.run("printf all | postroad secret set shared; printf one | postroad secret set key");
@@ -133,7 +133,7 @@ fn a_secret_reaches_and_replaces_only_the_service_that_it_names() {
 }
 
 #[test]
-fn a_page_for_loopback_is_closed_to_visitors_unless_the_operator_chooses_otherwise() {
+fn loopback_only_page_is_denied_to_clients_unless_operator_opts_in() {
     let Some(bed) = programs::find(&["mmdebstrap"]).and_then(|_| bed(1)) else { return };
     let files = [("/site.conf", NGINX), ("/www/index.html", "site"), ("/www/admin", "admin")];
     let nginx = Image::of_root("nginx:1", fs::read(debian_root("nginx")).unwrap());

@@ -63,7 +63,7 @@ fn await_replica(hosts: &Hosts) {
 }
 
 #[test]
-fn the_hints_lead_from_a_reinstalled_host_and_from_a_lost_majority_to_a_running_workload() {
+fn hints_recover_workload_after_host_reinstall_and_quorum_loss() {
     let mut hosts = Hosts::new(3);
     fs::write(hosts.path("postroad.toml"), "[workload]\nrun = \"on\"\n").unwrap();
     hosts.init_cluster();

@@ -117,11 +117,11 @@ fn recover_after_many_deploys(restic: &str) {
 }
 
 #[test]
-fn the_site_comes_back_with_the_restic_of_debian() {
+fn site_is_restored_with_debian_restic() {
     recover_after_many_deploys("restic");
 }
 
 #[test]
-fn the_site_comes_back_with_the_newest_restic() {
+fn site_is_restored_with_newest_restic() {
     recover_after_many_deploys("restic-newest");
 }

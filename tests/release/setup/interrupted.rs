@@ -62,12 +62,12 @@ fn goes_on_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
 }
 
 #[test]
-fn setup_goes_on_after_ctrl_c_in_each_step() {
+fn setup_resumes_after_ctrl_c_in_each_step() {
     goes_on_after(|_, terminal| terminal.press("\x03"));
 }
 
 #[test]
-fn setup_goes_on_after_a_lost_connection_in_each_step() {
+fn setup_resumes_after_lost_connection_in_each_step() {
     // These processes hold SSH's shared connections. The laptop sees only its own processes, and there may be none.
     let cut = "kill -KILL $(ps -C ssh -o pid=,args= | awk '$NF == \"[mux]\" { print $1 }')";
     goes_on_after(|datacenter, _| drop(datacenter.attempt(LAPTOP, cut)));

@@ -191,7 +191,7 @@ fn a_lost_owner_is_replaced_with_its_settings_and_deploy_keys() {
 }
 
 #[test]
-fn the_last_of_three_hosts_goes_on_and_a_declared_host_is_refused() {
+fn recovers_on_last_of_three_hosts_and_rejects_host_declared_off() {
     let Some(datacenter) = Datacenter::start(4) else { return };
     datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED}"));
     add_shop(&datacenter, "--on fra-1 --on ams-1 --copy-every 10");

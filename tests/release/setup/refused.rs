@@ -70,7 +70,7 @@ fn assert_refused(datacenter: &Datacenter, command: &str, untouched: &[&str], wo
 }
 
 #[test]
-fn an_unfit_server_is_refused_before_any_is_changed() {
+fn unsuitable_server_is_rejected_before_any_server_is_changed() {
     let Some(datacenter) = Datacenter::start(3) else { return };
     let all = datacenter.servers();
     for Case { fault, mend, user, code, says } in CASES {

@@ -49,7 +49,7 @@ fn follow(datacenter: &Datacenter, commands: &str, shown: &str) {
 }
 
 #[test]
-fn the_page_leads_through_a_deploy_a_rollback_and_a_lost_server() {
+fn tutorial_covers_deploy_rollback_and_server_loss() {
     let Some(datacenter) = Datacenter::start(3) else { return };
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/getting-started.md")).unwrap();
     let blocks: Vec<(&str, &str)> =
@@ -86,7 +86,7 @@ fn the_page_leads_through_a_deploy_a_rollback_and_a_lost_server() {
 }
 
 #[test]
-fn output_that_differs_from_the_page_is_noticed() {
+fn detects_output_that_differs_from_tutorial() {
     let shown = "harbour · ok · …\n…\n  shop  running on … of 3\n";
     assert!(shows("harbour · ok · can lose 1\n\nshop     running on 1 of 3\nmore", shown));
     assert!(!shows("harbour · ok · can lose 1\nshop running on 1 of 2", shown));

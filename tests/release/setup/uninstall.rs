@@ -28,7 +28,7 @@ mount --bind /var/lib/docker/postroad /var/lib/postroad";
 const STEPS: [&str; 4] = ["shop: stopping", ": stopping the node", ": starting under Compose", ": removing Postroad"];
 
 #[test]
-fn a_project_goes_on_under_compose_on_its_owner_alone() {
+fn uninstall_leaves_project_running_under_compose_only_on_its_owner() {
     let Some(datacenter) = Datacenter::start(3) else { return };
     for server in datacenter.servers() {
         datacenter.run(server, DATA_DISK);

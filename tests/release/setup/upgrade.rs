@@ -35,7 +35,7 @@ fn assert_all_run(datacenter: &Datacenter, release: &str) {
 }
 
 #[test]
-fn the_previous_release_is_upgraded_despite_interruptions_and_both_programs_go_back() {
+fn upgrade_from_previous_release_survives_interruptions_and_both_binaries_roll_back() {
     let Some(datacenter) = Datacenter::start(3) else { return };
     datacenter.copy_to_laptop(&Release::PREVIOUS.program(), "previous");
     let previous = datacenter.run(LAPTOP, "strip previous; chmod +x previous; ./previous --version | cut -d ' ' -f 2");

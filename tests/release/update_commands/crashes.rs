@@ -33,7 +33,7 @@ fn a_release_whose_worker_crashes_fails_at_the_first_node() {
 }
 
 #[test]
-fn the_status_of_a_finished_update_names_a_node_that_has_gone_back() {
+fn status_of_finished_update_lists_node_that_reverted() {
     let (mut hosts, key) = cluster();
     let start = format!("update start {} --observe 0s --wait 2min", key.release(&hosts.path(""), NEXT).display());
     hosts.start(WEB);
@@ -53,7 +53,7 @@ fn the_status_of_a_finished_update_names_a_node_that_has_gone_back() {
 
 // The control node is the leader, so its own alert has to fire between two crashes.
 #[test]
-fn a_worker_that_keeps_crashing_is_named_by_a_problem_an_alert_and_the_diagnosis() {
+fn crash_looping_worker_is_reported_by_problem_alert_and_diagnose() {
     let mut hosts = Hosts::new(2);
     hosts.configure(
         CONTROL,

@@ -38,7 +38,7 @@ async fn events_are_handled_in_order_and_published() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_actor_publishes_a_few_events_at_once_and_the_rest_later() {
+async fn idle_actor_publishes_a_burst_immediately_then_throttles() {
     let (root, probe) = one(MailboxLimits::default()).await;
     pass_ms(1_000).await;
     for _ in 0..=PUBLISH_BURST {
@@ -52,7 +52,7 @@ async fn an_idle_actor_publishes_a_few_events_at_once_and_the_rest_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crowded_mailbox_refuses_requests_and_keeps_room_for_the_rest() {
+async fn full_mailbox_rejects_requests_but_accepts_states_and_results() {
     let (root, probe) = one(MailboxLimits { requests: 3, states: 2, reserved: 8 }).await;
     for number in 0..3 {
         probe.send(TestEvent::Add(number)).unwrap();
@@ -81,7 +81,7 @@ async fn a_crowded_mailbox_refuses_requests_and_keeps_room_for_the_rest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_results_than_can_be_fail_the_actor_loudly() {
+async fn overflowing_the_reserved_mailbox_slots_fails_the_actor() {
     let (root, probe) = one(MailboxLimits { requests: 3, states: 2, reserved: 8 }).await;
     probe.send(TestEvent::Do(vec![Effect::SendSelf { times: 9 }])).unwrap();
     rest().await;
@@ -91,7 +91,7 @@ async fn more_results_than_can_be_fail_the_actor_loudly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timers_fire_in_time_and_only_as_last_set() {
+async fn timers_fire_in_order_and_can_be_reset_or_cancelled() {
     let (_root, probe) = one(MailboxLimits::default()).await;
     let after = |ms, key, value| Effect::After { ms, key, value };
     probe.send(TestEvent::Do(vec![after(50, 1, 1), after(20, 2, 2), after(30, 1, 4), after(40, 3, 8)])).unwrap();
@@ -102,7 +102,7 @@ async fn timers_fire_in_time_and_only_as_last_set() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timer_that_waits_in_the_mailbox_can_still_be_taken_back() {
+async fn timer_already_queued_in_the_mailbox_can_be_cancelled() {
     let (_root, probe) = one(MailboxLimits::default()).await;
     let after = |ms, key, value| Effect::After { ms, key, value };
     probe.send(TestEvent::Do(vec![after(0, 1, 1), after(0, 2, 2), after(0, 3, 3)])).unwrap();
@@ -120,7 +120,7 @@ async fn a_timer_that_waits_in_the_mailbox_can_still_be_taken_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tasks_answer_with_events_and_have_a_limit() {
+async fn tasks_report_results_and_timeouts_and_a_task_panic_fails_the_actor() {
     let (root, probe) = one(MailboxLimits::default()).await;
     let work = |ms, value| Effect::Work { ms, value, within_ms: 100 };
     probe.send(TestEvent::Do(vec![work(50, 1), work(500, 2)])).unwrap();
@@ -151,7 +151,7 @@ async fn tasks_are_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_asker_gets_a_reply_or_a_reason() {
+async fn ask_returns_a_reply_or_an_error() {
     let (root, probe) = one(MailboxLimits { requests: 2, states: 2, reserved: 8 }).await;
     probe.send(TestEvent::Add(7)).unwrap();
     assert_eq!(probe.ask(SECOND, TestEvent::Ask).await, Ok(7));
@@ -176,7 +176,7 @@ async fn an_asker_gets_a_reply_or_a_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn askers_are_bounded_and_leave_no_trace() {
+async fn pending_asks_are_bounded_and_freed_on_cancellation() {
     let (root, probe) = one(MailboxLimits::default()).await;
     let mut asking = tokio::task::JoinSet::new();
     for _ in 0..ACTOR_ASKS_MAX {
@@ -192,7 +192,7 @@ async fn askers_are_bounded_and_leave_no_trace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failing_turn_is_contained_and_explained() {
+async fn panic_in_a_turn_is_contained_and_recorded() {
     let (root, probe) = one(MailboxLimits::default()).await;
     probe.send(TestEvent::Add(5)).unwrap();
     probe.send(TestEvent::Boom).unwrap();
@@ -223,7 +223,7 @@ async fn a_failing_turn_is_contained_and_explained() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_published_state_says_which_turn_led_to_it_and_turns_how_long_they_took() {
+async fn published_state_records_its_turn_and_turns_record_their_duration() {
     let (root, probe) = one(MailboxLimits::default()).await;
     for number in 1..=100 {
         probe.send(TestEvent::Add(number)).unwrap();
@@ -248,7 +248,7 @@ async fn a_published_state_says_which_turn_led_to_it_and_turns_how_long_they_too
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failing_effect_is_contained_too() {
+async fn panic_in_an_effect_is_contained() {
     let (root, probe) = one(MailboxLimits::default()).await;
     probe.send(TestEvent::Do(vec![Effect::Panic, Effect::SendSelf { times: 1 }])).unwrap();
     rest().await;
@@ -259,7 +259,7 @@ async fn a_failing_effect_is_contained_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handles_of_an_old_incarnation_are_good_for_nothing() {
+async fn handles_of_an_old_incarnation_have_no_effect() {
     let (_root, probe) = one(MailboxLimits::default()).await;
     let old = Handle::<TestBehavior, u64>::bound(probe.entry().clone(), 1);
     old.send(TestEvent::Add(1)).unwrap();
@@ -275,7 +275,7 @@ async fn handles_of_an_old_incarnation_are_good_for_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_ends_with_the_incarnation() {
+async fn tasks_and_timers_are_cancelled_when_the_actor_fails_or_stops() {
     let (mut root, probe) = one(MailboxLimits::default()).await;
     pass_ms(200).await;
     let before = alive_tasks();

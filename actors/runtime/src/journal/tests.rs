@@ -71,7 +71,7 @@ impl Actor {
 }
 
 #[test]
-fn a_replay_ends_in_the_state_that_was() {
+fn replay_reproduces_past_states() {
     let mut actor = Actor::new();
     for number in 0..1_000 {
         actor.take(Add::Number(number));
@@ -88,7 +88,7 @@ fn a_replay_ends_in_the_state_that_was() {
 }
 
 #[test]
-fn a_recording_has_what_led_to_the_last_state_right_after_a_checkpoint_too() {
+fn recording_replays_to_the_last_state_even_right_after_a_checkpoint() {
     let mut actor = Actor::new();
     for number in 1..=3 * JOURNAL_CHECKPOINT_EVERY as u64 {
         actor.take(Add::Number(number));
@@ -104,7 +104,7 @@ fn a_recording_has_what_led_to_the_last_state_right_after_a_checkpoint_too() {
 }
 
 #[test]
-fn only_clocks_that_were_read_at_once_are_compared() {
+fn clocks_are_compared_only_if_read_together() {
     let mut actor = Actor::new();
     actor.take(Add::Number(1));
     let later = EventMetadata { at_once: false, ..EventMetadata::unwaited("test".into()) };
@@ -114,7 +114,7 @@ fn only_clocks_that_were_read_at_once_are_compared() {
 }
 
 #[test]
-fn of_large_events_the_last_ones_are_known() {
+fn latest_large_events_stay_replayable() {
     let mut actor = Actor::new();
     for number in 1..=100_u64 {
         actor.take(Add::Text("x".repeat(JOURNAL_BYTES_MAX / 6)));
@@ -125,7 +125,7 @@ fn of_large_events_the_last_ones_are_known() {
 }
 
 #[test]
-fn how_long_the_last_turn_took_is_known_before_it_is_written_down() {
+fn last_turn_duration_is_available_before_it_is_recorded() {
     let mut actor = Actor::new();
     actor.take(Add::Number(1));
     let finished = FinishedTurn { number: 1, at: MonotonicTime(9), took: Duration::from_micros(3) };
@@ -142,7 +142,7 @@ fn how_long_the_last_turn_took_is_known_before_it_is_written_down() {
 }
 
 #[test]
-fn an_actor_that_restarts_keeps_its_past() {
+fn journal_survives_an_actor_restart() {
     let mut actor = Actor::new();
     actor.take(Add::Number(1));
     actor.take(Add::Number(2));
@@ -164,7 +164,7 @@ fn an_actor_that_restarts_keeps_its_past() {
 proptest! {
     /// For any event sizes, the journal stays within its limits and the last state can be replayed.
     #[test]
-    fn bytes_are_bounded(lengths in vec(0_usize..20_000, 1..300)) {
+    fn journal_size_is_bounded(lengths in vec(0_usize..20_000, 1..300)) {
         let mut actor = Actor::new();
         for length in lengths {
             // Occasionally add an event that exceeds the size limit of the whole journal.

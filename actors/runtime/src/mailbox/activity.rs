@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn seconds_are_counted_and_quiet_ones_are_zero() {
+    fn counts_turns_per_second_with_zero_for_idle_seconds() {
         let mut activity = Activity::default();
         activity.add(at(100), Duration::from_millis(250));
         activity.add(at(100), Duration::from_millis(250));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_older_than_a_minute_is_gone() {
+    fn drops_activity_older_than_a_minute() {
         let mut activity = Activity::default();
         for second in 0..200 {
             activity.add(at(second), Duration::ZERO);

@@ -44,7 +44,7 @@ fn small() -> Mailbox<Mail> {
 }
 
 #[test]
-fn a_newer_state_takes_the_place_of_the_older() {
+fn newer_state_replaces_the_queued_one_in_place() {
     let mut mailbox = small();
     for event in [Mail::Load(1, 10), Mail::Ask(0), Mail::Load(2, 20), Mail::Load(1, 11), Mail::Load(2, 21)] {
         put(&mut mailbox, event, 0).unwrap();
@@ -59,7 +59,7 @@ fn a_newer_state_takes_the_place_of_the_older() {
 }
 
 #[test]
-fn a_state_waits_as_long_as_the_first_of_its_key_and_is_as_new_as_the_last() {
+fn replaced_state_keeps_the_first_enqueue_time_and_the_last_send_time() {
     let mut mailbox = small();
     put(&mut mailbox, Mail::Load(1, 10), 5).unwrap();
     put(&mut mailbox, Mail::Load(1, 11), 9).unwrap();
@@ -72,7 +72,7 @@ fn a_state_waits_as_long_as_the_first_of_its_key_and_is_as_new_as_the_last() {
 }
 
 #[test]
-fn each_class_has_its_own_room() {
+fn each_event_class_has_its_own_capacity() {
     let mut mailbox = small();
     for number in 0..2 {
         put(&mut mailbox, Mail::Ask(number), 0).unwrap();
@@ -87,7 +87,7 @@ fn each_class_has_its_own_room() {
 }
 
 #[test]
-fn a_new_incarnation_finds_the_states() {
+fn queued_states_survive_a_restart() {
     let mut mailbox = small();
     for event in [Mail::Ask(0), Mail::Load(7, 1), Mail::Timer(0), Mail::Load(8, 1)] {
         put(&mut mailbox, event, 0).unwrap();
@@ -99,7 +99,7 @@ fn a_new_incarnation_finds_the_states() {
 }
 
 #[test]
-fn waits_are_those_of_the_window_that_is_asked_for() {
+fn wait_statistics_cover_the_requested_window() {
     let mut mailbox = Mailbox::new(MailboxLimits::default());
     for number in 0..100 {
         put(&mut mailbox, Mail::Ask(number), 1_000).unwrap();
@@ -131,7 +131,7 @@ fn waits_are_those_of_the_window_that_is_asked_for() {
 proptest! {
     /// For any sequence of operations, the mailbox preserves the order of arrival and stays within its limits.
     #[test]
-    fn order_and_bounds_hold(steps in vec((0_u8..4, 0_u64..4), 0..200)) {
+    fn mailbox_preserves_order_and_stays_within_its_limits(steps in vec((0_u8..4, 0_u64..4), 0..200)) {
         let mut mailbox = Mailbox::new(MailboxLimits { requests: 3, states: 3, reserved: 3 });
         let mut model: Vec<Mail> = Vec::new();
         for (number, (action, key)) in steps.into_iter().enumerate() {

@@ -95,7 +95,7 @@ async fn a_tree_starts_in_order_and_stops_in_reverse() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn children_come_and_go_at_run_time() {
+async fn children_can_be_added_and_removed_at_run_time() {
     let (root, _) = tree(context(1), vec![probe("a", Restart::Permanent)]).await;
     let supervisor = SupervisorHandle::find(root.registry(), "node").unwrap();
     let handle = supervisor
@@ -157,7 +157,7 @@ async fn children_added_at_run_time_survive_their_supervisors_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_root_reports_that_it_gave_up() {
+async fn root_reports_failure_after_exceeding_the_restart_limit() {
     let notes = Notes::default();
     let children = vec![noted("a", Restart::Permanent, &notes), noted("b", Restart::Permanent, &notes)];
     let (mut root, failure) = tree(context(1), children).await;
@@ -184,7 +184,7 @@ async fn the_root_reports_that_it_gave_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rest_for_one_takes_along_what_was_started_after() {
+async fn rest_for_one_also_restarts_later_children() {
     let notes = Notes::default();
     let child = |id| noted(id, Restart::Permanent, &notes);
     let (root, _) = tree(context(1), vec![child("a"), child("b").rest_for_one(), child("c"), child("d")]).await;
@@ -198,7 +198,7 @@ async fn rest_for_one_takes_along_what_was_started_after() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_child_that_cannot_be_made_is_a_failed_child() {
+async fn factory_error_or_panic_counts_as_a_child_failure() {
     let tries = Arc::new(AtomicUsize::new(0));
     let counted = tries.clone();
     let flaky = ChildSpec::actor("flaky", Restart::Permanent, move |_| match counted.fetch_add(1, Ordering::SeqCst) {
@@ -240,7 +240,7 @@ async fn a_child_that_does_not_stop_is_killed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_ends_everybody_at_once() {
+async fn crash_stops_all_actors_immediately() {
     let (mut root, failure) =
         tree(context(1), vec![probe("a", Restart::Permanent), probe("b", Restart::Permanent)]).await;
     let (a, b) = (find(&root, "node/a"), find(&root, "node/b"));
@@ -270,7 +270,7 @@ async fn a_crash_ends_everybody_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_gone_leaves_no_memory() {
+async fn stopped_or_crashed_tree_leaks_no_memory() {
     for crash in [false, true] {
         let life = Arc::new(());
         let (held, context) = (life.clone(), context(1));
@@ -335,7 +335,7 @@ fn scenario(seed: u64) -> String {
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn runs_are_deterministic_per_seed() {
     for seed in 1..=5 {
         let first = scenario(seed);
         assert!(first.contains("boom") && first.contains("\"restarts\":1"), "nothing happened");

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_down_only_when_no_end_reports_a_carried_circuit() {
+    fn link_is_down_only_if_neither_end_reports_a_working_circuit() {
         let seen = ProblemAges::default();
         let cause = |reports: &[(u64, FleetReport)]| {
             let reports = reports.iter().map(|(node, report)| (NodeId(*node), report.clone())).collect();

@@ -117,10 +117,10 @@ mod tests {
         )
     }
 
-    // RP-51, with `a_local_relay_refuses_a_false_policy_pins_the_agreed_keys_and_is_audited_every_ten_minutes_at_most`
+    // RP-51, with `local_relay_rejects_forged_policy_repins_keys_and_rate_limits_audit`
     // and `a_remote_relay_that_trusts_no_control_node_is_marked_until_it_is_reenrolled`.
     #[test]
-    fn only_the_control_nodes_mark_a_relay_and_only_if_it_accepts_none_of_them() {
+    fn relay_is_marked_only_if_it_rejects_control_nodes_and_accepts_none() {
         let failed = |error| Err(reported_reason(Some(error)).to_owned());
         let (refused, silent) = (failed("lost: n1 was revoked (CERTIFICATE_REVOKED)"), failed("no answer"));
         assert_eq!(refused, Err("the relay refuses this node as revoked".to_owned()));
@@ -142,9 +142,9 @@ mod tests {
         }
     }
 
-    // RP-58, with `status_shows_the_manual_procedure_for_a_local_relay_of_an_older_release_that_cannot_pin_again`.
+    // RP-58, with `status_shows_manual_procedure_for_older_local_relay_that_cannot_repin`.
     #[test]
-    fn a_local_relay_of_an_older_release_shows_the_manual_procedure_and_that_the_pool_is_updated_first() {
+    fn hint_for_an_old_local_relay_says_to_upgrade_manually_and_update_relays_first() {
         let seen = ProblemAges::default();
         let mut input = StatusInput::of_reports([].into(), &seen);
         assert!(way_back(&relay(false), &input).ends_with("postroad relay re-enroll ber"));

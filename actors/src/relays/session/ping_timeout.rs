@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_ping_that_is_under_way_gets_a_longer_timeout_but_no_shorter_one() {
+    async fn timeout_of_a_ping_in_flight_can_grow_but_not_shrink() {
         for (before, meanwhile, grace, lasts) in [(3, 3, 0, 3), (3, 8, 0, 8), (8, 3, 0, 8), (3, 8, 2, 8), (3, 4, 2, 5)]
         {
             let clock = TestClock::default();

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registration_waits_only_for_the_unregistration_of_its_link_on_its_connection() {
+    fn registration_waits_only_for_an_unregistration_of_the_same_link_and_connection() {
         let mut queue = Queue { senders: 4, ..Queue::default() };
         queue.waiting.insert(LinkId(1), (7, unregister(1)));
         assert_eq!(queue.take(), Some((7, unregister(1))));

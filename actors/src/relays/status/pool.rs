@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_draining_relay_shows_what_is_left() {
+    fn draining_relay_shows_its_remaining_flows() {
         let describe = |phase, flows| {
             let progress = Some(Progress { phase, circuits: 1, flows, unreported: BTreeSet::new() });
             let drain = DrainView { since: WallTime(1), ends: WallTime(2), progress, unheard: Vec::new() };
@@ -185,7 +185,7 @@ mod tests {
 
     // Independence is computed from failure domains, and unconfigured domains do not count.
     #[test]
-    fn independence_is_counted_and_what_is_shared_is_named() {
+    fn counts_independent_relays_and_lists_shared_failure_domains() {
         let ready = RelayState::Ready;
         let relays = summed(vec![
             relay("ams", ready, true, "a"),
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_counts_as_capacity_while_it_is_ready_and_reached() {
+    fn relay_is_ready_only_if_reachable_and_not_draining_or_pending() {
         let view = |ready, draining| RelayView {
             name: "fra".parse().unwrap(),
             address: "fra:9443".into(),

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_secrets_of_all_services_are_terms_of_the_keeper() {
+    fn keeper_terms_exclude_per_service_secrets() {
         let secret = |variable: &str| SecretUse {
             name: "key".parse().unwrap(),
             target: SecretTarget::Variable(variable.to_owned()),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn news_adds_up_until_the_node_takes_it() {
+    fn news_is_merged_until_the_node_takes_it() {
         let failure = |why: &str| News { failure: Some(why.to_owned()), ..News::default() };
         let main_ended = News { has_main_ended: true, ..News::default() };
         let renewed = News { is_renewed: true, ..News::default() };

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_order_of_each_kind_waits_for_the_keeper() {
+    fn latest_order_of_each_kind_is_queued_until_the_keeper_is_ready() {
         let extend = |until| Order::Extend(deadline(until));
         for (orders, expected, until) in [
             (vec![extend(20), Order::Stop, extend(30)], vec![extend(30), Order::Stop], Some(30)),

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_clone_of_an_original_with_data_waits_without_a_limit() {
+    fn only_a_clone_of_an_original_with_data_waits_indefinitely() {
         let original = Original { node: NodeId(1), name: "shop".to_owned(), containers: Vec::new() };
         for (replaced, is_anchored, reuses_ports, expected) in [
             (None, false, false, Room::NotNeeded),

@@ -42,7 +42,7 @@ mod tests {
     };
 
     #[test]
-    fn a_stray_link_is_a_problem_soon_and_a_missing_mount_only_when_a_deploy_would_be_over() {
+    fn stray_symlink_is_reported_soon_and_missing_mount_after_a_deploy_grace_period() {
         let data = json!({
             "owner": "a", "standby": "b", "copy": { "age_seconds": 5 }, "uncopied": ["/srv/new"],
             "stray_links": [{ "place": "/srv/db", "path": "pg_wal", "target": "/mnt/wal" }],

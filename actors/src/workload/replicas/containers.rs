@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_gets_no_image_of_another_workload_by_pinning_its_digest() {
+    fn pinning_a_digest_gives_no_access_to_another_workloads_image() {
         let pinned = |name: &str, reference: &str, by: u64| {
             let image =
                 PinnedImage { reference: reference.to_owned(), digest: "d".to_owned(), ..PinnedImage::default() };

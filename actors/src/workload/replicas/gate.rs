@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gate_opens_only_for_the_owner_of_intact_data_that_no_move_reads() {
+    fn gate_opens_only_for_the_owner_of_intact_data_not_held_by_a_move() {
         let owner = DataRole::Owner { since: ADDED.0 };
         let not_owned = GateState::Barred("another node owns the workload's data");
         let not_intact =
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_view_of_the_data_the_record_alone_decides() {
+    fn gate_uses_only_the_local_record_without_a_data_view() {
         for (state, expected) in [
             (CustodyState::default(), false),
             (state_with_role(DataRole::Owner { since: ADDED.0 }), true),
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_pass_still_counts_among_those_ever_issued() {
+    fn dropped_pass_still_counts_in_the_total_issued() {
         let custody = Arc::new(Custody::default());
         custody.state().issue_pass();
         let pass = Pass { custody: Some(Arc::clone(&custody)) };

@@ -360,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_are_spread_and_stay_where_they_are_when_another_node_goes() {
+    fn clients_are_spread_and_keep_their_node_when_another_is_removed() {
         let three = BTreeSet::from([1, 2, 3].map(NodeId));
         let two = BTreeSet::from([1, 2].map(NodeId));
         let mut first = BTreeSet::new();

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_with_too_many_streams_keeps_no_other_from_its_images() {
+    fn image_streams_are_limited_per_peer() {
         let streams = ImageStreams::default();
         let mut open: Vec<_> = (0..100).filter_map(|_| streams.admit(NodeId(2))).collect();
         assert_eq!(open.len(), STREAMS_OF_PEER_MAX);

@@ -119,7 +119,7 @@ fn status(wanted: Wanted, reports: BTreeMap<NodeId, FleetReport>) -> WorkloadSta
 }
 
 #[test]
-fn a_workload_that_does_not_run_says_why() {
+fn status_explains_why_a_workload_is_not_running() {
     let all = |first: FleetReport| {
         BTreeMap::from([(NodeId(1), first), (NodeId(2), report(None, None)), (NodeId(3), report(None, None))])
     };
@@ -142,7 +142,7 @@ fn a_workload_that_does_not_run_says_why() {
 }
 
 #[test]
-fn the_replicas_of_one_host_need_room_for_a_failover_together() {
+fn failover_needs_capacity_for_all_replicas_of_a_host() {
     for (memory_bytes, lacks_room) in [(12, false), (11, true)] {
         let mut state = with_members(Wanted::Running);
         let other: Name = "admin".parse().unwrap();
@@ -190,7 +190,7 @@ fn only_healthy_replicas_count() {
 }
 
 #[test]
-fn an_old_failure_is_not_the_reason_why_a_running_replica_is_unhealthy() {
+fn old_failure_is_not_shown_as_the_cause_of_an_unhealthy_replica() {
     let mut state = agreed(Wanted::Running);
     let spec = &mut state.workloads.workloads.get_mut(&api()).expect("it was added").spec;
     spec.port = Some(80);
@@ -209,7 +209,7 @@ fn an_old_failure_is_not_the_reason_why_a_running_replica_is_unhealthy() {
 }
 
 #[test]
-fn a_node_that_dies_takes_its_vote_along() {
+fn forecast_counts_the_lost_vote_of_a_failed_node() {
     let mut reports: BTreeMap<_, _> =
         (1..=3).map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
     let found = show(with_members(Wanted::Running), reports.clone());
@@ -226,7 +226,7 @@ fn a_node_that_dies_takes_its_vote_along() {
 }
 
 #[test]
-fn a_voter_that_cannot_write_is_not_counted_on() {
+fn voter_with_a_full_disk_does_not_count_towards_quorum() {
     let found = with_full_disk(NodeId(3));
     for lost in ["n1", "n2"] {
         assert_eq!(
@@ -239,7 +239,7 @@ fn a_voter_that_cannot_write_is_not_counted_on() {
 }
 
 #[test]
-fn a_host_that_cannot_write_is_no_spare() {
+fn host_with_a_full_disk_is_not_a_spare() {
     let found = with_full_disk(NodeId(2));
     assert_eq!(found.candidates[1].obstacle.as_deref(), Some("it cannot write to its disk"));
     assert_eq!(found.spares().count(), 0);
@@ -255,7 +255,7 @@ fn with_full_disk(full: NodeId) -> WorkloadStatus {
 }
 
 #[test]
-fn a_stopped_workload_has_no_verdict_and_one_that_is_to_start_says_so() {
+fn verdict_is_absent_for_a_stopped_workload_and_marks_a_pending_start() {
     let reports = || (1..=3).map(|node| (NodeId(node), report(None, None))).collect();
     assert_eq!(show(with_members(Wanted::Stopped), reports()).verdict, None);
     let verdict = show(with_members(Wanted::Running), reports()).verdict.expect("n1 is to start it");
@@ -263,7 +263,7 @@ fn a_stopped_workload_has_no_verdict_and_one_that_is_to_start_says_so() {
 }
 
 #[test]
-fn a_host_that_takes_the_deciding_majority_along_is_named() {
+fn status_names_a_host_whose_failure_would_lose_quorum() {
     // Node 1 runs the workload, and node 2 is a candidate. Each case lists the control nodes, the nodes that share a
     // host, and the unreachable nodes.
     let found = |has_lease: bool, controls: &[u64], together: &[u64], silent: &[u64]| {
@@ -298,7 +298,7 @@ fn a_host_that_takes_the_deciding_majority_along_is_named() {
 }
 
 #[test]
-fn nodes_that_hear_of_no_change_are_named() {
+fn status_lists_nodes_that_cannot_receive_changes() {
     let mut state = agreed(Wanted::Stopped);
     state.level = Level(2);
     state.nodes = (1..=4).map(|node| (NodeId(node), member(node, false))).collect();
@@ -312,7 +312,7 @@ fn nodes_that_hear_of_no_change_are_named() {
 }
 
 #[test]
-fn a_kill_is_shown_and_is_no_failure_of_its_node() {
+fn kill_is_shown_but_not_counted_as_a_failure() {
     let reports = (1..=3).map(|node| (NodeId(node), report(None, (node == 3).then_some("it was killed then"))));
     let found = status(Wanted::Stopped, reports.collect());
     assert_eq!(
@@ -328,7 +328,7 @@ fn a_kill_is_shown_and_is_no_failure_of_its_node() {
 // AV-6 takes three tests: the status until all replicas serve (here), all nodes or a list, and a command whose change
 // is only stored.
 #[test]
-fn missing_replicas_are_said() {
+fn status_reports_missing_replicas() {
     let several = |placed: &[u64], reports: BTreeMap<NodeId, FleetReport>| {
         let mut state = agreed(Wanted::Running);
         let record = state.workloads.workloads.get_mut(&api()).expect("it was added");
@@ -358,7 +358,7 @@ fn missing_replicas_are_said() {
 
 // The status of a stop names the removed node that it is waiting for.
 #[test]
-fn a_stop_says_which_removed_node_it_waits_for() {
+fn stopping_workload_shows_the_removed_node_it_waits_for() {
     let mut state = agreed(Wanted::Stopped);
     let record = state.workloads.workloads.get_mut(&api()).expect("it was added");
     record.spec.policy.replicas = 2;

@@ -103,7 +103,7 @@ fn assert_hosts(fleet: &Fleet, workload: Workload, expected: &[&str]) {
 }
 
 #[test]
-fn a_lease_needs_another_candidate_and_most_of_its_voters() {
+fn lease_failover_needs_another_candidate_and_a_voter_quorum() {
     let apart = fleet("abc", "abc");
     assert_hosts(&apart, strict("a", "bc", "abc"), &["a: TakenOver b"]);
     assert_hosts(&apart, strict("d", "", "abc"), &["d: Stops NoOtherNode"]);
@@ -119,7 +119,7 @@ fn a_lease_needs_another_candidate_and_most_of_its_voters() {
 }
 
 #[test]
-fn a_voter_that_does_not_support_the_holder_keeps_no_replica_alive() {
+fn voter_that_does_not_support_the_holder_does_not_count_for_its_lease() {
     let lease = Lease { voters: voters("abc"), supporters: voters("ab-") };
     let cut_off = Workload { lease: Some(lease), ..strict("a", "d", "abc") };
     assert_hosts(&fleet("abc", "abc"), cut_off, &["a: TakenOver d", "b: Stops TooFewVoters { left: 1, all: 3 }"]);
@@ -139,7 +139,7 @@ fn nodes_on_one_host_fail_together() {
 }
 
 #[test]
-fn the_leader_replaces_a_replica_and_spares_do_without_one() {
+fn replica_is_replaced_by_the_leader_or_by_spares_without_a_leader() {
     let three = fleet("abc", "abc");
     assert_hosts(&three, placed("a", "bc", "abc"), &["a: TakenOver b"]);
     assert_hosts(&three, placed("ab", "c", "abc"), &["a: KeepsServing c", "b: KeepsServing c"]);
@@ -163,7 +163,7 @@ fn the_leader_replaces_a_replica_and_spares_do_without_one() {
 }
 
 #[test]
-fn a_promotion_needs_a_fit_standby_both_majorities_and_its_limits() {
+fn promotion_needs_a_ready_standby_both_quorums_and_a_recent_copy() {
     let three = fleet("abc", "abc");
     for (workload, expected) in [
         (with_data(|_| {}), "d: Promoted e"),
@@ -179,7 +179,7 @@ fn a_promotion_needs_a_fit_standby_both_majorities_and_its_limits() {
 }
 
 #[test]
-fn a_site_is_several_hosts_with_one_power_supply_or_one_network() {
+fn hosts_sharing_power_or_network_fail_together_as_a_site() {
     let east = with_domain(fleet("abc", "abc"), "abd", |domain| {
         domain.power = "east".parse().ok();
         domain.network = "east".parse().ok();
@@ -198,7 +198,7 @@ fn a_site_is_several_hosts_with_one_power_supply_or_one_network() {
 
 // AV-50
 #[test]
-fn without_control_nodes_only_relays_elsewhere_keep_or_replace_a_replica() {
+fn surviving_the_loss_of_all_control_nodes_needs_relays_on_other_hosts() {
     let few_voters = Reason::TooFewVoters { left: 1, all: 3 };
     let no_leader = Reason::TooFewControlNodes { left: 0, all: 3 };
     for (workload, outcome, successors, reason) in [
@@ -239,7 +239,7 @@ fn clients_need_a_node_that_serves_the_url_and_a_relay() {
 }
 
 #[test]
-fn the_replicas_of_one_host_need_room_together_and_only_a_leader_looks_further() {
+fn failover_capacity_is_shared_and_only_a_leader_tries_other_nodes() {
     let need = Amount { memory_bytes: 6, cpu_percent: 0 };
     let room = Capacity { total: Amount { memory_bytes: 11, cpu_percent: 100 }, ..Capacity::default() };
     let sized = |workload: Workload| Workload {

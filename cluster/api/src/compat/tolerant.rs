@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_node_adds_is_passed_over_and_named() {
+    fn unknown_fields_and_values_are_skipped_and_reported() {
         let newer = json!({
             "roles": ["oracle", "relay", "oracle"], "role": "seer", "counts": { "relay": 1, "sibyl": 2 },
             "by_node": { "3": { "Ok": 1 }, "4": { "Err": "no" } }, "states": ["paused"], "severity": "failing", "more": {},
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_made_up_for_a_value_that_cannot_be_left_out() {
+    fn fails_on_unknown_values_that_cannot_be_skipped() {
         for (answer, expected) in [
             (json!({ "severity": "burning" }), "unknown variant `burning`"),
             (json!({ "roles": vec!["oracle"; LEFT_OUT_MAX + 1] }), "unknown variant `oracle`"),

@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_good_data_is_used_on_the_host_that_can_restore_it() {
+    fn recovery_picks_the_newest_good_data_and_a_host_that_can_restore_it() {
         let lost = |node: &str| json!([{ "node": node, "kind": "lost", "reason": "" }]);
         let copied = |copies: Value| json!({ "data": { "copy": {} }, "kept_copies": copies });
         let fresh = copied(json!([copy("newest-copy", 40_000)]));

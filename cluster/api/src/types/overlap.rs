@@ -170,7 +170,7 @@ mod tests {
 
     // AV-15
     #[test]
-    fn a_service_overlaps_by_its_key_or_at_a_url_in_available_mode() {
+    fn service_overlaps_with_start_first_or_with_a_url_in_available_mode() {
         let key = json!({ "update_config": { "order": START_FIRST } });
         let services = read_traits(&json!({
             "web": {}, "api": {}, "files": {}, "worker": {},

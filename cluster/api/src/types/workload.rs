@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_specification_without_newer_settings_has_only_the_fields_of_earlier_releases() {
+    fn spec_without_newer_settings_serializes_only_released_fields() {
         let spec = json!(WorkloadSpec::default());
         let fields = |object: &serde_json::Value| object.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
         assert_eq!(fields(&spec), ["failover", "from", "on", "policy", "port", "program"]);

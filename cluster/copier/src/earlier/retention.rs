@@ -47,7 +47,7 @@ mod tests {
     const DAY: Duration = Duration::from_hours(24);
 
     #[test]
-    fn a_copy_of_each_age_is_always_there_and_at_most_four_are_kept() {
+    fn keeps_a_copy_for_each_age_and_at_most_four_in_total() {
         for interval in [10, 300, 1_700].map(Duration::from_secs) {
             let began = WallTime(1_800_000_123_456);
             let mut kept = BTreeSet::new();
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn without_ages_nothing_is_kept() {
+    fn keeps_nothing_without_retention_ages() {
         assert_eq!(wanted(&[WallTime(1)].into(), WallTime(2), &[]), BTreeSet::new());
     }
 

@@ -77,7 +77,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn deletions_are_told_from_maintenance_and_from_ordinary_work() {
+    fn distinguishes_deletions_from_maintenance_and_normal_writes() {
         let deletion = Some(Shrinkage::Deletion);
         let routine = Some(Shrinkage::MaybeRoutine);
         // The files and bytes before and after, and how many files survive by name and unchanged.

@@ -128,7 +128,7 @@ fn children_start_in_order_and_stop_in_reverse() {
 }
 
 #[test]
-fn who_is_started_again_after_what() {
+fn restart_depends_on_policy_and_exit_reason() {
     let failed = || Exit::Failed("boom".to_owned());
     for (restart, exit, after) in [
         (Restart::Permanent, Exit::Normal, "wait a, start a"),
@@ -169,7 +169,7 @@ fn rest_for_one_restarts_what_was_started_after() {
 }
 
 #[test]
-fn the_sixth_restart_in_a_minute_fails_upwards() {
+fn sixth_restart_in_a_minute_escalates() {
     let plain = rule(Restart::Permanent, Strategy::OneForOne);
     let mut bench = Bench::new(&[("a", plain), ("b", plain)]);
     bench.take_log();
@@ -186,7 +186,7 @@ fn the_sixth_restart_in_a_minute_fails_upwards() {
 }
 
 #[test]
-fn slow_failures_never_add_up() {
+fn infrequent_failures_never_reach_the_restart_limit() {
     let mut bench = Bench::new(&[("a", rule(Restart::Permanent, Strategy::OneForOne))]);
     for _ in 0..50 {
         bench.crash("a");
@@ -198,7 +198,7 @@ fn slow_failures_never_add_up() {
 }
 
 #[test]
-fn a_child_that_does_not_stop_is_killed_and_then_given_up() {
+fn child_that_does_not_stop_is_killed_and_then_abandoned() {
     let plain = rule(Restart::Permanent, Strategy::OneForOne);
     let mut bench = Bench::new(&[("a", plain), ("b", plain)]);
     bench.take_log();
@@ -214,7 +214,7 @@ fn a_child_that_does_not_stop_is_killed_and_then_given_up() {
 }
 
 #[test]
-fn late_messages_of_an_old_run_change_nothing() {
+fn ignores_late_messages_from_an_old_run() {
     let mut bench = Bench::new(&[("a", rule(Restart::Permanent, Strategy::OneForOne))]);
     let old = bench.run_of("a");
     bench.crash("a");
@@ -244,7 +244,7 @@ fn rules() -> impl Generator<Value = Rule> {
 proptest! {
     /// More than five restarts in any minute always escalate, and nothing is left running after that.
     #[test]
-    fn restarts_stay_below_their_intensity(
+    fn exceeding_the_restart_limit_always_escalates(
         children in proptest::collection::vec(rules(), 1..5),
         steps in proptest::collection::vec((0_usize..6, 0_u8..5, 0_u64..40_000), 1..120),
     ) {

@@ -10,7 +10,7 @@ use postroad_cluster::{
 use crate::support::{WALL, node, world};
 
 #[test]
-fn a_leader_whose_clock_is_far_ahead_is_replaced_and_its_time_forgotten() {
+fn leader_with_a_clock_far_ahead_is_replaced_and_its_time_discarded() {
     world(31, |world| async move {
         let mut world = world.group(3).await;
         world.propose_some(3).await;
@@ -30,7 +30,7 @@ fn a_leader_whose_clock_is_far_ahead_is_replaced_and_its_time_forgotten() {
 // The log may hold timestamps from before the clocks were corrected. After a restart the leader does not know yet that
 // they are committed, and it resends the later half of its log to find out what the others have.
 #[test]
-fn times_of_earlier_terms_are_no_reason_to_refuse_a_leader() {
+fn future_timestamps_from_earlier_terms_do_not_disqualify_a_leader() {
     world(33, |world| async move {
         let mut world = world.group(1).await;
         let at = WALL.after(100 * CLOCK_AHEAD_MAX);
@@ -56,7 +56,7 @@ fn times_of_earlier_terms_are_no_reason_to_refuse_a_leader() {
 }
 
 #[test]
-fn clocks_that_differ_as_they_usually_do_change_nothing() {
+fn tolerates_clock_skew_within_the_limit() {
     world(32, |world| async move {
         let world = world.group(3).await;
         let leader = world.leader().await;

@@ -25,7 +25,7 @@ fn trace(seed: u64) -> String {
 }
 
 #[test]
-fn a_seed_repeats_to_the_nanosecond_and_another_differs() {
+fn runs_are_deterministic_per_seed_to_the_nanosecond() {
     for seed in 70..73 {
         let first = trace(seed);
         let again = trace(seed);

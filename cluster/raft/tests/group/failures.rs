@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::support::{World, node, world};
 
 #[test]
-fn any_minority_may_crash() {
+fn survives_the_crash_of_any_minority() {
     for count in [3, 5, 7] {
         world(count, move |world| async move {
             let mut world = world.group(count).await;
@@ -32,7 +32,7 @@ fn any_minority_may_crash() {
 }
 
 #[test]
-fn all_may_crash_at_once() {
+fn survives_a_simultaneous_crash_of_all_members() {
     world(11, |world| async move {
         let mut world = world.group(3).await;
         for _ in 0..5 {
@@ -50,7 +50,7 @@ fn all_may_crash_at_once() {
 }
 
 #[test]
-fn a_single_member_keeps_everything_over_restarts() {
+fn single_member_keeps_its_state_across_restarts() {
     world(12, |world| async move {
         let mut world = world.group(1).await;
         for _ in 0..10 {
@@ -64,7 +64,7 @@ fn a_single_member_keeps_everything_over_restarts() {
 }
 
 #[test]
-fn crashes_partitions_and_losses_in_any_order_lose_nothing() {
+fn no_data_is_lost_under_crashes_partitions_and_message_loss() {
     for seed in 20..26 {
         world(seed, move |world| async move {
             let mut world = world.group(3).await;
@@ -97,7 +97,7 @@ async fn alone(world: &World, number: u64) -> Result<(), ProposeError> {
 }
 
 #[test]
-fn a_leader_without_a_majority_decides_nothing() {
+fn leader_without_quorum_commits_nothing() {
     world(13, |world| async move {
         let mut world = world.group(3).await;
         world.isolate(node(1));
@@ -118,7 +118,7 @@ fn a_leader_without_a_majority_decides_nothing() {
 }
 
 #[test]
-fn a_member_that_was_cut_off_disturbs_nobody() {
+fn partitioned_member_rejoins_without_triggering_an_election() {
     world(14, |world| async move {
         let mut world = world.group(3).await;
         let before = world.status(node(1));
@@ -135,7 +135,7 @@ fn a_member_that_was_cut_off_disturbs_nobody() {
 }
 
 #[test]
-fn a_follower_reads_what_was_acknowledged_elsewhere() {
+fn follower_reads_see_acknowledged_writes() {
     world(15, |world| async move {
         let mut world = world.group(3).await;
         for _ in 0..10 {
@@ -151,7 +151,7 @@ fn a_follower_reads_what_was_acknowledged_elsewhere() {
 }
 
 #[test]
-fn a_state_that_was_read_does_not_change() {
+fn state_held_by_a_reader_is_unaffected_by_later_writes() {
     world(16, |world| async move {
         let mut world = world.group(1).await;
         let taken = world.member(node(1)).state();

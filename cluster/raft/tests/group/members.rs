@@ -13,7 +13,7 @@ fn code(result: Result<(), ChangeError>) -> String {
 }
 
 #[test]
-fn one_to_seven_vote_and_no_more() {
+fn allows_one_to_seven_voters() {
     world(1, |world| async move {
         let mut world = world.group(1).await;
         for count in 1..=7 {
@@ -39,7 +39,7 @@ fn one_to_seven_vote_and_no_more() {
 
 // A member that is left alone must not report a leader, whether it was the leader, was a follower or has just started.
 #[test]
-fn without_a_majority_status_names_no_leader() {
+fn status_shows_no_leader_without_quorum() {
     for left in 1..=3 {
         world(20 + left, move |world| async move {
             let mut world = world.group(3).await;
@@ -56,7 +56,7 @@ fn without_a_majority_status_names_no_leader() {
 }
 
 #[test]
-fn status_shows_the_leader_its_term_and_who_lags() {
+fn status_shows_leader_term_and_follower_lag() {
     world(2, |world| async move {
         let mut world = world.group(3).await;
         let first = world.status(node(1));
@@ -98,7 +98,7 @@ fn leadership_is_transferred_without_loss() {
 }
 
 #[test]
-fn leadership_is_not_transferred_to_a_silent_member() {
+fn step_down_fails_without_a_successor() {
     world(4, |world| async move {
         let mut world = world.group(1).await;
         let alone = world.member(node(1)).step_down().await;
@@ -109,7 +109,7 @@ fn leadership_is_not_transferred_to_a_silent_member() {
 }
 
 #[test]
-fn no_removal_loses_the_majority() {
+fn rejects_removals_that_would_lose_quorum() {
     world(5, |world| async move {
         let mut world = world.group(3).await;
         world.crash(node(3)).await;
@@ -134,7 +134,7 @@ fn no_removal_loses_the_majority() {
 }
 
 #[test]
-fn a_leader_that_is_to_be_removed_transfers_first() {
+fn leader_transfers_leadership_before_its_removal() {
     world(6, |world| async move {
         let mut world = world.group(3).await;
         world.propose_some(3).await;
@@ -152,7 +152,7 @@ fn a_leader_that_is_to_be_removed_transfers_first() {
 
 // The first entries of the log list n1 as the only voter.
 #[test]
-fn a_founder_that_returns_does_not_lead_the_past() {
+fn rejoining_founder_does_not_become_leader_from_an_old_membership() {
     for restarts in [false, true] {
         world(8, move |world| async move {
             let (mut world, founder) = (world.group(1).await, node(1));
@@ -190,7 +190,7 @@ fn a_founder_that_returns_does_not_lead_the_past() {
 
 // The log first lists n1 and n2 as voters, and later only n2.
 #[test]
-fn a_returning_member_remembers_over_a_restart_that_it_is_behind() {
+fn rejoining_member_still_knows_it_is_behind_after_a_restart() {
     world(9, |world| async move {
         let (mut world, returning) = (world.group(2).await, node(2));
         for (leaving, next) in [(node(1), None), (returning, Some(node(3)))] {
@@ -223,7 +223,7 @@ fn a_returning_member_remembers_over_a_restart_that_it_is_behind() {
 }
 
 #[test]
-fn a_learner_that_is_silent_or_behind_gets_no_vote() {
+fn unreachable_or_lagging_learner_is_not_promoted() {
     world(7, |world| async move {
         let world = world.group(1).await;
         let leader = world.leader().await;

@@ -55,7 +55,7 @@ fn sound() -> Vec<RaftRequest> {
 }
 
 #[test]
-fn what_no_correct_member_sends_is_refused() {
+fn rejects_messages_that_violate_the_protocol() {
     world(51, |world| async move {
         let mut world = world.group(1).await;
         world.propose_some(5).await;
@@ -100,7 +100,7 @@ fn what_no_correct_member_sends_is_refused() {
 
 // A new leader reports no commit index, so only the term of an entry shows whether the member has caught up.
 #[test]
-fn a_member_stands_for_election_only_after_an_entry_of_its_leaders_term() {
+fn member_campaigns_only_after_receiving_an_entry_of_the_leaders_term() {
     for (term, stands) in [(1, false), (3, true)] {
         world(54, move |mut world| async move {
             world.start(node(1)).await;
@@ -116,7 +116,7 @@ fn a_member_stands_for_election_only_after_an_entry_of_its_leaders_term() {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_read_is_refused() {
+fn rejects_an_unreadable_snapshot() {
     world(52, |mut world| async move {
         world.start(node(1)).await;
         let snapshot = sound().remove(4);
@@ -127,7 +127,7 @@ fn a_snapshot_that_cannot_be_read_is_refused() {
 }
 
 #[test]
-fn garbage_is_answered_and_harmless() {
+fn corrupt_messages_get_a_response_and_do_not_stop_the_member() {
     for seed in 60..64 {
         world(seed, move |world| async move {
             let mut world = world.group(1).await;
@@ -164,7 +164,7 @@ async fn vote(world: &World, candidate: u64) -> bool {
 }
 
 #[test]
-fn a_vote_is_given_once_also_after_a_crash() {
+fn member_votes_once_per_term_even_across_a_crash() {
     world(53, |mut world| async move {
         world.start(node(1)).await;
         assert!(vote(&world, 2).await);
@@ -176,7 +176,7 @@ fn a_vote_is_given_once_also_after_a_crash() {
 
 #[test]
 #[cfg_attr(not(any(debug_assertions, feature = "mutations")), ignore = "a release build has no planted defects")]
-fn a_vote_that_is_not_synced_is_given_twice() {
+fn skipping_the_vote_sync_causes_a_double_vote() {
     world(54, |mut world| async move {
         postroad_raft::mutation::skip_vote_sync(true);
         world.start(node(1)).await;

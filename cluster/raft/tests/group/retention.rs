@@ -13,7 +13,7 @@ use crate::support::{node, world};
 const SMALL: Retention = Retention { snapshot_entries: 20, keep_entries: 5 };
 
 #[test]
-fn a_member_that_was_away_long_gets_a_snapshot() {
+fn member_far_behind_catches_up_from_a_snapshot() {
     world(31, |mut world| async move {
         world.retention = SMALL;
         let mut world = world.group(3).await;
@@ -41,7 +41,7 @@ fn a_member_that_was_away_long_gets_a_snapshot() {
 }
 
 #[test]
-fn a_learner_joins_a_group_whose_log_is_gone() {
+fn learner_joins_after_the_log_was_compacted() {
     world(32, |mut world| async move {
         world.retention = SMALL;
         let mut world = world.group(1).await;
@@ -56,7 +56,7 @@ fn a_learner_joins_a_group_whose_log_is_gone() {
 }
 
 #[test]
-fn snapshots_under_crashes_lose_nothing() {
+fn no_data_is_lost_with_frequent_snapshots_and_crashes() {
     for seed in 40..44 {
         world(seed, move |mut world| async move {
             world.retention = Retention { snapshot_entries: 7, keep_entries: 2 };
@@ -78,7 +78,7 @@ fn long(bytes: usize) -> Action {
 }
 
 #[test]
-fn messages_stay_small_whatever_a_member_has_missed() {
+fn catch_up_messages_stay_within_the_size_limit() {
     world(33, |world| async move {
         let mut world = world.group(3).await;
         world.crash(node(3)).await;

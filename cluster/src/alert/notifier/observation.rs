@@ -117,7 +117,7 @@ mod tests {
     use crate::alert::message::Consequences;
 
     #[test]
-    fn no_node_fills_the_memory() {
+    fn observations_are_bounded_per_node() {
         let mut observations = Observations::default();
         let problem = |number: usize| {
             let (code, subject) = (format!("X{number}"), "disk".to_owned());

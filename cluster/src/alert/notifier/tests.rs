@@ -110,7 +110,7 @@ fn failed(is_final: bool) -> DeliveryError {
 }
 
 #[test]
-fn a_problem_is_one_alert_and_one_end_however_often_it_comes_and_goes() {
+fn flapping_problem_alerts_once_and_resolves_once() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     let down = problem("DOWN", Severity::Degraded);
     // A brief glitch triggers no alert.
@@ -132,7 +132,7 @@ fn a_problem_is_one_alert_and_one_end_however_often_it_comes_and_goes() {
 }
 
 #[test]
-fn what_gets_worse_is_news_and_what_gets_better_is_not() {
+fn notifies_when_severity_rises_but_not_when_it_falls() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     leader.observe(60, &[problem("X", Severity::AtRisk)]);
     assert_eq!(leader.arrived().len(), 1);
@@ -148,7 +148,7 @@ fn what_gets_worse_is_news_and_what_gets_better_is_not() {
 }
 
 #[test]
-fn only_what_is_bad_enough_is_notified() {
+fn notifies_only_at_or_above_the_severity_threshold() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     leader.notifier.policy.severity = Severity::Degraded;
     leader.observe(60, &[problem("A", Severity::AtRisk), problem("B", Severity::Degraded)]);
@@ -156,7 +156,7 @@ fn only_what_is_bad_enough_is_notified() {
 }
 
 #[test]
-fn many_at_once_are_one_alert_with_the_worst() {
+fn simultaneous_problems_are_grouped_into_one_alert_worst_first() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     let mut many: Vec<Problem> = (10..50).map(|number| problem(&format!("P{number}"), Severity::AtRisk)).collect();
     leader.observe(10, &many);
@@ -174,7 +174,7 @@ fn many_at_once_are_one_alert_with_the_worst() {
 }
 
 #[test]
-fn a_new_leader_neither_repeats_nor_forgets() {
+fn leader_change_neither_duplicates_nor_loses_alerts() {
     let mut first = Fixture::new(&[Integration::Webhook]);
     let (old, new) = (problem("OLD", Severity::Degraded), problem("NEW", Severity::Degraded));
     first.observe(60, std::slice::from_ref(&old));
@@ -198,7 +198,7 @@ fn a_new_leader_neither_repeats_nor_forgets() {
 }
 
 #[test]
-fn failed_deliveries_are_tried_again_oldest_first_and_each_integration_for_itself() {
+fn failed_deliveries_are_retried_oldest_first_per_integration() {
     let mut leader = Fixture::new(&[Integration::Webhook, Integration::Mail]);
     leader.observe(35, &[problem("A", Severity::Degraded)]);
     leader.observe(40, &[problem("A", Severity::Degraded), problem("B", Severity::Degraded)]);
@@ -276,7 +276,7 @@ fn a_heartbeat_is_sent_every_minute_and_sooner_after_a_failure() {
 }
 
 #[test]
-fn open_alerts_are_repeated_for_receivers_that_forget() {
+fn sends_reminders_for_open_and_recently_resolved_alerts() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     leader.observe(180, &[problem("A", Severity::Degraded), problem("B", Severity::Degraded)]);
     assert_eq!(leader.reminders, [(AlertKind::Begin, 2); 3]);
@@ -286,7 +286,7 @@ fn open_alerts_are_repeated_for_receivers_that_forget() {
 }
 
 #[test]
-fn all_of_many_ends_are_repeated_at_once_unless_the_problem_is_back() {
+fn reminder_includes_all_resolved_alerts_except_those_that_recurred() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     let many: Vec<Problem> = (10..50).map(|number| problem(&format!("P{number}"), Severity::AtRisk)).collect();
     leader.observe(60, &many);
@@ -297,7 +297,7 @@ fn all_of_many_ends_are_repeated_at_once_unless_the_problem_is_back() {
 }
 
 #[test]
-fn a_receiver_that_lacks_a_message_delays_no_other_and_loses_none() {
+fn partial_delivery_is_retried_without_delaying_later_messages() {
     let partial = |is_final| Some(DeliveryError { is_partial: true, ..failed(is_final) });
     let mut leader = Fixture::new(&[Integration::Mail]);
     leader.observe(35, &[problem("A", Severity::Degraded)]);
@@ -317,7 +317,7 @@ fn a_receiver_that_lacks_a_message_delays_no_other_and_loses_none() {
 }
 
 #[test]
-fn an_instance_that_was_down_is_no_problem_once_a_reminder_reaches_it() {
+fn successful_reminder_clears_a_partial_delivery_error() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     let fails = |leader: &Fixture| leader.notifier.deliveries.queues().any(|(_, queue)| queue.error.is_some());
     leader.observe(35, &[problem("A", Severity::Degraded)]);
@@ -334,7 +334,7 @@ impl Fixture {
 }
 
 #[test]
-fn one_cause_is_one_alert_though_its_consequence_comes_sooner_and_stays_longer() {
+fn cause_alerts_once_even_if_its_consequence_starts_earlier_and_ends_later() {
     for seconds in [1, 30] {
         let mut leader = Fixture::new(&[Integration::Webhook]);
         leader.notifier.policy.begins_after = Duration::from_secs(seconds);
@@ -361,7 +361,7 @@ fn one_cause_is_one_alert_though_its_consequence_comes_sooner_and_stays_longer()
 }
 
 #[test]
-fn an_alert_does_not_end_while_a_consequence_replaces_it() {
+fn alert_stays_open_while_a_consequence_replaces_it() {
     let (few, node) = (problem("FEW", Severity::AtRisk), problem("NODE", Severity::Degraded));
     let one = Problem { code: "ONE".into(), ..few.clone() };
     let mut leader = Fixture::new(&[Integration::Webhook]);
@@ -374,7 +374,7 @@ fn an_alert_does_not_end_while_a_consequence_replaces_it() {
 }
 
 #[test]
-fn what_began_at_another_time_or_outlasts_its_cause_is_an_alert_of_its_own() {
+fn consequence_alerts_separately_if_it_starts_apart_from_or_outlasts_its_cause() {
     let at = |code, minutes: u64| Problem { since: WallTime(minutes * 60_000), ..problem(code, Severity::Degraded) };
     let all = [at("BEFORE", 1), at("LATER", 60), at("WITH", 11), at("NODE", 10)];
     let mut leader = Fixture::new(&[Integration::Webhook]);
@@ -393,7 +393,7 @@ fn invented(numbers: core::ops::Range<usize>) -> Vec<Problem> {
 }
 
 #[test]
-fn a_node_that_invents_problems_hides_none_of_others() {
+fn node_flooding_problems_does_not_hide_those_of_other_nodes() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     let real = problem("DISK_FULL", Severity::AtRisk).reported_by("web");
     let mut all = invented(0..300);
@@ -415,7 +415,7 @@ fn a_node_that_invents_problems_hides_none_of_others() {
 }
 
 #[test]
-fn a_node_that_has_too_many_alerts_keeps_the_worst() {
+fn node_over_its_alert_limit_keeps_the_most_severe() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     let of_web = |code: &str, severity| problem(code, severity).reported_by("web");
     let mut all: Vec<Problem> = (0..9).map(|number| of_web(&format!("P{number}"), Severity::AtRisk)).collect();
@@ -428,7 +428,7 @@ fn a_node_that_has_too_many_alerts_keeps_the_worst() {
 }
 
 #[test]
-fn a_node_pushes_no_alert_of_others_out_of_a_full_outbox() {
+fn node_cannot_evict_other_nodes_alerts_from_a_full_outbox() {
     let mut leader = Fixture::new(&[Integration::Webhook]);
     let real = problem("DISK_FULL", Severity::AtRisk).reported_by("web");
     leader.observe(40, std::slice::from_ref(&real));

@@ -116,7 +116,7 @@ mod tests {
     // While the primary is idle, replicas have no lag, however long that lasts. DB-15 takes three tests: the formula
     // (here); a replica that stops; an idle primary.
     #[test]
-    fn lag_grows_from_when_the_primary_was_first_beyond() {
+    fn lag_is_measured_from_when_the_primary_first_passed_the_replica() {
         let history = history(&[(1, 100), (2, 200), (3, 200), (4, 200), (5, 300)]);
         let table = [(300, 0, 0), (250, 50, 25), (200, 100, 25), (150, 150, 28), (100, 200, 28), (50, 250, 29)];
         for (replayed, bytes, seconds) in table {
@@ -129,14 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn what_only_a_lost_primary_had_written_does_not_count_as_lag() {
+    fn writes_only_on_a_lost_primary_do_not_count_as_lag() {
         let history = history(&[(1, 100), (2, 200)]);
         assert_eq!(history.lag(at(30), Position::bytes(150), 150).duration, Duration::ZERO);
         assert_eq!(history.lag(at(30), Position::bytes(50), 150).duration, Duration::from_secs(29));
     }
 
     #[test]
-    fn a_new_timeline_forgets_the_positions_beyond_it() {
+    fn new_timeline_discards_later_positions() {
         let mut history = history(&[(1, 100), (2, 200), (3, 300)]);
         history.record(at(4), "a", Position::bytes(150));
         assert_eq!(history.lag(at(9), Position::bytes(150), u64::MAX), Lag::default());
@@ -145,7 +145,7 @@ mod tests {
 
     // Transaction numbers do not measure bytes, so the byte count comes from the primary's log files.
     #[test]
-    fn bytes_of_files_are_added_up_over_rotations() {
+    fn lag_bytes_are_summed_across_log_file_rotations() {
         let mut history = LogPositionHistory::default();
         for (seconds, sequence, file) in [(1, 10, (1, 1_000)), (2, 11, (1, 1_500)), (3, 12, (2, 300))] {
             history.record(at(seconds), "a", Position { sequence, file: Some(file) });

@@ -161,10 +161,11 @@ mod tests {
         Box::new(Err(ProbeError::new(ProbeErrorKind::Refused, "")))
     }
 
-    // DB-10, with `a_node_that_cannot_be_reached_is_excluded_at_the_third_failure`,
-    // `a_node_that_hangs_is_excluded_by_as_many_misses_as_set` and `tls_passes_from_end_to_end_and_scram_binds_to_it`.
+    // DB-10, with `unreachable_node_is_excluded_after_three_failures`,
+    // `hung_node_is_excluded_after_the_configured_number_of_misses` and
+    // `tls_is_end_to_end_and_scram_channel_binding_works`.
     #[test]
-    fn a_probe_begins_every_period_whether_or_not_the_last_is_back() {
+    fn probe_starts_every_period_even_if_the_previous_is_pending() {
         let mut prober = prober();
         for (probe, at_ms) in [(1, 0), (2, 980), (3, 1_960)] {
             let due = Effect::DueAt { at: time(at_ms + 980) };
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_probe_found_out_does_not_count_after_a_newer_one() {
+    fn ignores_an_older_probe_result_after_a_newer_one() {
         let mut prober = prober();
         on(&mut prober, 0, Event::Started);
         on(&mut prober, 980, Event::Due);

@@ -175,14 +175,14 @@ mod tests {
     // 38 open + 4 × 3 active = 50.
     // DB-7 takes three tests: the sum (here); both ports; direct and sleeping sessions.
     #[test]
-    fn the_score_is_what_is_open_and_four_times_what_is_active() {
+    fn score_is_open_connections_plus_four_times_active() {
         assert_eq!(reader("a", 3, 60, 100).score(Load { open: 38, since: 0 }, 4), 50);
     }
 
     // DB-1
     // DB-4 takes two tests: the load and ties (here); a burst.
     #[test]
-    fn reads_go_to_the_least_load_and_ties_in_turn() {
+    fn reads_go_to_the_least_loaded_node_with_round_robin_on_ties() {
         let routing = routing(vec![reader("a", 0, 0, 100), reader("b", 0, 0, 100), reader("c", 2, 0, 100)]);
         type Case = (&'static [(&'static str, u64)], Option<&'static str>, &'static str);
         let table: &[Case] = &[
@@ -214,7 +214,7 @@ mod tests {
 
     // DB-22
     #[test]
-    fn a_choice_is_valid_only_while_it_would_be_made_again() {
+    fn chosen_target_is_current_only_while_routing_still_allows_it() {
         let before = routing(vec![reader("a", 0, 0, 100)]);
         assert!(before.is_current(Port::Rw, &target("primary")) && before.is_current(Port::Ro, &target("primary")));
         assert!(!before.is_current(Port::Rw, &target("a")) && before.is_current(Port::Ro, &target("a")));

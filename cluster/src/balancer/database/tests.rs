@@ -132,10 +132,10 @@ fn settled() -> DatabaseBalancer {
 }
 
 // Which node is the primary, as a table.
-// DB-2, with `a_restart_forgets_no_epoch`, `two_primaries_of_one_epoch_refuse_writes_until_one_is_gone`,
+// DB-2, with `epochs_survive_a_restart`, `writes_are_rejected_while_two_primaries_share_an_epoch`,
 // `writes_go_to_the_holder_of_the_leader_lock` and `the_first_synced_node_of_galera_gets_the_writes`.
 #[test]
-fn the_primary_is_healthy_announces_writes_and_has_the_highest_epoch() {
+fn primary_must_be_healthy_writable_and_have_the_highest_epoch() {
     let read_only = |node: &str| Ok(ProbeAnswer { writable: false, ..answer(node, Role::Primary, 2) });
     let single = |node: &str| Ok(answer(node, Role::None, 0));
     let stranger = |node: &str| Ok(ProbeAnswer { identity: Some("x".into()), ..answer(node, Role::Primary, 9) });
@@ -199,7 +199,7 @@ fn the_primary_is_healthy_announces_writes_and_has_the_highest_epoch() {
 }
 
 #[test]
-fn a_configured_cluster_excludes_strangers_instead_of_refusing_all() {
+fn configured_cluster_id_excludes_only_nodes_of_other_clusters() {
     let settings = Settings { cluster: Some("7".into()), ..Settings::default() };
     let mut balancer = with(settings, &NODES);
     probed(&mut balancer, 0, "a", primary("a", 1));
@@ -216,7 +216,7 @@ fn restarted(balancer: &DatabaseBalancer) -> DatabaseBalancer {
 
 // The newest primary is lost and the balancer then restarts. The former primary must get no writes.
 #[test]
-fn a_restart_forgets_no_epoch() {
+fn epochs_survive_a_restart() {
     let mut balancer = settled();
     let effects = probed(&mut balancer, 10, "b", primary("b", 2));
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Remember { .. })), "{effects:?}");
@@ -257,7 +257,7 @@ fn a_recreated_database_cluster_gets_writes_only_once_it_is_configured() {
 
 // A balancer learns the epochs that only another balancer of the cluster has seen. DB-43, with
 // `no_connection_is_bound_to_an_older_epoch_once_a_newer_one_was_seen` and
-// `a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster`.
+// `balancer_uses_clusters_database_list_even_without_control_plane`.
 #[test]
 fn balancers_of_a_cluster_share_the_highest_epochs() {
     let mut first = settled();
@@ -285,7 +285,7 @@ fn balancers_of_a_cluster_share_the_highest_epochs() {
 // A compromised balancer reports epochs that no node ever had. This has no effect while the nodes respond. If a node is
 // unreachable, the effect lasts only as long as that node is listed.
 #[test]
-fn what_others_say_of_a_node_counts_only_while_it_does_not_answer() {
+fn epochs_from_other_balancers_count_only_while_the_node_is_unreachable() {
     let mut balancer = settled();
     let claim = |node: &&str| {
         let known = KnownEpoch { listed: format!("{node}:5432"), cluster: Some("7".into()), epoch: u64::MAX };
@@ -350,7 +350,7 @@ fn writes_go_to_the_holder_of_the_leader_lock() {
 
 // A new balancer cannot query a primary that has no free connection slot.
 #[test]
-fn a_full_primary_is_known_after_a_restart() {
+fn saturated_primary_is_remembered_across_a_restart() {
     let before = settled();
     let mut balancer = restarted(&before);
     probed(&mut balancer, 0, "b", secondary("b", 1));
@@ -390,7 +390,7 @@ fn there_is_no_primary_before_every_node_was_probed() {
 // `a_cascading_replica_gets_reads_while_its_chain_reaches_the_primary` and
 // `the_primary_takes_reads_only_if_configured`.
 #[test]
-fn reads_go_to_nodes_that_stream_keep_up_and_have_room() {
+fn reads_go_to_streaming_replicas_within_lag_and_connection_limits() {
     let no_limit = Settings { max_lag_bytes: 0, max_lag_seconds: 0, ..Settings::default() };
     let with_primary = Settings { primary_in_ro: true, ..Settings::default() };
     let far =
@@ -452,7 +452,7 @@ fn the_primary_takes_reads_only_if_configured() {
 
 // DB-42: the first two failures close nothing, and the third does. The next success restores the node.
 #[test]
-fn a_node_that_cannot_be_reached_is_excluded_at_the_third_failure() {
+fn unreachable_node_is_excluded_after_three_failures() {
     let mut balancer = settled();
     for ms in [10, 20] {
         let effects = probed(&mut balancer, ms, "a", failed(ProbeErrorKind::Refused));
@@ -474,7 +474,7 @@ fn a_node_that_cannot_be_reached_is_excluded_at_the_third_failure() {
 }
 
 #[test]
-fn a_probe_that_a_pause_has_caught_closes_nothing_either() {
+fn probe_delayed_by_a_process_pause_closes_no_connections() {
     for (node, outcome) in [("a", failed(ProbeErrorKind::Refused)), ("b", secondary("b", 1))] {
         let mut balancer = settled();
         assert_eq!(closed(&probed(&mut balancer, 9_000, node, outcome)), None, "{node}");
@@ -485,11 +485,11 @@ fn a_probe_that_a_pause_has_caught_closes_nothing_either() {
 
 // Without probes, a node's state becomes unknown at the age limit. The node is not at fault, so its connections are
 // closed only after a probe result. DB-14, with `the_order_of_arrival_never_changes_the_choice`,
-// `nodes_that_are_down_or_never_probed_get_nothing`, `a_primary_that_refuses_the_monitoring_account_stays_the_primary`,
-// `a_full_primary_is_known_after_a_restart`, `an_epoch_that_was_seen_is_not_forgotten_while_its_node_is_listed` and
-// `a_refusal_shows_beside_the_answer_of_an_older_connection`.
+// `down_or_unprobed_nodes_get_no_traffic`, `primary_that_rejects_the_monitoring_account_stays_primary`,
+// `saturated_primary_is_remembered_across_a_restart`, `epoch_is_remembered_while_its_node_is_listed` and
+// `connection_limit_is_reported_even_if_an_existing_connection_responds`.
 #[test]
-fn evidence_grows_too_old_at_its_limit_and_closes_nothing_by_itself() {
+fn probe_results_expire_without_closing_connections() {
     let asleep = || {
         let mut balancer = settled();
         let effects = probed(&mut balancer, 1_000, "b", secondary("b", 1));
@@ -516,7 +516,7 @@ fn evidence_grows_too_old_at_its_limit_and_closes_nothing_by_itself() {
 
 // DB-20: an unresponsive node is excluded after exactly the configured number of timeouts.
 #[test]
-fn a_node_that_hangs_is_excluded_by_as_many_misses_as_set() {
+fn hung_node_is_excluded_after_the_configured_number_of_misses() {
     let mut balancer = settled();
     let mut prober = Prober::new("a".into(), "a:5432".into(), &balancer.settings);
     let turn = |ms| Turn { now: at(ms), ..Turn::default() };
@@ -552,7 +552,7 @@ fn a_node_that_hangs_is_excluded_by_as_many_misses_as_set() {
 // A change that a node reports about itself takes effect immediately, as does a higher epoch on another node. DB-20
 // takes four tests: immediate changes (here); misses within the bound; real writes and reads; a real black hole.
 #[test]
-fn a_demotion_a_promotion_and_a_read_only_primary_take_effect_at_once() {
+fn demotion_promotion_and_read_only_primary_take_effect_immediately() {
     let mut demoted = settled();
     assert_eq!(closed(&probed(&mut demoted, 10, "a", secondary("a", 1))), Some(None));
     let mut promoted = settled();
@@ -569,7 +569,7 @@ fn a_demotion_a_promotion_and_a_read_only_primary_take_effect_at_once() {
 
 // A former primary stays excluded when the new primary is lost.
 #[test]
-fn an_epoch_that_was_seen_is_not_forgotten_while_its_node_is_listed() {
+fn epoch_is_remembered_while_its_node_is_listed() {
     let mut balancer = settled();
     probed(&mut balancer, 10, "b", primary("b", 2));
     probed(&mut balancer, 10_000, "a", primary("a", 1));
@@ -581,7 +581,7 @@ fn an_epoch_that_was_seen_is_not_forgotten_while_its_node_is_listed() {
 // When two standbys are promoted, writes are rejected, write connections are closed, and both nodes are named. Writes
 // resume when one of them stops.
 #[test]
-fn two_primaries_of_one_epoch_refuse_writes_until_one_is_gone() {
+fn writes_are_rejected_while_two_primaries_share_an_epoch() {
     let mut balancer = settled();
     probed(&mut balancer, 10, "b", primary("b", 2));
     let effects = probed(&mut balancer, 20, "c", primary("c", 2));
@@ -600,7 +600,7 @@ fn two_primaries_of_one_epoch_refuse_writes_until_one_is_gone() {
 
 // DB-15: a replica that stops replaying gets no reads until it has caught up.
 #[test]
-fn a_replica_that_stops_replaying_leaves_and_returns() {
+fn lagging_replica_is_excluded_from_reads_until_it_catches_up() {
     let mut balancer = settled();
     let moved =
         |node: &str, role, bytes| Ok(ProbeAnswer { position: Some(Position::bytes(bytes)), ..answer(node, role, 1) });
@@ -619,7 +619,7 @@ fn a_replica_that_stops_replaying_leaves_and_returns() {
 
 // DB-15: with an idle primary no replica is behind.
 #[test]
-fn an_idle_primary_keeps_its_replicas_in_the_reads() {
+fn replicas_of_an_idle_primary_keep_getting_reads() {
     let mut balancer = settled();
     balancer.settings.max_lag_seconds = 2;
     for second in 1..=30 {
@@ -632,7 +632,7 @@ fn an_idle_primary_keeps_its_replicas_in_the_reads() {
 
 // A node that is down or was never probed gets nothing.
 #[test]
-fn nodes_that_are_down_or_never_probed_get_nothing() {
+fn down_or_unprobed_nodes_get_no_traffic() {
     let mut balancer = balancer();
     probed(&mut balancer, 0, "b", secondary("b", 1));
     for ms in [0, 10, 20] {
@@ -650,7 +650,7 @@ fn nodes_that_are_down_or_never_probed_get_nothing() {
 
 // A standby was promoted by mistake, and then rebuilt from the primary.
 #[test]
-fn the_hint_for_a_rebuilt_node_names_what_forgets_its_epoch() {
+fn hint_for_a_rebuilt_node_shows_the_command_that_clears_its_epoch() {
     let mut balancer = settled();
     probed(&mut balancer, 10, "b", primary("b", 2));
     probed(&mut balancer, 20, "b", secondary("b", 1));
@@ -668,7 +668,7 @@ fn the_hint_for_a_rebuilt_node_names_what_forgets_its_epoch() {
 
 // A node that rejects the monitoring account is not dead.
 #[test]
-fn a_primary_that_refuses_the_monitoring_account_stays_the_primary() {
+fn primary_that_rejects_the_monitoring_account_stays_primary() {
     use ProbeErrorKind::{Account, Authentication, Busy, Closed, Query, Rights, Saturated, Tls};
     for cause in [Saturated, Busy, Closed, Authentication, Account, Rights, Query, Tls] {
         let readers_left = if [Saturated, Busy, Closed].contains(&cause) { vec!["c"] } else { vec!["b", "c"] };
@@ -689,7 +689,7 @@ fn a_primary_that_refuses_the_monitoring_account_stays_the_primary() {
 
 // MariaDB and MySQL may have no epochs.
 #[test]
-fn a_primary_that_makes_every_probe_wait_yields_to_one_that_answers() {
+fn persistently_busy_primary_yields_to_a_responsive_one() {
     let mut balancer = settled();
     probed(&mut balancer, 10, "a", failed(ProbeErrorKind::Busy));
     probed(&mut balancer, 20, "b", primary("b", 1));
@@ -700,7 +700,7 @@ fn a_primary_that_makes_every_probe_wait_yields_to_one_that_answers() {
 }
 
 #[test]
-fn the_lag_of_a_replica_that_refuses_the_monitoring_account_is_unknown() {
+fn lag_is_unknown_if_a_replica_rejects_the_monitoring_account() {
     let mut balancer = settled();
     let position = Some(Position::bytes(2_000));
     for second in 1..=120 {
@@ -718,7 +718,7 @@ fn the_lag_of_a_replica_that_refuses_the_monitoring_account_is_unknown() {
 // An older monitoring connection still works while new ones are rejected. Its response is used, and the rejection is
 // reported.
 #[test]
-fn a_refusal_shows_beside_the_answer_of_an_older_connection() {
+fn connection_limit_is_reported_even_if_an_existing_connection_responds() {
     let mut balancer = settled();
     let refused = Some(ProbeError::new(ProbeErrorKind::Saturated, ""));
     let effects = probed(&mut balancer, 10, "b", Ok(ProbeAnswer { refused, ..answer("b", Role::Secondary, 1) }));
@@ -730,7 +730,7 @@ fn a_refusal_shows_beside_the_answer_of_an_older_connection() {
 // A node that was unreachable and now rejects the monitoring account keeps its old role, unless another node reports
 // that it is the primary.
 #[test]
-fn what_a_lost_node_was_counts_less_than_what_others_say() {
+fn last_known_role_of_a_lost_node_yields_to_a_responding_primary() {
     let mut balancer = settled();
     for ms in [10, 20, 30] {
         probed(&mut balancer, ms, "a", failed(ProbeErrorKind::Refused));
@@ -744,9 +744,9 @@ fn what_a_lost_node_was_counts_less_than_what_others_say() {
 }
 
 // PostgreSQL servers have no unique name, so a wrong address is detected by the server's identifier. DB-11, with
-// `the_primary_is_healthy_announces_writes_and_has_the_highest_epoch`.
+// `primary_must_be_healthy_writable_and_have_the_highest_epoch`.
 #[test]
-fn nodes_without_a_name_of_their_own_are_told_apart_by_their_servers() {
+fn unnamed_nodes_are_distinguished_by_server_id() {
     let nameless = |node: &str, role, server: &str| {
         let streams_as = (role == Role::Secondary).then(|| "15/main".to_owned());
         let replicas = vec![Replica::Name("15/main".to_owned())];
@@ -791,7 +791,7 @@ fn a_cascading_replica_gets_reads_while_its_chain_reaches_the_primary() {
 }
 
 #[test]
-fn what_the_monitoring_account_may_not_see_excludes_no_replica() {
+fn missing_monitoring_privileges_do_not_exclude_replicas() {
     let mut balancer = settled();
     let gaps = Gaps { streams: true, ..Gaps::default() };
     probed(&mut balancer, 0, "a", Ok(ProbeAnswer { replicas: vec![], gaps, ..answer("a", Role::Primary, 1) }));
@@ -906,7 +906,7 @@ proptest! {
     // A chosen primary is always healthy, announces the role, accepts writes, and no node has a higher epoch.
     // DB-22
     #[test]
-    fn the_chosen_primary_follows_the_rule(
+    fn chosen_primary_is_always_writable_and_has_the_highest_epoch(
         rounds in prop::collection::vec((some_outcome("a"), some_outcome("b"), some_outcome("c")), 1..6),
     ) {
         let mut balancer = balancer();

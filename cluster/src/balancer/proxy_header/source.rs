@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_networks_are_refused_with_their_text() {
+    fn invalid_networks_are_rejected_and_quoted_in_the_error() {
         for bad in ["", "localhost", "10.0.0.0/33", "10.0.0.0/-1", "10.0.0.0/", "::/129", "10.0.0.1/8/8", "010.0.0.0/8"]
         {
             assert_eq!(TrustedSources::parse([bad]).unwrap_err(), SourceError::Text(bad.to_owned()), "{bad:?}");

@@ -56,7 +56,7 @@ fn v4_block() -> Vec<u8> {
 }
 
 #[test]
-fn local_means_the_real_peer_and_its_address_block_is_skipped() {
+fn local_command_uses_the_peer_address_and_skips_the_address_block() {
     assert_eq!(outcome(&with_block(LOCAL, UNSPECIFIED, &[])), Ok(Some(Header::Local)));
     assert_eq!(outcome(&with_block(LOCAL, TCP_OVER_V4, &v4_block())), Ok(Some(Header::Local)));
     // The family and the content of the block do not matter then.
@@ -67,14 +67,14 @@ fn local_means_the_real_peer_and_its_address_block_is_skipped() {
 }
 
 #[test]
-fn an_unspecified_or_unix_client_is_the_real_peer() {
+fn unspecified_or_unix_family_uses_the_peer_address() {
     assert_eq!(outcome(&with_block(PROXY, UNSPECIFIED, &[])), Ok(Some(Header::Local)));
     assert_eq!(outcome(&with_block(PROXY, UNSPECIFIED, b"what it is, nobody says")), Ok(Some(Header::Local)));
     assert_eq!(outcome(&with_block(PROXY, UNIX_STREAM, &[7; PROXY_HEADER_UNIX_BYTES])), Ok(Some(Header::Local)));
 }
 
 #[test]
-fn extensions_are_read_and_a_wrong_checksum_is_refused() {
+fn parses_extensions_and_rejects_a_wrong_checksum() {
     let mut block = v4_block();
     block.extend([0x04, 0, 2, 0, 0, 0x02, 0, 4]);
     block.extend(b"host");
@@ -95,10 +95,10 @@ fn extensions_are_read_and_a_wrong_checksum_is_refused() {
     assert_eq!(crc32c(&[0; 32], &(0..0)), 0x8A91_36AA);
 }
 
-// DB-32, with `headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others`,
-// `a_link_takes_proxy_headers_from_trusted_machines_alone` and `bytes_and_ends_pass_in_both_directions_independently`.
+// DB-32, with `proxy_headers_are_required_from_trusted_addresses_and_not_parsed_from_others`,
+// `link_accepts_proxy_headers_only_from_trusted_hosts` and `data_and_eof_pass_in_both_directions_independently`.
 #[test]
-fn a_header_of_the_greatest_length_is_read() {
+fn parses_a_header_of_maximum_length() {
     let mut block = v4_block();
     let filling = usize::from(u16::MAX) - block.len() - 3;
     block.push(0x04);
@@ -111,7 +111,7 @@ fn a_header_of_the_greatest_length_is_read() {
 }
 
 #[test]
-fn unknown_values_are_refused_at_their_byte() {
+fn rejects_unknown_values_at_the_offending_byte() {
     for (bytes, refused, at) in [
         (header(0x22, TCP_OVER_V4, 12, &[]), ProxyHeaderError::Command(2), 13),
         (header(0x2f, TCP_OVER_V4, 12, &[]), ProxyHeaderError::Command(15), 13),
@@ -130,7 +130,7 @@ fn unknown_values_are_refused_at_their_byte() {
 }
 
 #[test]
-fn a_header_of_version_1_is_told_apart_from_none() {
+fn version_1_header_is_distinguished_from_a_missing_header() {
     let text = b"PROXY TCP4 203.0.113.9 10.0.0.1 51000 3306\r\n";
     assert_eq!(one_by_one(text), (Err(ProxyHeaderError::VersionOne), 6));
     assert_eq!(outcome(text), Err(ProxyHeaderError::VersionOne));
@@ -138,7 +138,7 @@ fn a_header_of_version_1_is_told_apart_from_none() {
 
 // A trusted address sends no header.
 #[test]
-fn bytes_that_are_no_header_are_refused_at_the_first_wrong_one() {
+fn rejects_non_header_input_at_the_first_wrong_byte() {
     for (bytes, at) in
         [(&b"\0\0\0\x08\x04\xd2\x16\x2f"[..], 1), (b"\x16\x03\x01", 1), (b"PROXIMA", 5), (b"\r\n\r\nGET", 5)]
     {
@@ -148,7 +148,7 @@ fn bytes_that_are_no_header_are_refused_at_the_first_wrong_one() {
 }
 
 #[test]
-fn reading_more_than_wanted_is_an_error() {
+fn feeding_bytes_past_the_header_is_an_error() {
     let mut bytes = client().encode();
     bytes.push(0x0a);
     assert_eq!(Parser::default().take(&bytes), Err(ProxyHeaderError::Extension));
@@ -175,7 +175,7 @@ fn address() -> impl Strategy<Value = SocketAddr> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_back(source in address(), destination in address(), follows: Vec<u8>) {
+    fn header_encoding_round_trips(source in address(), destination in address(), follows: Vec<u8>) {
         let header = Header::Proxied { source, destination };
         let mut bytes = header.encode();
         let length = bytes.len();
@@ -185,7 +185,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_it_panic(
+    fn arbitrary_input_never_panics(
         prefix in 0..=SIGNATURE.len(),
         command in prop_oneof![Just(LOCAL), Just(PROXY), any::<u8>()],
         family in prop_oneof![Just(0), Just(0x11), Just(0x21), Just(0x31), any::<u8>()],

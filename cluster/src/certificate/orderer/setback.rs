@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_error_of_an_authority_has_its_cause_and_only_refusals_count() {
+    fn ca_errors_map_to_causes_and_only_rejections_count() {
         for (kind, status, expected) in [
             ("connection", 400, (FailureCause::Validation, true)),
             ("rateLimited", 429, (FailureCause::RateLimit, true)),

@@ -126,7 +126,7 @@ fn after(last: &str) -> Orderer {
 }
 
 #[test]
-fn a_name_is_ordered_when_it_is_due() {
+fn certificate_is_ordered_when_due() {
     let waiting = vec![
         ("no work", 0, surveyed(1, Survey::default()), vec![]),
         ("the wall clock may jump", 0, due(100), vec![timer(60_000)]),
@@ -164,7 +164,7 @@ fn an_account_is_replaced_if_it_is_missing_outdated_or_rejected() {
 }
 
 #[test]
-fn a_refused_nonce_is_tried_eight_times_more() {
+fn bad_nonce_is_retried_eight_times() {
     let again =
         [("refused", 3, refused("badNonce"), vec![timer(500)]), ("repeated", 3, Event::Timer, vec![call(Task::Place)])];
     let mut rows: Vec<Row> = again.into_iter().cycle().take(16).collect();
@@ -174,7 +174,7 @@ fn a_refused_nonce_is_tried_eight_times_more() {
 }
 
 #[test]
-fn silent_nodes_hold_an_order_back_for_a_limited_time() {
+fn unresponsive_nodes_delay_an_order_for_a_limited_time() {
     let nobody = "no node that serves the name has confirmed the challenge";
     play(after("spreading"), vec![("nobody", 18, Event::Timer, gives_up(FailureCause::Cluster, nobody, true))]);
     let named = "edge did not confirm the challenge, and the name's DNS records may lead there; the authority reports \
@@ -187,7 +187,7 @@ fn silent_nodes_hold_an_order_back_for_a_limited_time() {
 }
 
 #[test]
-fn an_order_ends_at_its_deadline_or_by_an_operator() {
+fn order_aborts_at_its_deadline_or_when_certificates_are_disabled() {
     let late = gives_up(FailureCause::Authority, "the order did not end within 90 s", true);
     let paused = vec![Effect::Close, Effect::Log(Notice::NotRecorded(no_leader())), timer(5_000)];
     let rows = vec![
@@ -207,7 +207,7 @@ fn an_order_ends_at_its_deadline_or_by_an_operator() {
 }
 
 #[test]
-fn an_issued_certificate_waits_out_an_election() {
+fn storing_an_issued_certificate_is_retried_during_an_election() {
     let unstored = || failed(Setback::Cluster(no_leader()));
     let rows = vec![
         ("no leader", 89, unstored(), vec![timer(5_000)]),
@@ -219,7 +219,7 @@ fn an_issued_certificate_waits_out_an_election() {
 }
 
 #[test]
-fn an_order_that_nobody_runs_is_ended() {
+fn orphaned_order_is_recorded_as_failed() {
     let reason = "the control node that ran the order has stopped or was cut off".to_owned();
     let failure = OrderFailure { cause: FailureCause::Cluster, reason, is_counted: true, retry_after: Duration::ZERO };
     let abandons = || vec![call(Task::RecordFailure(failure.clone()))];

@@ -208,7 +208,7 @@ mod tests {
     use crate::command::Action;
 
     #[test]
-    fn stored_bytes_are_those_of_the_first_release() {
+    fn storage_encoding_matches_the_first_release() {
         let vote = VoteRecord { term: 300, node: NodeId(2), granted: true };
         assert_eq!(encode(&vote), [1, 251, 44, 1, 2, 1]);
         let place = LogPosition { term: 3, index: 9 };
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn sent_bytes_are_those_of_the_first_release() {
+    fn wire_encoding_matches_the_first_release() {
         let vote = VoteRecord { term: 1, node: NodeId(2), granted: true };
         let append = RaftRequest::Append { vote, previous: None, entries: vec![vec![9]], committed: None };
         assert_eq!(encode(&append), [1, 0, 1, 2, 1, 0, 1, 1, 9, 0]);

@@ -153,10 +153,10 @@ impl Fleet {
 }
 
 // A dead server gets one verdict with evidence, and is restored automatically. MH-23, with
-// `a_run_of_failures_is_a_claim_and_less_is_none`, `a_broken_pair_is_a_mark_that_lasts` and
+// `only_consecutive_probe_failures_count_as_a_miss`, `broken_path_between_two_nodes_causes_a_lasting_mark` and
 // `a_service_that_stops_is_unavailable_until_it_runs_again`.
 #[test]
-fn a_dead_server_is_hidden_and_returns() {
+fn dead_server_is_hidden_until_it_recovers() {
     let mut fleet = Fleet::new(6);
     assert_eq!(fleet.run(120, &|_, _| false, &[]), []);
     let dead = |from, server| from == 2 || server == 2;
@@ -186,7 +186,7 @@ fn servers_that_fail_together_leave_the_routes_together() {
 
 // MH-14, MH-18: a broken path between two nodes marks the unreached server but hides no server.
 #[test]
-fn a_broken_pair_is_a_mark_that_lasts() {
+fn broken_path_between_two_nodes_causes_a_lasting_mark() {
     let mut fleet = Fleet::new(4);
     fleet.run(300, &|from, server| from + server == 3, &[]);
     for (server, other) in [("s1", "do not reach it: n2"), ("s2", "do not reach it: n1")] {
@@ -208,7 +208,7 @@ fn a_broken_pair_is_a_mark_that_lasts() {
 
 // This holds both while it loses packets and while the losses are still in its recent history.
 #[test]
-fn a_prober_that_loses_most_of_its_probes_marks_nobody() {
+fn prober_that_loses_most_probes_marks_no_servers() {
     for (seed, percent) in (1..=8_u64).flat_map(|seed| [(seed, 80), (seed, 100)]) {
         let (mut fleet, random) = (Fleet::new(5), core::cell::Cell::new(seed));
         let is_lost = || {
@@ -225,7 +225,7 @@ fn a_prober_that_loses_most_of_its_probes_marks_nobody() {
 }
 
 #[test]
-fn one_lossy_path_is_a_mark_and_many_discard_their_prober() {
+fn one_lossy_path_marks_the_server_and_many_discard_the_prober() {
     for (lossy, marked, is_discarded) in [(&[2][..], 1, false), (&[2, 3, 4], 0, true)] {
         let mut fleet = Fleet::new(5);
         for round in 0..20 {
@@ -237,10 +237,10 @@ fn one_lossy_path_is_a_mark_and_many_discard_their_prober() {
 }
 
 // Of two zones with two servers each, one is cut off. The two probers that are left miss each other one way.
-// MH-27, with `servers_that_nobody_reaches_leave_the_address_records` and
+// MH-27, with `unreachable_servers_are_removed_from_address_records` and
 // `a_route_without_a_working_server_is_failing_in_the_smallest_cluster`.
 #[test]
-fn servers_that_nobody_reaches_are_known_as_such_without_a_verdict() {
+fn servers_that_no_prober_reaches_are_flagged_without_a_verdict() {
     let mut fleet = Fleet::new(4);
     let unreached = |fleet: &Fleet| fleet.records.servers.values().map(ServerRecord::is_unreached).collect::<Vec<_>>();
     fleet.run(120, &|_, server| server == 4, &[2, 3, 4]);
@@ -258,7 +258,7 @@ fn servers_that_nobody_reaches_are_known_as_such_without_a_verdict() {
 }
 
 #[test]
-fn each_address_of_a_server_is_judged_by_itself() {
+fn each_address_of_a_server_is_evaluated_separately() {
     let mut fleet = Fleet::new(6);
     let bad = |fleet: &Fleet| {
         let marks = fleet.records.servers.values().flat_map(|record| &record.mark);
@@ -305,7 +305,7 @@ fn a_server_whose_addresses_are_blocked_in_different_zones_is_unreachable() {
 }
 
 #[test]
-fn addresses_that_one_prober_invents_keep_no_server_hidden() {
+fn bogus_addresses_from_one_prober_do_not_keep_a_server_hidden() {
     for addresses in [0, 2] {
         let mut fleet = Fleet::new(6);
         fleet.addresses = addresses;
@@ -322,7 +322,7 @@ fn addresses_that_one_prober_invents_keep_no_server_hidden() {
 }
 
 #[test]
-fn of_all_faults_in_a_fleet_of_three_only_two_that_reach_each_other_hide_the_third() {
+fn three_node_fleet_hides_a_server_only_if_two_connected_probers_miss_it() {
     let paths = [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)];
     for pattern in 0..1 << paths.len() {
         let fails = |from, to| paths.iter().enumerate().any(|(bit, it)| *it == (from, to) && pattern >> bit & 1 == 1);
@@ -337,7 +337,7 @@ fn of_all_faults_in_a_fleet_of_three_only_two_that_reach_each_other_hide_the_thi
 
 // MH-25
 #[test]
-fn each_change_of_a_verdict_has_its_votes_and_those_that_were_discarded() {
+fn verdict_change_lists_counted_and_discarded_votes() {
     let mut fleet = Fleet::new(6);
     fleet.run(120, &|from, _| from == 6, &[]);
     fleet.run(120, &|from, server| from == 6 || server == 2, &[]);
@@ -351,7 +351,7 @@ fn each_change_of_a_verdict_has_its_votes_and_those_that_were_discarded() {
 
 // Each change of marks costs a log entry and a new snapshot for every node.
 #[test]
-fn paths_that_fail_now_and_then_do_not_fill_the_log() {
+fn flapping_paths_do_not_flood_the_log() {
     let mut fleet = Fleet::new(12);
     fleet.run(120, &|_, _| false, &[]);
     let before = fleet.entries;
@@ -366,7 +366,7 @@ fn paths_that_fail_now_and_then_do_not_fill_the_log() {
 
 // Neither a new leader nor a lack of reports changes a verdict.
 #[test]
-fn a_new_leader_decides_nothing_before_it_has_heard_enough() {
+fn new_leader_changes_no_verdict_until_it_has_enough_reports() {
     let mut fleet = Fleet::new(6);
     let dead = |from, server| from == 2 || server == 2;
     fleet.run(200, &dead, &[2]);
@@ -380,7 +380,7 @@ fn a_new_leader_decides_nothing_before_it_has_heard_enough() {
 }
 
 #[test]
-fn nobody_speaks_about_servers_that_it_does_not_watch() {
+fn ignores_reports_about_servers_that_the_sender_does_not_probe() {
     let mut fleet = Fleet::new(6);
     let report = |server: &str| {
         let last = Ok(ProbeFigures::default());

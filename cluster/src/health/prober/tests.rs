@@ -67,7 +67,7 @@ fn probes_are_jittered_and_come_sooner_after_a_failure() {
 }
 
 #[test]
-fn a_prober_that_was_stopped_says_that_it_is_late() {
+fn paused_prober_reports_that_it_is_late() {
     let mut prober = Prober::new(1);
     on(&mut prober, 0, Event::View { view: view(&[("fra", target(1, false))]) });
     let timer = || Event::ProbeTimer { server: name("fra"), timer: 1 };
@@ -98,7 +98,7 @@ fn a_node_reports_its_own_service_down_only_once_it_was_up() {
 }
 
 #[test]
-fn an_answer_before_the_start_counts_for_the_same_check() {
+fn success_before_a_restart_counts_only_for_the_same_check() {
     let elsewhere = Target { address: "fra:80".into(), ..target(2, true) };
     for (now, end_ms, expected) in
         [(target(2, true), 300_000, Some(false)), (target(1, true), 10_000, None), (elsewhere, 300_000, None)]
@@ -111,7 +111,7 @@ fn an_answer_before_the_start_counts_for_the_same_check() {
 }
 
 #[test]
-fn a_changed_server_is_a_new_one() {
+fn changing_a_server_resets_its_probe_state() {
     let mut prober = Prober::new(1);
     on(&mut prober, 0, Event::View { view: view(&[("ams", target(1, false)), ("fra", target(1, false))]) });
     let effects =
@@ -125,7 +125,7 @@ fn a_changed_server_is_a_new_one() {
 }
 
 #[test]
-fn a_front_counts_once_it_has_answered_and_only_by_its_own_failures() {
+fn front_is_down_only_after_a_success_and_only_for_its_own_failures() {
     let failed = |step, detail: &str| Some(Err(ProbeError { step, detail: detail.to_owned() }));
     let refused = failed(ProbeStep::Connect, "connection refused");
     for (first, then, is_healthy) in [

@@ -79,7 +79,7 @@ impl Leader {
 }
 
 #[test]
-fn a_relay_is_as_bad_as_half_of_the_balancers_find_it() {
+fn relay_health_is_the_worst_state_that_half_of_the_balancers_report() {
     for (reports, expected, why) in [
         ("xuu", "xuu", "the only one"),
         ("xuu uuu", "xuu", "half"),
@@ -97,7 +97,7 @@ fn a_relay_is_as_bad_as_half_of_the_balancers_find_it() {
 }
 
 #[test]
-fn a_local_loss_is_published_at_once_and_other_words_are_not() {
+fn local_loss_is_published_immediately_but_a_changed_reason_is_not() {
     let mut leader = Leader::new(table(3));
     assert!(leader.round("uux uux uux") && leader.round("uux xux uux"));
     assert_eq!(leader.findings().lost_by, [(name("a"), [balancer(2)].into())].into());
@@ -110,7 +110,7 @@ fn a_local_loss_is_published_at_once_and_other_words_are_not() {
 }
 
 #[test]
-fn it_confirms_four_times_within_the_maximum_age_and_only_what_was_reported() {
+fn confirms_four_times_per_max_age_and_only_reported_state() {
     let mut leader = Leader::new(table(3));
     assert_eq!((0..120).filter(|_| leader.round("uuu uuu uuu")).count(), 4);
     assert_eq!(leader.cluster.version(), Version(1));
@@ -120,7 +120,7 @@ fn it_confirms_four_times_within_the_maximum_age_and_only_what_was_reported() {
 
 // Two balancers stop reporting, and then `a` dies. Their last reports still outvote the third balancer.
 #[test]
-fn health_is_as_old_as_the_reports_that_decide_it() {
+fn confirmation_uses_the_time_of_the_reports_that_determined_health() {
     let mut leader = Leader::new(table(3));
     leader.round("uuu uuu uuu");
     leader.now_ms = 14_000;
@@ -130,7 +130,7 @@ fn health_is_as_old_as_the_reports_that_decide_it() {
 }
 
 #[test]
-fn a_balancer_that_has_rebooted_is_confirmed_at_once() {
+fn rebooted_balancer_is_confirmed_immediately() {
     let mut leader = Leader::new(table(3));
     leader.round("uuu uuu uuu");
     leader.hear(3, BalancerReport { made: Timestamp { boot: 2, at: time(900) }, ..leader.report("uuu") });
@@ -139,7 +139,7 @@ fn a_balancer_that_has_rebooted_is_confirmed_at_once() {
 }
 
 #[test]
-fn reports_of_strangers_and_overtaken_ones_are_dropped() {
+fn drops_outdated_reports_and_reports_from_unknown_balancers() {
     let mut leader = Leader { now_ms: 1_000, ..Leader::new(table(3)) };
     leader.hear(1, leader.report("uuu"));
     let before = leader.agent.clone();
@@ -150,7 +150,7 @@ fn reports_of_strangers_and_overtaken_ones_are_dropped() {
 
 // CA-1, CA-8
 #[test]
-fn a_new_leader_goes_on_from_the_log_and_waits_for_more_than_one_report() {
+fn new_leader_resumes_from_the_log_and_waits_for_more_than_one_report() {
     let mut leader = Leader::new(table(3));
     leader.round("xuu xuu xuu");
     leader.on(Event::LeadershipChanged(None));
@@ -183,7 +183,7 @@ fn a_flapping_balancer_causes_few_confirmations() {
 
 // Redirected clients are sent to a dead relay until the agent reports that it is down.
 #[test]
-fn a_flapping_balancer_does_not_delay_the_news_of_a_dead_relay() {
+fn flapping_balancer_does_not_delay_publishing_a_dead_relay() {
     let mut leader = Leader::new(table(3));
     for reports in FLAPPING.repeat(16) {
         leader.round(reports);
@@ -215,7 +215,7 @@ fn a_full_relay_sheds_namespaces_for_as_long_as_they_are_in_use() {
 proptest! {
     // The hostile balancer may even name relays that are not in the table.
     #[test]
-    fn one_hostile_balancer_of_three_changes_no_health(truth in "[urg][urgx]{2}", lie in "[urgx-]{5}") {
+    fn one_malicious_balancer_of_three_cannot_change_health(truth in "[urg][urgx]{2}", lie in "[urgx-]{5}") {
         let mut leader = Leader::new(table(3));
         let reports = format!("{lie} {truth} {truth}");
         prop_assert!(leader.round(&reports));
@@ -224,7 +224,7 @@ proptest! {
 
     // A relay stays above its limit only if its namespaces fit nowhere else.
     #[test]
-    fn loads_come_to_rest_within_their_bound(sizes in vec(prop_oneof![20 => 1..500_u32, 1 => Just(u32::MAX)], 1..16)) {
+    fn loads_converge_within_their_bound(sizes in vec(prop_oneof![20 => 1..500_u32, 1 => Just(u32::MAX)], 1..16)) {
         let (mut leader, loads) = (Leader::new(table(3)), crowded(&sizes));
         let [_, rest, later] = [(); 3].map(|()| leader.carry(&loads));
         prop_assert_eq!(&rest, &later);
@@ -241,7 +241,7 @@ proptest! {
 }
 
 #[test]
-fn a_forged_report_from_the_future_does_not_outlast_true_ones() {
+fn forged_future_report_does_not_block_later_real_reports() {
     let mut leader = Leader::new(table(3));
     leader.hear(1, BalancerReport { made: timestamp(3_600_000), ..leader.report("uuu") });
     leader.now_ms += 5_000;

@@ -66,7 +66,7 @@ impl Balancer {
 // CA-5 takes five tests: new requests (here); open ones; real viewers; the default beside the measured time; a database
 // balancer, which has no such limit.
 #[test]
-fn new_requests_are_refused_past_the_maximum_age() {
+fn rejects_new_requests_past_the_maximum_age() {
     let stale = |age| Err(Unplaced::Stale { version: Version(7), age, limit: Duration::from_secs(30) });
     for (source, confirmed, now_ms, expected) in [
         (AGENT, Some(timestamp(0)), 30_000, Ok(name("c"))),
@@ -83,7 +83,7 @@ fn new_requests_are_refused_past_the_maximum_age() {
 
 // CA-5
 #[test]
-fn past_it_an_open_request_moves_only_if_it_must_and_to_a_live_session() {
+fn stale_table_moves_open_requests_only_if_required_and_to_a_live_session() {
     for (local, current, fresh, stale) in [
         ("uuu", "b", "c", "stays"),
         ("uux", "c", "a", "a"),
@@ -116,7 +116,7 @@ fn versions_and_losses_are_reported_and_a_confirmation_resets_only_the_age() {
 
 // CA-11
 #[test]
-fn a_loss_is_cleared_by_a_session_that_lasts_or_by_another_server() {
+fn loss_is_cleared_by_a_stable_session_or_a_new_relay_address() {
     let mut balancer = Balancer::new(AGENT, view(""), "uux");
     assert!(balancer.observe("uuu").contains(&Effect::ReturnAt(time(5_000))));
     for (now_ms, local, relay) in [(4_000, "uux", "a"), (4_500, "uuu", "a"), (9_499, "uuu", "a"), (9_500, "", "c")] {
@@ -152,7 +152,7 @@ fn a_balancer_that_has_missed_the_goaway_follows_the_agreed_successor() {
 }
 
 #[test]
-fn a_budget_is_renewed_with_its_window() {
+fn budget_resets_with_each_window() {
     let mut budget = Budget::default();
     let taken = [0, 1, 400, 1_000].map(|ms| budget.take(time(ms), 2, Duration::from_secs(1)));
     assert_eq!(taken, [Ok(()), Ok(()), Err(Duration::from_millis(600)), Ok(())]);
@@ -161,7 +161,7 @@ fn a_budget_is_renewed_with_its_window() {
 proptest! {
     // CA-11: the table's order of preference is unchanged.
     #[test]
-    fn the_local_view_only_takes_relays_away(agreed in "[ux]{3}", local in "[ux-]{3}") {
+    fn local_view_can_only_exclude_relays(agreed in "[ux]{3}", local in "[ux-]{3}") {
         let is_left = |index: &usize| agreed.as_bytes()[*index] != b'x' && local.as_bytes()[*index] != b'x';
         let expected = [2, 0, 1].into_iter().find(is_left).and_then(|index| relays().nth(index));
         prop_assert_eq!(Balancer::new(AGENT, view(&agreed), &local).place().ok(), expected);
@@ -187,7 +187,7 @@ fn a_confirmation_from_the_future_never_becomes_fresh() {
 }
 
 #[test]
-fn the_standby_is_the_next_relay_unless_that_drains() {
+fn standby_is_the_next_relay_unless_it_is_draining() {
     for (states, next) in [("uuu", Some("a")), ("xuu", Some("b")), ("gxu", None)] {
         let routing = Balancer::new(AGENT, view(""), states).routing;
         assert_eq!(routing.standby(&namespace(FINAL), &name("c")), next.map(name), "{states}");

@@ -59,7 +59,7 @@ proptest! {
 }
 
 #[test]
-fn the_new_relay_repeats_only_what_the_old_one_breaks_off() {
+fn new_relay_resends_only_subgroups_that_the_old_one_left_incomplete() {
     let [first, next] = [5, 6].map(|group| Subgroup { group, id: 0 });
     for (is_complete, verdict) in [(true, Verdict::Discard), (false, Verdict::Forward)] {
         let mut handover = Handover::default();

@@ -11,7 +11,7 @@ fn placed(table: &Table, findings: &Findings, text: &str) -> String {
 
 // Balancers of different releases must agree, so these values must never change.
 #[test]
-fn the_hash_keeps_its_values() {
+fn hash_order_is_stable() {
     let orders = [("", "bgcdheaf"), ("live", "bcfhagde"), (FINAL, "hcdfeagb"), ("a%2Fb/%FF", "dfehacbg")];
     for (key, order) in orders {
         assert_eq!(hash_order(&table(8), &namespace(key)).into_iter().map(Name::as_str).collect::<String>(), order);
@@ -35,7 +35,7 @@ fn namespaces_spread_evenly() {
 proptest! {
     // CA-10: they move to the same relays as when that relay is down.
     #[test]
-    fn removing_a_relay_moves_only_its_own(key in "[a-z]{1,8}/[0-9]{1,4}", states in "u{0,4}xu{1,4}") {
+    fn removing_a_relay_moves_only_its_own_namespaces(key in "[a-z]{1,8}/[0-9]{1,4}", states in "u{0,4}xu{1,4}") {
         let (whole, down, key) = (table(states.len()), findings(&states), namespace(&key));
         let mut rest = whole.clone();
         rest.relays.retain(|relay, _| !down.health.contains_key(relay));
@@ -47,7 +47,7 @@ proptest! {
 
 // CA-10
 #[test]
-fn a_pin_precedes_the_longest_prefix_the_load_and_the_hash() {
+fn placement_precedence_is_pin_then_longest_prefix_then_load_then_hash() {
     let mut table = table(3);
     table.pins = [(namespace("tv/one/hd"), name("c"))].into();
     table.prefix_pins = [(namespace("tv"), name("a")), (namespace("tv/one"), name("b"))].into();
@@ -80,7 +80,7 @@ fn a_prefix_is_split_if_namespaces_below_it_are_elsewhere() {
 }
 
 #[test]
-fn only_the_best_relays_get_namespaces() {
+fn only_the_healthiest_relays_get_namespaces() {
     for (states, relay) in [("uuu", "c"), ("uur", "a"), ("grx", "b"), ("gxx", "a"), ("ggg", "c"), ("xxx", "")] {
         assert_eq!(placed(&table(3), &findings(states), FINAL).split(':').next(), Some(relay), "{states}");
     }

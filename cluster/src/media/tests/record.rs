@@ -23,7 +23,7 @@ impl Cluster {
 
 // CA-1 takes three tests: the content (here); only the leader; the signature.
 #[test]
-fn a_balancer_sees_table_and_health_and_other_nodes_nothing() {
+fn only_balancers_see_the_table_and_health() {
     let mut cluster = Cluster::new(table(3));
     cluster.confirm(Version(1), findings("uxu"));
     let view = |node| Media::view(&cluster.records, NodeId(node), &cluster.state).balancer;
@@ -35,7 +35,7 @@ fn a_balancer_sees_table_and_health_and_other_nodes_nothing() {
 }
 
 #[test]
-fn what_is_invalid_or_overtaken_changes_nothing() {
+fn invalid_or_outdated_updates_change_nothing() {
     let mut cluster = Cluster::new(table(3));
     for (result, code) in [
         (cluster.publish(table(0)), code::BALANCER_INVALID),
@@ -53,7 +53,7 @@ fn what_is_invalid_or_overtaken_changes_nothing() {
 
 // `a` is the same server in both tables, `b` is a different server, and `d` is removed.
 #[test]
-fn going_back_is_a_new_audited_version_that_revives_no_relay() {
+fn rollback_creates_an_audited_version_and_keeps_dead_relays_down() {
     let (mut cluster, mut second) = (Cluster::new(table(3)), table(4));
     spec(&mut second, "b").address = "other.example:443".into();
     cluster.publish(second).unwrap();
@@ -76,7 +76,7 @@ fn equal_content_resets_only_the_age() {
 }
 
 #[test]
-fn the_history_is_bounded_and_findings_push_out_no_table() {
+fn history_is_bounded_and_findings_do_not_evict_tables() {
     let mut cluster = Cluster::new(table(1));
     for count in 2..=TABLES_KEPT {
         cluster.publish(table(count)).unwrap();

@@ -6,7 +6,7 @@ use super::*;
 use crate::media::limits::{BALANCERS_MAX, FIELDS_MAX, NAMESPACE_BYTES_MAX, PINS_MAX};
 
 #[test]
-fn a_namespace_has_one_spelling() {
+fn namespaces_are_normalized_and_validated() {
     for (text, spelled) in [("", ""), ("live/", "live"), ("%6cive/a%2fb", "live/a%2Fb"), ("ü \n", "%C3%BC%20%0A")] {
         assert_eq!(namespace(text).as_str(), spelled);
     }
@@ -18,7 +18,7 @@ fn a_namespace_has_one_spelling() {
 
 proptest! {
     #[test]
-    fn any_fields_survive_their_text(fields in vec(vec(any::<u8>(), 1..20), 0..5), kept in 0..6_usize) {
+    fn namespace_fields_round_trip_through_text(fields in vec(vec(any::<u8>(), 1..20), 0..5), kept in 0..6_usize) {
         let whole = Namespace::from_fields(&fields).unwrap();
         prop_assert!(whole.as_str().bytes().all(|byte| byte.is_ascii_graphic()));
         prop_assert_eq!(&namespace(whole.as_str()), &whole);
@@ -27,7 +27,7 @@ proptest! {
     }
 
     #[test]
-    fn a_prefix_is_of_whole_fields(whole in vec("[a/]{1,2}", 0..4), prefix in vec("[a/]{1,2}", 0..3)) {
+    fn prefix_matches_only_complete_fields(whole in vec("[a/]{1,2}", 0..4), prefix in vec("[a/]{1,2}", 0..3)) {
         let of = |fields: &[String]| Namespace::from_fields(fields).unwrap();
         prop_assert_eq!(of(&whole).starts_with(&of(&prefix)), whole.starts_with(&prefix));
     }

@@ -43,7 +43,7 @@ mod tests {
     use crate::refusal::code::{Code, ENTRY_OLD, NO_LEADER, OTHER};
 
     #[test]
-    fn every_code_that_is_sent_is_known_to_whoever_receives_it() {
+    fn every_code_round_trips_through_text() {
         for code in Code::ALL {
             assert_eq!(Code::from_word(code.as_str()), *code);
             assert!(code.as_str().bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_'));
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_release_does_not_know_is_other() {
+    fn unknown_codes_parse_as_other() {
         let codes = ["ENTRY_OLD", "entry_old", "X"].map(Code::from_word);
         assert_eq!(codes, [ENTRY_OLD, OTHER, OTHER]);
     }

@@ -118,7 +118,7 @@ impl Pair {
 }
 
 #[test]
-fn a_nearer_relay_gets_the_flows_once_that_has_been_stable_for_30_s_and_it_was_probed() {
+fn flows_move_to_a_closer_relay_after_30_s_of_stability_and_a_probe() {
     let mut pair = Pair::new(&[20, 40], 1);
     assert_eq!(pair.assignment.next_due(pair.now), None, "a pair at rest needs no timer");
     for _ in 0..5 {
@@ -139,7 +139,7 @@ fn a_nearer_relay_gets_the_flows_once_that_has_been_stable_for_30_s_and_it_was_p
 }
 
 #[test]
-fn a_changed_spread_rebalances_and_an_update_pauses_that_but_no_repair() {
+fn update_pauses_rebalancing_after_a_spread_change_but_not_repair() {
     let mut pair = Pair::new(&[10, 10, 10], 2);
     pair.move_to(NodeId(2), MoveReason::Assigned);
     (pair.spread, pair.is_paused) = (1, true);
@@ -154,7 +154,7 @@ fn a_changed_spread_rebalances_and_an_update_pauses_that_but_no_repair() {
 }
 
 #[test]
-fn a_relay_that_has_died_waits_30_s_and_twice_as_long_after_each_death() {
+fn failed_relay_backs_off_for_30_s_doubling_after_each_failure() {
     // Covers both the nearest relay and a relay that would only fill a free slot.
     for (round_trips_ms, spread) in [([10, 40], 1), ([10, 10], 2)] {
         let mut pair = Pair::new(&round_trips_ms, spread);
@@ -173,7 +173,7 @@ fn a_relay_that_has_died_waits_30_s_and_twice_as_long_after_each_death() {
 }
 
 #[test]
-fn an_orderly_restart_a_drain_and_the_absence_of_the_peer_are_no_deaths() {
+fn clean_restart_drain_and_absent_peer_do_not_count_as_relay_failures() {
     for absence in [Absence::Stopped, Absence::Excused] {
         let mut pair = Pair::new(&[10, 10], 2);
         pair.absence = absence;
@@ -191,7 +191,7 @@ fn an_orderly_restart_a_drain_and_the_absence_of_the_peer_are_no_deaths() {
 }
 
 #[test]
-fn a_restart_keeps_the_wait_and_its_doubling_and_a_wrong_clock_does_not_lengthen_it() {
+fn backoff_survives_a_restart_and_is_not_extended_by_a_wrong_clock() {
     for (clock_error, wait) in [(Duration::ZERO, 50), (Duration::from_hours(24), 60)] {
         let mut pair = Pair::new(&[10, 40], 1);
         for _ in 0..2 {
@@ -219,7 +219,7 @@ fn a_relay_on_probation_is_assigned_when_no_other_is_left() {
 }
 
 #[test]
-fn a_transient_condition_defers_a_move_for_30_s_doubling_to_5_min_and_is_no_failure() {
+fn transient_error_defers_a_move_with_backoff_and_is_not_a_failure() {
     let mut pair = Pair::new(&[20, 40], 1);
     pair.probe = ProbeResult::Transient;
     pair.set(2, 10_000);
@@ -233,7 +233,7 @@ fn a_transient_condition_defers_a_move_for_30_s_doubling_to_5_min_and_is_no_fail
 }
 
 #[test]
-fn a_failed_move_is_retried_after_5_min_or_at_once_by_an_operator() {
+fn failed_move_is_retried_after_5_min_or_immediately_on_request() {
     let mut pair = Pair::new(&[20, 40], 1);
     pair.probe = ProbeResult::Failed;
     pair.set(2, 10_000);
@@ -246,7 +246,7 @@ fn a_failed_move_is_retried_after_5_min_or_at_once_by_an_operator() {
 }
 
 #[test]
-fn a_relay_off_the_control_nodes_is_assigned_once_it_is_reachable_however_far() {
+fn non_control_relay_is_assigned_once_reachable_regardless_of_latency() {
     let mut pair = Pair::new(&[10, 10], 2);
     (pair.path(1).is_local, pair.path(2).is_local) = (true, true);
     pair.run(60);
@@ -260,7 +260,7 @@ fn a_relay_off_the_control_nodes_is_assigned_once_it_is_reachable_however_far() 
 
 // After a node starts, its first flows open before any relay is assigned.
 #[test]
-fn flows_that_began_on_a_control_node_follow_the_first_assignment_off_it() {
+fn flows_started_on_a_control_node_move_to_the_first_assigned_relay() {
     for (spread, reason, ends_on) in
         [(1, MoveReason::First, 2), (2, MoveReason::First, 1), (1, MoveReason::Assigned, 1)]
     {
@@ -275,7 +275,7 @@ fn flows_that_began_on_a_control_node_follow_the_first_assignment_off_it() {
 }
 
 #[test]
-fn flows_that_fail_over_between_control_nodes_do_not_go_on_to_a_far_backup() {
+fn failover_between_control_nodes_does_not_move_flows_on_to_a_distant_backup() {
     let mut pair = Pair::new(&[10, 11, 80], 2);
     (pair.path(1).is_local, pair.path(2).is_local) = (true, true);
     pair.run(60);
@@ -285,7 +285,7 @@ fn flows_that_fail_over_between_control_nodes_do_not_go_on_to_a_far_backup() {
 }
 
 #[test]
-fn open_flows_stay_on_a_relay_that_refuses_new_ones() {
+fn open_flows_stay_on_a_relay_that_rejects_new_ones() {
     let mut pair = Pair::new(&[10, 11], 1);
     pair.path(1).away = Some(RelayExclusion::Refuses);
     assert_eq!(pair.until_assigned(2), 3);
@@ -297,7 +297,7 @@ fn open_flows_stay_on_a_relay_that_refuses_new_ones() {
 
 // Another relay's latency drops step by step, while some probes through the current relay are lost.
 #[test]
-fn nearer_means_30_percent_and_5_ms_and_missing_samples_move_nothing() {
+fn move_needs_a_30_percent_and_5_ms_gain_and_ignores_missing_samples() {
     let mut pair = Pair::new(&[20, 40], 1);
     pair.set(2, 18_000);
     for _ in 0..360 {

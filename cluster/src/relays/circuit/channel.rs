@@ -366,7 +366,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_probe_gets_the_time_that_the_last_one_and_data_take_and_no_more_than_a_bound() {
+    fn probe_timeout_scales_with_probe_and_data_round_trips_up_to_a_limit() {
         let ms = Duration::from_millis;
         let at = |ms: u64| MonotonicTime(ms * 1_000_000);
         for (last_ms, data_ms, overdue_ms) in [(1, 0, 100), (200, 0, 600), (1, 300, 900), (2_500, 0, 3_000)] {

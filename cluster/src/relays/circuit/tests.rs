@@ -354,7 +354,7 @@ impl World {
 }
 
 #[test]
-fn a_killed_relay_stalls_for_50_ms_and_both_ends_follow() {
+fn killed_relay_stalls_traffic_briefly_and_both_ends_fail_over() {
     for delay in [0, 1, 5] {
         let mut world = World::new(&[(7, delay), (8, delay), (9, delay)]);
         world.ends[A].sends = true;
@@ -371,7 +371,7 @@ fn a_killed_relay_stalls_for_50_ms_and_both_ends_follow() {
 }
 
 #[test]
-fn a_spare_relay_that_refuses_connections_is_taken_only_if_it_answers_again() {
+fn spare_relay_reported_down_is_used_only_if_it_responds_again() {
     for (is_dead, next) in [(true, 9), (false, 8)] {
         let mut world = World::new(&[(7, 1), (8, 2), (9, 3)]);
         // Both relays die between two rounds of probes.
@@ -388,7 +388,7 @@ fn a_spare_relay_that_refuses_connections_is_taken_only_if_it_answers_again() {
 // Packet loss and jitter must not move a circuit, idle or busy. The test runs for an hour with 1% loss on each of the
 // two hops in each direction, and a round-trip time between 8 and 24 ms.
 #[test]
-fn loss_and_jitter_move_nothing() {
+fn packet_loss_and_jitter_cause_no_failover() {
     for (seed, pauses) in
         [(1, [Some(10), Some(35)]), (2, [Some(250), None]), (3, [None, None]), (4, [Some(1), Some(1)])]
     {
@@ -413,7 +413,7 @@ fn loss_and_jitter_move_nothing() {
 // One end loses its network for a while. It cannot tell that apart from a relay failure, so it must not move the
 // circuit.
 #[test]
-fn an_end_without_network_blames_no_relay() {
+fn brief_local_network_outage_causes_no_failover() {
     let mut world = World::new(&[(7, 1), (8, 1), (9, 1)]);
     world.ends[A].sends = true;
     world.ends[B].sends = true;
@@ -432,7 +432,7 @@ fn an_end_without_network_blames_no_relay() {
 }
 
 #[test]
-fn a_dead_relay_is_left_hardly_later_on_lossy_paths_than_on_clean_ones() {
+fn failover_is_almost_as_fast_on_lossy_paths_as_on_clean_ones() {
     for (delay_us, lost_per_thousand, most_ms) in [(250, 0, 60), (10_000, 0, 85), (250, 10, 75), (10_000, 10, 115)] {
         let mut stalls = Vec::new();
         for seed in 0..40 {
@@ -458,7 +458,7 @@ fn a_dead_relay_is_left_hardly_later_on_lossy_paths_than_on_clean_ones() {
 }
 
 #[test]
-fn a_long_path_waits_three_round_trips() {
+fn high_latency_path_waits_three_round_trips_before_failover() {
     let mut world = World::new(&[(7, 20), (8, 20)]);
     world.ends[A].sends = true;
     world.run(ms(2_000));
@@ -473,7 +473,7 @@ fn a_long_path_waits_three_round_trips() {
 }
 
 #[test]
-fn a_silence_of_one_direction_is_noticed_whichever_end_sends() {
+fn one_way_packet_loss_is_detected_whichever_end_sends() {
     // The path through the relay drops all packets of one direction, without a reset.
     for direction in [A, B] {
         for sends in [[true, false], [false, true], [true, true]] {
@@ -506,7 +506,7 @@ fn an_idle_circuit_leaves_a_dead_relay_before_it_is_needed() {
 
 // An end that had nothing to send must not report a stall that lasts until its next keepalive.
 #[test]
-fn an_end_that_only_seems_to_wait_reports_no_stall() {
+fn end_that_miscounts_data_in_flight_reports_no_stall() {
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.run(ms(2_000));
     world.ends[A].miscounts = true;
@@ -519,7 +519,7 @@ fn an_end_that_only_seems_to_wait_reports_no_stall() {
 }
 
 #[test]
-fn a_relay_that_died_is_no_candidate_until_a_probe_came_back_after_it() {
+fn failed_relay_is_not_a_candidate_until_a_later_probe_succeeds() {
     // The relays are killed in turn. The first must not be chosen again without a successful probe.
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.ends[A].sends = true;
@@ -543,7 +543,7 @@ fn a_relay_that_died_is_no_candidate_until_a_probe_came_back_after_it() {
 }
 
 #[test]
-fn the_own_relay_that_returns_is_used_again_without_a_move() {
+fn current_relay_is_reused_without_a_move_when_it_recovers() {
     let mut world = World::new(&[(7, 1)]);
     world.ends[A].sends = true;
     world.run(ms(2_000));
@@ -571,7 +571,7 @@ fn another_failure_domain_is_preferred() {
 }
 
 #[test]
-fn a_lost_session_moves_at_once() {
+fn lost_session_fails_over_immediately() {
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.run(ms(2_000));
     world.event(A, Event::SessionLost { relay: NodeId(7) });
@@ -582,7 +582,7 @@ fn a_lost_session_moves_at_once() {
 }
 
 #[test]
-fn a_draining_relay_is_left_and_is_a_last_resort() {
+fn circuit_leaves_a_draining_relay_but_uses_it_as_a_last_resort() {
     let mut world = World::new(&[(7, 1), (8, 5)]);
     world.ends[A].sends = true;
     world.run(ms(2_000));
@@ -597,7 +597,7 @@ fn a_draining_relay_is_left_and_is_a_last_resort() {
 }
 
 #[test]
-fn a_faster_path_waits_out_the_difference_of_the_paths() {
+fn move_to_a_faster_path_holds_data_for_the_latency_difference() {
     let mut world = World::new(&[(7, 20), (8, 5)]);
     world.run(ms(3_000));
     world.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
@@ -636,7 +636,7 @@ fn at_rest(relays: &[(u64, u64)]) -> World {
 }
 
 #[test]
-fn a_circuit_at_rest_sends_nothing_and_needs_no_tick() {
+fn idle_circuit_sends_nothing_and_needs_no_tick() {
     let mut world = at_rest(&[(7, 1), (8, 1), (9, 1)]);
     world.run(Duration::from_mins(1));
     for end in &world.ends {
@@ -646,7 +646,7 @@ fn a_circuit_at_rest_sends_nothing_and_needs_no_tick() {
 }
 
 #[test]
-fn one_message_costs_each_end_one_round_of_bare_probes() {
+fn one_message_triggers_one_round_of_unpadded_probes_per_end() {
     let mut world = at_rest(&[(7, 1), (8, 1)]);
     world.talk(A, Duration::from_hours(1));
     world.run(Duration::from_mins(1));
@@ -656,7 +656,7 @@ fn one_message_costs_each_end_one_round_of_bare_probes() {
 }
 
 #[test]
-fn at_rest_only_a_relay_in_doubt_is_probed_until_it_answers() {
+fn idle_circuit_probes_only_a_suspect_relay_until_it_responds() {
     let mut world = at_rest(&[(7, 1), (8, 1)]);
     world.kill(8);
     world.event(A, Event::RelayInDoubt { relay: NodeId(8) });
@@ -670,7 +670,7 @@ fn at_rest_only_a_relay_in_doubt_is_probed_until_it_answers() {
 }
 
 #[test]
-fn a_relay_that_is_too_small_or_forwards_nothing_is_probed_less_and_less() {
+fn probes_back_off_for_a_dead_or_low_mtu_relay() {
     for (bytes, is_dead) in [(PATH_PROBE_SMALL_BYTES, false), (u32::MAX, true)] {
         let mut world = World::new(&[(7, 1), (8, 1)]);
         (world.relay(8).bytes, world.relay(8).dead) = (bytes, [is_dead; 2]);
@@ -686,7 +686,7 @@ fn a_relay_that_is_too_small_or_forwards_nothing_is_probed_less_and_less() {
 }
 
 #[test]
-fn a_circuit_at_rest_measures_its_relays_again_when_a_session_has_changed() {
+fn idle_circuit_remeasures_relays_when_the_round_trip_changes() {
     let mut world = at_rest(&[(7, 1), (8, 2)]);
     world.relay(7).delay = [ms(20); 2];
     world.event(A, Event::RoundTripChanged);
@@ -706,7 +706,7 @@ fn an_old_acknowledgement_does_not_revive_a_lost_relay() {
 
 // With an even number of relays, each relay's probes have either only even or only odd sequence numbers.
 #[test]
-fn either_of_two_relays_is_found_too_small() {
+fn detects_a_low_mtu_on_either_of_two_relays() {
     for (place, relay) in [(0, 7), (1, 8)] {
         let mut world = World::new(&[(7, 1), (8, 1)]);
         world.relay(relay).bytes = PATH_PROBE_SMALL_BYTES;
@@ -721,7 +721,7 @@ fn either_of_two_relays_is_found_too_small() {
 }
 
 #[test]
-fn a_relay_too_small_for_the_packets_is_a_last_resort() {
+fn low_mtu_relay_is_a_last_resort() {
     let mut world = World::new(&[(7, 1), (8, 1), (9, 5)]);
     world.relay(8).bytes = PATH_PROBE_SMALL_BYTES;
     world.ends[A].sends = true;
@@ -740,7 +740,7 @@ fn a_relay_too_small_for_the_packets_is_a_last_resort() {
 }
 
 #[test]
-fn an_end_that_was_suspended_blames_no_relay() {
+fn suspended_end_does_not_switch_relays_on_resume() {
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.ends[A].sends = true;
     world.run(ms(2_000));
@@ -751,7 +751,7 @@ fn an_end_that_was_suspended_blames_no_relay() {
 }
 
 #[test]
-fn probes_that_come_back_contradict_a_silence() {
+fn successful_probes_prevent_failover_after_a_missing_ack() {
     // The data was lost or its acknowledgement is late, but the relay works.
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.run(ms(2_000));
@@ -761,7 +761,7 @@ fn probes_that_come_back_contradict_a_silence() {
 }
 
 #[test]
-fn a_relay_that_carries_probes_alone_is_left_and_avoided_for_a_while() {
+fn relay_that_forwards_only_probes_is_abandoned_and_penalized() {
     let mut world = World::new(&[(7, 1), (8, 30)]);
     world.run(ms(2_000));
     world.ends[A].sends = true;
@@ -787,7 +787,7 @@ fn a_relay_that_carries_probes_alone_is_left_and_avoided_for_a_while() {
 }
 
 #[test]
-fn both_ends_moving_at_once_end_on_the_choice_of_the_lower_id() {
+fn simultaneous_moves_converge_on_the_choice_of_the_lower_node_id() {
     let mut world = World::new(&[(7, 5), (8, 5), (9, 5)]);
     world.run(ms(2_000));
     world.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
@@ -799,7 +799,7 @@ fn both_ends_moving_at_once_end_on_the_choice_of_the_lower_id() {
 }
 
 #[test]
-fn during_a_silence_both_relays_get_the_packets_until_an_answer_comes() {
+fn failover_temporarily_duplicates_packets_to_the_old_relay() {
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.ends[A].sends = true;
     world.run(ms(2_000));
@@ -821,7 +821,7 @@ fn during_a_silence_both_relays_get_the_packets_until_an_answer_comes() {
 }
 
 #[test]
-fn before_the_key_the_dialling_end_chooses_and_the_other_follows_its_packets() {
+fn during_the_handshake_the_dialler_picks_the_relay_and_the_peer_follows() {
     let mut dialler = Circuit::new(MonotonicTime::ZERO, NodeId(1), NodeId(2), CIRCUIT_PACKET_BYTES);
     let mut other = Circuit::new(MonotonicTime::ZERO, NodeId(2), NodeId(1), CIRCUIT_PACKET_BYTES);
     let mut effects = Vec::new();
@@ -848,7 +848,7 @@ fn before_the_key_the_dialling_end_chooses_and_the_other_follows_its_packets() {
 }
 
 #[test]
-fn strange_events_change_nothing() {
+fn invalid_and_stale_events_do_not_change_the_path() {
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.run(ms(2_000));
     let before = world.ends[A].circuit.path();
@@ -871,7 +871,7 @@ fn strange_events_change_nothing() {
 }
 
 #[test]
-fn state_and_messages_survive_a_journal() {
+fn circuit_state_round_trips_through_json() {
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.ends[A].sends = true;
     world.run(ms(500));
@@ -909,7 +909,7 @@ proptest! {
     // `World` asserts the invariants at every step: generations only increase, and a relay is chosen only if a probe
     // has succeeded since the circuit last left it.
     #[test]
-    fn both_ends_find_one_relay_after_any_faults(faults in proptest::collection::vec(fault(), 1..40)) {
+    fn both_ends_converge_on_one_relay_after_any_faults(faults in proptest::collection::vec(fault(), 1..40)) {
         let mut world = World::new(&[(7, 1), (8, 3), (9, 10)]);
         world.run(ms(1_000));
         for fault in faults {

@@ -63,7 +63,7 @@ impl Pair {
 }
 
 #[test]
-fn notices_keep_their_bytes() {
+fn notice_encoding_is_stable() {
     let notices = [Notice::Ask { flow: 4, offset: 258 }, Notice::Taken { flow: 4, offset: 258 }, Notice::Used(258)];
     for (notice, [kind, flow]) in notices.into_iter().zip([[1, 4], [2, 4], [3, 0]]) {
         let bytes = [kind, 0, 0, 0, 0, 0, 0, 0, flow, 0, 0, 0, 0, 0, 0, 1, 2];
@@ -78,7 +78,7 @@ fn notices_keep_their_bytes() {
 }
 
 #[test]
-fn the_window_follows_the_reader() {
+fn window_grows_with_the_read_rate() {
     let mut pair = Pair::default();
     let mut window = Window::default();
     assert_eq!(pair.size(&window), CREDIT_BYTES_FIRST);
@@ -94,7 +94,7 @@ fn the_window_follows_the_reader() {
 }
 
 #[test]
-fn a_reader_that_stops_gets_no_more_although_its_window_was_large() {
+fn stalled_reader_gets_no_more_credit_despite_a_large_window() {
     let mut pair = Pair::default();
     let mut window = pair.read(10 << 20);
     window.note_sent(100_000, Carrier::Circuit);
@@ -107,7 +107,7 @@ fn a_reader_that_stops_gets_no_more_although_its_window_was_large() {
 }
 
 #[test]
-fn stalled_flows_stay_within_the_budget_and_leave_a_reader_its_window() {
+fn stalled_flows_stay_within_budget_and_do_not_starve_an_active_reader() {
     for read_bytes in [0, 1 << 20, 5 << 20] {
         let mut pair = Pair::default();
         for _ in 0..20_000 {
@@ -120,7 +120,7 @@ fn stalled_flows_stay_within_the_budget_and_leave_a_reader_its_window() {
 }
 
 #[test]
-fn a_crowd_holds_less_between_near_nodes_and_a_single_flow_does_not() {
+fn nearby_peers_buffer_less_for_many_flows_but_keep_the_initial_window() {
     let [far_bytes, near_bytes] = [false, true].map(|is_near| {
         let mut pair = Pair { is_near, ..Pair::default() };
         assert_eq!(pair.size(&Window::default()), CREDIT_BYTES_FIRST);
@@ -133,7 +133,7 @@ fn a_crowd_holds_less_between_near_nodes_and_a_single_flow_does_not() {
 }
 
 #[test]
-fn small_writes_wait_before_quinn_would_end_the_circuit() {
+fn small_writes_block_before_quinn_would_close_the_circuit() {
     let pair = Pair::default();
     let mut window = Window::default();
     while window.room(pair.size(&window)) > 0 {
@@ -146,7 +146,7 @@ fn small_writes_wait_before_quinn_would_end_the_circuit() {
 }
 
 #[test]
-fn a_peer_can_neither_take_more_than_was_sent_nor_close_a_window() {
+fn peer_cannot_acknowledge_unsent_bytes_or_shrink_the_window_to_zero() {
     let mut pair = Pair::default();
     let mut window = Window::default();
     let offset = pair.fill(&mut window);

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_window_shrinks_only_while_messages_wait() {
+    fn window_shrinks_only_while_messages_are_delayed() {
         let (mut courtesy, wanted) = (Courtesy::new(), 4 << 20);
         for (what, all, delayed, kib) in [
             ("what waited before the lane began", 5, 5, 4_096),

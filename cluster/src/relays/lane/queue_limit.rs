@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_follows_what_arrives_in_half_a_second() {
+    fn limit_tracks_the_bytes_delivered_in_half_a_second() {
         let (mut limit, mut now) = (QueueLimit::new(Duration::ZERO), MonotonicTime::ZERO);
         assert!(!limit.allows(LANE_IN_FLIGHT_BYTES_MIN));
         limit.start();

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_sender_ends_a_lane() {
+    fn only_the_sender_can_complete_a_lane() {
         let cases: [(&str, &[Event], u64, bool); 6] = [
             ("the end comes last", &[Opened(30), END], 130, true),
             ("it overtakes the records", &[END, Opened(10), Opened(20)], 130, true),
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_application_has_taken_is_acknowledged() {
+    fn acknowledges_only_data_delivered_to_the_application() {
         let cases: [(&[Event], &[Effect]); 4] = [
             (&[Opened(10), Delivered], &[]),
             (&[Opened(10), Delivered, Tick, Tick], &[Acknowledge(110)]),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn rejects_protocol_violations() {
         for events in [&[ABORT][..], &[END, END], &[Opened(31), END], &[END, Opened(31)], &[END, ABORT, Broken]] {
             assert_eq!(run(events), Err(Violation), "{events:?}");
         }

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_share_one_budget_of_which_no_peer_gets_all() {
+    fn lanes_share_a_budget_with_a_per_peer_limit() {
         let mut table = LaneTable::default();
         let [one, other] = [2, 3].map(|peer| table.add(path(peer, 7), FLOW, true).unwrap());
         assert_eq!(table.resize(one, usize::MAX), LANES_BYTES_PER_PEER_MAX);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lane_takes_a_near_relay_beside_its_circuit() {
+    fn lane_prefers_a_nearby_relay_that_its_circuit_does_not_use() {
         let (mut table, second) = (LaneTable::default(), Duration::from_secs(1));
         table.avoid(NOW, path(2, 9), second, String::new());
         assert!(!table.avoid(NOW, path(2, 9), Duration::ZERO, String::new()), "and it is not shortened");

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_gone_is_sought_often_only_at_the_best_relays_and_those_that_worked() {
+    fn lost_peer_is_retried_often_only_on_top_ranked_and_previously_working_relays() {
         let mut bench = Bench::new(&[1, 2, 3, 4, 6]);
         for relay in bench.settled() {
             bench.absent = (1..=12).collect();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn channels_follow_sessions_operators_outages_and_the_size_of_the_pool() {
+    fn channel_selection_reacts_to_sessions_requests_outages_and_pool_size() {
         let mut bench = Bench::new(&[]);
         let circuit = bench.circuit();
         assert_eq!(bench.settled(), [1, 2, 3, 4]);

@@ -79,7 +79,7 @@ fn the_lower_node_opens_channels_and_dials_once() {
 }
 
 #[test]
-fn a_dial_is_given_up_with_its_last_channel() {
+fn dial_is_cancelled_when_its_last_channel_closes() {
     let mut dialling = Peer::new(NodeId(1), NodeId(2));
     on(&mut dialling, Event::RelayUp { relay: RELAY });
     on(&mut dialling, Event::RelayUp { relay: OTHER });
@@ -110,7 +110,7 @@ fn a_dial_is_given_up_with_its_last_channel() {
 
 // Losing a relay leaves the circuit as it is.
 #[test]
-fn a_lost_relay_takes_its_channel_and_nothing_else() {
+fn losing_a_relay_removes_only_its_channel() {
     let (mut peer, circuit) = connected();
     let effects = on(&mut peer, Event::RelayDown { relay: RELAY });
     assert_eq!(effects, [Effect::ChannelRemove { relay: RELAY, circuit }]);
@@ -120,7 +120,7 @@ fn a_lost_relay_takes_its_channel_and_nothing_else() {
 }
 
 #[test]
-fn a_closed_circuit_is_opened_again_under_another_number() {
+fn closed_circuit_is_reopened_with_a_new_id() {
     let (mut peer, circuit) = connected();
     let closed = Event::Closed { circuit, connection: 5, reason: "timed out".into() };
     let effects = on_random(&mut peer, 78, closed);
@@ -158,7 +158,7 @@ fn the_higher_node_accepts_circuits_of_one_incarnation_of_the_dialler() {
 }
 
 #[test]
-fn offers_beyond_what_a_pair_may_have_are_closed_again() {
+fn closes_offers_beyond_the_per_pair_circuit_limit() {
     let mut peer = Peer::new(NodeId(2), NodeId(1));
     for number in 1..=CIRCUITS_TAKEN_MAX as u64 {
         let circuit = CircuitId(number);
@@ -172,7 +172,7 @@ fn offers_beyond_what_a_pair_may_have_are_closed_again() {
 
 // While no relay is reachable, flows wait until a timeout and then end.
 #[test]
-fn a_circuit_without_a_relay_ends_after_the_wait_and_not_if_one_came_back() {
+fn circuit_without_a_relay_times_out_unless_a_relay_returns() {
     let (mut peer, circuit) = connected();
     let wait = [Effect::StartTimer { timer: Timer::Stranded(circuit), after_ms: 60_000 }];
     assert_eq!(on(&mut peer, Event::NoRelay { circuit, wait_ms: 60_000 }), wait);
@@ -186,7 +186,7 @@ fn a_circuit_without_a_relay_ends_after_the_wait_and_not_if_one_came_back() {
 
 // A dial that was abandoned early leaves a connection at this end, which is reset later.
 #[test]
-fn the_higher_node_notifies_relays_of_a_circuit_that_ended_only_here() {
+fn higher_node_notifies_relays_when_a_circuit_closes_locally() {
     let mut peer = Peer::new(NodeId(2), NodeId(1));
     on(&mut peer, Event::RelayUp { relay: RELAY });
     let circuit = CircuitId(1);
@@ -228,7 +228,7 @@ fn a_refused_channel_is_requested_again() {
 }
 
 #[test]
-fn a_channel_is_requested_again_whether_its_answer_or_its_closing_arrives_first() {
+fn channel_is_retried_whether_the_response_or_the_close_arrives_first() {
     for closing_is_first in [false, true] {
         let (mut peer, circuit) = connected();
         on(&mut peer, Event::RelayUp { relay: OTHER });
@@ -277,7 +277,7 @@ fn an_assigned_relay_that_returns_gets_a_circuit_again() {
 }
 
 #[test]
-fn a_relay_that_opens_no_channel_is_tried_again_later_and_nothing_ends() {
+fn relay_that_rejects_a_channel_is_retried_without_affecting_other_circuits() {
     let (mut peer, first) = connected();
     on(&mut peer, Event::RelayUp { relay: OTHER });
     on(&mut peer, opened(OTHER, first));
@@ -351,7 +351,7 @@ fn circuits_and_channels_of_a_pair_are_bounded() {
 
 // Any member can fetch a recording, and recordings get shared.
 #[test]
-fn a_recording_holds_no_tokens_and_plays_as_before() {
+fn recording_redacts_tokens_and_still_replays() {
     let (mut peer, circuit) = connected();
     let secret = ChannelToken(0x5ec2_e75e_c2e7_5ec2);
     let tokens = ChannelTokens { outgoing: secret, incoming: ChannelToken(0x0dd5_0dd5_0dd5_0dd5) };

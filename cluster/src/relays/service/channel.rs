@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_text_in_readable_formats() {
+    fn channel_key_serializes_as_a_string_in_json() {
         let key = ChannelKey { low: NodeId(3), high: NodeId(7), circuit: CircuitId(u64::MAX) };
         let json = serde_json::to_string(&std::collections::BTreeMap::from([(key, 1)])).unwrap();
         assert_eq!(json, format!("{{\"3-7-{}\":1}}", u64::MAX));

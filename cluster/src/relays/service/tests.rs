@@ -232,7 +232,7 @@ fn a_tunnel_is_admitted_once_its_target_is_notified() {
 }
 
 #[test]
-fn tunnels_are_admitted_in_advance_as_one() {
+fn admits_a_batch_of_tunnels_in_one_request() {
     let mut bench = Bench::new();
     let batch = |count| NodeRequest::AdmitBatch {
         tunnels: (0..count).map(TunnelId).collect(),
@@ -278,7 +278,7 @@ fn a_request_before_the_hello_is_refused() {
 // A draining relay notifies every session, rejects new tunnels, and keeps its channels until the deadline. Once it is
 // back in service, it admits tunnels again.
 #[test]
-fn a_draining_relay_takes_nothing_new_and_disconnects_in_the_end() {
+fn draining_relay_rejects_new_work_and_eventually_disconnects() {
     let mut bench = Bench::new();
     bench.ask(12, open(5, TARGET), GrantVerification::Absent);
     bench.answer_last(Ok(RelayResponse::Done));
@@ -319,7 +319,7 @@ fn revoked(version: u64, routes: &[(u64, u64)]) -> Event {
 
 // Revocations override the policy. They are cumulative, and every session is notified of them.
 #[test]
-fn a_revoked_route_is_not_admitted_though_the_policy_has_it() {
+fn rejects_a_revoked_route_that_is_still_in_the_policy() {
     let mut bench = Bench::new();
     let told = |connection, version, revocations| Effect::Notify {
         connection,
@@ -343,7 +343,7 @@ fn a_revoked_route_is_not_admitted_though_the_policy_has_it() {
 // A compromised control node revoked a live route, using a version so high that no later entry reaches it. Once that
 // node is removed, its revocation is discarded and legitimate revocations apply.
 #[test]
-fn revocations_that_do_not_count_any_more_are_forgotten() {
+fn new_revocation_list_replaces_the_previous_list() {
     let mut bench = Bench::new();
     bench.on(revoked(u64::MAX, &[(1, u64::MAX)]));
     assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH]);
@@ -357,7 +357,7 @@ fn revocations_that_do_not_count_any_more_are_forgotten() {
 
 // The registration of a retargeted link stays until the new one arrives, but admits no tunnels.
 #[test]
-fn the_old_registration_stays_until_the_new_one_comes() {
+fn old_registration_is_kept_until_the_new_one_arrives() {
     let mut bench = Bench::new();
     bench.on(policy(9, &[(1, 2, 2, 3)]));
     bench.on(revoked(9, &[(1, 2)]));
@@ -373,7 +373,7 @@ fn the_old_registration_stays_until_the_new_one_comes() {
 
 // A forced disconnect ends the wait immediately.
 #[test]
-fn a_forced_drain_disconnects_at_once() {
+fn forced_drain_disconnects_immediately() {
     let mut bench = Bench::new();
     bench.ask(12, open(5, TARGET), GrantVerification::Absent);
     bench.answer_last(Ok(RelayResponse::Done));
@@ -388,7 +388,7 @@ fn a_forced_drain_disconnects_at_once() {
 // Generation 7 registers and freezes, and generation 8 registers. Then the goodbye from 7 arrives, after a short or
 // long delay.
 #[test]
-fn a_late_goodbye_ends_nothing_newer() {
+fn late_goodbye_does_not_close_a_newer_session() {
     let mut bench = Bench::bare();
     bench.on(policy(7, &[(1, 1, 2, 3)]));
     bench.join(11, TARGET, 7);
@@ -418,7 +418,7 @@ fn a_late_goodbye_ends_nothing_newer() {
 
 // A node that is repeatedly killed and restarted uses one slot, and is admitted each time.
 #[test]
-fn a_restarted_node_has_one_slot() {
+fn restarted_node_replaces_its_previous_session() {
     let mut bench = Bench::new();
     for session in 2..100 {
         bench.join(100 + session, TARGET, session << 32);
@@ -432,7 +432,7 @@ fn a_restarted_node_has_one_slot() {
 }
 
 #[test]
-fn a_node_has_few_connections() {
+fn connections_per_node_are_limited() {
     let mut bench = Bench::new();
     for connection in 0..7 {
         assert_eq!(bench.connect(100 + connection, TARGET), []);
@@ -440,10 +440,10 @@ fn a_node_has_few_connections() {
     assert!(matches!(bench.connect(200, TARGET)[..], [Effect::CloseSession { connection: 200, .. }]));
 }
 
-// RP-33, with `a_node_that_pings_rarely_may_be_silent_for_longer_within_a_limit` and
-// `a_host_that_is_gone_is_dropped_and_a_frozen_one_is_not`.
+// RP-33, with `longer_ping_interval_extends_the_idle_timeout_up_to_a_limit` and
+// `relay_drops_dead_host_but_keeps_briefly_frozen_one`.
 #[test]
-fn a_silent_node_is_dropped_and_its_tunnels_too() {
+fn unresponsive_node_is_dropped_with_its_tunnels() {
     let mut bench = Bench::new();
     bench.ask(12, open(5, TARGET), GrantVerification::Absent);
     bench.answer_last(Ok(RelayResponse::Done));
@@ -464,7 +464,7 @@ fn a_silent_node_is_dropped_and_its_tunnels_too() {
 }
 
 #[test]
-fn only_silent_sessions_are_pinged_and_each_sweep_is_at_the_first_deadline() {
+fn sweep_pings_only_idle_sessions_and_runs_at_the_earliest_deadline() {
     let mut bench = Bench::new();
     let ping = |connection| Effect::Ping { connection, sequence: 1 };
     let sweep = |after_ms| Effect::StartTimer { timer: Timer::Sweep, after_ms };
@@ -491,7 +491,7 @@ fn only_silent_sessions_are_pinged_and_each_sweep_is_at_the_first_deadline() {
 }
 
 #[test]
-fn a_node_that_pings_rarely_may_be_silent_for_longer_within_a_limit() {
+fn longer_ping_interval_extends_the_idle_timeout_up_to_a_limit() {
     let rare = |seconds| NodeRequest::RarePing { seconds };
     let cases = [
         (11, vec![rare(10)], 17_000),
@@ -572,7 +572,7 @@ fn channels_of_a_pair_are_bounded() {
 }
 
 #[test]
-fn a_session_has_few_pending_requests() {
+fn pending_requests_per_session_are_limited() {
     let mut bench = Bench::new();
     for _ in 0..256 {
         assert!(matches!(bench.admit(1)[..], [Effect::Ask { .. }]));
@@ -584,7 +584,7 @@ fn a_session_has_few_pending_requests() {
 
 // A revoked route loses its registration and its channels.
 #[test]
-fn a_revoked_route_ends_what_it_allowed() {
+fn revoking_a_route_closes_its_channels_and_registrations() {
     let mut bench = Bench::new();
     bench.ask(12, open(5, TARGET), GrantVerification::Absent);
     bench.answer_last(Ok(RelayResponse::Done));
@@ -602,8 +602,8 @@ fn a_revoked_route_ends_what_it_allowed() {
 }
 
 // The previous generation stays in service until the new one is registered. RP-31, with
-// `a_new_generation_ends_the_flows_of_the_old`, `a_connection_waits_for_its_new_route` and
-// `a_relay_says_when_its_certificate_is_not_renewed_and_renews_it_by_itself_under_an_open_flow`.
+// `new_generation_closes_flows_of_older_generations`, `a_connection_waits_for_its_new_route` and
+// `relay_reports_failed_renewal_and_renews_automatically_without_closing_flows`.
 #[test]
 fn a_new_generation_replaces_the_old_one_when_it_is_registered() {
     let mut bench = Bench::new();
@@ -626,8 +626,8 @@ fn a_new_generation_replaces_the_old_one_when_it_is_registered() {
 }
 
 // A tunnel whose generation is ahead of the policy waits for the policy and then for the registration.
-// RP-32, with `a_grant_may_come_before_its_policy` and
-// `a_refused_registration_is_tried_again_until_it_is_accepted_or_gone`.
+// RP-32, with `relay_waits_for_policy_when_grant_arrives_first` and
+// `rejected_registration_is_retried_until_accepted_or_removed`.
 #[test]
 fn a_tunnel_waits_for_its_policy_and_its_endpoint() {
     let mut bench = Bench::new();
@@ -681,7 +681,7 @@ fn a_grant_of_another_node_is_refused() {
 
 // Without a policy, every node waits 10 s and is then rejected with this text. With a policy, it gets a session.
 #[test]
-fn without_policy_a_snapshot_is_required() {
+fn hello_waits_for_a_policy_and_is_rejected_if_none_arrives() {
     let mut bench = Bench::bare();
     bench.connect(11, TARGET);
     assert_eq!(bench.ask(11, hello(1), GrantVerification::Absent), []);
@@ -705,7 +705,7 @@ fn without_policy_a_snapshot_is_required() {
 
 // New flows are admitted until exactly the end of the lease, and open flows continue afterward.
 #[test]
-fn the_lease_ends_admission_and_nothing_else() {
+fn policy_lease_expiry_blocks_only_new_admissions() {
     let mut bench = Bench::new();
     bench.ask(12, open(5, TARGET), GrantVerification::Absent);
     bench.answer_last(Ok(RelayResponse::Done));
@@ -733,15 +733,16 @@ fn the_lease_ends_admission_and_nothing_else() {
 }
 
 // A node that says goodbye keeps its registrations for a while, and consumers learn that it restarts.
-// RP-62, with `a_grant_allows_its_own_use_and_nothing_else`, `without_policy_a_snapshot_is_required`,
-// `a_node_warns_at_the_first_refusal_reminds_each_minute_and_says_when_the_relay_admits_again`,
+// RP-62, with `grant_is_valid_only_for_its_exact_scope_and_lifetime`,
+// `hello_waits_for_a_policy_and_is_rejected_if_none_arrives`,
+// `logs_first_relay_rejection_then_a_reminder_each_minute_then_recovery`,
 // `pending_and_stale_revocations_are_counted`,
-// `a_link_includes_a_relay_off_the_control_nodes_or_status_names_the_node_that_reaches_none`,
+// `link_uses_relay_outside_control_nodes_or_status_warns`,
 // `a_relay_that_most_nodes_cannot_reach_is_unreachable_and_unassigned_until_they_do`,
-// `a_transient_condition_defers_a_move_for_30_s_doubling_to_5_min_and_is_no_failure` and
+// `transient_error_defers_a_move_with_backoff_and_is_not_a_failure` and
 // `an_absent_node_is_skipped_and_offered_the_update_when_it_is_back`.
 #[test]
-fn a_node_that_restarts_is_waited_for() {
+fn relay_waits_for_a_restarting_node() {
     let mut bench = Bench::new();
     let goodbye = NodeRequest::Goodbye { session: Generation(1) };
     let effects = bench.ask(11, goodbye, GrantVerification::Absent);
@@ -869,7 +870,7 @@ proptest! {
     // After each event, in any order, `Bench::on` checks the relay's invariants: no registration returns to an older
     // generation, and every request gets exactly one reply.
     #[test]
-    fn any_order_of_events_keeps_the_relay_sound(acts in prop::collection::vec(any_act(), 1..120)) {
+    fn relay_invariants_hold_for_any_event_order(acts in prop::collection::vec(any_act(), 1..120)) {
         let mut bench = Bench::bare();
         bench.on(policy(1, &[(1, 1, 2, 4), (2, 1, 3, 5)]));
         for (number, act) in acts.into_iter().enumerate() {

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_key_keeps_its_released_wording_and_is_recognised() {
+    fn wrong_key_message_is_stable_and_recognised() {
         for (wrong, released) in [
             (WrongKey::Shown(NodeId(2)), "n2 shows another key than the one that it joined with"),
             (WrongKey::Reenrolled, "the node was re-enrolled with another key"),
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revocation_keeps_its_released_wording_and_is_recognised() {
+    fn revocation_message_is_stable_and_recognised() {
         let by_the_relay = SessionFailure("lost: the node n1 was revoked (CERTIFICATE_REVOKED)");
         assert!(by_the_relay.is_about_revocation() && by_the_relay.is_refused_as_revoked());
         let by_this_node = SessionFailure("the node n2 was revoked; if that was a mistake, join the node again");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_told_apart_by_its_code() {
+    fn failures_are_classified_by_error_code() {
         for (reason, expected) in [
             ("closed by the peer: it has expired (CERTIFICATE_EXPIRED)", [true, false, true]),
             ("the relay has no policy (POLICY_MISSING)", [false, true, true]),

@@ -41,14 +41,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_pool_costs_as_many_pings_as_a_small_one() {
+    fn ping_interval_scales_with_relay_pool_size() {
         for (relays, seconds) in [(0, 1), (3, 1), (5, 1), (6, 2), (12, 4), (30, 10), (36, 12), (64, 12), (9_000, 12)] {
             assert_eq!(ping_seconds(relays), seconds, "{relays} relays");
         }
     }
 
     #[test]
-    fn the_pings_of_a_node_share_their_moments_and_are_spread_evenly() {
+    fn pings_are_batched_and_spread_evenly_over_time() {
         for relays in [3, 30] {
             let wait = Duration::from_secs(ping_seconds(relays).into());
             let mut pings_at = BTreeMap::<MonotonicTime, usize>::new();

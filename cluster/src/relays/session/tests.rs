@@ -28,7 +28,7 @@ fn up() -> Session {
 }
 
 #[test]
-fn a_session_that_ends_is_dialled_again_with_its_endpoints() {
+fn closed_session_reconnects_and_reregisters_its_endpoints() {
     let mut session = up();
     let wanted = BTreeMap::from([(LinkId(1), (Generation(2), grant()))]);
     assert!(matches!(
@@ -48,7 +48,7 @@ fn a_session_that_ends_is_dialled_again_with_its_endpoints() {
 }
 
 #[test]
-fn a_session_that_drops_is_dialled_at_the_new_address_of_its_relay() {
+fn dropped_session_reconnects_to_the_new_relay_address() {
     let (mut session, address) = (up(), "fra-2:9443".to_owned());
     let closed = Event::Closed { connection: 1, reason: "timed out".into() };
     let events = [Event::Target { address: address.clone() }, closed, Event::Timer(Timer::Retry)];
@@ -69,7 +69,7 @@ fn a_ping_is_overdue_when_the_next_one_is_sent() {
 }
 
 #[test]
-fn a_rarely_pinged_session_is_pinged_soon_when_in_doubt_and_each_second_until_it_answers() {
+fn suspect_session_is_pinged_immediately_then_every_second_until_it_responds() {
     let mut session = up();
     let ping_in = |after_ms| Effect::StartTimer { timer: Timer::Ping, after_ms };
     let ping = || Effect::RarePing { connection: 1, seconds: 10 };
@@ -96,7 +96,7 @@ fn a_rarely_pinged_session_is_pinged_soon_when_in_doubt_and_each_second_until_it
 }
 
 #[test]
-fn the_nodes_of_a_large_pool_do_not_dial_a_lost_relay_together() {
+fn reconnects_to_a_lost_relay_are_jittered_in_a_large_pool() {
     let mut per_tenth_second = BTreeMap::<u64, usize>::new();
     for random in 0..500 {
         let (mut session, mut effects) = (up(), Vec::new());
@@ -109,7 +109,7 @@ fn the_nodes_of_a_large_pool_do_not_dial_a_lost_relay_together() {
 }
 
 #[test]
-fn what_belongs_to_an_old_connection_changes_nothing() {
+fn ignores_events_from_an_old_connection() {
     let mut session = up();
     let before = session.clone();
     for event in [
@@ -127,7 +127,7 @@ fn what_belongs_to_an_old_connection_changes_nothing() {
 
 // Pings need both directions, so they detect a path that is down in only one.
 #[test]
-fn a_silent_relay_is_left() {
+fn disconnects_from_an_unresponsive_relay() {
     let mut session = up();
     let effects = on(&mut session, Event::Silent { connection: 1 });
     assert!(matches!(
@@ -162,7 +162,7 @@ fn revocations_are_forwarded_to_a_relay_that_has_not_applied_them() {
 
 // The goodbye is sent once, and nothing is dialed afterward.
 #[test]
-fn a_node_that_stops_says_goodbye() {
+fn stopping_node_sends_goodbye() {
     let mut session = up();
     let effects = on(&mut session, Event::Leave);
     let session_generation = Generation((3 << 32) + 1);
@@ -185,7 +185,7 @@ fn a_node_that_stops_says_goodbye() {
 
 // A rejected registration is retried with a backoff of up to 15 s.
 #[test]
-fn a_refused_registration_is_tried_again_until_it_is_accepted_or_gone() {
+fn rejected_registration_is_retried_until_accepted_or_removed() {
     let mut session = up();
     on(&mut session, Event::Endpoints { wanted: BTreeMap::from([(LinkId(1), (Generation(2), grant()))]) });
     let refusal = Some(Refusal::new(code::POLICY_MISMATCH, "does not match policy", ""));
@@ -202,7 +202,7 @@ fn a_refused_registration_is_tried_again_until_it_is_accepted_or_gone() {
 }
 
 #[test]
-fn failures_in_a_row_wait_longer() {
+fn consecutive_dial_failures_back_off() {
     let mut session = Session::new(NodeId(4), 0);
     on(&mut session, Event::Target { address: "fra:9443".into() });
     let mut waits = Vec::new();

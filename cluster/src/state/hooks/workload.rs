@@ -146,7 +146,7 @@ mod tests {
     };
 
     #[test]
-    fn a_new_value_of_a_secret_is_no_update_of_a_workload() {
+    fn changing_a_secret_value_is_not_a_workload_update() {
         let with = |secret: &str, version| {
             let used = SecretUse::newest(secret.parse().unwrap(), SecretTarget::Variable("PASSWORD".to_owned()));
             ProgramSpec {

@@ -98,7 +98,7 @@ impl Fleet {
 }
 
 #[test]
-fn a_node_gets_only_the_challenges_and_keys_of_its_names_and_sets_none() {
+fn node_gets_challenges_and_keys_only_for_its_hostnames_and_cannot_set_them() {
     let mut fleet = Fleet::with_acme();
     let order = fleet.begin_order(SHOP);
     fleet.done(advance(order, Progress::Account(sealed(1, 99))));
@@ -122,7 +122,7 @@ fn a_node_gets_only_the_challenges_and_keys_of_its_names_and_sets_none() {
 }
 
 #[test]
-fn only_a_name_that_needs_a_certificate_and_can_get_one_is_ordered() {
+fn orders_certificates_only_for_eligible_hostnames_that_need_one() {
     let mut fleet = Fleet::with_acme();
     for (host, node, source, accepts_plain, expected) in [
         (SHOP, 3, Source::Missing, true, None),
@@ -150,7 +150,7 @@ fn only_a_name_that_needs_a_certificate_and_can_get_one_is_ordered() {
 }
 
 #[test]
-fn one_order_runs_at_a_time_also_when_its_node_dies() {
+fn only_one_order_runs_at_a_time_even_if_its_node_dies() {
     let mut fleet = Fleet::with_acme();
     let first = fleet.begin_order(SHOP);
     assert_eq!(fleet.code(begin("blog.test")), code::VERSION_CHANGED);
@@ -172,7 +172,7 @@ fn one_order_runs_at_a_time_also_when_its_node_dies() {
 }
 
 #[test]
-fn a_renewal_is_early_and_a_new_authority_or_a_request_brings_it_forward() {
+fn renews_before_expiry_and_immediately_on_ca_change_or_request() {
     for (days, renewed_after) in [(90, 60), (45, 30), (6, 3)] {
         let mut fleet = Fleet::with_acme();
         fleet.issue(SHOP, 1, days * DAY);
@@ -209,7 +209,7 @@ fn failures_back_off_within_the_rate_limits_and_keep_the_certificate() {
 }
 
 #[test]
-fn names_that_nobody_serves_give_way() {
+fn unserved_hostnames_are_evicted_at_the_limit() {
     let mut fleet = Fleet::with_acme();
     let waiting = HostRecord { retry_at: WallTime(START + DAY), ..HostRecord::default() };
     fleet.state.certificates.hosts = (1..ACME_NAMES_MAX).map(|at| (format!("{at}.test"), waiting.clone())).collect();
@@ -220,7 +220,7 @@ fn names_that_nobody_serves_give_way() {
 }
 
 #[test]
-fn a_forced_removal_names_and_replaces_the_keys_that_the_node_had() {
+fn forced_removal_lists_and_rotates_the_exposed_keys() {
     let mut fleet = Fleet::with_acme();
     fleet.issue(SHOP, 1, 90 * DAY);
     fleet.issue("blog.test", 2, 90 * DAY);
@@ -232,7 +232,7 @@ fn a_forced_removal_names_and_replaces_the_keys_that_the_node_had() {
 }
 
 #[test]
-fn a_forced_removal_counts_the_names_that_the_node_no_longer_serves() {
+fn forced_removal_includes_hostnames_the_node_no_longer_serves() {
     let mut fleet = Fleet::with_acme();
     fleet.issue(SHOP, 1, 90 * DAY);
     fleet.issue("blog.test", 2, 90 * DAY);
@@ -274,7 +274,7 @@ fn a_recovery_retires_the_account_that_the_lost_control_nodes_had() {
 }
 
 #[test]
-fn an_order_waits_for_each_node_that_the_authority_may_ask() {
+fn order_waits_for_every_node_that_the_ca_may_contact() {
     let mut fleet = Fleet::with_acme();
     fleet.serve(&[(3, "https://shop.test"), (4, "https://shop.test")]);
     let order = fleet.begin_order(SHOP);
@@ -294,7 +294,7 @@ fn an_order_waits_for_each_node_that_the_authority_may_ask() {
 
 // A CA that has cached an earlier validation issues no challenge, but still counts the certificate.
 #[test]
-fn a_leader_that_keeps_crashing_backs_off_once_the_authority_has_accepted_its_order() {
+fn crashing_leader_backs_off_once_the_ca_has_accepted_its_order() {
     let mut fleet = Fleet::with_acme();
     let seconds = [false, true, true, true].map(|is_accepted| {
         fleet.at = fleet.at.max(fleet.state.certificates.due(SHOP).0);
@@ -310,7 +310,7 @@ fn a_leader_that_keeps_crashing_backs_off_once_the_authority_has_accepted_its_or
 }
 
 #[test]
-fn many_failing_names_stay_within_the_orders_of_one_account() {
+fn failing_hostnames_stay_within_the_account_order_rate_limit() {
     let mut fleet = Fleet::with_acme();
     fleet.fail_next(true, Duration::ZERO);
     let failed = HostRecord { failures: 1, counted_failures: 1, ..HostRecord::default() };
@@ -331,7 +331,7 @@ fn a_certificate_is_ordered_a_day_before_a_file_expires() {
 }
 
 #[test]
-fn a_damaged_file_is_not_replaced_by_an_order_and_holds_back_no_renewal() {
+fn damaged_certificate_file_blocks_new_orders_but_not_renewals() {
     let fleet = Fleet::with_acme();
     for (source, expected) in [(Source::Missing, Some(Obstacle::UnusableFile)), (Source::Acme, None)] {
         let damaged = CertificateReport { unusable_files: vec!["a.pem".to_owned()], ..report(SHOP, source, true) };
@@ -340,7 +340,7 @@ fn a_damaged_file_is_not_replaced_by_an_order_and_holds_back_no_renewal() {
 }
 
 #[test]
-fn no_pause_outlasts_a_reset_of_the_time() {
+fn time_reset_clears_order_backoff() {
     let mut fleet = Fleet::with_acme();
     fleet.issue(SHOP, 1, 90 * DAY);
     fleet.at += 365 * DAY;
@@ -353,7 +353,7 @@ fn no_pause_outlasts_a_reset_of_the_time() {
 }
 
 #[test]
-fn nothing_of_certificates_exists_at_level_1() {
+fn certificates_are_unavailable_at_level_1() {
     let mut fleet = Fleet::with_workloads();
     fleet.state.level = Level::FIRST;
     fleet.done(workload_add("web", workload(80, &[3], &[(3, "https://shop.test")])));

@@ -4,7 +4,7 @@ use super::*;
 use crate::state::changes::Changes;
 
 #[test]
-fn an_entry_names_every_node_whose_snapshot_it_changes() {
+fn entry_lists_every_node_whose_snapshot_it_changes() {
     const ALL: &[u64] = &[1, 2, 3, 4, 5];
     let mut fleet = Fleet::new();
     let mut changes = Changes::unknown_until(fleet.state.version);

@@ -61,9 +61,9 @@ impl Fleet {
 }
 
 // AV-46, AV-47, with `av17_containers_reach_links_by_name_on_every_host_and_keep_their_network` and
-// `connections_follow_the_replicas_that_are_healthy`.
+// `connections_go_only_to_healthy_replicas`.
 #[test]
-fn every_host_of_a_workload_consumes_its_links_and_listens_for_none() {
+fn workload_hosts_consume_its_links_without_listening() {
     let mut fleet = Fleet::with_targets();
     fleet.done(workload_add("web", container(&[3, 4], &[("db", None), ("api", Some(81))])));
     let [to_api, own] = [6, 3].map(|node| LinkId::to_replica(fleet.added("api"), NodeId(node)));
@@ -95,7 +95,7 @@ fn every_host_of_a_workload_consumes_its_links_and_listens_for_none() {
 }
 
 #[test]
-fn a_link_of_a_container_means_one_thing_that_has_a_port() {
+fn container_link_must_resolve_to_one_target_with_a_port() {
     let mut fleet = Fleet::with_targets();
     fleet.done(workload_add("worker", Box::new(WorkloadSpec { port: None, ..*workload(1, &[6], &[]) })));
     fleet.done(workload_add("both", workload(8081, &[6], &[])));
@@ -143,7 +143,7 @@ fn a_link_of_a_container_means_one_thing_that_has_a_port() {
 }
 
 #[test]
-fn an_alias_is_the_name_of_one_link_within_one_workload() {
+fn link_aliases_must_be_valid_and_unique_within_a_workload() {
     let mut fleet = Fleet::with_targets();
     let with = |aliases: &[(&str, &str)]| {
         let mut spec = container(&[3, 4], &[("db", None), ("api", None)]);
@@ -169,7 +169,7 @@ fn an_alias_is_the_name_of_one_link_within_one_workload() {
 }
 
 #[test]
-fn the_links_of_all_containers_are_bounded() {
+fn total_number_of_container_links_is_limited() {
     let mut fleet = Fleet::with_workloads();
     let replicated = |replicas, links: &[(&str, Option<u16>)]| {
         let mut spec = container(&[], links);

@@ -10,7 +10,7 @@ fn set(add: &[(u64, &str)], remove: &[u64], target: Option<u64>) -> Action {
 }
 
 #[test]
-fn only_another_target_revokes_the_route_of_a_link_that_is_set() {
+fn link_update_revokes_the_route_only_if_the_target_changes() {
     let mut fleet = Fleet::new();
     fleet.done(link("db", spec(&[(3, "127.0.0.1:5432")], 4)));
     fleet.done(link("other", spec(&[(2, "[::1]:80")], 4)));
@@ -41,7 +41,7 @@ fn only_another_target_revokes_the_route_of_a_link_that_is_set() {
 }
 
 #[test]
-fn what_an_older_control_node_would_apply_differently_waits_for_the_level() {
+fn new_link_features_require_a_higher_format_level() {
     let mut fleet = Fleet::new();
     fleet.state.level = Level::FIRST;
     assert_eq!(fleet.code(link("db", spec(&[(3, "localhost:5432")], 4))), code::LEVEL_TOO_LOW);
@@ -50,7 +50,7 @@ fn what_an_older_control_node_would_apply_differently_waits_for_the_level() {
 }
 
 #[test]
-fn each_limit_of_links_is_named_when_it_is_passed() {
+fn link_limit_errors_report_the_exceeded_limit() {
     let mut fleet = Fleet::new();
     let record = fleet.state.nodes[&NodeId(3)].clone();
     fleet.state.nodes.extend((100..2_000).map(|node| (NodeId(node), record.clone())));
@@ -86,7 +86,7 @@ fn each_limit_of_links_is_named_when_it_is_passed() {
 }
 
 #[test]
-fn a_link_takes_http_addresses_also_beside_its_target_and_shares_them_only_with_a_workload() {
+fn link_allows_http_addresses_on_its_target_and_shares_them_only_with_workloads() {
     let mut fleet = Fleet::with_workloads();
     let wiki = || link("wiki", spec(&[(3, "https://a.org http://b.org"), (4, "https://a.org")], 4));
     fleet.state.level = Level(2);

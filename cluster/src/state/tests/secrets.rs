@@ -98,7 +98,7 @@ fn only_a_node_that_may_run_the_workload_sees_its_secret() {
 }
 
 #[test]
-fn a_new_value_is_a_rollout_whose_rollback_returns_to_the_previous_value() {
+fn new_secret_value_starts_a_rollout_and_rollback_restores_the_old_value() {
     let mut fleet = Fleet::with_secret();
     fleet.done(set("db", 2, 8, true));
     let version = fleet.state.version;
@@ -122,7 +122,7 @@ fn a_new_value_is_a_rollout_whose_rollback_returns_to_the_previous_value() {
 }
 
 #[test]
-fn a_rollout_that_stalls_with_output_is_still_called_stalled() {
+fn stalled_rollout_with_output_is_still_reported_as_stalled() {
     let mut fleet = Fleet::with_secret();
     fleet.done(set("db", 2, 8, true));
     let output = vec!["waiting for db".to_owned()];
@@ -134,7 +134,7 @@ fn a_rollout_that_stalls_with_output_is_still_called_stalled() {
 }
 
 #[test]
-fn a_rollback_by_hand_needs_the_value_of_its_revision() {
+fn manual_rollback_requires_the_secret_value_of_its_revision() {
     let mut fleet = Fleet::with_secret();
     for key in 2..=4 {
         fleet.done(set("db", key, 8, true));
@@ -161,7 +161,7 @@ fn a_secret_is_removed_only_when_no_replica_can_need_it() {
 }
 
 #[test]
-fn a_use_or_a_value_that_cannot_work_is_refused() {
+fn rejects_invalid_secret_values_and_targets() {
     let mut fleet = Fleet::with_workloads();
     assert_eq!(fleet.code(workload_add("files", user(81, &[file("db")]))), code::SECRET_UNKNOWN);
     for bytes in [0, VALUE_BYTES_MAX + 1] {
@@ -190,7 +190,7 @@ fn a_use_or_a_value_that_cannot_work_is_refused() {
 }
 
 #[test]
-fn values_that_only_a_history_names_give_way_before_the_limit_refuses() {
+fn values_used_only_by_old_revisions_are_evicted_at_the_size_limit() {
     let mut fleet = Fleet::with_secret();
     let room = (BYTES_OF_ALL_MAX / (VALUE_BYTES_MAX + OVERHEAD_BYTES)) as u64;
     for key in 2..=3 {
@@ -218,7 +218,7 @@ fn with_second_control(level: Level) -> Fleet {
 }
 
 #[test]
-fn a_demoted_control_node_is_removed_as_a_control_node_however_long_ago_that_was() {
+fn forced_removal_treats_a_long_demoted_node_as_a_control_node() {
     let mut fleet = with_second_control(Level::NEWEST);
     fleet.done(Action::NodeRole { node: NodeId(2), role: Role::Relay, advertised: None });
     for _ in 0..crate::limits::AUDIT_LINES_MAX {
@@ -231,7 +231,7 @@ fn a_demoted_control_node_is_removed_as_a_control_node_however_long_ago_that_was
 }
 
 #[test]
-fn at_level_3_the_secrets_of_a_demoted_node_are_named_and_the_log_applies_as_it_did() {
+fn level_3_lists_secrets_of_a_demoted_node_and_applies_the_log_unchanged() {
     let mut fleet = with_second_control(Level(3));
     fleet.done(Action::NodeRole { node: NodeId(2), role: Role::Relay, advertised: None });
     assert_eq!(fleet.state.audit.last().unwrap().what, "fra-1 has the role relay now");

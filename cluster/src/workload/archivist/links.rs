@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_of_a_process_may_lead_into_any_of_its_directories() {
+    fn process_symlink_may_point_into_any_of_its_data_directories() {
         let roots = ["/srv/db", "/srv/wal"].map(DataRoot::of_path);
         for (target, leaves) in [("/srv/wal/1", false), ("../wal", false), ("/mnt/wal", true), ("../walrus", true)] {
             assert_eq!(link(roots[0].clone(), target).leaves_data(&ProgramSpec::default(), &roots), leaves, "{target}");
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_of_a_container_may_lead_into_its_data_or_its_image() {
+    fn container_symlink_may_point_into_its_data_or_its_image() {
         let mount = |source: &str, target: &str, kind| Mount {
             source: source.to_owned(),
             target: target.to_owned(),

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn routine_maintenance_is_no_loss_and_a_deletion_is() {
+    fn deletion_counts_as_data_loss_but_routine_maintenance_does_not() {
         let redis: Files<'_> = &[("appendonlydir/a.1.base.rdb", 1, 89), ("appendonlydir/a.1.incr.aof", 1, 64 * MIB)];
         let cases: [(&str, Files<'_>, Files<'_>, bool); 12] = [
             (
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_database_on_a_bare_mount_point_is_a_loss_until_the_disk_is_back() {
+    fn new_database_on_an_empty_mount_point_is_data_loss_until_the_disk_returns() {
         let full = backup("db", 1, &[("base/1", 1_000, 100 * KIB)]);
         let fresh = backup("db", 2, &[("base/1", 950, 24 * KIB)]);
         let loss = fresh.loss_since(&full, true).unwrap();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renamed_volume_and_a_disk_that_was_set_back_are_losses() {
+    fn renamed_volume_and_reverted_disk_count_as_data_loss() {
         let full = backup("db", 1, &[("db", 1, 9 * MIB)]);
         assert!(matches!(backup("data", 2, &[]).loss_since(&full, true), Some(DataLoss::Shrunk { root: None, .. })));
         let mut older = full.clone();

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_year_of_nights_leaves_seven_days_four_weeks_six_months_and_the_held_backup() {
+    fn retention_keeps_7_daily_4_weekly_6_monthly_and_the_held_backup() {
         let mut snapshots = Vec::new();
         for day in 0..365 {
             back_up(&mut snapshots, on_day(day), Some("00000010"));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_snapshot_that_was_made_last_is_the_latest_whatever_the_clock_said() {
+    fn snapshots_are_ordered_by_creation_despite_clock_errors() {
         for errors in [&[0, 30, 0][..], &[30, 0], &[0, 30, 30, 30, 0], &[0, 0, 0, -400], &[0, 0, -400, 0], &[0, 0, 30]]
         {
             let made: Vec<Snapshot> = errors.iter().zip(0..).map(|(error, day)| misdated(day, *error)).collect();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn one_night_with_a_wrong_clock_does_not_expire_the_history() {
+    fn one_backup_with_a_wrong_clock_does_not_expire_the_history() {
         for error in [30, 4_000, -4_000] {
             let mut snapshots = Vec::new();
             for day in 0..100 {

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_location_runs_no_program_and_shows_no_password() {
+    fn rejects_unsafe_locations_without_leaking_the_password() {
         for location in ["", "/", "backups", "/mnt/../etc", "s3:", "sftp:host:/a", "rclone:a:b", "--repo", "/a\nb"] {
             assert!(check(location).is_err(), "{location:?}");
         }

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_part_with_a_corrupt_pack_is_read_until_it_passes() {
+    fn part_with_a_corrupt_pack_is_rechecked_until_it_passes() {
         let mut verification = Verification { parts_read: 6, ..Verification::default() };
         let corrupt_packs = vec!["0123abcd".to_owned(), "--no-lock".to_owned()];
         verification.record(CheckOutcome::Damaged(Damage { corrupt_packs, ..Damage::default() }), WallTime(1), None);

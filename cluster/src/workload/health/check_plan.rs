@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_that_cannot_work_is_refused() {
+    fn rejects_invalid_health_checks() {
         let (name, none) = ("api".parse().unwrap(), CheckSpec::default);
         let tcp = || CheckSpec { tcp: true, ..none() };
         for (spec, port, path, expected) in [
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn the_engine_is_asked_about_containers_unless_a_check_was_chosen() {
+    fn containers_default_to_the_engine_health_check() {
         let (tcp, none) = (CheckSpec { tcp: true, ..CheckSpec::default() }, CheckSpec::default());
         assert_eq!(CheckPlan::of_containers(Some(80), None, None).probe, Probe::Engine { port: Some(80) });
         assert_eq!(CheckPlan::of_containers(Some(80), None, Some(&tcp)).probe, Probe::Tcp { port: 80 });

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_is_a_path_or_a_url() {
+    fn parses_a_check_as_a_path_or_a_url() {
         for (text, origin, path) in [
             ("/up?next=http://a.org/", None, "/up?next=http://a.org/"),
             ("https://a.org/up", Some("https://a.org"), "/up"),

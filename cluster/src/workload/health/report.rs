@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_released_words_about_a_start_are_recognised() {
+    fn recognises_startup_messages_from_earlier_releases() {
         for (state, is_coming_up) in [
             ("is healthy", false),
             ("has finished", false),

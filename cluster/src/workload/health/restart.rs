@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wait_doubles_from_the_first_to_the_longest() {
+    fn restart_delay_doubles_up_to_the_maximum() {
         for (delay_seconds, delay_max_seconds, expected) in [
             (None, None, [0, 0, 1, 2, 4, 60]),
             (None, Some(3), [0, 0, 1, 2, 3, 3]),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_that_cannot_be_kept_are_refused() {
+    fn rejects_invalid_restart_delays() {
         for (delay_seconds, delay_max_seconds) in [(Some(0), None), (None, Some(3_601)), (Some(10), Some(5))] {
             let refusal = RestartBackoff { delay_seconds, delay_max_seconds }.check(&"api".parse().unwrap());
             assert_eq!(refusal.unwrap_err().code, code::WORKLOAD_INVALID);

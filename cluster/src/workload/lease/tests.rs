@@ -71,7 +71,7 @@ fn decide(voter: &mut Voter, ms: u64, ask: Ask) -> Reply {
 
 // AV-54
 #[test]
-fn terms_that_cannot_hold_a_lease_are_refused() {
+fn rejects_unsafe_lease_timings() {
     for terms in [Terms::FAST, Terms::NORMAL, Terms::SLOW] {
         assert_eq!(terms.check(), Ok(()));
     }
@@ -106,7 +106,7 @@ fn a_voter_promises_one_node_at_a_time() {
 
 // AV-51
 #[test]
-fn a_promise_is_given_once_it_is_on_disk_and_survives_a_restart() {
+fn promise_is_persisted_before_the_response_and_survives_a_restart() {
     let mut voter = Voter::new(VoteRecord::new(policy()), 7, at(0));
     let effects = on(&mut voter, 0, voter::Event::Asked { reply: ReplyId(1), ask: ask(ME, 5) });
     let [voter::Effect::Store { number: 1, record }] = &effects[..] else { panic!("{effects:?}") };
@@ -125,7 +125,7 @@ fn a_promise_is_given_once_it_is_on_disk_and_survives_a_restart() {
 
 // A candidate that won one vote but no majority leaves its higher epoch with that voter.
 #[test]
-fn a_mark_brings_a_voter_back_to_the_holder() {
+fn renewal_with_a_recent_mark_lets_a_voter_support_the_holder_again() {
     let mut voter = Voter::new(VoteRecord::new(policy()), 7, at(0));
     assert_eq!(decide(&mut voter, 1_000, ask(OTHER, 6)), Reply::Yes);
     on(&mut voter, 1_500, voter::Event::Ended { ended: Ended { node: OTHER, epoch: Epoch(6) } });
@@ -163,7 +163,7 @@ fn a_stopped_workload_gets_no_new_promise() {
 // A node that may not run the workload, or that requests more time than a replica needs, could lock out all other
 // nodes.
 #[test]
-fn a_voter_promises_no_more_than_a_replica_needs() {
+fn voter_rejects_unknown_nodes_unbounded_spans_and_the_maximum_epoch() {
     let mut voter = Voter::new(VoteRecord::new(policy()), 7, at(0));
     let renewal = |node| Ask { is_first: false, ..ask(node, 5) };
     assert_eq!(decide(&mut voter, 0, renewal(NodeId(9))), Reply::Closed, "a stranger");
@@ -173,7 +173,7 @@ fn a_voter_promises_no_more_than_a_replica_needs() {
 }
 
 #[test]
-fn one_voter_cannot_say_which_epoch_is_next() {
+fn single_voter_cannot_dictate_the_next_epoch() {
     let mut node = Claimant::new(ME, policy(), Epoch(0), 0);
     on(&mut node, 0, claimant::Event::Timer { number: 0 });
     for (voter, highest) in VOTERS.into_iter().zip([9, u64::MAX, 9]) {
@@ -189,7 +189,7 @@ fn one_voter_cannot_say_which_epoch_is_next() {
 // A node that is cut off from the control nodes keeps its replica, unless the voters have changed or the node may no
 // longer run it.
 #[test]
-fn a_replica_outlives_a_change_that_its_node_has_missed() {
+fn lease_renews_across_a_missed_policy_change_only_if_it_is_compatible() {
     let epoch = Epoch::of_voters(1).next().0;
     let newer = LeasePolicy { revision: 2, ..policy() };
     for (changed, goes_on) in [
@@ -211,7 +211,7 @@ fn a_replica_outlives_a_change_that_its_node_has_missed() {
 // Each poll reports again that the voters are free. A node that lets others go first measures its wait from the first
 // such poll.
 #[test]
-fn the_last_candidate_gets_its_turn() {
+fn last_candidate_eventually_claims_the_lease() {
     let mut node = Claimant::new(OTHER, policy(), Epoch(0), 0);
     let view = VoterView { revision: 1, holder: Some(ME), left: Duration::ZERO, highest: Epoch(9) };
     let (mut now, mut number) = (0, 0);
@@ -268,7 +268,7 @@ fn holding() -> (Claimant, Epoch) {
 }
 
 #[test]
-fn a_majority_starts_the_replica_and_each_renewal_prolongs_it() {
+fn quorum_starts_the_replica_and_each_renewal_extends_the_lease() {
     let (mut node, epoch) = holding();
     let number = node.timer;
     on(&mut node, 1_500, claimant::Event::Timer { number });
@@ -279,7 +279,7 @@ fn a_majority_starts_the_replica_and_each_renewal_prolongs_it() {
 }
 
 #[test]
-fn a_holder_keeps_only_the_rounds_that_can_still_count() {
+fn holder_prunes_obsolete_renewal_rounds() {
     for (answering, kept) in [(3, 2), (2, 11)] {
         let (mut node, epoch) = holding();
         for renewal in 0..10 {
@@ -296,7 +296,7 @@ fn a_holder_keeps_only_the_rounds_that_can_still_count() {
 }
 
 #[test]
-fn a_majority_that_refuses_stops_the_replica_at_once() {
+fn rejection_by_a_majority_kills_the_replica_immediately() {
     let (mut node, epoch) = holding();
     let number = node.timer;
     on(&mut node, 1_500, claimant::Event::Timer { number });
@@ -308,7 +308,7 @@ fn a_majority_that_refuses_stops_the_replica_at_once() {
 }
 
 #[test]
-fn a_candidate_without_a_majority_gives_its_votes_back_and_uses_another_epoch() {
+fn candidate_without_quorum_releases_its_votes_and_abandons_the_epoch() {
     let (mut node, epoch) = asking();
     answer(&mut node, 1_020, VOTERS[0], epoch, Reply::Yes);
     let number = node.timer;
@@ -320,7 +320,7 @@ fn a_candidate_without_a_majority_gives_its_votes_back_and_uses_another_epoch() 
 }
 
 #[test]
-fn a_replica_that_fails_is_restarted_and_then_elsewhere() {
+fn failing_replica_restarts_locally_then_yields_to_other_nodes() {
     let (mut node, mut epoch) = holding();
     for attempt in 0..3 {
         let effects = on(&mut node, 2_000 + attempt, claimant::Event::Gone { epoch, cause: Cause::Exited });
@@ -338,7 +338,7 @@ fn a_replica_that_fails_is_restarted_and_then_elsewhere() {
 }
 
 #[test]
-fn a_holder_gives_way_to_the_node_that_the_policy_names() {
+fn holder_yields_to_the_node_in_the_policy() {
     let (mut node, epoch) = holding();
     let moved = LeasePolicy { revision: 2, wanted: Wanted::OnlyOn(OTHER), ..policy() };
     assert_eq!(
@@ -351,7 +351,7 @@ fn a_holder_gives_way_to_the_node_that_the_policy_names() {
 }
 
 #[test]
-fn a_keeper_stops_its_replica_in_time_whoever_is_silent() {
+fn keeper_stops_the_replica_before_the_deadline_without_renewals() {
     let deadline = |ms| Deadline { until: at(ms), grace: Duration::from_secs(2), kill: Duration::from_secs(2) };
     assert_eq!(Keeper::new(at(4_000), deadline(8_000)), None, "too late to start");
     let mut keeper = Keeper::new(at(0), deadline(8_000)).unwrap();
@@ -388,7 +388,7 @@ fn a_node_serves_its_replica_only_while_no_other_can_have_started() {
 
 // A single relay cannot redirect consumers, regardless of what it reports.
 #[test]
-fn only_a_majority_says_who_holds_the_lease() {
+fn lease_holder_is_determined_only_by_a_majority() {
     let view = |holder, left| {
         let left = Duration::from_secs(left);
         VoterView { revision: 1, holder: Some(holder), left, highest: Epoch(1) }
@@ -405,7 +405,7 @@ fn only_a_majority_says_who_holds_the_lease() {
 }
 
 #[test]
-fn a_node_without_the_images_keeps_its_lease_and_asks_for_no_new_one() {
+fn node_without_images_keeps_its_lease_but_does_not_request_a_new_one() {
     let (mut node, epoch) = holding();
     assert_eq!(on(&mut node, 1_200, claimant::Event::Prepared { is_prepared: false }), []);
     assert!(node.may_serve(at(1_200)));

@@ -53,7 +53,7 @@ fn serving() -> (Placement, Epoch) {
 
 // A replica that its checker finds unhealthy gets no more connections and is restarted.
 #[test]
-fn a_replica_that_accepts_nothing_is_replaced() {
+fn replica_that_accepts_no_connections_is_replaced() {
     let (mut node, epoch) = serving();
     assert_eq!(on(&mut node, 60, Event::Checked { epoch, accepts: false }), [Effect::Report]);
     assert!(!node.serves());
@@ -76,7 +76,7 @@ fn av20_a_replica_drains_before_it_stops() {
 }
 
 #[test]
-fn another_program_replaces_the_old_one_when_its_turn_comes() {
+fn new_program_replaces_the_old_one_in_rollout_order() {
     let (mut node, epoch) = serving();
     let later = PlacementView { oldest: Version(7), ..view(8) };
     assert_eq!(on(&mut node, 10, changed(later)), [], "others are replaced first");
@@ -90,7 +90,7 @@ fn another_program_replaces_the_old_one_when_its_turn_comes() {
 }
 
 #[test]
-fn a_program_that_cannot_run_is_tried_less_and_less_often() {
+fn crashing_program_is_restarted_with_backoff() {
     let (mut node, mut epoch) = serving();
     let mut waits = Vec::new();
     for _ in 0..10 {
@@ -113,7 +113,7 @@ fn a_program_that_cannot_run_is_tried_less_and_less_often() {
 }
 
 #[test]
-fn a_restart_delay_holds_from_the_first_failure() {
+fn restart_delay_applies_from_the_first_failure() {
     let (mut node, epoch) = serving();
     let mut slow = view(7);
     slow.replica.restart = RestartBackoff { delay_seconds: Some(20), delay_max_seconds: None };
@@ -126,7 +126,7 @@ fn a_restart_delay_holds_from_the_first_failure() {
 
 // A restarted node keeps its replica, whether or not it can reach any other node.
 #[test]
-fn a_found_replica_goes_on() {
+fn rediscovered_replica_keeps_running_unless_outdated() {
     let mut node = Placement::new(view(7), Epoch(0));
     let epoch = Epoch((7 << 32) + 4);
     let effects = on(&mut node, 0, Event::Found { epoch, version: Version(7) });
@@ -175,7 +175,7 @@ fn containers_start_only_when_their_version_is_prepared() {
 }
 
 #[test]
-fn a_deployment_switches_when_ready_and_stops_its_old_slot_after_the_proof() {
+fn deployment_switches_when_ready_and_stops_the_old_slot_once_proven() {
     let (mut node, old, new) = overlapping();
     assert_eq!(on(&mut node, 12, Event::Checked { epoch: new, accepts: true }), [Effect::Report]);
     assert_eq!(node.report().version, Version(8));

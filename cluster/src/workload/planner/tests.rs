@@ -141,13 +141,13 @@ impl Fleet {
 const HELD: Duration = Duration::from_secs(8);
 
 #[test]
-fn a_workload_that_is_healthy_needs_nothing() {
+fn healthy_workload_needs_no_changes() {
     assert_eq!(Fleet::new(3, 4, workload(1..=3)).after(1_000, &[], 1, HELD), None);
     assert_eq!(Fleet::new(3, 4, workload(1..=3)).after(1_000, &[3], 1, HELD), None, "there is no other relay");
 }
 
 #[test]
-fn voters_change_one_by_one_and_late_enough() {
+fn voters_change_one_at_a_time_after_a_safe_delay() {
     // Another relay takes the place of an unreachable one.
     let mut fleet = Fleet::new(4, 4, workload(1..=3));
     assert_eq!(fleet.after(599, &[3], 1, HELD), None);
@@ -167,14 +167,14 @@ fn voters_change_one_by_one_and_late_enough() {
 }
 
 #[test]
-fn nothing_changes_while_the_holder_hears_no_control_node() {
+fn nothing_changes_while_the_holder_cannot_reach_the_control_plane() {
     let mut fleet = Fleet::new(5, 5, workload(1..=3));
     assert_eq!(fleet.after(2_000, &[2], 2, HELD), None);
 }
 
 // The workload fails back once the first node has been healthy for long enough, and does not fail back again soon.
 #[test]
-fn a_workload_returns_to_the_node_that_is_preferred() {
+fn workload_fails_back_to_the_preferred_node() {
     let mut record = workload(1..=3);
     record.spec.policy.failback_delay_seconds = Some(300);
     let mut fleet = Fleet::new(3, 3, record.clone());
@@ -205,7 +205,7 @@ fn a_workload_returns_to_the_node_that_is_preferred() {
 
 // A new leader restarts the delay, and a failed failback is retried as soon as the operator requests it.
 #[test]
-fn a_failed_return_is_retried() {
+fn failed_failback_is_retried() {
     let mut fleet = Fleet::new(3, 3, workload(1..=3));
     fleet.record().spec.policy.failback_delay_seconds = Some(60);
     assert_eq!(fleet.after(50, &[], 2, HELD), None);
@@ -221,7 +221,7 @@ fn a_failed_return_is_retried() {
 }
 
 #[test]
-fn any_node_may_run_what_names_none() {
+fn workload_without_a_node_list_may_run_on_any_node() {
     let mut record = workload(1..=3);
     record.spec.on.clear();
     record.lease.candidates.clear();
@@ -237,7 +237,7 @@ fn any_node_may_run_what_names_none() {
 }
 
 #[test]
-fn a_stop_is_proved_by_voters_and_a_start_waits_for_one_node_alone() {
+fn voters_confirm_a_stop_and_a_targeted_start_falls_back_to_any_node() {
     let mut fleet = Fleet::new(3, 4, workload(1..=3));
     fleet.record().lease.wanted = Wanted::Stopped;
     assert_eq!(fleet.after(100, &[], 1, HELD), None, "it runs");
@@ -255,9 +255,9 @@ fn a_stop_is_proved_by_voters_and_a_start_waits_for_one_node_alone() {
 }
 
 // However often the preferred node fails, its workload moves four times an hour at most.
-// AV-23, with `a_failed_return_is_retried` and `a_workload_returns_to_the_node_that_is_preferred`.
+// AV-23, with `failed_failback_is_retried` and `workload_fails_back_to_the_preferred_node`.
 #[test]
-fn moves_are_few_whatever_the_period_of_a_fault() {
+fn flapping_node_causes_few_moves_at_any_fault_period() {
     for period in [30, 50, 130, 600, 1_000] {
         let mut fleet = Fleet::new(3, 3, workload(1..=3));
         fleet.record().spec.policy.failback_delay_seconds = Some(0);

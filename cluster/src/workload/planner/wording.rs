@@ -365,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_choice_of_spares_says_what_they_are_for() {
+    fn spare_selection_message_explains_the_purpose_of_spares() {
         let name_of = |node: NodeId| format!("ams-{}", node.0);
         let change = Change::Spares(SpareStep::Named { nodes: vec![NodeId(2)], voters: BTreeSet::new() });
         assert_eq!(

@@ -145,7 +145,7 @@ fn a_standby_whose_image_was_pruned_is_not_ready_until_it_has_it_again() {
 }
 
 #[test]
-fn a_failed_pull_is_tried_again_less_and_less_often() {
+fn failed_pull_is_retried_with_backoff() {
     let refused = Outcome::Failed { reason: "denied".to_owned() };
     for (outcome, times) in [(delayed(), [0, 1, 3, 7, 15, 31, 61, 91]), (refused, [0, 1, 3, 7, 15, 31, 63, 127])] {
         let mut bench = Bench::default();
@@ -157,7 +157,7 @@ fn a_failed_pull_is_tried_again_less_and_less_often() {
 }
 
 #[test]
-fn a_restore_ends_the_wait_after_a_failed_pull() {
+fn restore_resets_the_backoff_after_a_failed_pull() {
     let refused = Outcome::Failed { reason: "no host has it".to_owned() };
     let mut bench = Bench::default();
     bench.see(view(&[1], None)).run(130, lacking(Some(refused)));
@@ -167,9 +167,9 @@ fn a_restore_ends_the_wait_after_a_failed_pull() {
 }
 
 // AV-33, with `a_hung_engine_delays_an_update_and_fails_no_placement` and
-// `a_standby_that_could_not_start_says_why_and_is_no_spare`.
+// `standby_that_cannot_start_shows_the_reason_and_is_not_a_spare`.
 #[test]
-fn an_engine_that_is_away_delays_everything_and_fails_nothing() {
+fn unavailable_engine_delays_jobs_without_failing_them() {
     let mut bench = Bench::default();
     bench.see(view(&[1], None)).run_well(10).on(Event::EngineChanged).run(100, |_, _| Some(delayed()));
     assert!(!bench.may_start(1) && bench.preparer.findings.engine.problem.is_some());
@@ -180,7 +180,7 @@ fn an_engine_that_is_away_delays_everything_and_fails_nothing() {
 }
 
 #[test]
-fn slow_pulls_hold_up_nothing_that_is_there() {
+fn slow_pulls_do_not_block_revisions_with_local_images() {
     let mut bench = Bench::default();
     bench.see(view(&[1, 2, 3, 4, 5, 6], None));
     bench.run(100, |job, pulls| if *job == revision(6) { Some(Outcome::Done) } else { lacking(None)(job, pulls) });
@@ -191,7 +191,7 @@ fn slow_pulls_hold_up_nothing_that_is_there() {
 }
 
 #[test]
-fn nothing_is_cleaned_up_before_a_snapshot_or_pulled_during_a_clean_up() {
+fn cleanup_waits_for_a_snapshot_and_pulls_wait_for_cleanup() {
     let mut bench = Bench::default();
     assert_eq!(bench.on(Event::EngineChanged).run_well(1_000).begun, []);
     bench.see(view(&[1], None)).run_well(1_010).see(view(&[1, 2], None)).run_well(1_020).see(view(&[3], None));
@@ -206,7 +206,7 @@ fn view_with_volumes(volumes: &[&str]) -> WorkloadView {
 }
 
 #[test]
-fn volumes_are_held_at_once_after_each_change_and_released_with_the_last_claim() {
+fn volumes_are_held_immediately_on_change_and_released_with_the_last_claim() {
     let mut bench = Bench::default();
     bench.see(view(&[1], None)).run_well(5).see(view_with_volumes(&["pg15"])).run_well(40);
     bench.see(view_with_volumes(&["pg15", "pg17"])).run_well(50).on(Event::EngineChanged).run_well(60);
@@ -216,7 +216,7 @@ fn volumes_are_held_at_once_after_each_change_and_released_with_the_last_claim()
 }
 
 #[test]
-fn a_holder_that_cannot_start_delays_no_replica_and_is_not_retried_at_each_event() {
+fn failing_volume_holder_backs_off_and_does_not_delay_replicas() {
     let refusing = |job: &Job, _: bool| match job {
         Job::HoldVolumes => Some(Outcome::Failed { reason: "no sleep".to_owned() }),
         _ => Some(well(job)),
@@ -228,7 +228,7 @@ fn a_holder_that_cannot_start_delays_no_replica_and_is_not_retried_at_each_event
 }
 
 #[test]
-fn a_new_workload_of_the_same_name_is_prepared_anew() {
+fn recreated_workload_with_the_same_name_is_prepared_again() {
     let (mut bench, mut again) = (Bench::default(), view(&[1], None));
     again.preparations.get_mut(&web()).unwrap().added = Version(9);
     bench.see(view(&[1], None)).run_well(10);
@@ -237,7 +237,7 @@ fn a_new_workload_of_the_same_name_is_prepared_anew() {
 }
 
 #[test]
-fn an_original_is_touched_only_when_its_host_is_ready_and_claimed_only_afterwards() {
+fn original_is_taken_over_once_the_host_is_ready_and_before_the_replica_starts() {
     let mut bench = Bench::default();
     bench.see(view(&[1], Some(OriginalOrder::TakeOver))).run(10, lacking(None));
     assert_eq!(bench.times(&original(), false), [0_u64; 0]);

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_held_while_a_revision_in_the_history_names_it() {
+    fn volume_is_held_while_a_revision_in_the_history_uses_it() {
         let rolled_back = view(Some("pg15"), Some(&["pg15", "pg17"]));
         assert_eq!(held_after(std::slice::from_ref(&rolled_back)), ["pg15", "pg17"]);
         assert_eq!(held_after(&[rolled_back, view(Some("pg15"), Some(&["pg15"]))]), ["pg15"]);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_was_taken_off_the_list_holds_its_copy_until_the_workload_is_removed() {
+    fn unlisted_host_holds_its_volume_until_the_workload_is_removed() {
         let listed = view(Some("pg15"), Some(&["pg15"]));
         let unlisted = view(None, Some(&[]));
         assert_eq!(held_after(&[listed.clone(), unlisted.clone(), unlisted.clone()]), ["pg15"]);

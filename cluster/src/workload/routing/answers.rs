@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_fails_by_clearly_more_errors() {
+    fn trial_fails_on_a_significantly_higher_error_rate() {
         for (case, before, beside, tried, fails) in [
             ("every answer", (0, 30), (0, 0), (5, 5), true),
             ("too few to tell", (0, 500), (0, 0), (4, 4), false),
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_errors_of_an_outgoing_replica_count_neither_against_its_successor_nor_for_the_next() {
+    fn errors_of_an_outgoing_replica_do_not_affect_later_trials() {
         let mut ingress = Ingress::default();
         ingress.gets(TRIED, (0, 100)).tries(1).gets(TRIED, (20, 20)).gets(TRIED, (0, 10));
         assert!(ingress.fails(30) && !ingress.fails(9));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn old_errors_excuse_nothing_after_a_trial_without_visitors() {
+    fn old_errors_do_not_raise_the_baseline_after_a_trial_without_traffic() {
         let mut ingress = Ingress::default();
         ingress.gets(TRIED, (56, 56)).tries(1).answers.follow(None);
         ingress.gets(TRIED, (0, 228)).tries(2).gets(TRIED, (20, 100));
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn any_numbers_of_another_node_can_be_judged() {
+    fn verdict_handles_extreme_counts_from_other_nodes() {
         let extremes = [0, 1, u32::MAX].into_iter().flat_map(|all| [0, u32::MAX].map(|errors| Tally { all, errors }));
         let all: Vec<Tally> = extremes.collect();
         for (proven, tried) in all.iter().flat_map(|proven| all.iter().map(move |tried| (*proven, *tried))) {

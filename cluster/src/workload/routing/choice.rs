@@ -182,7 +182,7 @@ mod tests {
 
     // AV-40
     #[test]
-    fn av40_the_own_replica_comes_first_and_then_the_one_with_the_fewest_connections() {
+    fn av40_prefers_the_local_replica_then_the_fewest_connections() {
         let with = |node, open| {
             let load = ReplicaLoad { open, ..ReplicaLoad::default() };
             Replica { node: NodeId(node), is_reachable: true, load, was_tried: false, chance: node, has_trial: false }
@@ -222,7 +222,7 @@ mod tests {
     }
 
     // One that refuses again and again is tried less and less often, and again once it serves.
-    // AV-42, with `a_request_is_repeated_where_that_is_safe` and `requests_reach_a_replica_that_answers`.
+    // AV-42, with `request_is_retried_only_when_safe` and `requests_are_routed_to_responsive_replica`.
     #[test]
     fn a_replica_that_refuses_is_avoided() {
         let avoided_for =
@@ -245,7 +245,7 @@ mod tests {
 
     // A client that aborts does not clear the suspicion, but a response does.
     #[test]
-    fn a_hung_replica_gets_a_single_request_now_and_then() {
+    fn hung_replica_gets_single_requests_with_backoff() {
         let (mut load, mut asked) = (ReplicaLoad::default(), Vec::new());
         for second in 0..200 {
             if !load.is_stalled(at(second)) {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_end_where_their_replica_is_lost_or_has_drained() {
+    fn connections_close_when_their_replica_is_lost_or_drained() {
         let node = NodeId(2);
         // Each case lists whether the node is reachable, whether it is still a replica, whether another replica exists,
         // and the check at which its connections are closed.

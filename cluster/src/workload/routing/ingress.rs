@@ -422,7 +422,7 @@ mod tests {
 
     // The most specific matching address gets the request.
     #[test]
-    fn a_request_goes_where_its_address_says() {
+    fn request_is_routed_to_the_most_specific_address() {
         let addresses = http(
             "http://* https://Example.org http://example.org/shop/ http://*/shop/cart https://*.Example.org \
              http://*.example.org/shop http://www.example.org http://example.org/a//./b",
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_text_has_http_addresses_or_a_port() {
+    fn stored_text_parses_as_http_addresses_or_a_port() {
         let text = " http://a.org  https://*.b.org/shop";
         let addresses = HttpAddresses::new(text).unwrap();
         assert_eq!(addresses.to_string(), text);
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_are_written_as_they_are_read() {
+    fn routes_round_trip_through_text() {
         let routes = RoutesView::of(LinkId(1), " http://*  https://Example.org/shop/ http://10.0.0.1/a//b").unwrap();
         assert_eq!(routes.to_string(), "http://* https://example.org/shop http://10.0.0.1/a//b");
         assert_eq!(RoutesView::of(LinkId(1), &routes.to_string()), Some(routes));
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn options_become_a_header_and_are_written_as_they_are_read() {
+    fn hsts_options_produce_a_header_and_round_trip_through_text() {
         for (options, header) in [
             ("#hsts", "max-age=31536000"),
             ("#hsts=0", "max-age=0"),
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused_with_the_reason() {
+    fn rejects_invalid_addresses() {
         assert_eq!(Ingress::parse("127.0.0.1:80").unwrap().port().unwrap().port(), 80);
         let too_many = "http://a ".repeat(HTTP_ADDRESSES_MAX + 1);
         for (text, reason) in [

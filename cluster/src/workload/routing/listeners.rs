@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_tried_until_it_opens_and_the_node_accepts_once_all_are_open() {
+    fn ports_are_retried_until_open_and_the_node_accepts_once_all_are_open() {
         let (plain, tls) = (port(false), port(true));
         let (open, log) = (|port| Effect::Open { port }, |port| Effect::LogOpen { port });
         let failed = |port, why: &str| Event::NotOpened { port, reason: why.to_owned() };
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_in_time_and_one_reading_at_a_time() {
+    fn certificate_files_are_reread_on_schedule_and_never_concurrently() {
         let served = |is_blocked, lacks_key, seconds: Option<u64>| Event::CertificatesServed {
             served: Served { is_blocked, lacks_key, expires_in: seconds.map(Duration::from_secs) },
         };

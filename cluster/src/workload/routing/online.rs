@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_moves_once_it_is_online_and_never_back() {
+    fn address_moves_once_online_and_never_moves_back() {
         let mut check = AddressCheck::default();
         // Each case lists the second, the check that ends then, whether another check starts, and whether the workload
         // gets a request.
@@ -164,10 +164,10 @@ mod tests {
         assert_eq!(check.decide_move(at(92)), Some(false));
     }
 
-    // AV-44, with `an_address_is_checked_only_when_asked_for_and_a_running_replica_does_not_make_it_online` and
-    // `a_link_shows_the_operators_page_until_its_service_runs`.
+    // AV-44, with `address_is_checked_on_demand_and_can_fail_despite_running_replica` and
+    // `link_serves_custom_error_page_until_service_runs`.
     #[test]
-    fn only_a_final_answer_without_an_error_of_the_server_is_online() {
+    fn only_a_final_response_without_a_server_error_counts_as_online() {
         for (answer, expected) in [
             ("HTTP/1.1 2", None),
             ("HTTP/1.1 200 OK\r\n", None),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_wait_less_only_during_a_known_outage() {
+    fn request_wait_is_shortened_only_during_a_known_outage() {
         let mut outages = Outages::default();
         outages.note(LinkId(1), at(0), false);
         let limits = [(1, 1), (2, 1), (1, 300)].map(|(own, second)| outages.wait_limit(LinkId(own), at(second)));

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_has_not_passed_a_reused_connection_is_a_free_try() {
+    fn only_unsent_requests_on_reused_connections_do_not_count_as_attempts() {
         use RequestFailure::{Unanswered, Unsent};
         // Each case lists the miss, whether its connection was reused, and the second. The expected values are the
         // failure, the number of attempts, and the start of the retry window.
@@ -159,7 +159,7 @@ mod tests {
 
     // A request that may have reached a replica is retried only if it is idempotent, and not indefinitely.
     #[test]
-    fn a_request_is_repeated_where_that_is_safe() {
+    fn request_is_retried_only_when_safe() {
         use RequestFailure::{Unanswered, Unavailable, Unsent};
         for (method, unsent, unanswered) in [
             ("GET", true, true),

@@ -174,7 +174,7 @@ mod tests {
     // AV-41, with `no_request_on_a_reused_connection_reaches_a_replica_without_its_lease` and
     // `a_replica_keeps_its_lease_while_it_gets_ready`.
     #[test]
-    fn later_requests_are_found_at_their_first_byte() {
+    fn subsequent_requests_are_detected_at_their_first_byte() {
         let get = &b"GET / HTTP/1.1\r\nhost: a\r\n\r\n"[..];
         let post = b"POST / HTTP/1.1\r\nContent-Length: 27\r\nx-long-name-and-long-value: content-length: 5\r\n\r\n";
         assert_eq!(get.len(), 27);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_http2_begins_with_a_new_stream() {
+    fn http2_request_starts_with_a_new_stream() {
         let (settings, window) = (frame(4, 0, &[]), frame(8, 0, &[0, 0, 1, 0]));
         let (first, second) = (frame(HEADERS, 1, b"head"), frame(HEADERS, 3, b"head"));
         let (data, trailers) = (frame(0, 1, &second), frame(HEADERS, 1, b"trailers"));

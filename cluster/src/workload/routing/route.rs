@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn links_and_workloads_share_one_order_and_only_the_same_address_moves() {
+    fn links_and_workloads_share_route_precedence_and_only_equal_addresses_move() {
         let view = view("http://a http://a/b/c http://d", "https://a http://a/b http://* http://d#redirect=http://a");
         for (host, path, expected) in [
             ("a", "/", ("new", true)),
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_names_the_port_of_this_node_only_for_its_own_names() {
+    fn redirect_includes_the_local_port_only_for_hostnames_of_this_node() {
         for (to, port, rest, query, expected) in [
             ("https://a", 443, "", None, "https://a/"),
             ("https://a/new", 8443, "", Some(""), "https://a:8443/new?"),

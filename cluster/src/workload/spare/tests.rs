@@ -84,7 +84,7 @@ fn play(all: &SparesView, misses: Misses) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn one_spare_steps_in_for_each_replica_that_a_majority_has_missed_for_long_enough() {
+fn one_spare_replaces_each_replica_that_a_majority_cannot_reach_for_long_enough() {
     type Steps = &'static [(u64, u64)];
     let cases: [(&str, Misses, Steps); 11] = [
         ("nobody is missed", |_, _, _| Some(&[]), &[]),
@@ -111,7 +111,7 @@ fn one_spare_steps_in_for_each_replica_that_a_majority_has_missed_for_long_enoug
 }
 
 #[test]
-fn a_voter_gives_one_vote_for_each_replica_that_it_misses_itself() {
+fn voter_grants_one_vote_per_replica_that_it_cannot_reach() {
     let mut voter = voter(SpareVotes::default(), view());
     for (what, event, stand_ins) in [
         ("the node is there", asked(8, claim(&[1]), &[], false), &[][..]),
@@ -131,7 +131,7 @@ fn a_voter_gives_one_vote_for_each_replica_that_it_misses_itself() {
 }
 
 #[test]
-fn a_voter_answers_and_reports_only_what_a_restart_would_not_undo() {
+fn voter_persists_votes_before_responding_or_reporting() {
     let mut first = voter(SpareVotes::default(), view());
     let voted = SpareVotes { revision: 5, voted: nodes(&[8]) };
     let effects = on(&mut first, asked(8, claim(&[1]), &[1], false));

@@ -195,10 +195,10 @@ impl Policy {
 mod tests {
     use super::*;
 
-    // AV-15, with `the_only_replica_overlaps_with_the_next_one` and
-    // `av53_a_replaced_replica_gets_no_connections_and_is_shown_as_unfenced_until_its_node_returns`.
+    // AV-15, with `available_mode_starts_new_replica_before_stopping_old_one` and
+    // `av53_replaced_replica_gets_no_connections_and_shows_unfenced_until_node_returns`.
     #[test]
-    fn the_mode_follows_from_the_stored_fields() {
+    fn mode_is_derived_from_the_stored_fields() {
         assert_eq!(Policy::STRICT.mode(), Mode::Strict);
         assert_eq!(Policy::AVAILABLE.mode(), Mode::Available);
         assert_eq!(Policy { replicas: 2, ..Policy::STRICT }.mode(), Mode::Replicated);
@@ -209,12 +209,12 @@ mod tests {
     }
 
     // AV-20: the bounds of each setting, and which go with one replica.
-    // AV-1, with `av35_a_lost_replica_is_replaced`, `av2_nothing_moves_or_grows_by_itself` and
-    // `av50_a_replica_moves_though_every_control_node_is_down`.
-    // AV-22, with `a_workload_returns_to_the_node_that_is_preferred`, `replicas_return_to_preferred_nodes` and
-    // `av27_priority_mode_and_a_new_order_move_a_workload_in_each_mode`.
+    // AV-1, with `av35_a_lost_replica_is_replaced`, `av2_replicas_are_not_moved_or_added_automatically` and
+    // `av50_replica_fails_over_while_all_control_nodes_are_down`.
+    // AV-22, with `workload_fails_back_to_the_preferred_node`, `replicas_return_to_preferred_nodes` and
+    // `av27_failback_follows_node_order_in_every_mode`.
     #[test]
-    fn only_possible_policies_are_taken() {
+    fn accepts_only_valid_policies() {
         let (one, three) = (Policy::default(), Policy { replicas: 3, ..Policy::default() });
         assert_eq!(three.replace_after_seconds, 15);
         let failback = |delay| Policy { failback_delay_seconds: Some(delay), ..one };

@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_no_host_could_follow_are_refused() {
+    fn rejects_invalid_process_settings() {
         let none = ProcessSettings::default;
         let user = |text: &str| ProcessSettings { user: Some(text.to_owned()), ..none() };
         let group = |text: &str| ProcessSettings { group: Some(text.to_owned()), ..none() };
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_is_read_as_people_write_it() {
+    fn parses_signal_names_in_any_case_with_an_optional_sig_prefix() {
         for text in ["QUIT", "SIGQUIT", "quit", "SigQuit"] {
             assert_eq!(text.parse(), Ok(ProcessSignal::Quit));
         }

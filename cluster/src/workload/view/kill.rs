@@ -37,7 +37,7 @@ mod tests {
     use super::{super::ReplicaReport, *};
 
     #[test]
-    fn a_kill_keeps_its_released_wording_and_is_no_fault() {
+    fn kill_message_is_stable_and_not_treated_as_a_fault() {
         let failed = |why: &str| ReplicaReport { running: None, failure: Some((WallTime::default(), why.to_owned())) };
         for (is_timeout, released) in [
             (true, "it was killed 30 s after its stop signal, at the end of its stop timeout"),

@@ -114,7 +114,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_log_is_a_map(steps in prop::collection::vec(step(), 1..40), threaded: bool) {
+    fn log_matches_an_in_memory_model(steps in prop::collection::vec(step(), 1..40), threaded: bool) {
         let writing = if threaded { WriteMode::Thread } else { WriteMode::Inline };
         let disk = MemoryDisk::default();
         let mut log = Databases::open(&disk, writing).unwrap().log;
@@ -133,7 +133,7 @@ proptest! {
 }
 
 #[test]
-fn what_does_not_continue_the_log_changes_nothing() {
+fn out_of_order_appends_and_old_purges_change_nothing() {
     let disk = MemoryDisk::default();
     let log = Databases::open(&disk, WriteMode::Inline).unwrap().log;
     log.append(vec![(5, vec![5]), (6, vec![6])], expect_ok()).unwrap();

@@ -21,7 +21,7 @@ fn put(key: u8, len: usize) -> Vec<KeyWrite> {
 }
 
 #[test]
-fn what_queues_during_a_sync_is_readable_at_once_and_becomes_one_commit() {
+fn writes_queued_during_a_sync_are_readable_immediately_and_committed_together() {
     let disk = MemoryDisk::default();
     let databases = Databases::open(&disk, WriteMode::Thread).unwrap();
     let log = &databases.log;
@@ -46,7 +46,7 @@ fn what_queues_during_a_sync_is_readable_at_once_and_becomes_one_commit() {
 }
 
 #[test]
-fn a_full_queue_refuses_writes_of_the_node_and_delays_the_log() {
+fn full_queue_rejects_node_writes_and_blocks_log_appends() {
     let disk = MemoryDisk::default();
     let databases = Databases::open(&disk, WriteMode::Thread).unwrap();
     disk.shut(true);
@@ -104,7 +104,7 @@ fn a_failed_sync_fails_every_waiting_write() {
 }
 
 #[test]
-fn callbacks_may_panic_call_back_and_drop_the_store() {
+fn callbacks_may_panic_reenter_and_drop_the_store() {
     for writing in [WriteMode::Thread, WriteMode::Inline] {
         let disk = MemoryDisk::default();
         let log = Databases::open(&disk, writing).unwrap().log;
@@ -129,7 +129,7 @@ fn callbacks_may_panic_call_back_and_drop_the_store() {
 }
 
 #[test]
-fn a_snapshot_of_many_chunks_replaces_the_one_before() {
+fn multi_chunk_snapshot_replaces_the_previous_snapshot() {
     let disk = MemoryDisk::default();
     let databases = Databases::open(&disk, WriteMode::Inline).unwrap();
     assert_eq!(databases.state.snapshot().unwrap(), None);
@@ -143,7 +143,7 @@ fn a_snapshot_of_many_chunks_replaces_the_one_before() {
 }
 
 #[test]
-fn a_file_that_claims_to_be_complete_but_has_no_tables_is_refused() {
+fn rejects_a_file_truncated_after_its_header() {
     let disk = MemoryDisk::default();
     drop(Databases::open(&disk, WriteMode::Inline).unwrap());
     let mut bytes = disk.bytes("node.redb");
@@ -154,7 +154,7 @@ fn a_file_that_claims_to_be_complete_but_has_no_tables_is_refused() {
 }
 
 #[test]
-fn a_sync_that_finds_the_disk_full_closes_the_database_for_good() {
+fn failed_sync_closes_the_database_permanently() {
     let disk = MemoryDisk::default();
     let store = Databases::open(&disk, WriteMode::Inline).unwrap().node;
     disk.fail_syncs(true);

@@ -55,7 +55,7 @@ fn a_jump_forward_is_not_trusted_until_it_is_confirmed() {
 }
 
 #[test]
-fn small_steps_do_not_add_up() {
+fn small_clock_jumps_cannot_accumulate_past_the_limit() {
     // The wall clock gains four minutes per step. After the second step, the total drift exceeds the five-minute limit.
     run(&[Believe(1, 0, 100_000, 100_000), Believe(1, 60, 100_300, 100_300), Believe(1, 120, 100_600, 100_300)]);
 }
@@ -79,7 +79,7 @@ fn time_never_goes_back() {
 }
 
 #[test]
-fn what_was_issued_has_passed() {
+fn time_is_never_earlier_than_the_latest_issue_time() {
     run(&[
         Issued(200_000),
         Believe(1, 0, 100_000, 200_000),
@@ -96,7 +96,7 @@ fn what_was_issued_has_passed() {
 }
 
 #[test]
-fn the_boot_clock_outlives_the_process_but_not_the_boot() {
+fn clock_jump_is_detected_across_a_restart_but_not_across_a_reboot() {
     run(&[
         Believe(1, 0, 100_000, 100_000),
         Restart,
@@ -114,7 +114,7 @@ fn a_confirmation_before_the_first_reading_counts() {
 }
 
 #[test]
-fn a_row_of_another_form_is_refused() {
+fn rejects_a_malformed_row() {
     let disk = MemoryDisk::default();
     let node = Databases::open(&disk, WriteMode::Inline).unwrap().node;
     for row in [vec![], vec![1; 40], vec![2; 41], vec![1; 42]] {

@@ -73,7 +73,7 @@ fn locked() -> BackupResult {
 }
 
 #[test]
-fn backups_need_a_location_a_time_of_day_and_something_that_no_registry_has() {
+fn backups_require_a_valid_location_a_valid_time_and_data_or_local_images() {
     let mut spec = container(&[A], &[]);
     for image in spec.program.containers.as_mut().unwrap().images.values_mut() {
         image.upstream = Some(format!("docker.io/library/shop@{}", image.digest));
@@ -89,7 +89,7 @@ fn backups_need_a_location_a_time_of_day_and_something_that_no_registry_has() {
 }
 
 #[test]
-fn the_owner_hands_a_run_to_its_standby_and_only_these_two_get_the_password() {
+fn owner_delegates_a_backup_to_its_standby_and_only_they_get_the_password() {
     let (mut bench, run) = backing_up();
     let has_password = [A, B, C].map(|node| bench.archivist_view(node).unwrap().repository.is_some());
     assert_eq!(has_password, [true, true, false]);
@@ -130,7 +130,7 @@ fn failures_are_counted_until_a_success_and_a_request_needs_a_later_run() {
 }
 
 #[test]
-fn a_change_of_the_data_ends_a_run_and_leaves_the_backup_due() {
+fn data_operation_aborts_a_running_backup_and_leaves_it_due() {
     let order = RestoreOrder { taken: WallTime(5), source: RestoreSource::Copy { node: B }, directory: None };
     for action in [
         WorkloadAction::Order { name: shop(), order: ReplicaOrder::MoveTo(B) },
@@ -150,7 +150,7 @@ fn a_change_of_the_data_ends_a_run_and_leaves_the_backup_due() {
 }
 
 #[test]
-fn another_location_begins_anew_and_the_same_one_changes_nothing() {
+fn new_location_resets_backups_and_the_same_location_changes_nothing() {
     let (mut bench, _) = backing_up();
     let settings = bench.state.workloads.backups.settings.as_ref().unwrap().version;
     bench.act(set("/mnt/backups", 120)).unwrap();
@@ -185,7 +185,7 @@ fn hosts_with_password(bench: &Bench) -> Vec<NodeId> {
 }
 
 #[test]
-fn one_host_backs_up_the_images_of_a_site_without_data_until_it_fails_to_give_them() {
+fn one_host_backs_up_the_images_of_a_stateless_workload_until_it_is_missing_one() {
     let mut bench = site_with_own_image();
     assert!(bench.record().backups.log.requested.is_some());
     let lacking = || Err(BackupError::new(BackupCause::Data, "the backup lacks the image"));
@@ -200,7 +200,7 @@ fn one_host_backs_up_the_images_of_a_site_without_data_until_it_fails_to_give_th
 }
 
 #[test]
-fn a_node_without_the_images_takes_over_from_a_lost_one_and_gives_them_to_the_others() {
+fn node_without_images_replaces_a_lost_backup_host_and_becomes_the_image_source() {
     let mut bench = site_with_own_image();
     bench.hosts.get_mut(&A).unwrap().reach = Reach::Down;
     for node in [B, C] {
@@ -214,7 +214,7 @@ fn a_node_without_the_images_takes_over_from_a_lost_one_and_gives_them_to_the_ot
 }
 
 #[test]
-fn a_restore_of_images_takes_only_a_backup_and_no_host_can_make_it_stop_the_site() {
+fn image_restore_requires_a_backup_and_never_stops_the_workload() {
     let mut bench = site_with_own_image();
     let backup = RestoreSource::Backup { snapshot: "0123abcd".to_owned() };
     for (source, directory, expected) in [
@@ -277,7 +277,7 @@ fn the_last_full_backup_is_held_until_the_data_is_back_or_it_is_released() {
 }
 
 #[test]
-fn an_empty_backup_holds_one_from_before_level_5() {
+fn empty_backup_puts_a_hold_on_a_backup_from_before_level_5() {
     let (mut bench, run) = backing_up();
     let old = MadeBackup { snapshot: "aaaaaaaa".to_owned(), bytes: 9 << 20, ..MadeBackup::default() };
     advance(&mut bench, BackupStep::Ended { run, result: Ok(old) });
@@ -307,7 +307,7 @@ fn a_backup_is_due_as_soon_as_a_clock_that_was_ahead_is_reset() {
 }
 
 #[test]
-fn a_restored_cluster_is_a_new_writer_also_after_backups_were_turned_off() {
+fn restored_cluster_is_a_new_writer_even_after_backups_are_disabled() {
     let (mut bench, _) = backing_up();
     bench.restore(bench.state.clone());
     bench.act(WorkloadAction::Backup(BackupAction::Disable)).unwrap();

@@ -68,7 +68,7 @@ fn expect_wait(bench: &Bench, words: &str) {
 }
 
 #[test]
-fn a_restore_needs_a_moment_and_a_directory_outside_the_data() {
+fn restore_requires_a_restore_point_and_a_directory_outside_the_data() {
     for (wanted, has_backups, expected) in [
         (copy_on(A), false, Ok(())),
         (copy_on(B), false, Ok(())),
@@ -92,7 +92,7 @@ fn a_restore_needs_a_moment_and_a_directory_outside_the_data() {
 }
 
 #[test]
-fn a_restore_excludes_another_one_a_move_and_a_release() {
+fn restore_blocks_other_restores_moves_and_releases() {
     let busy = Err(code::DATA_CHANGE_IN_PROGRESS);
     let release = || RestoreAction::Release([(B, WallTime(5))].into());
     let mut bench = restoring(&[A, B], copy_on(B));
@@ -110,7 +110,7 @@ fn a_restore_excludes_another_one_a_move_and_a_release() {
 }
 
 #[test]
-fn the_workload_stops_only_once_the_moment_is_verified_and_runs_again_however_that_ends() {
+fn workload_stops_only_after_the_restore_point_is_verified_and_always_restarts() {
     for on in [&[A][..], &[A, B]] {
         for ending in [Ok(Restored::default()), Err("the disk is full".to_owned())] {
             let mut bench = restoring(on, copy_on(A));
@@ -146,7 +146,7 @@ fn a_restore_into_a_directory_neither_stops_the_workload_nor_begins_a_term() {
 }
 
 #[test]
-fn a_silent_host_ends_a_restore_unless_it_may_have_written() {
+fn restore_fails_on_an_unreachable_host_unless_it_may_have_written_data() {
     let mut bench = restoring(&[A, B], copy_on(B));
     bench.host(A).reach = Reach::Down;
     bench.run(65);
@@ -163,7 +163,7 @@ fn a_silent_host_ends_a_restore_unless_it_may_have_written() {
 }
 
 #[test]
-fn another_directory_or_a_restore_of_the_cluster_ends_a_restore() {
+fn adding_a_directory_or_restoring_the_cluster_aborts_a_restore() {
     let mut bench = restoring(&[A, B], copy_on(B));
     let mut spec = bench.record().spec.clone();
     spec.data.directories.push("/srv/uploads".to_owned());
@@ -176,7 +176,7 @@ fn another_directory_or_a_restore_of_the_cluster_ends_a_restore() {
 }
 
 #[test]
-fn an_owner_that_its_standby_finds_set_back_can_be_replaced_or_accepted() {
+fn owner_whose_data_was_reverted_can_be_replaced_or_accepted() {
     for chosen in [A, B] {
         let mut bench = Bench::running(process(&[A, B]));
         let since = bench.ownership().since;

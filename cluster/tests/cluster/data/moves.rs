@@ -12,7 +12,7 @@ use postroad_cluster::{
 use super::bench::{A, B, Bench, C, Fault, Reach, container, process, shop};
 
 #[test]
-fn a_move_keeps_every_write_and_waits_for_no_lease() {
+fn move_keeps_every_write_and_does_not_wait_for_lease_expiry() {
     for to in [B, C] {
         let mut bench = Bench::running(process(&[A, B, C]));
         bench.order(MoveTo(to)).unwrap();
@@ -25,7 +25,7 @@ fn a_move_keeps_every_write_and_waits_for_no_lease() {
 }
 
 #[test]
-fn a_move_may_follow_the_naming_of_its_node_at_once() {
+fn move_is_allowed_immediately_after_its_target_is_listed() {
     let mut bench = Bench::running(process(&[A]));
     assert_eq!(bench.order(MoveTo(B)), Err(code::AVAILABILITY_NODE_NOT_LISTED));
     bench.list(&[A, B]).unwrap();
@@ -58,7 +58,7 @@ fn a_move_that_fails_leaves_the_workload_where_it_was() {
 }
 
 #[test]
-fn the_word_of_the_receiver_alone_moves_nothing() {
+fn receiver_report_alone_does_not_complete_a_move() {
     let mut bench = Bench::running(process(&[A, B]));
     bench.host(A).fault = Some(Fault::StuckAfterStop);
     bench.order(MoveTo(B)).unwrap();
@@ -71,7 +71,7 @@ fn the_word_of_the_receiver_alone_moves_nothing() {
 }
 
 #[test]
-fn orders_during_a_move_wait_for_it_or_go_along() {
+fn commands_during_a_move_are_rejected_or_coordinated_with_it() {
     let mut bench = Bench::running(container(&[A, B, C], &["db"]));
     let busy = Err(code::DATA_CHANGE_IN_PROGRESS);
     let update = |bench: &mut Bench, word: &str| {
@@ -116,7 +116,7 @@ fn a_cancelled_move_does_not_delay_a_drain() {
 }
 
 #[test]
-fn a_drain_waits_for_a_place_and_tries_less_and_less_often() {
+fn drain_waits_for_a_target_node_and_retries_with_backoff() {
     let obstacle = |bench: &Bench| bench.asked().drain_obstacle(&shop(), &|node| node.to_string()).unwrap();
     let mut bench = Bench::running(process(&[A, B]));
     bench.drain(B, true);

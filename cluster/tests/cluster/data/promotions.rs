@@ -25,7 +25,7 @@ fn automatic(on: &[NodeId]) -> WorkloadSpec {
 }
 
 #[test]
-fn a_promotion_needs_a_silent_owner_a_copy_and_a_confirmed_lease() {
+fn promotion_requires_an_unreachable_owner_a_copy_and_a_confirmed_lease() {
     let mut bench = Bench::running(process(&[A, B, C]));
     assert_eq!([A, B].map(|node| bench.data(Promote(node))), [Err(code::DATA_OWNER_ANSWERS); 2]);
     bench.act(WorkloadAction::Data { name: shop(), order: Promote(B) }).unwrap();
@@ -68,7 +68,7 @@ fn the_old_owner_keeps_its_data_until_it_is_discarded() {
 }
 
 #[test]
-fn the_old_owner_goes_on_in_the_raised_term_of_a_promotion_that_was_given_up() {
+fn old_owner_resumes_in_the_higher_term_after_a_cancelled_promotion() {
     let mut bench = Bench::running(process(&[A, B]));
     bench.host(A).reach = Reach::Down;
     bench.run(20);
@@ -83,7 +83,7 @@ fn the_old_owner_goes_on_in_the_raised_term_of_a_promotion_that_was_given_up() {
 }
 
 #[test]
-fn an_owner_with_an_empty_disk_starts_nothing_until_somebody_decides() {
+fn owner_with_an_empty_disk_starts_nothing_until_a_manual_promotion() {
     for node in [A, B] {
         let mut bench = Bench::running(automatic(&[A, B]));
         bench.wipe(A);
@@ -96,7 +96,7 @@ fn an_owner_with_an_empty_disk_starts_nothing_until_somebody_decides() {
 }
 
 #[test]
-fn a_replaced_owner_can_be_taken_back_with_its_files() {
+fn replaced_owner_can_be_promoted_again_with_its_files() {
     let mut bench = Bench::running(automatic(&[A, B]));
     bench.host(A).reach = Reach::Down;
     bench.until(200, |it| it.runner() == Some(B));
@@ -123,7 +123,7 @@ fn the_standby_of_a_removed_owner_waits_for_its_promotion() {
 }
 
 #[test]
-fn an_automatic_promotion_keeps_to_both_limits() {
+fn automatic_promotion_respects_promote_after_and_max_loss() {
     type Story = fn(&mut Bench);
     fn die(bench: &mut Bench, seconds: u64) {
         bench.host(A).reach = Reach::Down;
@@ -214,7 +214,7 @@ fn lack_the_program(report: &mut DataReport) {
 }
 
 #[test]
-fn no_automatic_promotion_goes_to_a_standby_that_could_not_start() {
+fn standby_that_could_not_start_is_not_promoted_automatically() {
     let faults: [fn(&mut DataReport); 2] = [lack_the_root, lack_the_program];
     for fault in faults {
         for is_found_late in [false, true] {
@@ -238,7 +238,7 @@ fn no_automatic_promotion_goes_to_a_standby_that_could_not_start() {
 }
 
 #[test]
-fn an_operator_promotes_a_copy_that_lacks_a_root_and_the_log_says_so() {
+fn manual_promotion_of_a_copy_with_a_missing_root_is_audited() {
     let mut bench = Bench::running(process(&[A, B]));
     lack_the_root(&mut bench.host(B).data);
     bench.host(A).reach = Reach::Down;

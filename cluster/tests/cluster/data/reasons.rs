@@ -40,7 +40,7 @@ fn a_move_waits_for_an_update_and_a_promotion_waits_for_neither() {
 }
 
 #[test]
-fn an_automatic_promotion_comes_when_the_leader_has_said() {
+fn automatic_promotion_starts_at_the_time_the_leader_reported() {
     let mut spec = process(&[A, B]);
     spec.data.promote_after_seconds = Some(120);
     spec.data.max_loss_seconds = Some(90);

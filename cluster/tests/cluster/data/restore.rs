@@ -12,7 +12,7 @@ use postroad_cluster::{
 use super::bench::{A, B, Bench, C, Reach, process};
 
 #[test]
-fn the_hosts_say_who_owns_the_data() {
+fn host_reports_determine_the_data_owner_after_a_cluster_restore() {
     for (is_moved, is_promoted) in [(false, false), (true, false), (false, true)] {
         let mut bench = Bench::running(process(&[A, B, C]));
         let backup = bench.state.clone();
@@ -38,7 +38,7 @@ fn the_hosts_say_who_owns_the_data() {
 }
 
 #[test]
-fn a_doubt_that_a_lost_node_cannot_end_is_ended_by_a_promotion() {
+fn promotion_resolves_unknown_owner_after_node_loss() {
     let mut bench = Bench::running(process(&[A, B, C]));
     let backup = bench.state.clone();
     bench.order(MoveTo(B)).unwrap();
@@ -54,7 +54,7 @@ fn a_doubt_that_a_lost_node_cannot_end_is_ended_by_a_promotion() {
 }
 
 #[test]
-fn an_order_to_discard_in_the_backup_deletes_nothing() {
+fn discard_request_in_a_restored_backup_deletes_nothing() {
     let mut bench = Bench::running(process(&[A, B]));
     bench.data(Discard(B)).unwrap();
     let backup = bench.state.clone();
@@ -68,7 +68,7 @@ fn an_order_to_discard_in_the_backup_deletes_nothing() {
 }
 
 #[test]
-fn a_backup_from_before_the_second_node_does_not_revive_the_first() {
+fn restoring_a_single_node_backup_does_not_restart_the_former_owner() {
     let mut bench = Bench::running(process(&[A]));
     let backup = bench.state.clone();
     bench.list(&[A, B]).unwrap();
@@ -82,7 +82,7 @@ fn a_backup_from_before_the_second_node_does_not_revive_the_first() {
 }
 
 #[test]
-fn the_successor_of_a_control_node_takes_its_place() {
+fn restored_control_node_replaces_its_predecessor_as_owner_or_standby() {
     let control = NodeId(1);
     for on in [[control, A], [A, control]] {
         let mut bench = Bench::empty();

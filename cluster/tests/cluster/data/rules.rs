@@ -41,7 +41,7 @@ fn keeping(on: &[NodeId], path: &str) -> WorkloadSpec {
 }
 
 #[test]
-fn data_has_one_replica_on_named_nodes_and_settings_within_bounds() {
+fn data_requires_one_replica_on_listed_nodes_and_valid_settings() {
     let (tied, invalid) = (Err(code::AVAILABILITY_HAS_MOUNTS), Err(code::WORKLOAD_INVALID));
     let two = |change: fn(&mut WorkloadSpec)| with(process(&[A, B]), change);
     let limits = |after, loss| {
@@ -80,14 +80,14 @@ fn data_has_one_replica_on_named_nodes_and_settings_within_bounds() {
 }
 
 #[test]
-fn nested_roots_are_folded() {
+fn nested_roots_are_merged() {
     let paths = ["/srv/a/b", "/srv/a-b", "/srv//a/", "/srv/a"].map(str::to_owned);
     let roots = with(process(&[A]), |it| it.data.directories = paths.into()).data_roots();
     assert_eq!(roots, ["/srv/a", "/srv/a-b"].map(DataRoot::of_path));
 }
 
 #[test]
-fn no_copy_goes_to_the_data_of_another_workload() {
+fn rejects_copies_that_would_overlap_another_workloads_data() {
     for (first, second, expected) in [
         (keeping(&[A], "/srv/x"), keeping(&[A], "/srv/x"), Ok(())),
         (keeping(&[A, B], "/srv/x"), keeping(&[C], "/srv/x"), Ok(())),
@@ -102,7 +102,7 @@ fn no_copy_goes_to_the_data_of_another_workload() {
 }
 
 #[test]
-fn a_second_node_comes_and_goes_without_a_restart() {
+fn second_node_is_added_and_removed_without_a_restart() {
     let mut bench = Bench::running(process(&[A]));
     assert!(bench.record().ownership.is_none() && !bench.record().has_lease());
     assert_eq!(bench.list(&[B]), Err(code::AVAILABILITY_HAS_MOUNTS));
@@ -119,7 +119,7 @@ fn a_second_node_comes_and_goes_without_a_restart() {
 }
 
 #[test]
-fn an_original_owns_its_data_and_is_given_back_only_with_it() {
+fn original_owns_its_data_and_is_given_back_only_on_the_owner_node() {
     for first in [&[B][..], &[A, B]] {
         let mut bench = Bench::empty();
         let restart_policy = "always".to_owned();
@@ -143,7 +143,7 @@ fn an_original_owns_its_data_and_is_given_back_only_with_it() {
 }
 
 #[test]
-fn the_first_data_of_a_workload_needs_one_node() {
+fn adding_data_to_a_workload_requires_a_single_node() {
     let mut bench = Bench::running(container(&[A, B], &[]));
     assert_eq!(bench.put(container(&[A, B], &["db"])), Err(code::AVAILABILITY_HAS_MOUNTS));
     bench.list(&[B]).unwrap();
@@ -153,7 +153,7 @@ fn the_first_data_of_a_workload_needs_one_node() {
 }
 
 #[test]
-fn no_rollback_leads_to_data_that_has_stayed_behind() {
+fn rejects_rollback_to_data_left_on_another_node() {
     let back = |bench: &mut Bench| bench.act(WorkloadAction::Rollback { name: shop(), revision: 1 });
     let mut freed = Bench::running(container(&[A], &["db"]));
     freed.put(container(&[A], &[])).unwrap();
@@ -193,7 +193,7 @@ fn a_standby_is_replaced_only_once_another_has_a_copy() {
 }
 
 #[test]
-fn a_workload_waits_for_its_owner_whatever_else_is_ordered() {
+fn workload_waits_for_its_owner_despite_drain_stop_and_start() {
     let mut bench = Bench::running(process(&[A, B]));
     bench.host(A).reach = Reach::Down;
     bench.drain(A, true);

@@ -26,7 +26,7 @@ fn removed_after_move() -> Bench {
 }
 
 #[test]
-fn it_begins_on_the_last_owner_and_never_on_an_outdated_copy() {
+fn readded_workload_starts_on_the_last_owner_and_never_on_an_outdated_copy() {
     let mut other_data = process(&[A, B]);
     other_data.data.directories = vec!["/srv/other".to_owned()];
     let mut inner_data = process(&[A, B]);

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_delay_that_stays_is_accepted_up_to_a_bound() {
+    fn persistent_delay_becomes_the_baseline_up_to_a_limit() {
         let (mut delay, start) = (QueueDelay::new(), tokio::time::Instant::now().into_std());
         for (what, second, round_trip_ms, is_late) in [
             ("the path itself", 0, 20, false),

@@ -47,7 +47,7 @@ mod tests {
     const FAR: Duration = Duration::from_millis(40);
 
     #[test]
-    fn rare_losses_are_excused_and_frequent_ones_are_not() {
+    fn only_rare_losses_are_treated_as_random() {
         for (one_in, is_excused) in [(200, true), (50, true), (20, false)] {
             let mut loss = RandomLoss::new();
             let excused = (0..100).filter(|_| {
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_time_without_loss_excuses_only_a_part_of_the_window() {
+    fn random_loss_allowance_is_capped_at_a_fraction_of_the_window() {
         for (window, most) in [(10_000, RANDOM_LOSS_BYTES_MIN), (WINDOW, WINDOW / RANDOM_LOSS_DIVISOR)] {
             let mut loss = RandomLoss::new();
             loss.acknowledged(1 << 30, window, (FAR, FAR));
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn no_loss_is_excused_while_a_queue_stands() {
+    fn loss_is_not_treated_as_random_while_there_is_queueing_delay() {
         for (base_ms, now_ms, is_excused) in [(40, 50, true), (40, 51, false), (1, 4, true), (1, 5, false)] {
             let mut loss = RandomLoss::new();
             let base = Duration::from_millis(base_ms);

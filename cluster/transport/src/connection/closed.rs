@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reasons_are_split() {
+    fn close_reason_is_parsed_into_code_and_message() {
         let table: [(&[u8], &str, &str); 6] = [
             (b"STOPPING: n1 stops", "STOPPING", "n1 stops"),
             (b"unexpected error: CERTIFICATE_EXPIRED: it ended", "CERTIFICATE_EXPIRED", "it ended"),

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resets_are_bounded_over_any_second() {
+    fn stateless_resets_are_rate_limited() {
         let mut bucket = Bucket::full(MonotonicTime::ZERO);
         let sent = |bucket: &mut Bucket, at_ms: u64| {
             (0..10_000).filter(|_| bucket.take(MonotonicTime(at_ms * 1_000_000))).count() as u64
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_process_knows_its_ids_and_no_others() {
+    fn connection_ids_validate_only_with_the_same_derived_key() {
         let key = |secret: u8| derive(&[secret; 32], b"postroad connection ids");
         assert_eq!(key(1), key(1));
         assert_ne!(key(1), key(2));

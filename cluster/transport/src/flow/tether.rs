@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_flow_waits_to_learn_whether_the_other_end_has_it() {
+    fn flow_in_handover_waits_for_the_peers_response() {
         for (answer, goes_on) in [(Tether::stop as fn(&Tether), true), (Tether::drain, false)] {
             let tether = Tether::default();
             assert!(tether.name());

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_opens_only_as_it_was_sealed_and_at_its_place() {
+    fn record_decrypts_only_unmodified_with_correct_key_and_offset() {
         let mut sender = key();
         for offset in [300, 1 << KEY_OFFSET_BITS] {
             let mut sealed = [&[0; HEADER_BYTES][..], b"hello"].concat();

@@ -145,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_lane_that_is_cut_at_any_byte_loses_and_repeats_nothing(
+        fn lane_cut_at_any_byte_neither_loses_nor_duplicates_data(
             lengths in prop::collection::vec(prop_oneof![1_usize..50, 1..=BLOCK_BYTES], 1..8),
             cut in 0.0..=1.0_f64,
             piece in 1_000..2 * BLOCK_BYTES,

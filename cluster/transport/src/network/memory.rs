@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_before_a_shutdown_outlasts_its_writer() {
+    fn data_written_before_shutdown_is_readable_after_writer_is_dropped() {
         let [mut one, mut other] = pair();
         assert_eq!(write(&mut one, &vec![7; FLOW_READ_BYTES + 1]), Poll::Ready(Ok(FLOW_READ_BYTES)));
         assert_eq!(write(&mut one, &[7]), Poll::Pending);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_that_is_dropped_without_a_shutdown_resets_the_other() {
+    fn drop_without_shutdown_resets_the_peer() {
         let [one, mut other] = pair();
         drop(one);
         assert_eq!(other.read.try_read(&mut [0]).unwrap_err().kind(), io::ErrorKind::ConnectionReset);

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_lends_up_to_its_bound_and_takes_only_empty_pipes_back() {
+    fn pool_is_bounded_and_reuses_only_empty_pipes() {
         let pool = PipePool::new(2);
         let first = pool.take(make).unwrap();
         let mut second = pool.take(make).unwrap();
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_without_descriptors_lends_none_and_loses_no_place() {
+    fn failed_pipe_creation_does_not_leak_a_pool_slot() {
         let pool = PipePool::new(1);
         assert!(pool.take(|| Err(io::ErrorKind::Other.into())).is_none());
         assert!(pool.take(make).is_some());

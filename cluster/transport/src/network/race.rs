@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_address_that_answers_wins() {
+    async fn first_address_to_connect_wins() {
         assert_eq!(run(&[]).await, (Err(None), 0));
         assert_eq!(run(&[(10, true), (1, true)]).await, (Ok(0), 10));
         assert_eq!(run(&[(60_000, true), (10, true)]).await, (Ok(1), 260));
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns() {
+    fn address_families_are_interleaved() {
         let parse = |texts: [&str; 4]| texts.map(|text| text.parse::<SocketAddr>().unwrap());
         let resolved = parse(["[::1]:1", "[::2]:1", "[::3]:1", "10.0.0.1:1"]);
         assert_eq!(alternate_families(&resolved), parse(["[::1]:1", "10.0.0.1:1", "[::2]:1", "[::3]:1"]));

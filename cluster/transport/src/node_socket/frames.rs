@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_acknowledgement_after_an_exchange_between_two_ticks_is_not_in_flight() {
+    fn ack_only_packet_after_exchange_between_ticks_is_not_in_flight() {
         play(&[(5, 0, false, 1, false), (6, 0, false, 2, false), (6, 0, true, 2, false), (7, 0, true, 2, true)]);
     }
 

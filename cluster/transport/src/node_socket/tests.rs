@@ -175,7 +175,7 @@ impl Bench {
 }
 
 #[tokio::test(start_paused = true)]
-async fn datagrams_of_one_driver_run_leave_in_few_sends() {
+async fn datagrams_from_one_driver_run_are_batched() {
     let bench = Bench::new().await;
     bench.drain();
     assert_eq!(bench.drive(0..100), 100);
@@ -185,7 +185,7 @@ async fn datagrams_of_one_driver_run_leave_in_few_sends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn datagrams_refused_by_a_full_socket_leave_as_soon_as_it_has_room() {
+async fn datagrams_blocked_by_full_socket_are_sent_once_it_is_writable() {
     let bench = Bench::new().await;
     let refused = bench.drive(0..200);
     assert_eq!(refused, 50, "one send's worth is held back and no more");
@@ -200,7 +200,7 @@ async fn datagrams_refused_by_a_full_socket_leave_as_soon_as_it_has_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn held_back_datagrams_leave_by_the_tick_though_nothing_more_is_sent() {
+async fn tick_flushes_held_back_datagrams_without_further_sends() {
     let bench = Bench::new().await;
     assert_eq!(bench.drive(0..30), 30);
     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -232,7 +232,7 @@ async fn held_back_datagrams_use_the_new_relay_when_the_old_one_is_lost() {
 // A node of an earlier release may dial a circuit with packets of this size, and abandons a relay if its probes get no
 // echo.
 #[tokio::test(start_paused = true)]
-async fn a_large_probe_of_an_earlier_release_is_echoed_whole() {
+async fn large_probe_from_earlier_release_is_echoed_at_full_size() {
     let bench = Bench::new().await;
     bench.drain();
     let header =
@@ -247,7 +247,7 @@ async fn a_large_probe_of_an_earlier_release_is_echoed_whole() {
 }
 
 #[test]
-fn circuits_have_addresses_of_their_own() {
+fn circuit_addresses_do_not_collide_with_real_addresses() {
     for index in [1, 7, u64::MAX] {
         assert_eq!(number_of(CIRCUITS, numbered(CIRCUITS, index)), Some(index));
     }
@@ -271,7 +271,7 @@ impl Entropy for NoEntropy {
 // buffers, and the first full batch stalled while the kernel zeroed them. With less than one payload, coalesced packets
 // are truncated.
 #[tokio::test]
-async fn an_endpoint_has_room_for_one_payload_in_each_receive_buffer() {
+async fn each_receive_buffer_fits_one_udp_payload() {
     let bench = Bench::new().await;
     let relay = SwitchSocket::new(Arc::clone(&bench.narrow) as Arc<dyn UdpSocket>);
     let payload_bytes = endpoint_config(&NoEntropy, &[0; 32]).get_max_udp_payload_size() as usize;

@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_address_stays_valid_for_five_seconds() {
+    fn previous_address_stays_valid_for_five_seconds() {
         let mut table = table();
         table.session_address(A, address(9), at(1_000));
         assert!(passes(&mut table, 7, address(9), at(1_001)));
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_address_is_trusted_once_its_challenge_was_repeated() {
+    fn new_address_is_trusted_once_it_echoes_the_challenge() {
         let mut table = table();
         let (here, there, else_where) = (address(1), address(9), address(8));
         assert_eq!(table.check_session_address(A, here, Challenge(1), at(0)), None, "nothing new");
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_keep_the_rate_of_their_session_and_end_with_their_channel() {
+    fn lanes_are_rate_limited_and_close_with_their_channel() {
         let mut table = table();
         assert_eq!((table.sender(7, at(0)), table.sender(99, at(0))), (Some(A), None));
         assert_eq!(table.count_lane(7, CHANNEL_BURST_BYTES, at(5)), Some(at(5)));

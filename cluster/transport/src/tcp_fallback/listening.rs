@@ -356,7 +356,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_holds_only_its_newest_connections() {
+    fn keeps_only_the_newest_connections_of_each_node() {
         let mut streams = Streams::default();
         for number in 0..10 {
             let (outbox, evicted) = Default::default();

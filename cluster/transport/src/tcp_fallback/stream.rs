@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_arrive_as_they_were_sent() {
+    fn packet_framing_round_trips() {
         let outbox = Outbox::default();
         put(&outbox, &[0x40; 250], Some(100));
         put(&outbox, &[0x41; 100], None);
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_lost() {
+    fn drops_packets_that_are_oversized_or_overflow_the_queue() {
         let outbox = Outbox::default();
         put(&outbox, &[0x40; TCP_PACKET_BYTES_MAX + 1], None);
         assert!(outbox.lock().is_empty());

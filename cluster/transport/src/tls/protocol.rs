@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_parsed_as_their_protocol() {
+    fn alpn_names_round_trip() {
         for protocol in Protocol::ALL {
             assert_eq!(Protocol::from_alpn(protocol.alpn()), Some((protocol, Level::FIRST)));
             let offered: Vec<_> = protocol.alpns(Level(2)).map(|alpn| Protocol::from_alpn(&alpn)).collect();
@@ -135,7 +135,7 @@ mod tests {
 
     // A relay cannot impersonate a control node, and an operator is not a node.
     #[test]
-    fn each_protocol_has_its_roles() {
+    fn each_protocol_accepts_only_its_allowed_roles() {
         use Protocol::{Control, Directory, Flow, Join, Relay};
         let table = [
             (Role::Control, [Control, Flow, Join].as_slice(), [Control, Relay, Flow, Directory].as_slice()),

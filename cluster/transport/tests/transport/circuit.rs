@@ -29,7 +29,7 @@ fn moves(world: &mut World, end: usize) -> Vec<(MoveReason, NodeId, usize)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn eight_mebibytes_survive_two_relays() {
+async fn transfer_of_8_mib_survives_two_relay_failures() {
     // The sockets at both ends notice nothing, and a dead relay is not chosen again.
     let mut world = World::new(3, Duration::from_millis(1));
     let circuit = world.connect(5).await;
@@ -59,7 +59,7 @@ async fn eight_mebibytes_survive_two_relays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_20_ms_of_round_trip_the_stall_stays_under_300_ms() {
+async fn failover_stall_is_under_200_ms_with_20_ms_round_trip() {
     let mut world = World::new(2, Duration::from_millis(5));
     let circuit = world.connect(5).await;
     pause(1_500).await;
@@ -76,7 +76,7 @@ async fn with_20_ms_of_round_trip_the_stall_stays_under_300_ms() {
 // A move resets the congestion window, which the data in flight already fills. With traffic in both directions, that
 // could block both ends' acknowledgments until QUIC's own probes fire.
 #[tokio::test(start_paused = true)]
-async fn with_data_both_ways_the_stall_is_no_longer() {
+async fn move_stall_stays_short_with_bidirectional_traffic() {
     for (planned, limit_ms) in [(false, 120), (true, 20)] {
         for step in 0..5 {
             let mut world = World::new(3, Duration::from_millis(5));
@@ -130,7 +130,7 @@ async fn ping_pong(circuit: &TestCircuit, duration: Duration) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_messages_stall_no_longer() {
+async fn failover_stall_stays_short_with_small_messages() {
     for delay_us in [100, 1_000] {
         let mut world = World::new(2, Duration::from_micros(delay_us));
         let circuit = world.connect(5).await;
@@ -145,7 +145,7 @@ async fn small_messages_stall_no_longer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_and_jitter_move_nothing() {
+async fn packet_loss_and_jitter_cause_no_failover() {
     let mut world = World::new(2, Duration::from_millis(5));
     world.fabric.change_all(|direction| {
         direction.loss = 50;
@@ -160,7 +160,7 @@ async fn loss_and_jitter_move_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_way_black_holes_are_left_by_both_ends() {
+async fn circuit_moves_away_from_one_way_black_hole() {
     // Break each of the four one-way paths through the current relay, with data in each direction.
     for hole in 0..4 {
         for from in [0, 1] {
@@ -186,7 +186,7 @@ async fn one_way_black_holes_are_left_by_both_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_windows_and_a_dead_relay_lose_nothing() {
+async fn relay_failure_with_full_windows_loses_no_data() {
     // Both ends write and neither reads until the windows are full. Then the relay dies.
     for round in 0..5 {
         let mut world = World::new(2, Duration::from_millis(1));
@@ -225,7 +225,7 @@ async fn full_windows_and_a_dead_relay_lose_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn flows_wait_while_there_is_no_relay_and_go_on_at_once() {
+async fn flows_wait_without_a_relay_and_resume_immediately() {
     let mut world = World::new(2, Duration::from_millis(1));
     let circuit = world.connect(5).await;
     pause(1_500).await;
@@ -251,7 +251,7 @@ async fn flows_wait_while_there_is_no_relay_and_go_on_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn planned_moves_forward_and_back_lose_nothing() {
+async fn planned_moves_in_both_directions_lose_no_packets() {
     let mut world = World::new(2, Duration::from_millis(1));
     let circuit = world.connect(5).await;
     let (node, relay) = (world.nodes[0].address, world.relays[1].address);
@@ -277,7 +277,7 @@ async fn planned_moves_forward_and_back_lose_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_draining_relay_is_left_by_both_ends() {
+async fn circuit_moves_off_a_draining_relay() {
     let mut world = World::new(2, Duration::from_millis(1));
     let circuit = world.connect(5).await;
     pause(1_500).await;
@@ -311,7 +311,7 @@ async fn circuits_share_relays_and_sockets() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_relay_dead_from_the_start_does_not_stop_the_handshake() {
+async fn handshake_succeeds_when_first_relay_is_already_dead() {
     let mut world = World::new(2, Duration::from_millis(1));
     let dead = world.relays[0].address;
     world.fabric.kill(dead);
@@ -341,7 +341,7 @@ async fn idle_circuits_stay_open_and_leave_dead_relays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_of_a_removed_circuit_is_silent() {
+async fn removed_circuit_is_unknown_but_still_sends_its_close_packet() {
     let mut world = World::new(1, Duration::from_millis(1));
     let circuit = world.connect(5).await;
     let key = world.key(0, circuit.id);
@@ -358,7 +358,7 @@ async fn an_address_of_a_removed_circuit_is_silent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn garbage_and_forged_moves_change_nothing() {
+async fn garbage_and_forged_moves_are_ignored() {
     let mut world = World::new(2, Duration::from_millis(1));
     let circuit = world.connect(5).await;
     pause(1_500).await;
@@ -392,7 +392,7 @@ async fn garbage_and_forged_moves_change_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_relay_cannot_answer_probes_in_the_peers_name() {
+async fn relay_cannot_forge_the_peers_probe_responses() {
     let mut world = World::new(2, Duration::from_millis(1));
     let circuit = world.connect(5).await;
     pause(1_500).await;
@@ -447,7 +447,7 @@ impl QuicCounters for AsksBack {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a deadlock stops its thread, and the test must outlive it")]
-fn the_connection_is_asked_where_the_circuit_holds_no_lock() {
+fn connection_is_queried_without_holding_the_circuit_lock() {
     // A connection calls the socket while it holds its own lock, so the opposite lock order would deadlock. On a single
     // thread, that deadlock is certain.
     let (done, finished) = std::sync::mpsc::channel();

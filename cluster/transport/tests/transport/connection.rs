@@ -72,7 +72,7 @@ async fn settle() {
 }
 
 #[test]
-fn both_ends_ask_and_answer() {
+fn both_ends_can_send_requests_and_respond() {
     paused(|| async {
         let pair = pair(1).await;
         serve_even(&pair.taken);
@@ -93,7 +93,7 @@ fn both_ends_ask_and_answer() {
 }
 
 #[test]
-fn an_unanswered_call_ends_at_its_deadline_at_both_ends() {
+fn call_without_response_times_out_at_both_ends() {
     paused(|| async {
         let pair = pair(2).await;
         serve_even(&pair.taken);
@@ -115,7 +115,7 @@ fn an_unanswered_call_ends_at_its_deadline_at_both_ends() {
 }
 
 #[test]
-fn the_server_knows_the_deadline_and_a_dropped_call_ends_its_handler() {
+fn server_receives_deadline_and_dropped_call_cancels_handler() {
     paused(|| async {
         let pair = pair(3).await;
         let deadlines = Arc::new(AtomicUsize::new(0));
@@ -139,7 +139,7 @@ fn the_server_knows_the_deadline_and_a_dropped_call_ends_its_handler() {
 }
 
 #[test]
-fn past_its_bound_a_peer_is_busy() {
+fn calls_beyond_the_concurrency_limit_fail_with_busy() {
     paused(|| async {
         let pair = pair(4).await;
         serve_even(&pair.taken);
@@ -159,7 +159,7 @@ fn past_its_bound_a_peer_is_busy() {
 }
 
 #[test]
-fn requests_past_the_servers_bound_wait_unread() {
+fn server_does_not_read_requests_beyond_its_concurrency_limit() {
     paused(|| async {
         let pair = pair(5).await;
         let running = Arc::new(AtomicUsize::new(0));
@@ -193,7 +193,7 @@ fn frame(message: &[u8], wait_ms: u32) -> Vec<u8> {
 }
 
 #[test]
-fn garbage_ends_its_own_stream_and_nothing_else() {
+fn malformed_request_resets_only_its_own_stream() {
     paused(|| async {
         let pair = pair(6).await;
         serve_even(&pair.taken);
@@ -233,7 +233,7 @@ fn garbage_ends_its_own_stream_and_nothing_else() {
 }
 
 #[test]
-fn a_handler_that_panics_fails_its_own_call() {
+fn handler_panic_fails_only_its_own_call() {
     paused(|| async {
         let pair = pair(7).await;
         let server = pair.taken.clone();
@@ -252,7 +252,7 @@ fn a_handler_that_panics_fails_its_own_call() {
 }
 
 #[test]
-fn the_largest_message_passes_and_a_larger_one_is_not_sent() {
+fn accepts_maximum_size_message_and_rejects_larger_one() {
     paused(|| async {
         let pair = pair(8).await;
         let server = pair.taken.clone();
@@ -275,7 +275,7 @@ fn the_largest_message_passes_and_a_larger_one_is_not_sent() {
 }
 
 #[test]
-fn a_close_says_why_and_ends_waiting_calls() {
+fn close_reports_reason_and_fails_pending_calls() {
     paused(|| async {
         let pair = pair(9).await;
         serve_even(&pair.taken);
@@ -295,7 +295,7 @@ fn a_close_says_why_and_ends_waiting_calls() {
 
 // A dead host is dropped after about 5 s, but an idle host is not.
 #[test]
-fn a_silent_host_is_dropped_and_a_quiet_one_kept() {
+fn unreachable_peer_times_out_but_idle_peer_does_not() {
     paused(|| async {
         let pair = pair(10).await;
         tokio::time::sleep(Duration::from_mins(1)).await;
@@ -310,7 +310,7 @@ fn a_silent_host_is_dropped_and_a_quiet_one_kept() {
 }
 
 #[test]
-fn the_last_handle_closes_the_connection() {
+fn dropping_the_last_handle_closes_the_connection() {
     paused(|| async {
         let Pair { dialled, taken, node, relay, .. } = pair(11).await;
         let other = dialled.clone();
@@ -325,7 +325,7 @@ fn the_last_handle_closes_the_connection() {
 
 // A peer that restarted without its state resets the connection immediately, because its secret survived the restart.
 #[test]
-fn a_restarted_relay_is_noticed_at_once() {
+fn relay_restart_is_detected_immediately() {
     paused(|| async {
         let Pair { world, relay, dialled, taken, node } = pair(12).await;
         world.fabric.cut(relay.address);
@@ -389,7 +389,7 @@ fn renewed_certificates_keep_a_connection_open() {
 }
 
 #[test]
-fn without_renewal_a_connection_closes_at_the_expiry() {
+fn connection_closes_when_certificate_expires_without_renewal() {
     paused(|| async {
         let pair = drowsy_pair(14).await;
         tokio::time::sleep(95 * HOUR + Duration::from_secs(3_595)).await;
@@ -402,7 +402,7 @@ fn without_renewal_a_connection_closes_at_the_expiry() {
 
 // A wall clock jump closes no connection, because the expiry is tracked on the monotonic clock.
 #[test]
-fn a_jump_of_the_wall_clock_ends_nothing() {
+fn wall_clock_jump_does_not_close_connections() {
     paused(|| async {
         let pair = drowsy_pair(15).await;
         pair.world.clock.jump(97 * 3_600_000);
@@ -413,7 +413,7 @@ fn a_jump_of_the_wall_clock_ends_nothing() {
 }
 
 #[test]
-fn a_renewal_that_is_not_trusted_yet_counts_later() {
+fn untrusted_renewal_is_accepted_once_its_authority_is_known() {
     paused(|| async {
         let pair = drowsy_pair(16).await;
         // The certificate comes from another authority of the cluster, which the relay learns about later.
@@ -442,7 +442,7 @@ fn a_renewal_for_another_node_closes_the_connection() {
 
 // A revocation closes the affected connections immediately at both ends, and leaves other connections open.
 #[test]
-fn a_revocation_closes_open_connections_at_once() {
+fn revocation_closes_open_connections_immediately() {
     paused(|| async {
         let pair = pair(18).await;
         let bystander = pair.world.node(3, &[Role::Node], &[]);
@@ -461,7 +461,7 @@ fn a_revocation_closes_open_connections_at_once() {
 }
 
 #[test]
-fn a_one_way_stream_of_garbage_closes_the_connection() {
+fn garbage_on_unidirectional_stream_closes_the_connection() {
     paused(|| async {
         let pair = pair(19).await;
         let mut stream = pair.dialled.quinn().open_uni().await.unwrap();
@@ -494,7 +494,7 @@ fn run(seed: u64) -> Vec<Packet> {
 }
 
 #[test]
-fn one_seed_gives_the_same_packets_twice() {
+fn same_seed_produces_identical_packets() {
     for seed in [1, 2, 3] {
         let (first, second) = (run(seed), run(seed));
         assert!(first.len() > 80, "{}", first.len());

@@ -49,7 +49,7 @@ fn kill_relay_in_use(world: &mut World, circuit: &TestCircuit) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn half_closes_carry_the_other_direction_whole() {
+async fn half_close_leaves_the_other_direction_intact() {
     // Vary which end closes first, and whether a relay dies.
     for first in [0, 1] {
         for kill in [false, true] {
@@ -82,7 +82,7 @@ async fn half_closes_carry_the_other_direction_whole() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_directions_at_once_over_a_dying_relay() {
+async fn bidirectional_transfer_survives_relay_failure() {
     let (mut world, circuit) = world().await;
     let Flow { ends, pumps, .. } = open(&world, &circuit).await;
     let mut tasks = Vec::new();
@@ -110,7 +110,7 @@ async fn both_directions_at_once_over_a_dying_relay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reset_arrives_as_a_reset() {
+async fn reset_is_propagated_to_the_other_end() {
     for end in [0, 1] {
         for busy in [false, true] {
             let (world, circuit) = world().await;
@@ -141,7 +141,7 @@ fn answer(end: &Tcp) {
 
 // The largest size exceeds the stream's window, so its EOF is still in the sender's socket.
 #[tokio::test(start_paused = true)]
-async fn a_direction_that_has_ended_is_delivered_after_its_sender_is_gone() {
+async fn data_before_eof_is_delivered_after_sender_is_gone() {
     for (sender, length) in [(0, 100), (1, MIB), (0, 6 * MIB)] {
         for (is_answered, loses_circuit) in [(false, false), (true, false), (false, true)] {
             let case = format!("{length} bytes, answered: {is_answered}, circuit lost: {loses_circuit}");
@@ -171,7 +171,7 @@ async fn a_direction_that_has_ended_is_delivered_after_its_sender_is_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_direction_that_has_arrived_whole_outlasts_its_circuit() {
+async fn fully_received_data_is_delivered_after_circuit_closes() {
     let (world, circuit) = world().await;
     let Flow { ends, .. } = open(&world, &circuit).await;
     ends[0].write_all(&pattern(0, MIB)).await.unwrap();
@@ -184,7 +184,7 @@ async fn a_direction_that_has_arrived_whole_outlasts_its_circuit() {
 
 // While a response is in flight, a write consumes the socket's error, and a read would then see EOF.
 #[tokio::test(start_paused = true)]
-async fn a_reset_behind_unread_bytes_arrives_at_once_and_as_a_reset() {
+async fn reset_behind_unread_data_is_propagated_immediately() {
     for length in [100, 6 * MIB] {
         for is_answered in [false, true] {
             let (world, circuit) = world().await;
@@ -202,7 +202,7 @@ async fn a_reset_behind_unread_bytes_arrives_at_once_and_as_a_reset() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_that_never_takes_the_rest_is_reset_after_half_an_hour() {
+async fn stalled_reader_is_reset_30_minutes_after_circuit_closes() {
     for has_half_closed in [false, true] {
         let (world, circuit) = world().await;
         let Flow { ends, pumps, .. } = open(&world, &circuit).await;
@@ -220,7 +220,7 @@ async fn a_reader_that_never_takes_the_rest_is_reset_after_half_an_hour() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_circuit_that_ends_resets_both_sockets() {
+async fn closing_the_circuit_resets_both_sockets() {
     // The connection must end with a reset, never with a clean close.
     let (world, circuit) = world().await;
     let Flow { ends, pumps, .. } = open(&world, &circuit).await;
@@ -236,7 +236,7 @@ async fn a_circuit_that_ends_resets_both_sockets() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pump_that_is_given_up_resets_both_sockets() {
+async fn aborting_a_pump_resets_both_sockets() {
     let (world, circuit) = world().await;
     let Flow { ends, pumps, .. } = open(&world, &circuit).await;
     ends[0].write_all(b"half a message").await.unwrap();
@@ -249,7 +249,7 @@ async fn a_pump_that_is_given_up_resets_both_sockets() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_reader_stops_no_other_flow() {
+async fn slow_reader_does_not_block_other_flows() {
     let (world, circuit) = world().await;
     let slow = open(&world, &circuit).await;
     let writer = slow.ends[0].clone();
@@ -273,7 +273,7 @@ async fn a_slow_reader_stops_no_other_flow() {
 // Data that an application sends before its flow is admitted is forwarded immediately. If that attempt fails, the data
 // is resent completely and exactly once, even after the application has sent EOF.
 #[tokio::test(start_paused = true)]
-async fn early_data_is_sent_again_complete() {
+async fn early_data_is_resent_in_full_after_failed_attempt() {
     for (length, ends) in [(0, false), (100, true), (16 << 10, false), (300_000, true)] {
         let (world, circuit) = world().await;
         let clock: Arc<dyn Clock> = world.clock.clone();

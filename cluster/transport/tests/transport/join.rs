@@ -175,7 +175,7 @@ fn address(text: &str) -> SocketAddr {
 
 // The token, seed addresses and fingerprint from the join command are enough to get a working certificate.
 #[test]
-fn a_joiner_becomes_a_node_past_dead_seeds() {
+fn join_succeeds_despite_unreachable_seeds() {
     paused(|| async {
         let world = world(1);
         let control = Control::start(&world, 1, Behaviour::Honest);
@@ -252,7 +252,7 @@ fn a_node_gets_a_new_certificate_for_its_own_key_only() {
 }
 
 #[test]
-fn unknown_tokens_and_false_proofs_commit_nothing() {
+fn rejects_unknown_tokens_and_invalid_proofs_without_committing() {
     paused(|| async {
         let world = world(3);
         let control = Control::start(&world, 1, Behaviour::Honest);
@@ -271,7 +271,7 @@ fn unknown_tokens_and_false_proofs_commit_nothing() {
 }
 
 #[test]
-fn a_wrong_fingerprint_is_refused_before_anything_is_proven() {
+fn rejects_wrong_fingerprint_before_sending_proof() {
     paused(|| async {
         let world = world(4);
         let control = Control::start(&world, 1, Behaviour::Honest);
@@ -291,7 +291,7 @@ fn a_wrong_fingerprint_is_refused_before_anything_is_proven() {
 }
 
 #[test]
-fn only_a_control_node_gets_a_proof() {
+fn token_proof_is_sent_only_to_control_nodes() {
     paused(|| async {
         let world = world(5);
         let relay = world.node(1, &[Role::Relay], &[Protocol::Join]);
@@ -304,7 +304,7 @@ fn only_a_control_node_gets_a_proof() {
 }
 
 #[test]
-fn seeds_that_cannot_decide_are_skipped() {
+fn skips_seeds_that_cannot_process_the_join() {
     paused(|| async {
         let world = world(6);
         let leaderless = Control::start(&world, 1, Behaviour::Leaderless);
@@ -325,7 +325,7 @@ fn seeds_that_cannot_decide_are_skipped() {
 }
 
 #[test]
-fn all_addresses_of_a_seed_are_tried_without_waiting_for_silent_ones() {
+fn tries_all_seed_addresses_without_waiting_for_unreachable_ones() {
     paused(|| async {
         let world = world(11);
         let leaderless = Control::start(&world, 1, Behaviour::Leaderless);
@@ -341,7 +341,7 @@ fn all_addresses_of_a_seed_are_tried_without_waiting_for_silent_ones() {
 }
 
 #[test]
-fn without_an_answer_the_error_lists_every_seed() {
+fn error_lists_every_seed_when_none_responds() {
     paused(|| async {
         let world = world(7);
         let secret = JoinSecret::generate(&*world.entropy);
@@ -356,7 +356,7 @@ fn without_an_answer_the_error_lists_every_seed() {
 }
 
 #[test]
-fn a_welcome_that_does_not_match_is_refused() {
+fn rejects_welcome_with_mismatched_key() {
     paused(|| async {
         let world = world(8);
         let control = Control::start(&world, 1, Behaviour::WrongKey);
@@ -368,7 +368,7 @@ fn a_welcome_that_does_not_match_is_refused() {
 
 // Anyone can connect, so an unauthenticated peer must not be able to use much memory before its request is checked.
 #[test]
-fn a_stranger_sends_little_before_it_is_checked() {
+fn unauthenticated_peer_can_send_only_limited_data() {
     paused(|| async {
         let world = world(10);
         let control = world.node(1, &[Role::Control], &[Protocol::Control, Protocol::Join]);
@@ -387,7 +387,7 @@ fn a_stranger_sends_little_before_it_is_checked() {
 // A node with a certificate that uses the join protocol, and a client that sends no request, both cost only a bounded
 // wait.
 #[test]
-fn a_joiner_without_a_request_is_disconnected() {
+fn joiner_that_sends_no_request_is_disconnected() {
     paused(|| async {
         let world = world(9);
         let control = Control::start(&world, 1, Behaviour::Honest);

@@ -114,7 +114,7 @@ async fn one_buffer_may_mix_channels_destinations_and_quic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn strangers_get_no_answer() {
+async fn unknown_senders_get_no_response() {
     let bench = bench();
     let stranger = bench.fabric.bind(address(66));
     send(&stranger, address(9), &packet(12, 500), 500);
@@ -151,7 +151,7 @@ async fn packets_to_one_destination_are_sent_together_and_large_ones_are_split()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_switch_forwards_no_longer() {
+async fn dropped_switch_stops_forwarding() {
     let Bench { switch, ends, .. } = bench();
     drop(switch);
     pause(1).await;

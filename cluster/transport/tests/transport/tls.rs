@@ -49,7 +49,7 @@ fn two_nodes_of_one_cluster_connect() {
 
 // Each of these is rejected, and the client receives the server's reason.
 #[test]
-fn a_dialler_with_a_bad_certificate_reads_why() {
+fn client_with_invalid_certificate_receives_rejection_reason() {
     paused(|| async {
         let world = World::new(2);
         let relay = world.node(1, &[Role::Relay], &[Protocol::Relay]);
@@ -79,7 +79,7 @@ fn a_dialler_with_a_bad_certificate_reads_why() {
 }
 
 #[test]
-fn expired_and_early_certificates_are_refused_at_both_ends() {
+fn both_ends_reject_expired_and_not_yet_valid_certificates() {
     paused(|| async {
         let world = World::new(3);
         let relay = world.node(1, &[Role::Relay], &[Protocol::Relay]);
@@ -106,7 +106,7 @@ fn expired_and_early_certificates_are_refused_at_both_ends() {
 
 // A relay cannot impersonate a control node.
 #[test]
-fn a_listener_without_the_role_is_refused_and_reads_why() {
+fn server_without_required_role_is_rejected_and_receives_reason() {
     paused(|| async {
         let world = World::new(4);
         let relay = world.node(1, &[Role::Relay], &[Protocol::Relay, Protocol::Control]);
@@ -123,7 +123,7 @@ fn a_listener_without_the_role_is_refused_and_reads_why() {
 }
 
 #[test]
-fn an_absent_certificate_is_refused_with_the_reason() {
+fn rejects_missing_certificate_with_reason() {
     paused(|| async {
         let world = World::new(5);
         let (relay, _node) = pair(&world);
@@ -139,7 +139,7 @@ fn an_absent_certificate_is_refused_with_the_reason() {
 
 // After a re-enrollment, the old node is rejected and the new node is accepted.
 #[test]
-fn newer_trust_and_certificates_take_effect_at_once() {
+fn trust_and_certificate_updates_take_effect_immediately() {
     paused(|| async {
         let world = World::new(6);
         let (relay, node) = pair(&world);
@@ -175,7 +175,7 @@ fn an_identity_needs_its_own_key_and_a_known_authority() {
 }
 
 #[test]
-fn without_an_answer_the_wait_is_bounded() {
+fn dial_times_out_without_a_response() {
     paused(|| async {
         let world = World::new(9);
         let (relay, node) = pair(&world);
@@ -208,7 +208,7 @@ fn half_open_handshakes_are_bounded() {
 
 // Late packets from an abandoned handshake look like this. One in four decrypts to a valid header.
 #[test]
-fn a_first_packet_that_does_not_decrypt_begins_no_handshake() {
+fn undecryptable_initial_packet_does_not_start_a_handshake() {
     paused(|| async {
         let world = World::new(1);
         let (relay, node) = pair(&world);

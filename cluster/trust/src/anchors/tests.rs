@@ -79,7 +79,7 @@ fn a_valid_chain_is_trusted_with_or_without_its_authority() {
 }
 
 #[test]
-fn chains_have_bounds() {
+fn rejects_oversized_and_malformed_chains() {
     let world = World::new(1);
     let chain = world.issue(7, &[Role::Node]);
     let anchors = world.anchors();
@@ -93,7 +93,7 @@ fn chains_have_bounds() {
 }
 
 #[test]
-fn a_chain_is_valid_from_its_start_until_just_before_its_end() {
+fn validity_period_includes_start_and_excludes_end() {
     let world = World::new(1);
     let (anchors, chain) = (world.anchors(), world.issue(7, &[Role::Node]));
     let identity = anchors.verify_chain(&refs(&chain), WALL).unwrap().into_inner();
@@ -133,7 +133,7 @@ fn a_leaf_does_not_outlive_its_issuer_or_authority() {
 }
 
 #[test]
-fn foreign_chains_are_refused() {
+fn rejects_foreign_chains() {
     let world = World::new(1);
     let anchors = world.anchors();
     let stranger = World::named("test", 2).issue(7, &[Role::Relay]);
@@ -161,7 +161,7 @@ fn foreign_chains_are_refused() {
 }
 
 #[test]
-fn an_authority_is_replaced_by_overlap() {
+fn both_authorities_are_trusted_during_rotation() {
     let (old, new) = (World::new(1), World::new(2));
     let both = Anchors {
         authorities: vec![vec![0], old.authority.certificate().to_vec(), new.authority.certificate().to_vec()],
@@ -189,7 +189,7 @@ fn a_node_can_be_revoked() {
 }
 
 #[test]
-fn an_issuer_cannot_make_issuers() {
+fn issuer_cannot_certify_other_issuers() {
     let world = World::new(1);
     let cluster = world.authority.cluster();
     let mut params = draft(cluster).issuer(NodeId(9), &key(9).public()).unwrap();
@@ -209,7 +209,7 @@ fn an_issuer_cannot_make_issuers() {
 }
 
 #[test]
-fn a_node_cannot_issue() {
+fn node_cannot_issue_certificates() {
     let world = World::new(1);
     let (node_key, cluster) = (key(9), world.authority.cluster());
     let params = draft(cluster).leaf(NodeId(9), &[Role::Control].into()).unwrap();
@@ -227,7 +227,7 @@ fn a_node_cannot_issue() {
 }
 
 #[test]
-fn a_leaf_must_have_exactly_our_form() {
+fn leaf_must_match_the_certificate_profile() {
     let world = World::new(1);
     let name = |dns: &str| SanType::DnsName(dns.try_into().unwrap());
     type Change = Box<dyn Fn(&mut CertificateParams)>;
@@ -317,7 +317,7 @@ fn a_leaf_must_have_exactly_our_form() {
 }
 
 #[test]
-fn an_issuer_must_have_exactly_our_form() {
+fn issuer_must_match_the_certificate_profile() {
     let (anchors, root, root_key) = open_authority(|_| {});
     let forge = |change: &dyn Fn(&mut CertificateParams)| code(&anchors, &forged_issuer(&root, &root_key, change));
     let confine = |params: &mut CertificateParams, domain: &str| {
@@ -335,7 +335,7 @@ fn an_issuer_must_have_exactly_our_form() {
 }
 
 #[test]
-fn keys_are_ed25519() {
+fn rejects_non_ed25519_keys() {
     struct Elliptic([u8; 32]);
     impl PublicKeyData for Elliptic {
         fn der_bytes(&self) -> &[u8] {
@@ -353,7 +353,7 @@ fn keys_are_ed25519() {
 }
 
 #[test]
-fn a_joiner_trusts_its_fingerprint_alone() {
+fn joiner_trusts_only_the_authority_matching_its_fingerprint() {
     let world = World::new(1);
     let (fingerprint, prod): (_, Name) = (world.authority.fingerprint(), "prod".parse().unwrap());
     let mut chain = world.issue(1, &[Role::Control, Role::Relay]);
@@ -401,7 +401,7 @@ fn a_snapshot_key_is_bound_to_cluster_and_node() {
 }
 
 #[test]
-fn only_an_authority_makes_issuers() {
+fn only_the_authority_can_certify_issuers() {
     let world = World::new(1);
     let keys = ControlKeys { node: NodeId(2), issuer: key(5).public(), snapshot: key(6).public() };
     let record = world.authority.certify(&keys, WALL, &Seeded::new(7)).unwrap();
@@ -422,7 +422,7 @@ fn only_an_authority_makes_issuers() {
 }
 
 #[test]
-fn anchors_survive_json() {
+fn anchors_round_trip_through_json() {
     let anchors = Anchors { revoked_nodes: [NodeId(3)].into(), ..World::new(1).anchors() };
     let text = serde_json::to_string(&anchors).unwrap();
     assert_eq!(serde_json::from_str::<Anchors>(&text).unwrap(), anchors);
@@ -455,7 +455,7 @@ proptest! {
     }
 
     #[test]
-    fn cut_spliced_and_grown_certificates_never_panic(
+    fn truncated_spliced_and_extended_certificates_never_panic(
         which in 0..3_usize,
         from in any::<prop::sample::Index>(),
         to in any::<prop::sample::Index>(),

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_authority_opens_again() {
+    fn seal_and_unseal_round_trip() {
         let (authority, file) = sealed();
         let opened = Authority::unseal(file.as_bytes(), "correct horse").unwrap();
         assert_eq!(opened.certificate(), authority.certificate());
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_survives_editors_and_mail() {
+    fn unseal_tolerates_whitespace_and_line_ending_changes() {
         let (authority, file) = sealed();
         for changed in [file.replace('\n', "\r\n"), format!("\n\n{file}\n\n"), file.replace('\n', " \n")] {
             let opened = Authority::unseal(changed.as_bytes(), "correct horse").unwrap();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mistake_has_its_own_answer() {
+    fn each_unseal_failure_has_its_own_error_code() {
         let (_, file) = sealed();
         let (head, body) = file.split_once("\n\n").unwrap();
         let cases = [
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forged_header_with_a_correct_checksum_does_not_open() {
+    fn rejects_forged_header_with_valid_checksum() {
         let (_, file) = sealed();
         let (mut header, content) = parse(file.as_bytes()).unwrap();
         header.cluster = "test".to_owned();
@@ -282,7 +282,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_altered_file_opens(at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+        fn modified_file_never_unseals_to_a_different_authority(at in any::<prop::sample::Index>(), byte in any::<u8>()) {
             let (authority, file) = sealed();
             let mut bytes = file.into_bytes();
             let at = at.index(bytes.len());

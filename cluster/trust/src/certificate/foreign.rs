@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_are_judged_as_database_clients_do() {
+    fn verifies_chains_like_database_clients() {
         let authority = |params: &mut CertificateParams| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         let root = make("root", None, authority);
         let namesake = make("root", None, authority);

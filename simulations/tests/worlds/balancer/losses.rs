@@ -51,7 +51,7 @@ fn held(places: &Places, index: usize) -> Option<u64> {
 
 /// After the backup, `db-1` becomes the primary and is then lost with its follower. Only `web`'s snapshot records that.
 #[test]
-fn no_epoch_goes_back_in_a_restore_and_the_old_primary_gets_no_writes() {
+fn restore_never_lowers_epoch_and_old_primary_gets_no_writes() {
     run(|| async {
         let mut places = on_two_nodes(741).await;
         let backup = places.world.backup().await.unwrap();
@@ -109,7 +109,7 @@ fn no_epoch_goes_back_in_a_restore_and_the_old_primary_gets_no_writes() {
 }
 
 #[test]
-fn a_removal_by_force_takes_a_node_out_of_its_balancers_and_routes_and_the_others_go_on() {
+fn forced_removal_drops_node_from_balancers_and_routes_without_affecting_others() {
     run(|| async {
         let places = on_two_nodes(742).await;
         let (world, stolen) = (&places.world, id(&places, WEB));

@@ -33,7 +33,7 @@ pub(super) async fn give_back(world: &World) {
 
 // AV-10 is covered by three tests: each kind while it is running (here); each mode; a real engine.
 #[test]
-fn an_original_is_taken_over_and_given_back_without_a_restart() {
+fn original_is_adopted_and_released_without_restart() {
     for (kind, policy) in KINDS.into_iter().zip([Policy::STRICT, Policy::AVAILABLE, Policy::STRICT]) {
         run(move || async move {
             let (world, before) = adopting(65, kind, policy, None).await;
@@ -67,7 +67,7 @@ fn av13_an_original_keeps_serving_on_a_backup_until_its_failback() {
 }
 
 #[test]
-fn an_original_without_a_lease_never_runs_beside_a_clone() {
+fn original_without_lease_never_runs_concurrently_with_clone() {
     run(|| async {
         let mut world = world(46).await;
         let [a, b] = [A, B].map(|index| world.hosts[index].id.unwrap());
@@ -104,7 +104,7 @@ fn an_original_without_a_lease_never_runs_beside_a_clone() {
 }
 
 #[test]
-fn nothing_starts_beside_an_original_that_has_no_keeper_yet() {
+fn nothing_starts_while_original_has_no_keeper() {
     run(|| async {
         let (world, before) = adopting(10, ContainerKind::Container, Policy::STRICT, Some(EngineFault::Hang)).await;
         order(&world, ReplicaOrder::Stop).await;
@@ -125,7 +125,7 @@ fn nothing_starts_beside_an_original_that_has_no_keeper_yet() {
 // AV-60 is covered by five tests: the original and its clone (here); a node that is no longer listed; placements and
 // status after a stop; standbys; the start.
 #[test]
-fn av60_a_stopped_original_stays_stopped_through_a_reboot_until_it_is_given_back() {
+fn av60_stopped_original_stays_stopped_across_reboot_until_released() {
     run(|| async {
         let (mut world, before) = adopting(60, ContainerKind::Compose, Policy::STRICT, None).await;
         settles(&world, RolloutState::Done, 1).await;
@@ -152,7 +152,7 @@ fn av60_a_stopped_original_stays_stopped_through_a_reboot_until_it_is_given_back
 }
 
 #[test]
-fn clones_replace_those_parts_of_an_original_that_are_stopped_or_gone_before_its_takeover() {
+fn clones_replace_originals_stopped_or_removed_before_adoption() {
     for removed in 0..=2 {
         run(move || async move {
             let (world, before) = adopting(11, ContainerKind::Compose, Policy::STRICT, Some(EngineFault::Hang)).await;
@@ -176,7 +176,7 @@ fn clones_replace_those_parts_of_an_original_that_are_stopped_or_gone_before_its
 }
 
 #[test]
-fn an_original_gets_its_restart_policy_back_if_its_workload_is_removed_before_the_takeover() {
+fn restart_policy_is_restored_if_workload_is_removed_before_adoption() {
     run(|| async {
         let (world, before) = adopting(66, ContainerKind::Compose, Policy::STRICT, Some(EngineFault::Hang)).await;
         // The node can still reach the control node, but cannot get a lease.
@@ -204,7 +204,7 @@ fn names_a_spare(world: &World) -> bool {
 
 // AV-50: the replica's host is the only control node, and it dies as soon as a spare is reported.
 #[test]
-fn av50_a_spare_is_named_only_once_it_would_take_over() {
+fn av50_spare_is_reported_only_once_it_can_take_over() {
     for is_adopted in [true, false] {
         run(move || async move {
             let mut world = World::new(50, PathCondition::default(), None);

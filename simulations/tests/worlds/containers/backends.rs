@@ -112,7 +112,7 @@ async fn update(world: &World, service: &str) {
 }
 
 #[test]
-fn each_address_reaches_its_own_service_also_while_the_other_is_down() {
+fn each_address_reaches_its_service_even_while_the_other_is_down() {
     for (hosts, index) in [(1, EDGE), (1, A), (2, EDGE), (2, A)] {
         run(move || async move {
             let world = project(90, hosts).await;
@@ -135,7 +135,7 @@ fn each_address_reaches_its_own_service_also_while_the_other_is_down() {
 }
 
 #[test]
-fn a_service_loses_no_request_while_the_main_one_is_replaced_and_is_reached_after_a_reload() {
+fn service_stays_reachable_during_main_service_replacement_and_after_reload() {
     for hosts in [1, 2] {
         run(move || async move {
             let mut world = project(91, hosts).await;
@@ -168,7 +168,7 @@ fn a_service_loses_no_request_while_the_main_one_is_replaced_and_is_reached_afte
 }
 
 #[test]
-fn a_revision_is_not_proven_while_a_service_that_it_has_started_does_not_listen() {
+fn revision_is_not_proven_until_its_new_services_listen() {
     run(|| async {
         let world = project(92, 1).await;
         let deaf = format!("{ADDRESSES}#port={}", PORT + 1);

@@ -23,7 +23,7 @@ fn runs_web(world: &World) -> bool {
 }
 
 #[test]
-fn it_runs_after_the_pull_and_is_removed_also_after_a_crash_of_its_node() {
+fn command_runs_after_pull_and_its_container_is_removed_even_after_node_crash() {
     for (kind, policy) in KINDS.into_iter().zip([Policy::STRICT, Policy::AVAILABLE, Policy::STRICT]) {
         run(move || async move {
             let mut world = running(470, kind, policy).await;
@@ -51,7 +51,7 @@ fn it_runs_after_the_pull_and_is_removed_also_after_a_crash_of_its_node() {
 }
 
 #[test]
-fn a_new_container_and_the_main_service_of_a_new_project_start_after_it() {
+fn new_container_and_new_projects_main_service_start_after_the_command() {
     for kind in [ContainerKind::Container, ContainerKind::Compose] {
         run(move || async move {
             let world = world(471).await;

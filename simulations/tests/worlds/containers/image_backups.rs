@@ -23,7 +23,7 @@ fn uploaders(world: &World) -> Vec<usize> {
 }
 
 #[test]
-fn the_images_of_a_site_are_backed_up_by_one_host_and_after_its_death_by_the_next() {
+fn one_host_backs_up_images_and_another_takes_over_when_it_dies() {
     run(|| async {
         let mut world = world(7_301).await;
         let mut site = spec(&world, ContainerKind::Compose, Policy::STRICT);

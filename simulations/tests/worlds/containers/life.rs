@@ -58,7 +58,7 @@ async fn delay_a_restart(world: &World) {
 
 // AV-64
 #[test]
-fn av64_without_a_lease_the_containers_last_and_a_seed_runs_once() {
+fn av64_without_lease_containers_are_kept_and_seed_service_runs_once() {
     for is_adopted in [false, true] {
         run(move || async move {
             let mut world = project(90, Policy::STRICT, 1, is_adopted).await;
@@ -85,7 +85,7 @@ fn av64_without_a_lease_the_containers_last_and_a_seed_runs_once() {
 }
 
 #[test]
-fn a_service_that_was_stopped_by_hand_is_neither_started_nor_moved() {
+fn manually_stopped_service_is_neither_started_nor_moved() {
     for (policy, hosts, is_adopted, service) in [
         (Policy::STRICT, 1, false, "web"),
         (Policy::STRICT, 1, true, "worker"),
@@ -112,7 +112,7 @@ fn a_service_that_was_stopped_by_hand_is_neither_started_nor_moved() {
 }
 
 #[test]
-fn a_late_start_runs_nothing_in_a_stopped_project_and_nothing_twice_in_a_restarted_one() {
+fn delayed_start_runs_nothing_after_stop_and_nothing_twice_after_restart() {
     for is_adopted in [false, true] {
         run(move || async move {
             let world = project(92, Policy::STRICT, 1, is_adopted).await;
@@ -145,7 +145,7 @@ async fn gain_lease(world: &World) {
 }
 
 #[test]
-fn a_one_off_from_before_a_lease_goes_on_under_it_and_ends_with_it() {
+fn one_off_started_before_lease_keeps_running_until_lease_ends() {
     run(|| async {
         let world = project(193, Policy::STRICT, 1, false).await;
         let workloads = &world.hosts[A].node.as_ref().unwrap().components().workload;
@@ -161,7 +161,7 @@ fn a_one_off_from_before_a_lease_goes_on_under_it_and_ends_with_it() {
 }
 
 #[test]
-fn the_gate_of_lasting_containers_never_opens_again_under_a_lease() {
+fn persistent_containers_never_restart_under_a_lease() {
     run(|| async {
         let world = project(93, Policy::STRICT, 1, false).await;
         let before = ids(&world);

@@ -158,7 +158,7 @@ async fn ends_running(world: &World, state: RolloutState, revision: u32) {
 }
 
 #[test]
-fn a_service_is_replaced_without_a_gap_and_has_its_name_when_the_rollout_ends() {
+fn service_is_replaced_without_downtime_and_has_its_name_after_rollout() {
     for shape in SHAPES {
         run(move || async move {
             let world = shape.project(100).await;
@@ -186,7 +186,7 @@ fn a_service_is_replaced_without_a_gap_and_has_its_name_when_the_rollout_ends() 
 }
 
 #[test]
-fn no_visitor_notices_a_version_that_never_gets_ready() {
+fn version_that_never_becomes_ready_does_not_affect_clients() {
     for shape in SHAPES {
         run(move || async move {
             let world = shape.project(101).await;
@@ -207,7 +207,7 @@ fn no_visitor_notices_a_version_that_never_gets_ready() {
 }
 
 #[test]
-fn the_old_container_is_back_at_once_and_without_a_leader_when_the_new_one_fails_its_trial() {
+fn failed_trial_reverts_to_old_container_immediately_without_leader() {
     for shape in [Shape::OneHost, Shape::Adopted, Shape::BehindProxy] {
         for defect in [Defect::Crash, Defect::Unhealthy] {
             run(move || async move {
@@ -259,7 +259,7 @@ fn a_rollback_or_a_second_update_during_the_trial_returns_to_the_old_container()
 }
 
 #[test]
-fn an_overlap_goes_on_through_a_reload_and_a_crash_of_the_node() {
+fn overlap_survives_node_reload_and_crash() {
     for shape in [Shape::OneHost, Shape::Adopted, Shape::BehindProxy] {
         for (serving, is_reload) in [("v1", true), ("v2", true), ("v1", false), ("v2", false)] {
             run(move || async move {
@@ -290,7 +290,7 @@ fn an_overlap_goes_on_through_a_reload_and_a_crash_of_the_node() {
 }
 
 #[test]
-fn docker_stop_holds_the_service_by_its_old_container_and_costs_nothing_by_its_new_one() {
+fn docker_stop_of_old_container_stops_service_but_of_new_one_does_not() {
     run(|| async {
         let shape = Shape::Leased;
         let world = shape.project(105).await;
@@ -320,7 +320,7 @@ fn docker_stop_holds_the_service_by_its_old_container_and_costs_nothing_by_its_n
 }
 
 #[test]
-fn both_versions_are_gone_before_another_host_starts() {
+fn both_versions_stop_before_another_host_starts() {
     run(|| async {
         let world = Shape::Adopted.project(106).await;
         Shape::Adopted.overlap(&world).await;
@@ -335,7 +335,7 @@ fn both_versions_are_gone_before_another_host_starts() {
 }
 
 #[test]
-fn a_proxy_follows_a_service_that_restarts_with_another_address_after_an_overlap() {
+fn proxy_follows_service_restarted_at_new_address_after_overlap() {
     run(|| async {
         let shape = Shape::BehindProxy;
         let world = shape.project(107).await;

@@ -30,7 +30,7 @@ fn containers_serve_through_a_reload_while_their_engine_hangs() {
 
 // AV-30: the old slot is checked on its own port, and receives the requests until the new slot is healthy.
 #[test]
-fn both_slots_of_a_deployment_keep_their_parts_through_a_reload() {
+fn both_deployment_slots_keep_their_roles_across_reload() {
     run(|| async {
         let mut world = running(71, ContainerKind::Deployment, Policy::AVAILABLE).await;
         let (known, next) = (record(&world), SimProgram::good("v2", Some(PORT + 1)).with(Defect::Hang, Duration::ZERO));

@@ -56,7 +56,7 @@ fn a_worker_restarts_and_is_updated_while_the_site_loses_no_request() {
 }
 
 #[test]
-fn an_update_of_one_service_goes_on_after_the_node_was_killed_at_any_moment() {
+fn service_update_resumes_after_node_is_killed_at_any_point() {
     for moment in 0..6 {
         run(move || async move {
             let mut world = project(81, POLICIES[moment % 2], true).await;
@@ -74,7 +74,7 @@ fn an_update_of_one_service_goes_on_after_the_node_was_killed_at_any_moment() {
 }
 
 #[test]
-fn originals_and_clones_of_one_replica_are_all_gone_before_another_host_starts() {
+fn originals_and_clones_all_stop_before_another_host_starts() {
     run(|| async {
         let world = project(82, Policy::STRICT, true).await;
         set(&world, with_worker("v2")).await;
@@ -103,7 +103,7 @@ fn a_project_moves_when_its_main_service_has_exited_and_its_engine_hangs() {
 }
 
 #[test]
-fn an_original_is_not_stopped_for_a_check_that_it_has_never_passed() {
+fn original_is_not_stopped_for_health_check_it_never_passed() {
     for kind in [ContainerKind::Container, ContainerKind::Compose] {
         run(move || async move {
             let world = world(84).await;
@@ -119,7 +119,7 @@ fn an_original_is_not_stopped_for_a_check_that_it_has_never_passed() {
 }
 
 #[test]
-fn a_give_back_keeps_the_originals_that_still_run() {
+fn release_keeps_originals_that_are_still_running() {
     run(|| async {
         let world = project(85, Policy::STRICT, true).await;
         let web = pid(&world, "web");

@@ -42,7 +42,7 @@ fn strict_containers_get_their_stop_signal_when_their_connections_have_closed() 
 }
 
 #[test]
-fn a_holder_whose_engine_starts_nothing_gives_way_and_has_not_failed() {
+fn lease_holder_with_hung_engine_yields_without_failing_the_revision() {
     run(|| async {
         let world = running(34, ContainerKind::Container, Policy::STRICT).await;
         world.engines.fail(host(A), Some(EngineFault::Hang));
@@ -56,7 +56,7 @@ fn a_holder_whose_engine_starts_nothing_gives_way_and_has_not_failed() {
 }
 
 #[test]
-fn a_takeover_right_after_a_prune_pulls_at_once() {
+fn takeover_right_after_prune_pulls_image_immediately() {
     // Standbys check their images every 30 s, so one of these prunes happens long before the next check.
     for offset in [0, 10, 20] {
         run(move || async move {
@@ -71,7 +71,7 @@ fn a_takeover_right_after_a_prune_pulls_at_once() {
 
 // The keeper's proof does not cover such a container, so the lease is held until the engine has removed it.
 #[test]
-fn no_replica_starts_beside_a_container_that_its_keeper_cannot_hold() {
+fn no_replica_starts_while_a_container_is_outside_its_keepers_control() {
     run(|| async {
         let mut world = running(53, ContainerKind::Container, Policy::STRICT).await;
         let epochs = |world: &World| world.engines.all(&api()).iter().map(|it| it.epoch).collect::<Vec<_>>();

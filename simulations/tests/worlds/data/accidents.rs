@@ -17,7 +17,7 @@ use super::{A, B, C, Shop};
 use crate::{support::run, workload::change};
 
 #[test]
-fn the_copy_from_before_a_deletion_is_held_and_a_restore_returns_to_it() {
+fn copy_from_before_deletion_is_held_and_can_be_restored() {
     run(|| async {
         let mut shop = Shop::new(5_401).await;
         shop.until("it is not frozen", 2, |shop| !shop.world.data.is_frozen(host(A))).await;
@@ -34,7 +34,7 @@ fn the_copy_from_before_a_deletion_is_held_and_a_restore_returns_to_it() {
 }
 
 #[test]
-fn an_owner_that_was_set_back_overwrites_nothing_and_the_operator_chooses() {
+fn rolled_back_owner_overwrites_nothing_until_operator_decides() {
     for chosen in [A, B] {
         run(move || async move {
             let mut shop = Shop::new(5_402).await;
@@ -63,7 +63,7 @@ fn an_owner_that_was_set_back_overwrites_nothing_and_the_operator_chooses() {
 }
 
 #[test]
-fn a_pruned_directory_or_a_failing_standby_costs_no_moment() {
+fn pruned_directory_or_failing_standby_loses_no_restore_point() {
     let failing = Accident::FailingCalls { error: 0, after_calls: 300, for_ms: 20_000 };
     for accident in [Accident::OwnerPruned, Accident::StandbyPruned, failing] {
         let faults = vec![ScheduledFault { at_ms: 15_000, fault: Fault::Data(DataEvent::Accident(accident)) }];

@@ -78,7 +78,7 @@ impl Shop {
 }
 
 #[test]
-fn the_data_and_the_cluster_are_backed_up_at_once_and_then_at_night() {
+fn data_and_cluster_state_are_backed_up_immediately_and_then_nightly() {
     for uploader in [B, A] {
         run(move || async move {
             let mut shop = if uploader == B { Shop::new(5_501).await } else { Shop::on_one_host(5_502).await };
@@ -112,7 +112,7 @@ fn the_owner_backs_up_while_its_standby_is_dead() {
 }
 
 #[test]
-fn a_backup_begins_again_after_a_move_and_goes_on_under_a_new_leader() {
+fn backup_restarts_after_move_and_continues_under_new_leader() {
     run(|| async {
         let mut shop = Shop::with(5_504, Role::Control, |_| {}).await;
         shop.set_backups(LATE).await;
@@ -130,7 +130,7 @@ fn a_backup_begins_again_after_a_move_and_goes_on_under_a_new_leader() {
 }
 
 #[test]
-fn a_failing_repository_gives_its_cause_and_never_stops_the_workload() {
+fn repository_failure_reports_cause_and_never_stops_workload() {
     run(|| async {
         let mut shop = Shop::on_one_host(5_505).await;
         shop.set_backups(LATE).await;
@@ -159,7 +159,7 @@ fn a_failing_repository_gives_its_cause_and_never_stops_the_workload() {
 }
 
 #[test]
-fn a_backup_whose_files_have_changed_under_it_is_not_kept() {
+fn backup_is_discarded_if_files_change_during_upload() {
     run(|| async {
         let mut shop = Shop::new(5_506).await;
         shop.set_backups(LATE).await;
@@ -173,7 +173,7 @@ fn a_backup_whose_files_have_changed_under_it_is_not_kept() {
 }
 
 #[test]
-fn a_lost_pack_fails_the_backup_and_only_a_repair_deletes_the_damaged_ones() {
+fn lost_pack_fails_backup_and_only_repair_deletes_damaged_backups() {
     run(|| async {
         let mut shop = Shop::on_one_host(5_507).await;
         let incomplete = |shop: &Shop| -> Vec<bool> {
@@ -203,7 +203,7 @@ fn a_lost_pack_fails_the_backup_and_only_a_repair_deletes_the_damaged_ones() {
 }
 
 #[test]
-fn copies_continue_during_a_check_and_a_check_that_cannot_run_fails_no_backup() {
+fn copies_continue_during_check_and_skipped_check_does_not_fail_backup() {
     run(|| async {
         let mut shop = Shop::new(5_508).await;
         shop.world.data.fail_checks(Some(BackupCause::Locked));

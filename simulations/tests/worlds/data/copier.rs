@@ -420,12 +420,12 @@ fn search(seeds: u64, mutation: Option<Mutation>) -> Option<(u64, Finding)> {
 }
 
 #[test]
-fn random_copies_show_one_moment_and_survive() {
+fn copies_stay_consistent_under_random_faults() {
     assert_eq!(search(cases(40, 1_000) as u64, None), None);
 }
 
 #[test]
-fn each_fault_of_the_copier_is_found() {
+fn detects_each_copier_mutation() {
     for (mutation, by) in [
         (Mutation::NoFreeze, "data-moment"),
         (Mutation::FreezePerRoot, "data-moment"),
@@ -466,32 +466,32 @@ fn cut_at_each_call(side: Side, is_move: bool, earlier_copies: u64) {
 }
 
 #[test]
-fn the_standby_loses_power_at_each_call_of_a_first_copy() {
+fn survives_standby_power_loss_at_each_call_of_first_copy() {
     cut_at_each_call(Side::Standby, false, 0);
 }
 
 #[test]
-fn the_standby_loses_power_at_each_call_of_a_later_copy() {
+fn survives_standby_power_loss_at_each_call_of_later_copy() {
     cut_at_each_call(Side::Standby, false, 1);
 }
 
 #[test]
-fn the_standby_loses_power_at_each_call_of_a_move() {
+fn survives_standby_power_loss_at_each_call_of_move() {
     cut_at_each_call(Side::Standby, true, 1);
 }
 
 #[test]
-fn the_owner_loses_power_at_each_call_of_a_copy() {
+fn survives_owner_power_loss_at_each_call_of_copy() {
     cut_at_each_call(Side::Owner, false, 1);
 }
 
 #[test]
-fn the_owner_loses_power_at_each_call_of_a_move() {
+fn survives_owner_power_loss_at_each_call_of_move() {
     cut_at_each_call(Side::Owner, true, 1);
 }
 
 #[test]
-fn a_standby_whose_copy_was_touched_does_not_take_over() {
+fn standby_with_modified_copy_does_not_take_over() {
     run(|| async {
         for harm in [Harm::RootRemoved, Harm::RootReplaced, Harm::RootEmptied, Harm::FileEdited, Harm::DiskReplaced] {
             let mut pair = Pair::new(2).await.unwrap();

@@ -20,7 +20,7 @@ use crate::{
 };
 
 #[test]
-fn the_standby_gets_a_copy_in_each_interval_though_keepers_thaw_early() {
+fn standby_gets_a_copy_every_interval_even_if_keeper_thaws_early() {
     run(|| async {
         let mut shop = Shop::new(5_001).await;
         let is_fresh = |shop: &Shop| shop.check.copy_of(B).unwrap().elapsed() < seconds(COPY_EVERY_SECONDS as u64 + 5);
@@ -35,7 +35,7 @@ fn the_standby_gets_a_copy_in_each_interval_though_keepers_thaw_early() {
 }
 
 #[test]
-fn a_second_node_is_named_for_a_running_workload() {
+fn standby_can_be_added_to_a_running_workload() {
     run(|| async {
         let mut shop = Shop::empty(5_002, Role::Relay).await;
         owners::add(&shop.world, owners::spec(&shop.world, &[A], false)).await.unwrap();
@@ -52,7 +52,7 @@ fn a_second_node_is_named_for_a_running_workload() {
 }
 
 #[test]
-fn a_full_or_silent_standby_does_not_stop_the_owner() {
+fn full_or_unreachable_standby_does_not_stop_the_owner() {
     run(|| async {
         let mut shop = Shop::new(5_003).await;
         shop.world.data.leave_free(host(B), Some(0));
@@ -73,7 +73,7 @@ fn a_full_or_silent_standby_does_not_stop_the_owner() {
 }
 
 #[test]
-fn a_freeze_ends_though_the_node_dies_in_it() {
+fn workload_thaws_if_node_dies_during_freeze() {
     run(|| async {
         let mut shop = Shop::new(5_004).await;
         shop.catch("a copy freezes it", 30, |shop| shop.world.data.is_frozen(host(A))).await;
@@ -86,7 +86,7 @@ fn a_freeze_ends_though_the_node_dies_in_it() {
 }
 
 #[test]
-fn a_standby_whose_files_were_changed_gets_a_true_copy_again() {
+fn modified_standby_gets_a_correct_copy_again() {
     run(|| async {
         let mut shop = Shop::new(5_005).await;
         for harm in [Harm::FileEdited, Harm::RootEmptied, Harm::RootReplaced, Harm::DiskReplaced] {
@@ -99,7 +99,7 @@ fn a_standby_whose_files_were_changed_gets_a_true_copy_again() {
 }
 
 #[test]
-fn a_removed_workload_leaves_its_data() {
+fn removing_a_workload_keeps_its_data() {
     run(|| async {
         let mut shop = Shop::new(5_006).await;
         change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Stop }).await;
@@ -118,7 +118,7 @@ fn random_worlds(mutation: Option<Mutation>) -> impl Iterator<Item = Scenario> {
 }
 
 #[test]
-fn random_worlds_with_data_lose_nothing_unseen() {
+fn random_runs_have_no_silent_data_loss() {
     let seeds = std::env::var("DATA_SEEDS").map_or_else(|_| cases(3, 60), |text| text.parse().unwrap());
     let reports = random_worlds(None).take(seeds).map(|scenario| run::run(&scenario, false));
     let failed: Vec<_> = reports.filter(|it| !it.is_good()).map(|it| (it.scenario.seed, it.findings)).collect();

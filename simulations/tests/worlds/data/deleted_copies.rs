@@ -7,7 +7,7 @@ use super::{A, B, Shop};
 use crate::support::run;
 
 #[test]
-fn a_standby_stops_reporting_a_deleted_copy_though_its_owner_is_down() {
+fn standby_stops_reporting_deleted_copy_even_while_owner_is_down() {
     for harm in [Harm::RootRemoved, Harm::RootReplaced, Harm::RootEmptied] {
         run(move || async move {
             println!("{harm:?}");

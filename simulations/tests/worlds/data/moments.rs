@@ -59,7 +59,7 @@ impl Shop {
 }
 
 #[test]
-fn the_standby_keeps_copies_of_the_ages_that_the_workload_names() {
+fn standby_keeps_copies_of_the_configured_ages() {
     run(|| async {
         let mut shop = Shop::with(5_601, Role::Relay, |spec| spec.data.earlier_seconds = Some(vec![20])).await;
         shop.stays("it runs", 70, |shop| shop.runs_on(A)).await;
@@ -103,7 +103,7 @@ fn a_copy_is_written_into_a_directory_while_the_workload_runs() {
 }
 
 #[test]
-fn a_backup_is_restored_and_a_cancel_before_the_stop_leaves_the_workload_alone() {
+fn backup_is_restored_and_early_cancel_leaves_workload_running() {
     for has_standby in [true, false] {
         run(move || async move {
             let mut shop = if has_standby { Shop::new(5_604).await } else { Shop::on_one_host(5_605).await };
@@ -139,7 +139,7 @@ fn an_owner_that_has_lost_its_data_gets_it_back_from_the_standby() {
 }
 
 #[test]
-fn a_restore_that_is_cancelled_after_a_power_cut_leaves_no_mix() {
+fn restore_cancelled_after_power_loss_leaves_no_mixed_files() {
     run(|| async {
         let mut shop = Shop::new(5_607).await;
         shop.crash_in_restore().await;
@@ -152,7 +152,7 @@ fn a_restore_that_is_cancelled_after_a_power_cut_leaves_no_mix() {
 }
 
 #[test]
-fn a_promotion_overtakes_a_restore_and_the_old_owner_returns_to_its_own_files() {
+fn promotion_aborts_restore_and_old_owner_reverts_to_its_own_files() {
     run(|| async {
         let mut shop = Shop::new(5_608).await;
         shop.crash_in_restore().await;

@@ -104,7 +104,7 @@ fn a_stopped_workload_moves_and_stays_stopped() {
 }
 
 #[test]
-fn a_cancelled_move_leaves_it_where_it_was() {
+fn cancelled_move_leaves_workload_on_its_owner() {
     run(|| async {
         let mut shop = Shop::new(5_104).await;
         for moment in [Moment::Ordered, Moment::Sending, Moment::Closed] {
@@ -129,7 +129,7 @@ fn a_drain_moves_the_data_and_finds_another_standby() {
 }
 
 #[test]
-fn a_move_to_a_full_host_is_given_up() {
+fn move_to_host_with_full_disk_is_aborted() {
     run(|| async {
         let mut shop = Shop::new(5_106).await;
         shop.world.data.leave_free(host(C), Some(1_000));
@@ -169,23 +169,23 @@ fn survives(victim: Victim) {
 }
 
 #[test]
-fn the_owner_fails_at_each_step_of_a_move() {
+fn survives_owner_failure_at_each_step_of_move() {
     survives(Victim::Owner);
 }
 
 #[test]
-fn the_target_fails_at_each_step_of_a_move() {
+fn survives_target_failure_at_each_step_of_move() {
     survives(Victim::Target);
 }
 
 #[test]
-fn the_leader_fails_at_each_step_of_a_move() {
+fn survives_leader_failure_at_each_step_of_move() {
     survives(Victim::Leader);
 }
 
 /// The third node claims to have the final copy of a move to another node, and then claims to own the data.
 #[test]
-fn what_a_third_node_reports_changes_no_owner() {
+fn false_reports_from_third_node_do_not_change_owner() {
     run(|| async {
         let mut shop = Shop::new(5_107).await;
         // All of its claims are false.
@@ -223,7 +223,7 @@ fn what_a_third_node_reports_changes_no_owner() {
 }
 
 #[test]
-fn a_seed_that_has_finished_does_not_run_again_where_its_data_goes() {
+fn finished_seed_service_does_not_rerun_after_move() {
     run(|| async {
         let mut shop = Shop::empty(5_166, Role::Relay).await;
         let mut spec = owners::spec(&shop.world, &[A, B], true);

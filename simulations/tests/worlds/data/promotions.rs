@@ -30,7 +30,7 @@ const fn automatic(spec: &mut WorkloadSpec) {
 }
 
 #[test]
-fn the_old_owner_returns_with_its_data_which_stays_until_it_is_discarded() {
+fn returning_old_owner_keeps_its_data_until_discarded() {
     for outage in [Outage::Crash, Outage::Cut] {
         run(move || async move {
             let mut shop = Shop::new(5_201).await;
@@ -92,7 +92,7 @@ fn an_owner_that_has_lost_its_data_does_not_start_and_the_standby_can_be_promote
 }
 
 #[test]
-fn an_owner_that_starts_on_an_empty_disk_is_found() {
+fn detects_owner_starting_on_empty_disk() {
     run(|| async {
         mutation::apply(Some(Mutation::LostDataForgotten));
         let mut shop = Shop::new(5_203).await;
@@ -106,7 +106,7 @@ fn an_owner_that_starts_on_an_empty_disk_is_found() {
 }
 
 #[test]
-fn the_operator_accepts_the_files_that_the_owner_has() {
+fn operator_can_accept_the_owners_current_files() {
     run(|| async {
         let mut shop = Shop::new(5_204).await;
         shop.world.crash(A);
@@ -119,7 +119,7 @@ fn the_operator_accepts_the_files_that_the_owner_has() {
 }
 
 #[test]
-fn a_reboot_costs_no_data_and_a_long_silence_promotes() {
+fn reboot_loses_no_data_and_long_outage_promotes_standby() {
     run(|| async {
         let mut shop = Shop::with(5_205, Role::Relay, automatic).await;
         shop.world.crash(A);
@@ -157,7 +157,7 @@ fn a_copy_that_is_too_old_is_not_promoted_automatically() {
 /// The owner keeps its lease through the other relays, and continues to write and send copies. It therefore does not
 /// count as unreachable.
 #[test]
-fn an_owner_that_is_cut_off_from_the_control_nodes_alone_runs_until_a_person_promotes() {
+fn owner_cut_off_only_from_control_nodes_runs_until_manual_promotion() {
     run(|| async {
         let mut shop = Shop::with(5_207, Role::Relay, automatic).await;
         cut(&shop.world, A, &[AMS], true);
@@ -201,16 +201,16 @@ fn survives(victim: Option<usize>) {
 }
 
 #[test]
-fn the_owner_returns_at_each_step_of_a_promotion() {
+fn survives_owner_returning_at_each_step_of_promotion() {
     survives(Some(A));
 }
 
 #[test]
-fn the_standby_fails_at_each_step_of_a_promotion() {
+fn survives_standby_failure_at_each_step_of_promotion() {
     survives(Some(B));
 }
 
 #[test]
-fn the_leader_fails_at_each_step_of_a_promotion() {
+fn survives_leader_failure_at_each_step_of_promotion() {
     survives(None);
 }

@@ -402,7 +402,7 @@ fn a_standby_restores_its_copies_without_the_owner_and_never_starts_on_other_dat
 }
 
 #[test]
-fn an_owner_that_returns_in_time_keeps_its_data_and_ends_the_restore() {
+fn owner_returning_in_time_keeps_its_data_and_aborts_the_restore() {
     run(|| async {
         let mut shop = Shop::new(9_602).await;
         let (taken, _) = shop.await_copy(B, KeptKind::Earlier).await;
@@ -415,7 +415,7 @@ fn an_owner_that_returns_in_time_keeps_its_data_and_ends_the_restore() {
 }
 
 #[test]
-fn a_held_copy_survives_if_the_operator_cancels_the_restore_and_accepts_the_new_owners_files() {
+fn held_copy_survives_cancelling_restore_and_accepting_new_owners_files() {
     run(|| async {
         let mut shop = Shop::new(9_603).await;
         shop.world.data.edit(host(A), &[Edit::RemoveAll]);

@@ -56,7 +56,7 @@ fn after_a_restore_from_before_a_move_the_new_owner_keeps_the_data() {
 }
 
 #[test]
-fn after_a_restore_from_before_the_second_node_the_old_owner_does_not_start() {
+fn old_owner_does_not_start_after_restore_from_before_standby_was_added() {
     run(|| async {
         let mut shop = Shop::empty(5_303, Role::Relay).await;
         let spec = owners::spec(&shop.world, &[A], false);

@@ -94,7 +94,7 @@ impl Shop {
 }
 
 #[test]
-fn the_last_of_three_hosts_runs_the_data_and_gets_its_lease_back_with_new_hosts() {
+fn last_of_three_hosts_runs_workload_and_regains_lease_with_new_hosts() {
     for (seed, on) in [(5_601, [AMS, FRA]), (5_602, [FRA, AMS])] {
         run(move || async move {
             let mut shop = Shop::as_set_up(seed, 3, &on).await;
@@ -125,7 +125,7 @@ fn the_last_of_three_hosts_runs_the_data_and_gets_its_lease_back_with_new_hosts(
 }
 
 #[test]
-fn without_a_declaration_the_survivor_waits_for_the_longest_promise() {
+fn survivor_waits_for_longest_lease_unless_hosts_are_declared_off() {
     run(|| async {
         let mut shop = Shop::as_set_up(5_603, 3, &[AMS, FRA]).await;
         shop.lose_two_control_nodes().await;
@@ -137,7 +137,7 @@ fn without_a_declaration_the_survivor_waits_for_the_longest_promise() {
 /// The owner is in contact with its voters until they fail, and it has not been declared off. It may know of voters
 /// that only the lost control nodes had agreed on, so no amount of waiting proves that it has stopped.
 #[test]
-fn a_host_that_is_only_cut_off_is_awaited_until_it_returns_or_is_declared_off() {
+fn waits_for_partitioned_host_until_it_returns_or_is_declared_off() {
     for seed in 5_610..5_614 {
         run(move || async move {
             let mut shop = Shop::as_set_up(seed, 4, &[LON, AMS]).await;
@@ -163,7 +163,7 @@ fn a_host_that_is_only_cut_off_is_awaited_until_it_returns_or_is_declared_off() 
 }
 
 #[test]
-fn a_replica_without_a_lease_is_given_up_only_by_a_declaration_of_its_host() {
+fn replica_without_lease_is_replaced_only_after_its_host_is_declared_off() {
     run(|| async {
         let mut shop = Shop::as_set_up(5_620, 4, &[LON, AMS]).await;
         shop.lose_two_control_nodes().await;
@@ -181,7 +181,7 @@ fn a_replica_without_a_lease_is_given_up_only_by_a_declaration_of_its_host() {
 }
 
 #[test]
-fn the_successor_of_an_owner_starts_nothing_and_overwrites_no_copy() {
+fn owners_replacement_host_starts_nothing_and_overwrites_no_copy() {
     run(|| async {
         let mut shop = Shop::as_set_up(5_630, 3, &[FRA, AMS]).await;
         shop.interrupt(FRA, Outage::Crash).await;
@@ -196,7 +196,7 @@ fn the_successor_of_an_owner_starts_nothing_and_overwrites_no_copy() {
 }
 
 #[test]
-fn data_without_a_standby_waits_for_a_restore_or_the_operators_word() {
+fn workload_without_standby_waits_for_restore_or_manual_start() {
     run(|| async {
         let mut shop = Shop::on_one_host(5_640).await;
         shop.world.crash(A);
@@ -212,7 +212,7 @@ fn data_without_a_standby_waits_for_a_restore_or_the_operators_word() {
 }
 
 #[test]
-fn only_an_owner_without_a_host_gives_its_place_to_an_empty_node() {
+fn empty_node_can_replace_owner_only_after_owner_is_declared_off() {
     run(|| async {
         let mut shop = Shop::new(5_650).await;
         let action = RestoreAction::ChooseHost(shop.id(C));

@@ -9,7 +9,7 @@ use super::{GAP, both_ways, close_last, expect_end, no_flows, reload};
 use crate::support::{End, Fleet, NEAR_PORT, fill, ms, receive, run, seconds, send, within};
 
 #[test]
-fn a_peer_that_does_not_answer_defers_the_reload_unless_it_is_forced() {
+fn unresponsive_peer_defers_reload_unless_forced() {
     run(|| async {
         let mut fleet = Fleet::new(350, PathCondition::default(), 1).await;
         let (web, db) = (fleet.web, fleet.db);
@@ -31,7 +31,7 @@ fn a_peer_that_does_not_answer_defers_the_reload_unless_it_is_forced() {
 }
 
 #[test]
-fn a_peer_that_is_down_and_has_no_flows_holds_no_reload_up() {
+fn down_peer_without_flows_does_not_block_reload() {
     run(|| async {
         let mut fleet = Fleet::new(351, PathCondition::default(), 1).await;
         fleet.crash(fleet.db);
@@ -52,7 +52,7 @@ fn a_peer_that_is_down_and_has_no_flows_holds_no_reload_up() {
 }
 
 #[test]
-fn bytes_that_take_too_long_defer_the_reload_and_every_flow_goes_on() {
+fn slow_in_flight_data_defers_reload_and_all_flows_continue() {
     run(|| async {
         let slow = PathCondition { bytes_per_second: 100_000, ..PathCondition::default() };
         let mut fleet = Fleet::new(352, slow, 0).await;
@@ -71,7 +71,7 @@ fn bytes_that_take_too_long_defer_the_reload_and_every_flow_goes_on() {
 }
 
 #[test]
-fn a_relay_dies_at_any_moment_of_a_handover() {
+fn flow_survives_relay_failure_at_any_point_of_handover() {
     run(|| async {
         let mut fleet = Fleet::new(353, PathCondition::default(), 2).await;
         let mut flow = fleet.open().await;
@@ -93,7 +93,7 @@ fn a_relay_dies_at_any_moment_of_a_handover() {
 }
 
 #[test]
-fn a_worker_that_is_rolled_back_passes_on_what_it_has_not_attached() {
+fn rolled_back_worker_hands_over_flows_it_has_not_attached_yet() {
     run(|| async {
         let mut fleet = Fleet::new(354, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -111,7 +111,7 @@ fn a_worker_that_is_rolled_back_passes_on_what_it_has_not_attached() {
 }
 
 #[test]
-fn both_sockets_are_reset_if_the_new_worker_dies_or_never_comes() {
+fn both_sockets_are_reset_if_new_worker_dies_or_never_starts() {
     run(|| async {
         let mut fleet = Fleet::new(355, PathCondition::default(), 1).await;
         for host in [fleet.web, fleet.db] {

@@ -74,7 +74,7 @@ async fn open(circuit: &Connection, frame: &impl Message) -> (Sender, Receiver) 
 }
 
 #[test]
-fn a_node_attaches_no_flow_of_another_node() {
+fn node_cannot_attach_another_nodes_flow() {
     run(|| async {
         let (mut fleet, mole) = with_mole(361, 1).await;
         let mut flow = fleet.open().await;
@@ -92,7 +92,7 @@ fn a_node_attaches_no_flow_of_another_node() {
 }
 
 #[test]
-fn a_peer_that_breaks_off_a_handover_loses_only_its_own_circuit() {
+fn peer_that_aborts_handover_loses_only_its_own_circuit() {
     run(|| async {
         let (mut fleet, mole) = with_mole(362, 1).await;
         let mut flow = fleet.open().await;

@@ -58,7 +58,7 @@ async fn own_stream(world: &World) -> ReplicaStream {
 }
 
 #[test]
-fn a_connection_to_a_replica_outlives_reloads_and_one_that_waits_for_it_goes_on_waiting() {
+fn open_and_waiting_connections_to_replica_survive_reloads() {
     run(|| async {
         let (mut world, replica) = served(370).await;
         let near = connect(&world).await;
@@ -82,7 +82,7 @@ fn a_connection_to_a_replica_outlives_reloads_and_one_that_waits_for_it_goes_on_
 }
 
 #[test]
-fn a_stream_of_the_process_itself_outlives_reloads_of_the_other_end() {
+fn in_process_stream_survives_reloads_of_the_other_end() {
     run(|| async {
         let (mut world, replica) = served(371).await;
         let (mut stream, mut far) = (own_stream(&world).await, accept(&*replica).await);
@@ -108,7 +108,7 @@ fn a_stream_of_the_process_itself_outlives_reloads_of_the_other_end() {
 }
 
 #[test]
-fn a_request_of_the_process_gets_its_answer_across_a_reload_and_ends_with_its_own_worker() {
+fn in_process_request_survives_peer_reload_and_is_reset_by_own_reload() {
     run(|| async {
         let (mut world, replica) = served(372).await;
         let (mut stream, mut far) = (own_stream(&world).await, accept(&*replica).await);

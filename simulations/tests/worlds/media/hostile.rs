@@ -116,7 +116,7 @@ fn is_untrusted(reason: &str) -> bool {
 
 // CA-1, CA-2, CA-7
 #[test]
-fn bad_snapshots_are_refused_whole_and_move_no_floor() {
+fn rejects_invalid_snapshots_without_raising_version_floor() {
     run(|| async {
         let mut case = Case::new().await;
         let floor = case.good.header.version.0;
@@ -176,7 +176,7 @@ fn repeated_older_and_altered_snapshots_are_reported() {
 }
 
 #[test]
-fn an_unreadable_part_disables_its_capability_alone_and_a_newer_level_is_refused() {
+fn unreadable_part_disables_only_its_capability_and_newer_level_is_rejected() {
     run(|| async {
         let mut case = Case::new().await;
         let floor = case.good.header.version.0;

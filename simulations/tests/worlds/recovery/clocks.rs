@@ -47,7 +47,7 @@ async fn set_right(world: &World, behind: &[usize], within: Duration) {
 
 /// A plain node learns the time from its control node, which learns it from the nodes' reports once a minute.
 #[test]
-fn a_node_comes_back_when_its_clock_is_set_right() {
+fn node_recovers_when_its_clock_is_corrected() {
     for (behind, within) in [(&[1][..], 40), (&[AMS], 200), (&[AMS, 1, 2], 200)] {
         run(move || async move {
             let mut fleet = Fleet::new(67, PathCondition::default(), 0).await;
@@ -61,7 +61,7 @@ fn a_node_comes_back_when_its_clock_is_set_right() {
 /// A jump of three hours is confirmed by a control node. A jump of half an hour arrives with a snapshot, while the
 /// host's clock is still behind.
 #[test]
-fn a_time_that_has_leapt_forward_outlives_the_worker() {
+fn forward_time_jump_survives_worker_restart() {
     for (behind_minutes, is_set_right) in [(180, true), (30, false)] {
         run(move || async move {
             let mut fleet = Fleet::new(72, PathCondition::default(), 0).await;
@@ -89,7 +89,7 @@ fn a_time_that_has_leapt_forward_outlives_the_worker() {
 }
 
 #[test]
-fn a_control_node_that_the_majority_needs_comes_back_when_its_clock_is_set_right() {
+fn control_node_needed_for_quorum_recovers_when_its_clock_is_corrected() {
     run(|| async {
         let mut world = controls(68).await;
         start_behind(&mut world, &[0]).await;
@@ -101,7 +101,7 @@ fn a_control_node_that_the_majority_needs_comes_back_when_its_clock_is_set_right
 }
 
 #[test]
-fn a_jump_that_nobody_confirms_is_not_followed() {
+fn unconfirmed_clock_jump_is_ignored() {
     run(|| async {
         let fleet = Fleet::new(69, PathCondition::default(), 0).await;
         for index in [AMS, fleet.web] {
@@ -140,7 +140,7 @@ fn a_relay_whose_clock_is_ahead_does_not_end_its_drain_early() {
 
 /// The host's first snapshot advances its time by more than the length of the pause.
 #[test]
-fn a_reinstalled_host_whose_clock_is_behind_keeps_out_of_leases_as_long_as_any() {
+fn reinstalled_host_with_clock_behind_waits_full_time_before_taking_lease() {
     run(|| async {
         let mut world = running(71).await;
         world.crash(DB);

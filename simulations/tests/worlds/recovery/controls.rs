@@ -83,7 +83,7 @@ fn a_reinstalled_control_node_returns_with_its_name_links_and_workloads() {
 }
 
 #[test]
-fn lost_control_nodes_that_start_again_are_refused_and_told_why() {
+fn lost_control_nodes_are_rejected_with_reason_when_they_return() {
     run(|| async {
         let mut world = world(73).await;
         for index in [AMS, BER, CPH] {
@@ -109,7 +109,7 @@ fn lost_control_nodes_that_start_again_are_refused_and_told_why() {
 }
 
 #[test]
-fn without_a_majority_status_counts_no_lost_relay_and_its_hints_lead_to_a_running_workload() {
+fn status_without_quorum_excludes_lost_relays_and_its_hints_recover_workload() {
     run(|| async {
         let mut world = world(74).await;
         world.crash(AMS);

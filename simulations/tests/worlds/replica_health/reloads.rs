@@ -47,7 +47,7 @@ async fn is_answered(mut tcp: TcpStream) -> bool {
 }
 
 #[test]
-fn a_strict_replica_serves_through_reloads_of_its_holder_its_voters_and_its_consumer() {
+fn strict_replica_serves_through_reloads_of_holder_voters_and_consumer() {
     run(|| async {
         let mut world = strict(940).await;
         let client = world.hosts[WEB].applications.clone();
@@ -75,7 +75,7 @@ fn a_strict_replica_serves_through_reloads_of_its_holder_its_voters_and_its_cons
 
 // AV-50
 #[test]
-fn a_lease_outlasts_a_slow_handover_and_a_rollback_but_not_a_worker_that_never_comes() {
+fn lease_survives_slow_handover_and_rollback_but_expires_without_worker() {
     run(|| async {
         let mut world = strict(941).await;
         reload_with_gap(&mut world, &[DB], seconds(9)).await;
@@ -105,7 +105,7 @@ fn a_lease_outlasts_a_slow_handover_and_a_rollback_but_not_a_worker_that_never_c
 }
 
 #[test]
-fn a_connection_to_one_of_several_replicas_outlasts_a_slow_handover() {
+fn connections_to_multiple_replicas_survive_slow_handover() {
     run(|| async {
         let edit = |spec: &mut WorkloadSpec| (spec.policy, spec.prove_after_seconds) = (TWO, Some(1));
         let mut world = world(942, &[DB, WEB], &good("v1"), edit).await;
@@ -120,7 +120,7 @@ fn a_connection_to_one_of_several_replicas_outlasts_a_slow_handover() {
 }
 
 #[test]
-fn a_reload_gives_no_work_to_a_replica_that_is_not_ready() {
+fn reload_sends_no_requests_to_unready_replica() {
     run(|| async {
         let program = good("v1").with(Defect::Hang, Duration::ZERO).only_on(host(WEB));
         let mut world = world(943, &[WEB, DB], &program, |spec| spec.policy = TWO).await;
@@ -135,7 +135,7 @@ fn a_reload_gives_no_work_to_a_replica_that_is_not_ready() {
 }
 
 #[test]
-fn a_trial_and_the_record_of_a_failure_go_on_through_reloads() {
+fn trial_progress_and_failure_record_survive_reloads() {
     run(|| async {
         let mut world = world(944, &[DB, PAR], &good("v1"), |spec| spec.prove_after_seconds = Some(20)).await;
         until("it is healthy", seconds(20), || heard(&world, DB).is_healthy()).await;
@@ -177,7 +177,7 @@ fn a_reload_does_not_cut_a_planned_stop_short() {
 }
 
 #[test]
-fn a_replica_that_is_being_stopped_gets_no_work_from_the_next_worker() {
+fn stopping_replica_gets_no_requests_after_reload() {
     run(|| async {
         let check = CheckSpec { interval_seconds: Some(2), threshold: Some(1), ..CheckSpec::default() };
         let mut world = world(946, &[WEB, DB], &good("v1"), |spec| {
@@ -197,7 +197,7 @@ fn a_replica_that_is_being_stopped_gets_no_work_from_the_next_worker() {
 }
 
 #[test]
-fn a_node_that_stops_waits_for_the_requests_at_its_replica_but_not_for_ever() {
+fn stopping_node_waits_for_in_flight_requests_until_timeout() {
     for (request_takes, is_kept) in [(seconds(3), true), (seconds(8), false)] {
         run(move || async move {
             let mut world = strict(947).await;
@@ -237,7 +237,7 @@ async fn trouble(world: &mut World, rng: &mut StdRng) {
 }
 
 #[test]
-fn two_replicas_never_run_whenever_workers_come_and_go() {
+fn two_replicas_never_run_during_random_worker_restarts() {
     // `.ci/run release` runs more seeds.
     for seed in 0..std::env::var("RELOAD_SEEDS").map_or(1, |count| count.parse().unwrap()) {
         run(move || async move {

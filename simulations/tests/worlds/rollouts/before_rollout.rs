@@ -60,7 +60,7 @@ fn assert_failed(world: &World, reason: &str) {
 }
 
 #[test]
-fn it_runs_once_through_changes_of_the_leader_and_not_for_a_restart_or_a_rollback() {
+fn command_runs_once_across_leader_changes_and_not_on_restart_or_rollback() {
     for policy in [Policy::STRICT, THREE] {
         run(move || async move {
             let mut world = running(460, policy, Level::NEWEST).await;
@@ -94,7 +94,7 @@ fn it_runs_once_through_changes_of_the_leader_and_not_for_a_restart_or_a_rollbac
 }
 
 #[test]
-fn a_failure_ends_the_rollout_and_stops_nothing() {
+fn command_failure_rolls_back_without_stopping_replicas() {
     run(|| async {
         let world = running(461, Policy::STRICT, Level::NEWEST).await;
         let before = replicas(&world);
@@ -107,7 +107,7 @@ fn a_failure_ends_the_rollout_and_stops_nothing() {
 }
 
 #[test]
-fn a_restart_of_its_node_leaves_the_outcome_unknown_and_a_reload_waits() {
+fn running_command_defers_reload_and_node_restart_fails_rollout() {
     for policy in [Policy::STRICT, THREE] {
         run(move || async move {
             let mut world = running(462, policy, Level::NEWEST).await;
@@ -126,7 +126,7 @@ fn a_restart_of_its_node_leaves_the_outcome_unknown_and_a_reload_waits() {
 }
 
 #[test]
-fn it_ends_with_the_lease_of_a_node_that_is_cut_off_and_does_not_run_again() {
+fn command_stops_when_partitioned_node_loses_lease_and_is_not_rerun() {
     run(|| async {
         let world = running(463, Policy::STRICT, Level::NEWEST).await;
         deploy(&world, &second(), command(600, 0)).await;
@@ -143,7 +143,7 @@ fn it_ends_with_the_lease_of_a_node_that_is_cut_off_and_does_not_run_again() {
 }
 
 #[test]
-fn the_lease_is_kept_for_it_when_the_replica_crashes_and_a_move_breaks_it_off() {
+fn command_survives_replica_crash_but_is_aborted_by_move() {
     run(|| async {
         let world = running(464, Policy::STRICT, Level::NEWEST).await;
         deploy(&world, &second(), command(20, 0)).await;
@@ -165,7 +165,7 @@ fn the_lease_is_kept_for_it_when_the_replica_crashes_and_a_move_breaks_it_off() 
 }
 
 #[test]
-fn a_later_update_stops_it_before_its_own_begins_and_a_stop_waits_for_it() {
+fn newer_update_stops_running_command_first_and_workload_stop_waits_for_it() {
     run(|| async {
         let world = running(465, THREE, Level::NEWEST).await;
         deploy(&world, &second(), command(600, 0)).await;
@@ -187,7 +187,7 @@ fn a_later_update_stops_it_before_its_own_begins_and_a_stop_waits_for_it() {
 }
 
 #[test]
-fn the_first_replica_waits_for_it_and_a_retry_runs_it_again() {
+fn first_replica_waits_for_command_and_retry_reruns_it() {
     for policy in [Policy::STRICT, THREE] {
         run(move || async move {
             let world = running(466, policy, Level::NEWEST).await;
@@ -213,7 +213,7 @@ fn the_first_replica_waits_for_it_and_a_retry_runs_it_again() {
 }
 
 #[test]
-fn an_update_mends_a_strict_workload_of_which_no_replica_stays_up() {
+fn update_fixes_crash_looping_strict_workload() {
     run(|| async {
         let world = running(467, Policy::STRICT, Level::NEWEST).await;
         let broken = SimProgram::good("v1", Some(PORT)).with(Defect::Crash, seconds(5));
@@ -255,7 +255,7 @@ async fn run_on(world: &World, index: usize, words: Vec<String>) -> Result<Start
 }
 
 #[test]
-fn an_operators_command_ends_with_its_client_and_with_the_replica() {
+fn operator_command_stops_when_client_disconnects_or_replica_stops() {
     for policy in [Policy::STRICT, Policy::AVAILABLE] {
         run(move || async move {
             let world = running(469, policy, Level::NEWEST).await;

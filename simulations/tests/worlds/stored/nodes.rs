@@ -154,7 +154,7 @@ fn for_each_release<F: Future<Output = ()> + 'static>(case: fn(Release) -> F) {
 }
 
 #[test]
-fn a_fleet_goes_on_with_its_state_links_and_workloads() {
+fn fleet_resumes_with_stored_state_links_and_workloads() {
     for_each_release(|release| async move {
         let mut fleet = Fleet::stored(release);
         let vote = fleet.open(FRA).node.get(Table::Promise, b"voted/strict").unwrap();
@@ -193,7 +193,7 @@ fn a_fleet_goes_on_with_its_state_links_and_workloads() {
 }
 
 #[test]
-fn nodes_go_on_by_their_stored_snapshots_while_no_control_node_answers() {
+fn nodes_run_from_stored_snapshots_without_control_nodes() {
     for_each_release(|release| async move {
         let mut fleet = Fleet::stored(release);
         fleet.start([FRA, WEB, DB]).await;
@@ -205,7 +205,7 @@ fn nodes_go_on_by_their_stored_snapshots_while_no_control_node_answers() {
 }
 
 #[test]
-fn a_fleet_goes_on_after_its_certificates_and_leases_have_ended() {
+fn fleet_resumes_after_certificates_and_leases_expire() {
     for_each_release(|release| async move {
         let mut fleet = Fleet::stored_for(release, Duration::from_hours(365 * 24));
         fleet.start([0, 1, WEB, DB]).await;
@@ -227,7 +227,7 @@ fn a_control_node_starts_from_the_snapshot_of_its_state() {
 }
 
 #[test]
-fn the_authority_and_the_tokens_admit_new_nodes() {
+fn stored_authority_and_tokens_admit_new_nodes() {
     for_each_release(|release| async move {
         let (mut fleet, facts) = (Fleet::new(release, seconds(60)), release.facts());
         // New nodes use the addresses in the control nodes' plans as their seed addresses.
@@ -255,7 +255,7 @@ fn the_authority_and_the_tokens_admit_new_nodes() {
 
 /// If a node cannot read some of these rows, it only logs that and continues without them.
 #[test]
-fn every_row_of_the_databases_is_read() {
+fn every_stored_database_row_is_readable() {
     for_each_release(|release| async move {
         let fleet = Fleet::stored(release);
         let (mut entries, mut revocations, mut votes, mut memories) = (0, 0, 0, Vec::new());

@@ -37,7 +37,7 @@ fn files(release: Release) -> Vec<RecordingFile> {
 }
 
 #[test]
-fn every_recording_loads_and_has_its_effects() {
+fn every_recording_loads_and_replays_with_same_effects() {
     let mut faults = Vec::new();
     for release in RELEASES.iter().copied() {
         let files = files(release);

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_leaves_behind_unread_input_is_noticed() {
+    async fn detects_client_disconnect_despite_unread_input() {
         let ((mut client, host), (input, _unread)) = (duplex(4_096), duplex(1));
         let (control, (_sender, output)) = (Arc::new(Stubborn::default()), mpsc::channel(1));
         Frame::Input(vec![0; 100].into()).write(&mut client).await.unwrap();
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lost_output_is_a_failure_and_ends_the_command() {
+    async fn lost_output_fails_and_kills_command() {
         let ((mut client, host), control) = (duplex(4_096), Arc::new(Stubborn::default()));
         let (sender, output) = mpsc::channel(2);
         sender.send(Ok(Written { is_error: false, bytes: "half".into() })).await.unwrap();

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_workload_that_was_viewed_longest_ago_is_forgotten() {
+    fn evicts_least_recently_viewed_workload() {
         let cache = UsageCache::default();
         let open: Name = "open".parse().unwrap();
         let first = cache.view(&open, MonotonicTime(0));

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn only_other_versions_of_the_same_images_are_no_change() {
+    fn only_new_versions_of_same_images_count_as_unchanged() {
         fn inner(spec: &mut WorkloadSpec) -> &mut ContainerSpec {
             spec.containers.as_mut().unwrap()
         }
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_of_another_workloads_image_needs_its_repository_and_upstream() {
+    fn image_digest_of_another_workload_requires_same_repository_and_upstream() {
         let theirs =
             PinnedImage { upstream: Some("docker.io/library/postgres@sha256:a".to_owned()), ..image("postgres:17.1") };
         let others = [ContainerSpec {
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_of_more_than_the_workloads_data_is_access_to_the_host() {
+    fn mount_outside_workload_data_counts_as_host_access() {
         use MountKind::{Config, Data, Host};
         for (name, kind, is_read_only, expected) in [
             ("./uploads", Data, false, true),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_gets_only_the_tasks_of_a_deploy() {
+    fn allows_only_host_tasks_needed_for_deploy() {
         let (name, containers): (Name, _) = ("shop".parse().unwrap(), shop().containers.unwrap());
         let pin = |reference: &str, id: Option<&str>| Task::Pin { reference: reference.into(), id: id.map(Into::into) };
         for (task, expected) in [

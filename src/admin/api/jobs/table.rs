@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_job_runs_once_and_its_result_is_forgotten_later() {
+    async fn job_runs_once_and_its_result_expires() {
         let jobs = Jobs::default();
         jobs.begin("a", SECOND * 9, after(5)).unwrap();
         jobs.begin("a", SECOND * 9, after(0)).unwrap();

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_older_silent_or_stuck_is_named_and_one_that_is_a_moment_late_is_not() {
+    fn warns_about_outdated_unreachable_or_stuck_node_but_not_brief_lag() {
         let line =
             |version, at| AuditEntry { version: Version(version), at: WallTime(at), by: NodeId(1), what: "x".into() };
         let audit = vec![line(5, 10_000), line(8, 59_000)];

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_names_its_service_and_key_and_no_value() {
+    fn difference_shows_service_and_key_but_not_value() {
         let stored = json!({
             "services": { "web": { "environment": { "A": "hush", "B": "hush" }, "command": ["hush"] }, "db": {} },
             "own_networks": { "default": {} },
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_changes_with_its_network_and_its_recorded_pull_policy() {
+    fn network_or_recorded_pull_policy_change_marks_service_as_changed() {
         let project = |is_internal: bool, always_pulled: Value| {
             encoded(&json!({
                 "services": { "db": { "networks": { "back": null } }, "web": { "networks": { "front": null } } },

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_nobody_reports_is_refused_with_the_likely_cause() {
+    fn rejects_unreported_copy_with_likely_cause() {
         for (more, expected) in
             [(json!({}), "a newer copy may have replaced it"), (json!({ "silent_hosts": ["b"] }), "no response from b")]
         {

@@ -342,7 +342,7 @@ mod tests {
     use crate::model::health::samples::{faulty, mesh};
 
     #[test]
-    fn a_small_fleet_has_a_row_for_each_server_and_a_large_one_for_those_that_matter() {
+    fn small_fleet_shows_all_rows_and_large_fleet_only_relevant_ones() {
         let small = faulty(12, 3);
         let matrix = Matrix::new(&small);
         let svg = draw(&matrix).into_string();
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_others_are_escaped() {
+    fn escapes_text_reported_by_other_nodes() {
         let mut mesh = mesh(&["a-1 .", "a-2 x"]);
         mesh.servers[0].evidence = Some("<b>&\"".to_owned());
         mesh.servers[0].probers.values_mut().for_each(|sight| sight.error = Some("<b>&\"".to_owned()));

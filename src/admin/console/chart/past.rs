@@ -70,7 +70,7 @@ mod tests {
     use crate::model::health::samples::{NOW, faulty, mesh};
 
     #[test]
-    fn each_fault_is_a_link_to_its_beginning() {
+    fn each_fault_links_to_its_start_time() {
         let mesh_of_faults = faulty(12, 3);
         let svg = draw(&mesh_of_faults, Some(NOW)).into_string();
         assert_eq!((svg.matches("class=\"bad\"").count(), svg.matches("class=\"warn\"").count()), (2, 1), "{svg}");

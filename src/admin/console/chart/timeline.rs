@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn every_lane_and_every_silent_node_is_drawn() {
+    fn draws_every_lane_and_unreachable_node() {
         let part =
             NodeTrace { steps: vec![step("ams", "node/self", 1_000, 50), step("ams", "api", 900, 5)], cut: false };
         let silent = vec![UnreachableNode { node: "par".into(), reason: "gone".into() }];

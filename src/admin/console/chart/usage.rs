@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_gaps_and_stays_in_its_picture() {
+    fn line_has_gaps_for_missing_values_and_stays_in_bounds() {
         for (values, expected) in [
             (vec![], ""),
             (vec![None, None], ""),
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn values_and_scales_are_round() {
+    fn values_and_scales_are_rounded() {
         for (metric, value, text, top) in [
             (Metric::Requests, 0.0, "0/s", "12/min"),
             (Metric::Requests, 0.033, "2/min", "12/min"),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn five_small_charts_mark_the_deploys_of_the_hour() {
+    fn all_five_charts_mark_deploys_of_last_hour() {
         let page = charts(&busy(), &[(WallTime(5_400_000), 3), (WallTime(1_000), 2)]).into_string();
         assert_eq!(page.matches("<svg").count(), 5);
         assert_eq!(page.matches("d=\"M60.0,0V100\"").count(), 5);
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_said() {
+    fn charts_explain_missing_data() {
         for (usage, pictures, expected) in [
             (Usage { has_http: false, ..busy() }, 2, "has no HTTP address"),
             (Usage { on: Some("a".to_owned()), ..busy() }, 5, "across all placements"),

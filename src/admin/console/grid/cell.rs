@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_show_the_shape_of_a_minute() {
+    fn sparkline_renders_values_as_blocks() {
         assert_eq!(Cell::sparkline(&[0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 14, 1, 1, 0, 0]).text(), "▁▅█");
         assert_eq!(Cell::sparkline(&[0; 10]).text(), "  ");
         assert_eq!(Cell::sparkline(&[]).text(), "");

@@ -274,7 +274,7 @@ mod tests {
     use crate::model::diagnosis::tests::fleet;
 
     #[test]
-    fn a_relay_has_the_buttons_that_its_state_allows() {
+    fn relay_buttons_depend_on_state() {
         let page = fleet();
         let later = page.now.after(Duration::from_hours(1));
         for (local, connected, phase, removable_after, expected) in [

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn grids_are_tables_with_styles_and_without_what_is_wide() {
+    fn grid_renders_as_styled_table_without_wide_columns() {
         let grid = nodes(&[("web", Some("50"), State::Good), ("db", Some("1\x1b[2J"), State::Bad)]);
         assert_eq!(grid.text(Style::default()), "Nodes\nall is· well\nnode  flows\nweb      50\ndb    1·[2J\n");
         assert!(grid.text(Style { colour: true }).contains("\x1b[31mdb"));
@@ -102,14 +102,14 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_never_cut() {
+    fn addresses_are_never_truncated() {
         let address = format!("{}.example.com:443", "a".repeat(120));
         let text = |heading| Grid::default().of([&address]).column(heading, |it| it).done().text(Style::default());
         assert!(text("address").contains(&address) && text("reason").contains('…'));
     }
 
     #[test]
-    fn a_list_has_the_columns_that_it_selects() {
+    fn list_shows_only_selected_columns() {
         let grid = nodes(&[("web", None, State::Good)]).select(&["flows", "roles", "node"]);
         assert_eq!(grid.list(Style::default()), "flows  roles  node\n    -  relay  web\nall is· well");
         let grid = nodes(&[("web", None, State::Good)]).without(&["flows"]);

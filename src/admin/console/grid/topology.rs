@@ -104,7 +104,7 @@ mod tests {
 
     /// Live updates keep only one row per key.
     #[test]
-    fn circuits_of_one_pair_are_rows_of_their_own() {
+    fn circuits_of_same_pair_have_distinct_row_keys() {
         let lines = [7, 8].map(|number| CircuitLine {
             one: NodeId(1),
             other: NodeId(2),

@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_begins_with_the_weakness() {
+    fn data_note_starts_with_failover_warning() {
         let data: DataStatus = serde_json::from_value(json!({ "standby": "b", "copy": { "age_seconds": 5 } })).unwrap();
         let note = data_notes(&data, Some("failover requires a manual promotion"));
         assert!(note.starts_with("failover requires a manual promotion; the copy on b is "), "{note}");

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_button_fills_the_form_in_and_a_host_writes_only_text() {
+    fn adopt_button_prefills_form_and_host_text_is_escaped() {
         for (is_project, field) in [(true, "project=Shop"), (false, "container=Shop")] {
             let found = Adoptable {
                 node: "ams".to_owned(),

@@ -242,7 +242,7 @@ mod tests {
 
     // MH-24
     #[test]
-    fn each_fault_has_its_cause_its_age_and_its_end() {
+    fn each_fault_shows_cause_age_and_recovery_condition() {
         let mut mesh = faulty(12, 3);
         let figures = HostFigures { load_percent: 340, ..HostFigures::default() };
         let dead = mesh.servers.iter_mut().find(|server| server.name == "fra-2").unwrap();
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slider_shows_an_earlier_moment() {
+    fn slider_shows_earlier_state() {
         let mesh = faulty(12, 3);
         let at = NOW.before(Duration::from_mins(65));
         let text = shown("past", &mesh, &format!("at={}", at.0));
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_any_size_are_made() {
+    fn renders_page_for_any_fleet_size() {
         let one = shown("one", &mesh(&["a-1 o"]), "");
         assert!(one.contains("All servers are reachable"), "{one}");
         for (name, servers, zones) in [("five", 5, 1), ("thirty", 30, 3), ("large", 200, 4)] {

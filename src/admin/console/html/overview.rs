@@ -197,14 +197,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_says_how_many_nodes_may_fail() {
+    fn shows_how_many_nodes_may_fail() {
         let figure = tolerated_losses("relays", Some(1)).into_string();
         assert_eq!(figure, "<div><dt>relays</dt><dd>1<small> spare</small></dd></div>");
         assert!(tolerated_losses("relays", Some(0)).into_string().contains("no redundancy left"));
     }
 
     #[test]
-    fn a_flood_of_one_code_is_folded_and_hides_no_other() {
+    fn repeated_problem_code_is_collapsed_without_hiding_others() {
         let problem = |code: &str| Problem {
             severity: Severity::Failing,
             code: code.to_owned(),

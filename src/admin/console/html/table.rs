@@ -155,7 +155,7 @@ mod tests {
     use crate::console::grid::{self, Fold, State};
 
     #[test]
-    fn the_browser_shows_wide_columns_with_states_links_and_order() {
+    fn html_table_has_wide_columns_states_links_and_sort_order() {
         let grid = Grid::new("Nodes")
             .about("1")
             .lines([grid::cell("only in text").narrow()])
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn text_stays_text_in_every_place() {
+    fn escapes_text_in_every_table_element() {
         const TEXT: &str = "\"><i>&";
         let text = || TEXT.to_owned();
         let forms = [Form::Text, Form::Code, Form::Strong, Form::Small, Form::Tag, Form::Toggle(Some(true))];

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_has_the_buttons_that_its_state_allows() {
+    fn update_buttons_depend_on_run_state() {
         for (state, phase, expected) in [
             (RunState::Running, Phase::Draining, "Pause Abandon"),
             (RunState::Paused, Phase::Waiting, "Retry Abandon"),

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_options_that_differ_go_into_the_command() {
+    fn command_includes_only_changed_options() {
         let inputs =
             [("mode", true, InputKind::Text), ("on", true, InputKind::Nodes), ("failback", true, InputKind::Text)];
         let mut form = form(&catalog::AVAILABILITY, &inputs);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn no_value_becomes_a_flag_of_its_own() {
+    fn form_values_cannot_inject_flags() {
         let moving = form(&catalog::MOVE, &[("to", false, InputKind::Node)]);
         assert_eq!(line(&moving, "to=fra").as_deref(), Ok("postroad workload move shop fra"));
         assert_eq!(line(&moving, "to=--cancel"), Err("USAGE".to_owned()));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn no_deletion_of_data_answers_its_own_question() {
+    fn data_deletion_forms_never_skip_confirmation() {
         let discarding = form(&catalog::DISCARD_DATA, &[("discard", true, InputKind::Node)]);
         assert_eq!(line(&discarding, "discard=fra&yes=on").as_deref(), Ok("postroad workload data shop --discard fra"));
         let releasing = form(&catalog::RELEASE_COPIES, &[]);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_with_another_stamp_is_refused() {
+    fn rejects_form_with_stale_stamp() {
         let form = form(&catalog::STOP, &[]);
         assert!(form.check_stamp(&Values::parse("stamp=7")).is_ok());
         for stale in ["", "stamp=6"] {

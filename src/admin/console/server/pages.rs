@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_to_the_output_of_a_workload_is_known() {
+    fn recognizes_every_path_that_shows_workload_output() {
         for output in [
             "/api/console/workloads/shop/output",
             "/api/console/workloads/shop/last-output/",
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_those_of_the_api() {
+    fn page_paths_map_to_api_paths() {
         assert_eq!(source("/").unwrap(), "/api/console/overview");
         assert_eq!(source("/actor/node/relay").unwrap(), "/api/console/actor/node/relay");
         for open in ["/api/console/tree", "/api/health/routes", "/api/health/routes/web"] {

@@ -111,7 +111,7 @@ mod tests {
     use crate::console::operate::catalog::{DISABLE, MOVE, PROMOTE};
 
     #[test]
-    fn a_form_offers_the_nodes_that_its_command_takes() {
+    fn form_offers_only_nodes_valid_for_its_command() {
         for (operation, original, expected) in
             [(PROMOTE, "c", "a b"), (MOVE, "c", "b"), (DISABLE, "c", "a b c"), (DISABLE, "a", "a b")]
         {

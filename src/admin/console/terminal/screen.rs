@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_for_other_pages_are_ignored_and_a_failure_keeps_the_page() {
+    fn ignores_responses_for_other_pages_and_keeps_page_on_error() {
         let mut screen = Screen::new(None);
         with_rows(&mut screen, vec![Target::Node("web".into())]);
         let late = PageAnswer { address: "/api/console/tree".into(), result: Err(Failure::unreachable("gone")) };
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn typed_text_is_no_command() {
+    fn typed_text_does_not_trigger_shortcuts() {
         let mut screen = Screen::new(None);
         keys(&mut screen, "/q5");
         assert_eq!(screen.typing.as_deref(), Some("q5"));

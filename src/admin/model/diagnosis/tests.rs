@@ -113,9 +113,9 @@ fn after(fault: fn(&mut Overview)) -> Diagnosis {
     diagnose(&overview)
 }
 
-// RP-68, with `each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_saving_the_evidence`,
-// `what_has_not_recovered_fails_the_later_checks` and
-// `a_bundle_has_the_logs_of_the_affected_nodes_and_is_written_where_the_node_is_down`.
+// RP-68, with `each_relay_fault_fails_its_check_first_and_suggests_saving_evidence_then_one_fix`,
+// `unresolved_problems_fail_later_checks` and
+// `bundle_includes_logs_of_affected_nodes_and_works_when_node_is_down`.
 #[test]
 fn a_healthy_fleet_passes_every_check_in_order() {
     let found = after(|_| {});
@@ -131,7 +131,7 @@ type Case = (fn(&mut Overview), &'static str, &'static str);
 
 // A failure in one network should be fixed there, not by changing identities.
 #[test]
-fn each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_saving_the_evidence() {
+fn each_relay_fault_fails_its_check_first_and_suggests_saving_evidence_then_one_fix() {
     let cases: [Case; 13] = [
         (|it| _ = (silence(it), cut_all(it, "no answer")), "relay process", "On its host"),
         (|it| _ = (silence(it), cut_all(it, "n2 shows another key")), "identity", "relay re-enroll fra"),
@@ -163,7 +163,7 @@ fn each_fault_of_a_relay_fails_its_own_check_first_and_gives_one_step_after_savi
 
 // The sessions of a worker that just started are down, and the network is not to blame.
 #[test]
-fn a_worker_that_keeps_restarting_is_the_only_cause_that_is_named() {
+fn restarting_worker_is_reported_as_only_cause() {
     for (subject, node) in [("node fra", "fra"), ("node web", "web"), ("node web on web", "web")] {
         let mut overview = fleet();
         let found = problem("WORKER_RESTARTS", Severity::Degraded, "it was restarted");
@@ -176,7 +176,7 @@ fn a_worker_that_keeps_restarting_is_the_only_cause_that_is_named() {
 }
 
 #[test]
-fn what_has_not_recovered_fails_the_later_checks() {
+fn unresolved_problems_fail_later_checks() {
     for (code, severity, check, verdict) in [
         ("NODE_SILENT", Severity::Degraded, "reconnects", Verdict::Failed),
         ("LINK_DOWN", Severity::Failing, "links", Verdict::Failed),
@@ -193,7 +193,7 @@ fn what_has_not_recovered_fails_the_later_checks() {
 }
 
 #[test]
-fn an_outage_comes_before_a_dead_relay_whose_consequences_get_no_steps() {
+fn outage_is_listed_before_dead_relay_and_consequences_get_no_steps() {
     let mut overview = fleet();
     silence(&mut overview);
     cut_all(&mut overview, "no answer");
@@ -212,7 +212,7 @@ fn an_outage_comes_before_a_dead_relay_whose_consequences_get_no_steps() {
 }
 
 #[test]
-fn an_old_answer_of_a_lost_relay_does_not_show_that_it_runs() {
+fn stale_response_from_lost_relay_does_not_count_as_running() {
     let mut overview = fleet();
     cut_all(&mut overview, "no answer");
     overview.cards[1].heard.age_ms = Some(60_000);

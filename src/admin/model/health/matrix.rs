@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn every_opinion_has_a_cell_of_its_own() {
+    fn each_opinion_has_a_distinct_symbol() {
         let rows = ["a-1 o.+?~x- ", "a-2 .o......", "a-3 ..o.....", "a-4 ...o....", "a-5 ....o...", "a-6 .....o.."];
         let rows: Vec<String> = rows
             .iter()
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_has_its_shape_in_the_matrix() {
+    fn matrix_shows_expected_pattern_for_each_fault() {
         let expected = [
             "fra-2 xoxxxxxxxxxx",
             "nyc-1 .-..o.x?xxxx",

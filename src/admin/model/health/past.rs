@@ -38,7 +38,7 @@ mod tests {
     };
 
     #[test]
-    fn the_past_is_the_page_of_then() {
+    fn history_reconstructs_page_at_earlier_time() {
         let mesh = faulty(12, 3);
         let cases = [
             (119, ServerState::Ok, None),
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_that_were_removed_since_are_in_their_past() {
+    fn removed_servers_still_appear_in_history() {
         let mut mesh = faulty(12, 3);
         mesh.servers.retain(|server| server.name != "fra-2");
         let then = mesh.at(mesh.moment(NOW).unwrap());
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_fault_is_one_stretch() {
+    fn consecutive_entries_with_same_fault_are_merged() {
         let mesh = faulty(12, 3);
         let stretches = mesh.stretches();
         assert_eq!(stretches.len(), 6, "calm, an outage, calm, a broken pair, calm, and now");
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_past_that_is_too_large_loses_its_oldest_moments() {
+    fn oversized_history_drops_oldest_entries() {
         let opinions: BTreeMap<_, _> = (0..1_000).map(|prober| (format!("n{prober}"), Opinion::Missed)).collect();
         let moment = |at| Moment {
             at: WallTime(at),

@@ -43,7 +43,7 @@ fn one(reports: [Answer<LinkReport>; 3]) -> Link {
 }
 
 #[test]
-fn a_link_has_the_state_that_its_ends_report() {
+fn link_state_is_derived_from_endpoint_reports() {
     let (consumer, target) = (|| given(1, &[DB], |_| ()), || given(1, &[WEB, APP], |_| ()));
     let alone = || given(1, &[], |_| ());
     let silent = || Answer::Silent("timed out".to_owned());
@@ -78,7 +78,7 @@ fn a_link_has_the_state_that_its_ends_report() {
 }
 
 #[test]
-fn figures_come_from_the_ends_that_answer_now() {
+fn link_stats_come_from_responding_endpoints() {
     let (consumer, silent) = (|| given(1, &[DB], |_| ()), || Answer::Silent(String::new()));
     let figures = |link: Link| (link.connections, link.rate.map(|rate| (rate.to_target, rate.from_target)));
     assert_eq!(figures(one([consumer(), consumer(), given(1, &[], |_| ())])), (Some(2), Some((7, 10))));
@@ -88,7 +88,7 @@ fn figures_come_from_the_ends_that_answer_now() {
 }
 
 #[test]
-fn of_4000_links_the_worst_come_first_and_a_cause_is_said_once() {
+fn list_of_4000_links_sorts_worst_first_and_groups_causes() {
     let names: Vec<String> = (1..=4_000).map(|id| format!("link-{id:04}")).collect();
     let definitions: Vec<_> = (1..).zip(&names).map(|(id, name)| definition(id, name)).collect();
     let target = given(4_000, &[WEB, APP], |report| {

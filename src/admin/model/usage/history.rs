@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn cpu_time_goes_to_its_interval_and_never_gives_a_spike() {
+    fn cpu_time_is_attributed_to_its_interval_without_spikes() {
         // A reading is (second, starts, counter). A sample is (second, CPU time).
         for (case, readings, expected) in [
             ("a reload", vec![(0, 1, 9_000), (30, 1, 9_100)], vec![(0, Some(100))]),
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_hour_of_what_runs_is_kept() {
+    fn history_keeps_one_hour_of_samples() {
         let mut history = History::default();
         for second in (0..=7_200).step_by(30) {
             history.record(running(second, 1, second));
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_part_of_another_node_is_bounded_and_follows_our_clock() {
+    fn remote_history_is_bounded_and_aligned_to_local_clock() {
         for theirs in [at(9_010), at(9_000), at(5_410), at(900_010), WallTime(u64::MAX)] {
             let newest = Sample { at: interval_of(theirs), ..Sample::default() };
             let mut samples = vec![newest; 1_000];

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn latency_is_that_of_all_answers_together() {
+    fn latency_is_computed_over_responses_of_all_nodes() {
         for (fast, slow, slow_ms, expected) in [
             (95, 5, 900, Some(5)),
             (94, 6, 900, Some(1_000)),
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_present_shows_at_once_and_without_a_spike() {
+    fn current_interval_is_shown_immediately_without_spike() {
         for (elapsed, before, requests, expected) in [(2, 0, 16, 0.5), (1, 30, 1, 1.0), (20, 900, 40, 2.0)] {
             let samples = vec![sample(NEWEST - 30, "a", before, 1), sample(NEWEST, "a", requests, 1)];
             let usage = merge(&scope(NEWEST + elapsed), &[node("a", Contact::Answers, NEWEST + elapsed, samples)]);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_node_keeps_its_past_and_missing_parts_are_named() {
+    fn dead_node_keeps_history_and_missing_data_is_reported() {
         let past = vec![sample(NEWEST - 60, "a", 30, 1), sample(NEWEST - 30, "a", 30, 1)];
         let reloaded = Part { now: at(NEWEST), since: at(NEWEST - 5), ..Part::default() };
         let nodes = [

@@ -86,7 +86,7 @@ fn summary(plan: &Plan) -> String {
 }
 
 #[test]
-fn each_host_gets_the_program_for_its_processor() {
+fn each_host_gets_binary_for_its_architecture() {
     let mut desired = desired();
     let arm = Program { digest: "4567".to_owned(), machine: Some("aarch64"), ..Program::default() };
     desired.program.others.push(Program { is_debian_package: true, ..arm });
@@ -100,7 +100,7 @@ fn each_host_gets_the_program_for_its_processor() {
 }
 
 #[test]
-fn a_host_in_a_lost_ones_place_gets_its_own_address() {
+fn replacement_host_gets_its_own_address() {
     let joined = format!("{};{}", member("b", 4, "ff", false), configured(""));
     let hosts = [host("other", &joined), InspectedHost { is_named: false, ..host("a", &member("a", 1, "ff", true)) }];
     let plan = plan(&desired(), &hosts, Some(&roster(&[("a", true), ("b", false), ("c", true)]))).unwrap();
@@ -109,7 +109,7 @@ fn a_host_in_a_lost_ones_place_gets_its_own_address() {
 }
 
 #[test]
-fn a_member_keeps_the_address_that_it_was_given_by_hand() {
+fn member_keeps_manually_configured_address() {
     let by_hand =
         |name: &str, id: u64| format!("{};{};address 10.0.0.7", member(name, id, "ff", false), configured(""));
     let written = |plan: &Plan| {
@@ -131,7 +131,7 @@ fn a_member_keeps_the_address_that_it_was_given_by_hand() {
 }
 
 #[test]
-fn one_machine_is_refused_as_two_nodes_and_its_clones_are_not() {
+fn rejects_same_machine_as_two_nodes_but_allows_clones() {
     let renamed = DesiredCluster { names: vec![("b".to_owned(), "other".parse().unwrap())], ..desired() };
     let first = "boot 1;processes pid:[1]";
     for (second, is_refused) in [
@@ -149,7 +149,7 @@ fn one_machine_is_refused_as_two_nodes_and_its_clones_are_not() {
 }
 
 #[test]
-fn the_steps_are_those_that_the_hosts_lack() {
+fn plan_includes_only_missing_steps() {
     let empty = |name| host(name, "");
     let running = |name, id| host(name, &member(name, id, "ff", true));
     let peer = |name, id| InspectedHost { is_named: false, ..running(name, id) };
@@ -195,7 +195,7 @@ fn the_steps_are_those_that_the_hosts_lack() {
 }
 
 #[test]
-fn a_host_that_does_not_fit_is_refused_with_the_reason() {
+fn rejects_unsuitable_host_with_reason() {
     for (name, facts, code, words) in [
         ("b", "machine aarch64".to_owned(), "HOST_UNFIT", "is aarch64"),
         ("b", "glibc glibc 2.31".to_owned(), "HOST_UNFIT", "has glibc 2.31"),
@@ -226,7 +226,7 @@ fn a_host_that_does_not_fit_is_refused_with_the_reason() {
 }
 
 #[test]
-fn only_a_flag_replaces_a_value_of_the_operator() {
+fn only_flags_override_existing_settings() {
     let own = configured("[domain]\npower = \"feed-a\"\n[workload]\nrun = \"off\"\n[http]\nlisten = \"0.0.0.0:8080\"");
     let edits = |desired: &DesiredCluster, facts: &str| {
         let plan = plan(desired, &[host("a", facts)], None).unwrap();
@@ -249,7 +249,7 @@ fn only_a_flag_replaces_a_value_of_the_operator() {
 }
 
 #[test]
-fn a_host_of_the_context_gets_no_vote_by_its_own_word() {
+fn context_host_is_not_promoted_based_on_self_reported_role() {
     let peer = |name, id| InspectedHost { is_named: false, ..host(name, &member(name, id, "ff", true)) };
     let hosts = [host("c", ""), peer("a", 1), peer("plain", 2), peer("removed", 3)];
     let mut roster = roster(&[("a", true), ("plain", false)]);
@@ -259,7 +259,7 @@ fn a_host_of_the_context_gets_no_vote_by_its_own_word() {
 }
 
 #[test]
-fn a_host_without_restic_gets_it_or_a_note() {
+fn missing_restic_is_installed_or_noted() {
     let facts = format!(";hostname a;distribution debian;release 12;{}", EMPTY.replace(";restic restic 0.14.0", ""));
     let hosts = [InspectedHost { facts: Facts::parse(&facts.replace(';', "\n@postroad ")), ..host("a", "") }];
     assert_eq!(summary(&plan(&desired(), &hosts, None).unwrap()), "a control Program Restic Configure Found Start");
@@ -269,7 +269,7 @@ fn a_host_without_restic_gets_it_or_a_note() {
 }
 
 #[test]
-fn a_host_that_limits_users_gets_no_engine_unasked() {
+fn engine_is_not_enabled_by_default_on_host_that_restricts_users() {
     let plan = plan(&desired(), &[host("a", &configured("[workload]\nusers = \"nobody\""))], None).unwrap();
     let host = &plan.hosts[0];
     assert!(!host.has_engine && host.edits().iter().all(|edit| edit.key != "workload.engine"), "{plan:?}");

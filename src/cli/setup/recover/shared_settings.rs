@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_host_gets_only_what_all_others_share_and_what_fits_any_machine() {
+    fn new_host_inherits_only_shared_machine_independent_settings() {
         let parse = |text: &str| Configuration::parse(text.as_bytes()).unwrap();
         let common = "[alert]\nwebhook = \"https://hooks.invalid/secret\" # ours\nbegins_after_seconds = 5\n\
                       [http]\nlisten = \"0.0.0.0:80\"\n[console]\nlisten = \"127.0.0.1:9441\"\n\

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_project_goes_on_at_one_host_or_the_plan_is_refused() {
+    fn project_keeps_running_on_one_host_or_plan_is_rejected() {
         let original = json!({ "node": "a", "name": "shop", "state": "adopted" });
         let stopped = json!({ "state": "stopped", "copies": [], "data": { "owner": "b" } });
         for (words, kind, changes, expected) in [

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_needs_a_fitting_host_unless_it_is_skipped() {
+    fn every_node_needs_suitable_host_unless_skipped() {
         let node = |name: &str, role| EnrolledNode {
             name: name.to_owned(),
             role,

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_taken_by_a_workload_with_its_name_and_path() {
+    fn url_conflicts_only_with_workload_on_same_host_and_path() {
         for (kind, url, is_taken) in [
             ("workload", "https://shop.test", true),
             ("workload", "http://shop.test", true),

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_and_a_scratch_mount_cost_a_project_its_containers() {
+    fn reports_that_lease_or_scratch_mount_forces_container_recreation() {
         for (only_node, mounts, cause, runs_again) in [
             (Some("a"), json!([]), None, false),
             (None, json!([]), Some("because it has a lease"), true),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_note_on_gaps_names_only_the_services_that_do_not_overlap() {
+    fn downtime_note_lists_only_services_without_start_first() {
         let overlaps = json!({ "deploy": { "update_config": { "order": "start-first" } } });
         for (services, expected) in [(json!({ "web": overlaps }), 0), (json!({ "web": overlaps, "db": {} }), 1)] {
             let workload = project(Some("a"), &json!([]));

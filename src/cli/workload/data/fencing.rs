@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_price_names_the_relays_and_how_many_of_them_stop_the_workload() {
+    fn fencing_warning_lists_relays_and_how_many_failures_stop_the_workload() {
         let relays = ["a", "b", "c", "d", "e"];
         for (count, expected) in [
             (0, "can reach a majority of the relays that vote on its lease. Without that majority, it stops"),

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_on_one_host_shows_its_backup_or_how_to_get_one() {
+    fn single_host_workload_shows_backup_status_or_how_to_enable_backups() {
         let last = json!({ "age_seconds": 7_200, "bytes": 9, "node": "a" });
         for (more, expected) in [
             (json!({}), "backup disabled. To enable backups: postroad backups set"),
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_older_copy_that_nothing_needs_is_named_for_deletion() {
+    fn suggests_deleting_older_copy_only_when_it_is_not_needed() {
         let sound = json!({ "owner": "a", "standby": "b", "copy": {} });
         let lost = json!({ "owner": "a", "standby": "b", "copy": {}, "troubles": [{ "node": "a", "kind": "lost" }] });
         let held = json!([{ "kind": "before-deletion", "node": "b" }]);

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_no_host_is_blamed() {
+    fn reports_no_leader_instead_of_blaming_a_host() {
         let answer = Output::new(json!({}), "");
         assert_eq!(require_leader(&answer, "shop cannot be promoted"), Ok(()));
         let unconfirmed = answer.warn(vec!["the leader was not reached".to_owned()]);

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_parts_are_read_only_as_far_as_they_may_have_wanted_lines() {
+    fn reads_older_log_parts_only_while_they_may_match_the_filter() {
         let parts: [&[&str]; 4] = [&["db | old"], &["db | @1", "db2 | @2"], &["web | @3", "db | @4"], &["web | @5"]];
         for (service, since, count, expected, asked, warns) in [
             ("", None, 1, "web | @5", 0, false),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_merged_by_time_and_a_line_without_one_keeps_its_place() {
+    fn merges_node_logs_by_time_and_keeps_untimed_lines_in_place() {
         let mut lines = Vec::new();
         merge(&mut lines, &[part("a", &["@1", "@4", "then"], None), part("b", &["old", "@2", "@5"], None)], true);
         let text: String = lines.into_iter().map(|line| line.text).collect();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn since_is_an_age_or_a_date() {
+    fn since_accepts_a_duration_or_a_date() {
         let since = |text| parse_since(text, WallTime(100_000_000)).ok().map(|time| time.0);
         for (text, expected) in [
             ("90s", Some(99_910_000)),

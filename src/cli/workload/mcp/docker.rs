@@ -150,7 +150,7 @@ mod tests {
 
     // AV-38 takes two tests: the fields and operations (here); the protocol.
     #[test]
-    fn av38_every_field_and_operation_is_a_command() {
+    fn av38_every_field_and_operation_maps_to_a_command() {
         let policy = json!({
             "nodePriority": ["b", "a"], "priorityMode": true, "failbackDelaySeconds": 60, "replacementGraceSeconds": 20,
             "maxUnavailable": 2, "maxSurge": 3, "drainSeconds": 9, "availableMode": true, "detach": false,

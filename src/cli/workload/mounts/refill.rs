@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_deployed_unasked_only_if_they_alone_have_changed() {
+    fn deploys_files_without_confirmation_only_if_just_the_local_copy_changed() {
         for (local, placed, present, expected) in [
             ("one", Some("one"), Some("one"), Verdict::Keep),
             ("two", Some("one"), Some("one"), Verdict::Deploy),

@@ -420,7 +420,7 @@ mod tests {
     const ALWAYS: [&str; 4] = ["compose-up", "logs", "inspect", "labels"];
 
     #[test]
-    fn only_what_applies_is_named_and_the_worst_comes_first() {
+    fn lists_only_applicable_differences_most_severe_first() {
         let outline = json!({ "name": "shop", "services": {
             "db": { "labels": { "postroad.restart": "unless-stopped" } },
             "seed": { "labels": { "postroad.restart": "no" } },

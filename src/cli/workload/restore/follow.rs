@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_restore_says_what_it_leaves_behind() {
+    fn finished_restore_reports_leftover_files() {
         let replaced = json!([{ "kind": "before-restore" }]);
         for (ended, copies, expected) in [
             (

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_means_the_latest_moment_at_or_before_it() {
+    fn time_selects_latest_restore_point_at_or_before_it() {
         let status = status(&json!({}));
         let mut moments = RestorePoints::of_copies(&status);
         add(&mut moments, "aaaaaaaa11", 20_000);
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_not_chosen_where_an_unlisted_backup_may_be_closer() {
+    fn does_not_select_a_copy_if_an_unlisted_backup_may_be_closer() {
         for (last, when, expected) in [
             (json!({ "taken": 30_000 }), Selector::Latest, "newest"),
             (json!({ "taken": 30_000 }), at(35_000), "BACKUP_REPOSITORY"),
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undo_never_returns_to_the_files_of_an_earlier_restore() {
+    fn undo_never_selects_files_from_an_earlier_restore() {
         for (last, expected) in [
             (json!({ "began": 45_000, "was_writing": true }), "replaced"),
             (json!({ "began": 90_000, "was_writing": true }), "DATA_NO_COPY"),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_without_moments_says_who_is_silent_and_how_to_get_some() {
+    fn empty_list_reports_unreachable_hosts_and_how_to_get_restore_points() {
         let status = status(&json!({ "kept_copies": [], "silent_hosts": ["b"] }));
         let moments = RestorePoints::of_copies(&status);
         let text = list(&moments, Style::default());

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn times_from_logs_and_from_memory_are_read() {
+    fn parses_log_timestamps_and_informal_times() {
         for (text, expected) in [
             ("2027-01-04 20:05:31.612807+00", "2027-01-04T20:05:31.612Z"),
             ("2027-01-04 20:05:31,612", "2027-01-04T20:05:31.612Z"),

@@ -106,7 +106,7 @@ mod tests {
     const NOW: WallTime = WallTime(30 * DAY);
 
     #[test]
-    fn a_time_is_an_age_or_a_date() {
+    fn parses_relative_and_absolute_times() {
         for (text, expected) in [
             ("1 hour ago", NOW.0 - HOUR),
             ("An hour ago", NOW.0 - HOUR),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_never_taken_for_an_age() {
+    fn id_is_never_parsed_as_a_duration() {
         assert_eq!(parse("Latest", NOW), Ok(Selector::Latest));
         for (id, is_backup) in [("1234567d", true), ("c0ffee12", true), ("c3-19b76daa800", false)] {
             let when = parse(id, NOW).unwrap();
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_mean_another_time_is_refused() {
+    fn rejects_ambiguous_invalid_and_future_times() {
         for wrong in ["", "5", "ago", "1 30 minutes", "in 1 hour", "1.5 hours ago", "1 month ago", "1970-13-01"] {
             assert!(parse(wrong, NOW).unwrap_err().message.contains("is not a valid time"), "{wrong}");
         }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_that_the_list_shows_finds_its_moment() {
+    fn displayed_time_rounds_up_so_it_selects_its_restore_point() {
         let shown = date(WallTime(DAY + 400));
         assert_eq!(shown, "1970-01-02 00:00:01 UTC");
         assert_eq!(parse(&shown, NOW), Ok(Selector::At(WallTime(DAY + 1_000))));

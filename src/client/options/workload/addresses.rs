@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_address_is_shown_both_forms() {
+    fn invalid_address_error_shows_both_valid_forms() {
         for text in ["https://a.org", "edge=a.org"] {
             assert!(check(text).is_err_and(|error| error.ends_with(FORMS)), "{text}");
         }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_that_are_lost_or_odd_cause_a_warning() {
+    fn warns_about_dropped_or_suspicious_addresses() {
         let before = from("http://a.org https://*.b.org");
         let lost = replaced(&before, &from("https://A.org/ https://c.org"));
         assert!(lost.len() == 1 && lost[0].starts_with("edge no longer serves https://*.b.org, because "), "{lost:?}");

@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_and_images_are_checked_before_a_host_is_asked() {
+    fn validates_links_and_images_locally() {
         assert_eq!(link("db:5432"), Ok(("db".parse().unwrap(), None, Some(5432))));
         assert_eq!(link("db=my_db:5432"), Ok(("db".parse().unwrap(), Some("my_db"), Some(5432))));
         assert!(["db=", "db=a b", "=db", "db=a=b", "my_db"].into_iter().all(|text| link(text).is_err()));

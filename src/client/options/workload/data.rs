@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ages_have_one_spelling_and_the_default_has_none() {
+    fn ages_are_normalized_and_the_default_is_omitted() {
         for (text, expected) in [
             ("", None),
             ("86400, 3600", None),

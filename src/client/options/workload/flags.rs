@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_for_another_kind_is_refused() {
+    fn rejects_flag_for_another_workload_kind() {
         let name: Name = "web".parse().unwrap();
         let (image, service) = (flags("image", " host:5000/a/b:1 "), flags("service", "web"));
         assert_eq!(image.image(), Some("host:5000/a/b:1"));

@@ -150,7 +150,7 @@ mod tests {
     use crate::options::{self, Given};
 
     #[test]
-    fn a_secret_for_one_service_takes_the_place_of_that_for_all_and_not_of_another_services() {
+    fn service_secret_replaces_shared_secret_but_not_another_services() {
         let mut spec = WorkloadSpec::default();
         for (flag, value, expected) in [
             ("secret-env", "KEY=a", "KEY=a"),

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_commands_are_read_as_people_write_them() {
+    fn parses_sizes_and_commands_in_common_formats() {
         for (text, expected) in [
             ("512M", Some(Some(512 << 20))),
             ("2GiB", Some(Some(2 << 30))),

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unchanged_service_with_data_and_those_that_share_its_image_keep_it() {
+    fn keeps_image_only_for_unchanged_data_services_and_those_sharing_it() {
         let project = [("backup", "pg:16"), ("cache", "redis:7"), ("db", "pg:16"), ("jobs", "app:1"), ("web", "app:1")];
         let pinned = |(service, reference): (&str, &str)| {
             (service.to_owned(), PinnedImage { reference: reference.to_owned(), ..PinnedImage::default() })

@@ -3,7 +3,7 @@
 use super::{super::jobs::tests::page, source::choose, *};
 
 #[test]
-fn a_plain_node_cannot_put_another_image_behind_a_name_or_a_digest() {
+fn plain_node_cannot_substitute_the_image_for_a_name_or_digest() {
     let image = |reference: &str, digest: &str| PinnedImage {
         reference: reference.to_owned(),
         digest: digest.to_owned(),
@@ -35,7 +35,7 @@ fn a_plain_node_cannot_put_another_image_behind_a_name_or_a_digest() {
 }
 
 #[test]
-fn images_are_pinned_on_a_host_that_has_them_and_never_by_a_guess() {
+fn pins_images_on_a_host_that_has_them_and_rejects_ambiguity() {
     let hosts = page(&["a", "b", "c"]).hosts;
     // Each image has one character per host: a letter for its version, or a dot if the host does not have it.
     for (images, preferred, expected) in [
@@ -57,7 +57,7 @@ fn images_are_pinned_on_a_host_that_has_them_and_never_by_a_guess() {
 }
 
 #[test]
-fn a_push_leaves_out_the_hosts_of_another_platform_and_is_refused_without_any() {
+fn push_skips_hosts_of_other_platforms_and_fails_if_none_remain() {
     let image = |platform: &str| PinnedImage { platform: platform.to_owned(), ..PinnedImage::default() };
     let mut all = page(&["a", "b"]);
     all.hosts[1].engine.platform = "linux/arm64".to_owned();
@@ -69,7 +69,7 @@ fn a_push_leaves_out_the_hosts_of_another_platform_and_is_refused_without_any() 
 }
 
 #[test]
-fn only_a_host_that_cannot_pass_an_image_on_has_it_pushed_to_the_others() {
+fn pushes_to_other_hosts_only_if_first_host_cannot_forward_the_image() {
     let hosts = page(&["a", "b", "c"]).hosts;
     for (is_whole, expected) in [(true, "b"), (false, "bac")] {
         let mut reached = String::new();

@@ -50,7 +50,7 @@ fn adopted(lines: &[&str]) -> Vec<Mount> {
 }
 
 #[test]
-fn a_new_workload_gets_sources_that_follow_from_its_name() {
+fn new_workload_derives_mount_sources_from_its_name() {
     let lines = [
         "web /a ./app/files",
         "web /b ./app",
@@ -97,7 +97,7 @@ fn an_update_from_another_directory_keeps_every_source() {
 }
 
 #[test]
-fn a_change_that_leads_a_service_away_from_its_data_needs_a_yes() {
+fn changing_a_services_data_source_needs_confirmation() {
     let before = adopted(&["db /db -", "web /files ./files", "job /spool -"]);
     for (lines, expected) in [
         (&["web /files ./other"][..], "/files of web will use /node/project/other instead of /srv/files"),
@@ -114,7 +114,7 @@ fn a_change_that_leads_a_service_away_from_its_data_needs_a_yes() {
 }
 
 #[test]
-fn a_declared_kind_holds_for_every_service_and_can_be_taken_back() {
+fn declared_mount_kind_applies_to_all_services_and_can_be_reverted() {
     let before = adopted(&["db /db -", "web /c cache", "job /other cache", "web /files ./files"]);
     let declared = [("/c", MountKind::Scratch), ("files/", MountKind::Scratch), ("/db", MountKind::Host)];
     let free = settled(&recorded(&before), &before, &declared).unwrap();
@@ -128,7 +128,7 @@ fn a_declared_kind_holds_for_every_service_and_can_be_taken_back() {
 }
 
 #[test]
-fn a_service_gets_the_volumes_of_another_and_a_tmpfs_covers_an_images() {
+fn service_inherits_volumes_and_tmpfs_overrides_image_volume() {
     let mut mounted = files(&["db /files ./files", "web /files own"], "here");
     mounted.inherited =
         [("backup", "web", true), ("web", "db", false)].map(|(a, b, ro)| (a.into(), b.into(), ro)).into();
@@ -142,7 +142,7 @@ fn a_service_gets_the_volumes_of_another_and_a_tmpfs_covers_an_images() {
 }
 
 #[test]
-fn only_files_that_nobody_writes_are_config_by_default() {
+fn only_read_only_files_default_to_config() {
     let live = adopted(&["db /db -", "web /a ./site ro"]);
     let stored = [Mount { kind: MountKind::Config, ..live[1].clone() }];
     for (lines, before, declared, expected) in [

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_judged_by_its_own_rollout() {
+    fn command_result_depends_on_its_own_rollout() {
         for (state, back, expected) in [
             ("proving", "", "waits"),
             ("replacing", "", "waits"),
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_began_no_rollout_may_follow_an_earlier_one() {
+    fn command_that_started_no_rollout_may_follow_an_earlier_one() {
         for (subject, state, back, expected) in [
             (Subject::change(8), "proving", "", "nothing"),
             (Subject::deploy(8), "proving", "", "waits"),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_before_the_change_is_told_from_one_during_the_rollout() {
+    fn distinguishes_stop_before_the_change_from_stop_during_rollout() {
         let proving = [rollout(7, "proving", "")];
         assert_eq!(followed(Subject::deploy(7), &proving, "stopped", true), "deferred");
         assert_eq!(followed(Subject::deploy(7), &proving, "stopping", false), "stopped");

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_told_from_a_misspelled_address() {
+    fn distinguishes_url_from_malformed_address() {
         for (text, expected) in [("http://127.0.0.1:8080/up", "a URL"), ("127.1:8080", "four numbers")] {
             assert!(why_impossible(text).unwrap().contains(expected), "{text}");
         }

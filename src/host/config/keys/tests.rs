@@ -7,7 +7,7 @@ use super::{
 };
 
 #[test]
-fn defaults_and_examples_pass_their_own_checks() {
+fn defaults_and_examples_pass_validation() {
     for key in KEYS {
         for text in key.default.into_iter().chain([key.example]) {
             assert!(key.kind.check_text(text).is_ok(), "{} = {text}", key.path());
@@ -17,7 +17,7 @@ fn defaults_and_examples_pass_their_own_checks() {
 }
 
 #[test]
-fn hosts_and_ports_have_bounds() {
+fn validates_host_and_port() {
     for good in ["a:1", "relay-1.example.com:65535", "10.0.0.1:9443", "[2001:db8::1]:9443"] {
         assert!(is_host_port(good), "{good}");
     }
@@ -28,7 +28,7 @@ fn hosts_and_ports_have_bounds() {
 }
 
 #[test]
-fn hosts_that_cannot_exist_are_refused_with_the_reason() {
+fn rejects_impossible_hosts_with_a_reason() {
     for (hosts, reason) in [
         (&["127.0.0.256", "10.1", "10.0.0.1.5", "010.0.0.1", "2130706433", "db.5"][..], "four numbers"),
         (&["0.0.0.0", "[::]", "[::ffff:0.0.0.0]"], "for listening"),
@@ -46,7 +46,7 @@ fn hosts_that_cannot_exist_are_refused_with_the_reason() {
 }
 
 #[test]
-fn other_spellings_of_a_value_mean_the_same() {
+fn normalizes_alternative_value_spellings() {
     const SWITCH: Kind = Kind::Choice(&["on", "off"]);
     for (kind, written, meant) in [
         (SWITCH, "True", "on"),
@@ -80,7 +80,7 @@ fn zones_are_dns_names() {
 }
 
 #[test]
-fn addresses_of_the_web_and_of_mail_have_a_host() {
+fn urls_and_email_addresses_require_a_host() {
     for good in ["https://example.com", "http://[::1]:9093/a?b=c", "https://kim:secret@example.com/x"] {
         assert!(is_url(good, &["https", "http"]), "{good}");
     }
@@ -96,7 +96,7 @@ fn addresses_of_the_web_and_of_mail_have_a_host() {
 }
 
 #[test]
-fn the_closest_match_is_near_or_none() {
+fn closest_match_suggests_only_similar_words() {
     let words = ["flow_wait_seconds", "format", "level"];
     assert_eq!(closest_match("flow_wait_second", words), Some("flow_wait_seconds"));
     assert_eq!(closest_match("lvel", words), Some("level"));

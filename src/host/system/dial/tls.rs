@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refused_certificates_are_explained() {
+    fn explains_why_a_certificate_was_rejected() {
         let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         let expired = |seconds| CertificateError::ExpiredContext { time: at(1_000_000), not_after: at(seconds) };
         let named = |names: &[&str]| CertificateError::NotValidForNameContext {

@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_of_any_size_outlast_a_sender_that_has_left_its_own_mail_unread() {
+    fn messages_of_any_size_arrive_after_sender_closes_with_unread_input() {
         let (receiver, other) = Channel::pair().unwrap();
         let sender = Channel::new(other);
         let files: Vec<_> = (0..=u8::MAX).map(|number| memory_file([&[number][..]]).unwrap()).collect();

@@ -230,7 +230,7 @@ mod tests {
 
     /// A supervisor of this release must understand the workers of all later ones, and the other way round.
     #[test]
-    fn the_messages_of_the_first_release_with_a_supervisor_stay_readable() {
+    fn parses_messages_from_the_first_release_with_a_supervisor() {
         let orders = r#"[
             {"Launch": [{"is_candidate": true, "of_a_later_release": 1}, [["/etc/a.toml", "x"], ["b", null]]]},
             {"Start": {"kept": [[1, "tcp 0 80 [::]"]], "parcels": [["flow", 3]]}},

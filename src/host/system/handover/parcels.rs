@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_is_reset_unless_its_parcel_is_taken() {
+    fn connection_is_reset_unless_the_next_worker_takes_it_over() {
         for is_taken in [true, false] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_a_busy_ingress_are_written_together_whole_and_in_order() {
+    fn batches_ingress_log_lines_intact_and_in_order() {
         let (output, calls) = output(Duration::from_hours(1));
         let long = "x".repeat(BATCH_BYTES_MAX - 1);
         for (line, may_wait) in [("a", true), ("b", true), ("c", true), ("other", false), ("d", true), (&long, true)] {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_lines_of_each_burst_are_written_without_a_further_one() {
+    fn flushes_end_of_burst_without_waiting_for_another_line() {
         let (output, calls) = output(WAIT_MAX);
         for _ in 0..3 {
             let mut written = String::new();

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_lines_are_kept_short_and_without_colours() {
+    fn keeps_recent_lines_truncated_and_without_colours() {
         for number in 0..=RECENT_LOG_LINES_MAX {
             Recorder.write_all(format!("\u{1b}[33m WARN\u{1b}[0m {number}\n").as_bytes()).unwrap();
         }

@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_connection_comes_from_the_address_that_programs_trust() {
+    fn never_connects_from_the_trusted_loopback_address() {
         for (addresses, expected) in [
             ("127.0.0.1 ::1 10.0.0.5", "10.0.0.5>127.0.0.2 10.0.0.5>10.0.0.5 10.0.0.5>127.0.0.1"),
             ("127.0.0.1 fd00::5", "fd00::5>fd00::5 127.0.0.2>127.0.0.1"),

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_that_answers_a_full_window_is_not_silent() {
+    fn peer_that_acks_zero_window_probes_is_not_unresponsive() {
         let mut info = [0; TCP_INFO_BYTES];
         assert_eq!(read(&info), None, "it has acknowledged all");
         info[144..148].copy_from_slice(&70_000_u32.to_ne_bytes());

@@ -116,14 +116,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_is_read_in_both_forms() {
+    fn parses_retry_after_as_seconds_or_date() {
         let values = ["120", "Thu, 01 Jan 1970 00:10:00 GMT", "Wed, 31 Dec 1969 00:10:00 GMT", "-1", "soon"];
         let seconds = values.map(|value| pause(value, OffsetDateTime::UNIX_EPOCH).map(|pause| pause.as_secs()));
         assert_eq!(seconds, [Some(120), Some(600), None, None, None]);
     }
 
     #[test]
-    fn an_authority_that_is_out_of_service_is_quoted() {
+    fn error_quotes_the_response_of_an_unavailable_ca() {
         let problem =
             serde_json::json!({ "type": "urn:ietf:params:acme:error:serverInternal", "detail": "maintenance" });
         let said = |method, body: &Value| unexpected(&method, "/dir", StatusCode::SERVICE_UNAVAILABLE, body);

@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_usual_layout_is_found_and_other_files_are_left_alone() {
+    fn finds_common_file_layouts_and_ignores_other_files() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         for name in ["certbot", "empty"] {

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_ends_where_its_framing_says_however_it_arrives() {
+    fn response_ends_at_its_framing_boundary_regardless_of_chunking() {
         let chunks = "Transfer-Encoding: Chunked\r\n\r\n2;x=y\r\nab\r\nA\r\n0\r\n\r\nfghij\r\n0\r\n";
         for (rest, body, is_reusable) in [
             ("1 200 OK\r\nContent-Length: 2\r\nEmpty:\r\n\r\nab", "ab", true),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_whose_end_is_in_doubt_is_an_error() {
+    fn rejects_response_with_ambiguous_framing() {
         for (rest, reason) in [
             ("Content-Length: 1\r\nContent-Length: 2\r\n\r\nab", "Content-Length"),
             ("Content-Length: +2\r\n\r\nab", "Content-Length"),

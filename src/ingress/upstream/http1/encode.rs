@@ -134,7 +134,7 @@ mod tests {
 
     // The replica's node must find the next request exactly where this node allows one to follow.
     #[test]
-    fn a_request_has_the_length_of_its_body_whatever_its_client_has_said() {
+    fn request_framing_uses_actual_body_length_not_client_header() {
         let sum = Some(Box::new(HeaderMap::from_iter([(HeaderName::from_static("sum"), HeaderValue::from(7))])));
         let (length, upgrade) = (Some(("content-length", "9")), Some(("upgrade", "websocket")));
         let chunked = "transfer-encoding: chunked\r\nconnection: close\r\n\r\n2\r\nab\r\n0\r\nsum: 7\r\n\r\n";

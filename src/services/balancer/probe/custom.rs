@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_those_of_the_configuration() {
+    fn reads_the_configured_columns() {
         let address = "10.0.0.1:3306".parse().unwrap();
         let answer = columns().answer(address, &[row("Leader", "7")]).unwrap();
         assert_eq!(

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_of_mysql_counts_only_what_its_primary_has() {
+    fn mysql_replica_counts_only_gtids_shared_with_its_primary() {
         let primary = Gtids::parse_mysql("p", "a:1-5:9:nightly:1-3,\nb:1-2").unwrap();
         assert_eq!(primary.count(), 11);
         for (applied, shared) in
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_of_mariadb_counts_only_what_its_primary_has() {
+    fn mariadb_replica_counts_only_gtids_shared_with_its_primary() {
         // Server 2 has taken over from server 1, and has not written in domain 7 yet.
         let primary = Gtids::parse_mariadb("2", "0-2-120,7-1-4", "0-1-100,0-2-120,7-1-4").unwrap();
         assert_eq!(primary.count(), 124);

@@ -340,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mysql_gets_the_statements_of_its_release() {
+    fn mysql_statements_depend_on_server_version() {
         let asked = |version| ((MYSQL_DIALECT.log)(version), (MYSQL_DIALECT.list)(version));
         assert_eq!(asked("5.7.44-log"), ("SHOW MASTER STATUS", "SHOW SLAVE HOSTS"));
         assert_eq!(asked("8.0.21"), ("SHOW MASTER STATUS", "SHOW SLAVE HOSTS"));

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_are_known_by_name_and_nameless_ones_by_address() {
+    fn identifies_replicas_by_name_or_else_by_address() {
         let list = r#"[["db-2","10.0.0.2"],["","10.0.0.3"],["",null],["walreceiver",null]]"#;
         let name = |name: &str| Replica::Name(name.into());
         let expected = [name("db-2"), Replica::Address("10.0.0.3".parse().unwrap()), name("walreceiver")];
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_knows_the_name_that_it_streams_by() {
+    fn derives_standby_application_name_from_connection_string() {
         let table = [
             ("user=r application_name=db-2 fallback_application_name=15/main port=5432", "15/main", "db-2"),
             ("user=r dbname=replication fallback_application_name=15/main sslmode=prefer", "15/main", "15/main"),

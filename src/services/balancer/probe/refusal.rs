@@ -76,7 +76,7 @@ mod tests {
     use crate::balancer::config::{NodeSource, parse};
 
     #[test]
-    fn refused_logins_become_rare_until_something_changes() {
+    fn rejected_logins_back_off_until_credentials_change() {
         let text = "[proxy]\nrw = '127.0.0.1:1'\n[monitor]\nuser = 'a'";
         let settings = parse(Path::new("proxy.toml"), text, NodeSource::Either, None).unwrap().probe;
         let login = Login::new("10.0.0.1:3306".parse().unwrap(), Arc::new(settings));

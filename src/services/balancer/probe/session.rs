@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pooler_that_refuses_the_monitor_is_alive() {
+    fn pooler_that_rejects_the_monitor_counts_as_alive() {
         for (message, expected) in [
             ("password authentication failed", ProbeErrorKind::Authentication),
             ("SASL authentication failed", ProbeErrorKind::Authentication),

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_public_addresses_are_guessed() {
+    fn auto_detects_only_public_addresses() {
         for (listen, candidates, expected) in [
             ("0.0.0.0", "192.0.2.1 10.0.0.1", "192.0.2.1"),
             ("0.0.0.0", "10.0.0.1 2001:db8::1 192.0.2.1", "192.0.2.1"),

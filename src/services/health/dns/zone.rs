@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_of_the_ingress_is_found_within_the_zone_or_before_its_name() {
+    fn resolves_ingress_names_inside_the_zone_or_with_zone_suffix() {
         let ip = IpAddr::from([192, 0, 2, 1]);
         let mut zone = Zone::new("Fleet.test").unwrap().served_by("ns.test").unwrap();
         for name in ["shop.example.org", "*.apps.example.org", "wiki.fleet.test", "fleet.test"] {

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_text_is_found_in_a_compressed_page_or_the_limit_is_named() {
+    async fn finds_text_in_compressed_page_or_reports_the_size_limit() {
         let page = |before: usize| format!("{}all is well", " ".repeat(before)).into_bytes();
         let (long, endless, level) = (page(100_000), page(SEARCHED_BYTES_MAX), Compression::fast());
         let limit = Err("status 200, but only the first 4 MiB of the response are searched, and they do not contain");
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_is_written_as_clients_write_it() {
+    fn host_header_omits_default_port_and_brackets_ipv6() {
         let cases = [
             ("a.example", 443, "a.example"),
             ("a.example", 8443, "a.example:8443"),

@@ -32,7 +32,7 @@ fn request(hex: &str, draft: u8) -> Request {
 }
 
 #[test]
-fn integers_grow_by_a_byte_every_seven_bits() {
+fn varint_grows_one_byte_per_seven_bits() {
     let boundaries = (1..=8).flat_map(|length| [((1 << (7 * length)) - 1, length), (1 << (7 * length), length + 1)]);
     for (value, length) in boundaries.chain([(0, 1), (1 << 63, 9), (u64::MAX, 9)]) {
         let written = Writer::default().integer(value).0;
@@ -48,7 +48,7 @@ fn integers_grow_by_a_byte_every_seven_bits() {
 }
 
 #[test]
-fn requests_change_in_their_numbers_alone() {
+fn forwarding_a_request_rewrites_only_its_ids() {
     for (drafts, came, goes) in [
         (&[18][..], SUBSCRIBE_18, "030020 812c N T 050485dc0c01100701030305010102"),
         (&[22], SUBSCRIBE_22, "03001f 812c N T 050485dc0c011007010205010102"),
@@ -72,7 +72,7 @@ fn requests_change_in_their_numbers_alone() {
 }
 
 #[test]
-fn requests_beyond_the_limits_are_not_read() {
+fn rejects_requests_that_exceed_limits() {
     let is_read = |fields, field_bytes, tail_bytes| {
         let start = Writer::default().integer(0).integer(fields);
         let body = (0..fields).fold(start, |body, _| body.bytes("n".repeat(field_bytes)));
@@ -100,7 +100,7 @@ fn updates_are_merged_into_their_request() {
 }
 
 #[test]
-fn streams_are_sent_by_subscriber_then_publisher_then_group() {
+fn streams_are_prioritized_by_subscriber_then_publisher_then_group() {
     for (draft, urgent) in [(18, SUBSCRIBE_18), (22, SUBSCRIBE_22)] {
         let [urgent, plain] = [urgent, SUBSCRIBE_PLAIN].map(|hex| request(hex, draft).priority());
         let (mut updated, mut answered) = (plain, plain);
@@ -124,7 +124,7 @@ fn streams_are_sent_by_subscriber_then_publisher_then_group() {
 }
 
 #[test]
-fn own_messages_are_written_as_others_write_them() {
+fn generated_messages_match_reference_encoding() {
     let late = Message::error(error::TIMEOUT, Some(Duration::from_secs(1)), "late");
     assert_eq!((late.error_code(), late.reason().as_str()), (Some(error::TIMEOUT), "late"));
     let away = GoAway::read(&message("10000d 0a6d6f71743a2f2f612f78 87d0").body).unwrap();
@@ -143,7 +143,7 @@ fn own_messages_are_written_as_others_write_them() {
 }
 
 #[test]
-fn a_goaway_gives_its_server_and_no_secret() {
+fn goaway_yields_server_address_without_secrets() {
     for (url, server) in [
         ("moqt://a.example:4443/secret", Some("a.example:4443")),
         ("https://a.example?jwt=secret", Some("a.example:443")),
@@ -156,7 +156,7 @@ fn a_goaway_gives_its_server_and_no_secret() {
 }
 
 #[test]
-fn streams_and_datagrams_change_in_their_owner_alone() {
+fn forwarding_streams_and_datagrams_rewrites_only_the_owner() {
     let of_track = |id, priority| StreamHeader::Objects {
         owner: Owner::Track(4),
         subgroup: Some(Subgroup { group: 300, id }),

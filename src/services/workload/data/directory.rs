@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_try_finds_the_roots_missing_unless_there_are_files() {
+    fn retry_removes_empty_roots_but_fails_if_files_exist() {
         let directory = tempfile::tempdir().unwrap();
         let top = directory.path().join("new/restored");
         let roots = [top.join("volumes/db"), top.join("srv/shop/uploads")];
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_writes_neither_to_the_system_nor_to_the_node_nor_to_the_data() {
+    fn rejects_restore_into_system_node_or_data_directories() {
         let data = Found::at(vec![DataRoot::of_path("/harbour/shop")], vec![PathBuf::from("/harbour/shop")]);
         let judged = |directory: &str| judge(directory, Path::new("/harbour/node"), &data);
         assert_eq!(judged("/harbour/restored/"), Ok(PathBuf::from("/harbour/restored")));

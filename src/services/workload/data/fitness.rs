@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_has_the_file_system_of_the_nearest_and_latest_mount() {
+    fn path_uses_file_system_of_nearest_and_latest_mount() {
         let mounts = "2 1 0:1 / /mnt/my\\040disk rw - autofs systemd-1 rw\n1 0 8:1 / / rw shared:1 - ext4 /dev/a rw\n\
                       3 2 0:2 / /mnt/my\\040disk rw - nfs4 nas:/ rw";
         for (path, kind) in [("/srv", "ext4"), ("/mnt/my disk/films", "nfs4"), ("/mnt/my disks", "ext4")] {
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sandbox_of_a_unit_hides_homes_and_temporary_files() {
+    fn detects_home_and_tmp_paths_hidden_by_systemd_sandbox() {
         let mounts = "1 0 8:1 / / ro - ext4 /dev/a rw\n2 1 0:2 /systemd/inaccessible/dir /home ro - tmpfs tmpfs rw\n\
                       3 1 8:1 /tmp/systemd-private-0a1b-postroad.service-Xy/tmp /tmp rw - ext4 /dev/a rw";
         for (path, expected) in [("/home/me/backups", true), ("/tmp/backups", true), ("/mnt/backups", false)] {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn data_lies_neither_in_the_system_nor_in_the_store() {
+    fn rejects_data_paths_in_system_or_node_directories() {
         let refusal = |path| of_place(Path::new(path), Path::new("/opt/road/node"), &"shop".parse().unwrap());
         for path in ["/srv", "/home/me/db", "/etc/letsencrypt", "/var/lib/mysql", "/opt/road/node/mounts/shop/project"]
         {

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_volume_takes_the_place_of_a_path() {
+    fn volume_locations_never_collide_with_paths() {
         let volume = DataRoot::Volume("db".to_owned());
         for (path, expected) in [
             ("/srv/up, loads", ["volumes/db", "srv/up, loads"]),
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn no_place_leaves_its_directory() {
+    fn locations_cannot_escape_their_directory() {
         for path in ["", "/", "..", "/srv/../../etc", "./"] {
             assert_eq!(below(path), None, "{path}");
         }

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn read_only_directories_are_deleted_and_what_a_link_leads_to_is_not() {
+    async fn deletes_read_only_directories_but_not_symlink_targets() {
         let node = tempfile::tempdir().unwrap();
         let outside = node.path().join("outside");
         fs::create_dir_all(outside.join("kept")).unwrap();
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_directory_of_an_earlier_process_is_abandoned() {
+    async fn only_directories_left_by_an_earlier_process_are_abandoned() {
         let node = tempfile::tempdir().unwrap();
         fs::create_dir_all(node.path().join("scratch/removed")).unwrap();
         let scratches = Scratches::new(node.path());

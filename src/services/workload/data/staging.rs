@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_other_disk_is_used_only_where_it_helps() {
+    fn uses_other_disk_only_when_it_helps_with_disk_space() {
         for (node, other, expected) in
             [(200, 900, false), (150, 900, true), (150, 190, false), (60, 150, true), (60, 90, true), (60, 50, false)]
         {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_others_can_change_is_not_used() {
+    fn rejects_directory_writable_by_others() {
         let directory = tempfile::tempdir().unwrap();
         for (mode, expected) in [(0o755, true), (0o775, false), (0o1777, false)] {
             fs::set_permissions(directory.path(), Permissions::from_mode(mode)).unwrap();

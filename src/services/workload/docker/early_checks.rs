@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_runs_as_the_engine_would_run_it() {
+    fn health_check_command_matches_what_the_engine_would_run() {
         for (test, shell, expected) in [
             (json!(["CMD", "pg_isready", "-q"]), Value::Null, Some("pg_isready|-q")),
             (json!(["CMD-SHELL", "a || b"]), Value::Null, Some("/bin/sh|-c|a || b")),

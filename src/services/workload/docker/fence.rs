@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_that_cannot_fence_is_told_why() {
+    fn explains_why_a_host_cannot_fence_containers() {
         let why = |is_root, has_cgroups, kernel| obstacle(is_root, has_cgroups, kernel).map(|(error, _)| error);
         for kernel in ["5.14.0-427.el9.x86_64", "6.1.0-18-amd64", "10.0"] {
             assert_eq!(why(true, true, kernel), None, "{kernel}");

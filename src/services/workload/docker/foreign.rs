@@ -58,7 +58,7 @@ mod tests {
     use super::{super::names::COMPOSE_HASH, *};
 
     #[test]
-    fn only_what_others_have_started_to_stay_is_listed() {
+    fn lists_only_unmanaged_long_running_containers() {
         for (labels, expected) in [
             (Value::Null, Some("")),
             (json!({ COMPOSE_PROJECT: "shop", COMPOSE_HASH: "1" }), Some("shop")),
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_has_its_own_name_and_each_port_once_and_no_secret() {
+    fn listing_has_container_name_unique_ports_and_no_secrets() {
         let published = |ip: &str| json!({ "IP": ip, "PrivatePort": 80, "PublicPort": 8080, "Type": "tcp" });
         let ports = [published("0.0.0.0"), json!({ "PrivatePort": 53, "Type": "udp" }), published("::")];
         let listed = json!({

@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_repository_that_the_operator_has_named_is_asked_and_only_by_digest() {
+    fn pulls_only_from_the_specified_repository_and_only_by_digest() {
         assert!(upstream_of(&pinned("nginx:1", "docker.io/library/nginx@DIGEST")).is_some());
         for upstream in ["other.invalid/library/nginx@DIGEST", "docker.io/other/nginx@DIGEST", "nginx:1"] {
             assert_eq!(upstream_of(&pinned("nginx:1", upstream)), None, "{upstream}");

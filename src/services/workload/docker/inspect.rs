@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_docker_does_not_have_is_neither_an_error_nor_an_exit() {
+    fn unknown_state_is_neither_an_error_nor_an_exit() {
         let of = |status: &str, pid: u32| state(&json!({ "Status": status, "Pid": pid, "ExitCode": 3 }));
         assert_eq!(of("stopped", 0), ContainerState::Other("stopped".to_owned()));
         assert_eq!(of("running", 0), ContainerState::Other("running".to_owned()));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_health_verdict_has_the_age_of_its_last_check() {
+    fn health_status_includes_age_of_last_check() {
         let inspected = json!({
             "Config": { "Healthcheck": { "Interval": 1_000_000_000_u64, "Timeout": 2_000_000_000_u64 } },
             "State": {
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_policy_is_named_as_the_docker_command_names_it() {
+    fn formats_restart_policy_like_the_docker_cli() {
         let of = |policy: Value| {
             read(&json!({ "HostConfig": { "RestartPolicy": policy } }), OffsetDateTime::UNIX_EPOCH).restart_policy
         };

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_lasts_only_by_a_label_of_its_own_epoch() {
+    fn container_is_persistent_only_if_its_label_matches_its_epoch() {
         let names = Names::new("owner".to_owned());
         let replica = ReplicaId { workload: "shop".parse().unwrap(), epoch: Epoch(7) };
         let lasting = ReplicaId::lasting(replica.workload.clone());

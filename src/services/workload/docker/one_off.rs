@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_tied_to_the_running_containers_instead_of_their_services() {
+    fn service_references_resolve_to_running_containers() {
         let web = json!({
             "depends_on": { "db": {} }, "links": ["db:database"], "networks": { "default": { "aliases": ["www"] } },
             "ports": [{ "target": 80 }], "deploy": { "replicas": 3 }, "volumes_from": ["db:ro"], "user": "33",
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn the_copy_has_the_mounts_and_the_fence_of_its_template_and_no_port_or_name() {
+    fn one_off_inherits_mounts_and_fencing_but_not_ports_or_hostname() {
         let host = json!({
             "Mounts": [{ "Source": "uploads" }], "CgroupParent": "/postroad/a", "PortBindings": {},
             "Binds": ["/Z:/Z:rw,Z"],

@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_lose_their_time_and_are_not_copied_twice() {
+    fn strips_timestamps_and_skips_lines_already_copied() {
         let (mut text, after) = (Vec::new(), parse(b"2026-03-01T10:00:00.5Z"));
         assert_eq!(add_line(&mut text, "", b"2026-03-01T10:00:00.500000000Z old\n", after), after);
         assert!(add_line(&mut text, "", b"2026-03-01T11:00:00.6+01:00 new line\n", after) > after);

@@ -341,7 +341,7 @@ mod tests {
     /// The messages are from restic 0.14.0 and 0.18.1 with a directory, a REST server and an S3 server. Only the paths
     /// were changed.
     #[test]
-    fn each_failure_has_its_cause_and_quotes_restic() {
+    fn classifies_each_failure_and_quotes_restic() {
         use BackupCause::{Absent, Denied, Full, Locked, NoRestic, Other, Unreachable, WrongPassword};
         let question = "\nIs there a repository at the following location?\ns3:http://127.0.0.1:8333/bucket/cluster";
         let opening = |error: &str| format!("Fatal: unable to open config file: {error}{question}");
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_is_named_and_is_no_fault_of_the_storage() {
+    fn unreadable_file_is_reported_as_a_data_error_not_a_storage_error() {
         let old = r#"{"message_type":"error","error":{"Op":"open","Path":"src/big","Err":13},"during":"archival","item":"/srv/big"}
 Warning: at least one source file could not be read"#;
         let new = r#"{"message_type":"error","error":{"message":"/srv/big: open src/big: permission denied"},"item":"/srv/big"}
@@ -408,7 +408,7 @@ Warning: at least one source file could not be read"#;
     }
 
     #[test]
-    fn a_snapshot_that_stays_is_a_failure_whatever_the_exit_status() {
+    fn failed_snapshot_removal_is_an_error_regardless_of_exit_status() {
         for status in [0, 3] {
             let errors = vec!["unable to remove snapshot/9c0614de from the repository\n".to_owned()];
             let ended = Ended { outcome: Outcome::Exited(status), errors };
@@ -418,13 +418,13 @@ Warning: at least one source file could not be read"#;
     }
 
     #[test]
-    fn a_silent_storage_is_unreachable() {
+    fn storage_timeout_is_reported_as_unreachable() {
         let error = explained(Outcome::Unanswered(Duration::from_mins(1)), "");
         assert_eq!(error.cause, BackupCause::Unreachable);
     }
 
     #[test]
-    fn a_reason_is_short_and_has_no_secret() {
+    fn reason_is_truncated_and_redacted() {
         let errors =
             format!("Fatal: hunter2-long https://a.invalid/b?sig=signed {} hunter2\x1b[2K", "word ".repeat(200));
         let reason = explained(Outcome::Exited(1), &errors).reason;

@@ -170,7 +170,7 @@ mod tests {
 
     /// What restic 0.14.0 and 0.18.1 print, with shorter ids and paths.
     #[test]
-    fn a_check_tells_missing_data_from_corrupt_data_and_from_an_outage() {
+    fn check_distinguishes_missing_data_corruption_and_outages() {
         let fatal = "Fatal: repository contains errors";
         let retry = "Load(<data/f53b2401a6>, 0, 0) returned error, retrying after 552ms:";
         let missing = "pack f53b2401a696: does not exist";

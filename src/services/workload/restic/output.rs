@@ -194,7 +194,7 @@ mod tests {
     const TAKEN: WallTime = WallTime(1_767_323_045_678);
 
     #[test]
-    fn releases_compare_by_their_numbers() {
+    fn versions_compare_numerically() {
         let old = Release::parse(b"restic 0.14.0 compiled with go1.19.8 on linux/amd64\n");
         let new = Release::parse(b"restic 0.18.1 (2c4a49a-dirty) compiled with go1.25.1 on linux/amd64\n");
         assert_eq!([old, new], [Some(Release(0, 14, 0)), Some(Release(0, 18, 1))]);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_described_by_its_summary() {
+    fn parses_backup_summary() {
         let old = br#"{"message_type":"summary","files_new":7,"data_added":4204,"total_bytes_processed":8388625,
             "total_duration":0.602823997,"snapshot_id":"fd4a5470"}"#;
         let new = br#"{"message_type":"summary","data_added":4213,"data_added_packed":3114,
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_keep_their_milliseconds_and_come_in_order() {
+    fn snapshots_keep_millisecond_precision_and_are_sorted() {
         let answer = br#"[
             {"time":"2026-01-03T03:04:05.678Z","tags":["postroad"],"summary":{"total_bytes_processed":9},"id":"35c0d3d2"},
             {"time":"2026-01-02T04:04:05.678+01:00","hostname":"shop","tags":["postroad"],"id":"fd4a5470"},
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_in_the_tags_goes_before_the_summary() {
+    fn size_in_tags_takes_precedence_over_summary() {
         let answer = br#"[{"time":"2026-01-03T03:04:05Z","tags":["postroad","bytes:7","files:2"],"id":"9c0614de",
             "summary":{"total_bytes_processed":9}}]"#;
         let listed = parse_snapshots(answer).unwrap();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_refused_if_a_link_shares_its_path() {
+    fn rejects_snapshot_if_a_symlink_shares_a_path_with_another_entry() {
         let snapshot = r#"{"time":"2026-01-03T03:04:05.678Z","paths":["/d"],"id":"9c0614de","struct_type":"snapshot"}"#;
         let directory = r#"{"name":"d","type":"dir","path":"/d","mode":2147484141,"struct_type":"node"}"#;
         let file = r#"{"name":"a\ufffd","type":"file","path":"/d/a\ufffd","size":2,"struct_type":"node"}"#;

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_run_gets_its_input_and_keeps_its_last_errors() {
+    async fn run_passes_stdin_and_keeps_last_stderr_lines() {
         let mut output = Vec::new();
         let command = shell("cat; seq 100 >&2; exit 3");
         let keep = |line: &[u8]| output.push(line.to_vec());
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_is_denied_is_not_waited_for() {
+    async fn aborts_instead_of_retrying_when_access_is_denied() {
         let denied =
             "Save(<lock/974e4dc1f5>) returned error, retrying after 552.330144ms: client.PutObject: Access Denied.";
         let command = shell(&format!("echo '{denied}' >&2; exec sleep 600"));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dropped_run_is_interrupted_and_keeps_its_turn_until_it_has_ended() {
+    async fn dropped_run_is_interrupted_and_holds_its_lock_until_exit() {
         let directory = tempfile::tempdir().unwrap();
         let mut command =
             shell("trap 'echo bye >&2; touch unlocked; exit' INT; echo ready; while :; do sleep 0.1; done");

@@ -100,7 +100,7 @@ mod tests {
     use super::{super::listeners_of, *};
 
     #[test]
-    fn the_kernel_names_the_listeners_that_its_tables_have() {
+    fn socket_diagnostics_match_the_proc_tcp_tables() {
         let addresses = ["127.0.0.1:0", "[::1]:0", "[::ffff:127.0.0.1]:0"];
         // The host may not have IPv6.
         for socket in addresses.into_iter().filter_map(|address| TcpListener::bind(address).ok()) {

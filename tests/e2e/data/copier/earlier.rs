@@ -121,7 +121,7 @@ async fn bed_with_earlier_copy() -> (CopierBed, Moment, Picture) {
 }
 
 #[tokio::test]
-async fn an_earlier_copy_is_restored_over_odd_entries_and_that_is_undone() {
+async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
     let (mut bed, moment, earlier) = bed_with_earlier_copy().await;
     let kept = bed.standby.kept().await;
     assert!(matches!(&kept.earlier[..], [copy] if copy.taken == moment.taken && copy.hold.is_none()), "{kept:?}");
@@ -159,7 +159,7 @@ async fn an_earlier_copy_is_restored_over_odd_entries_and_that_is_undone() {
 }
 
 #[tokio::test]
-async fn a_restore_that_fails_at_any_write_is_never_copied_and_is_undone() {
+async fn partially_written_restore_is_never_copied_and_can_be_undone() {
     let (mut bed, moment, earlier) = bed_with_earlier_copy().await;
     let replaced = bed.owner.picture();
     for allowed in 0..200_u32 {
@@ -187,7 +187,7 @@ async fn a_restore_that_fails_at_any_write_is_never_copied_and_is_undone() {
 }
 
 #[tokio::test]
-async fn a_copy_that_deletes_the_data_waits_until_the_one_before_can_be_held() {
+async fn copy_that_deletes_data_waits_for_space_to_hold_previous_copy() {
     let mut bed = CopierBed::new(&[("data/large", &noise(1, 20))]).await;
     bed.keep(&[DAY]);
     let first = bed.copy().await;
@@ -206,7 +206,7 @@ async fn a_copy_that_deletes_the_data_waits_until_the_one_before_can_be_held() {
 }
 
 #[tokio::test]
-async fn the_first_earlier_copy_is_one_with_files() {
+async fn empty_first_copy_is_not_kept_as_earlier_copy() {
     let mut bed = CopierBed::new(&[]).await;
     bed.keep(&[DAY]);
     for name in ["data/first", "data/second"] {
@@ -266,7 +266,7 @@ async fn copy_or_move(bed: &mut CopierBed, random: &mut StdRng) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_listed_copy_restores_to_the_tree_of_its_moment() {
+async fn every_restore_point_restores_its_original_tree() {
     let mut most_listed = 0;
     for seed in 0..3 {
         let mut random = StdRng::seed_from_u64(seed);

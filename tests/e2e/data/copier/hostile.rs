@@ -14,7 +14,7 @@ use tokio::io::{AsyncWriteExt as _, duplex};
 use super::bed::{CopierBed, Host, picture};
 
 #[test]
-fn no_call_leaves_its_root_or_opens_anything_but_a_file() {
+fn file_operations_stay_inside_root_and_open_only_regular_files() {
     let host = Host::new(&[]);
     host.write("outside/secret", "mine");
     host.write("data/file", "");
@@ -53,7 +53,7 @@ fn no_call_leaves_its_root_or_opens_anything_but_a_file() {
 }
 
 #[tokio::test]
-async fn a_path_that_leaves_the_data_is_refused() {
+async fn rejects_path_outside_data_directory() {
     for (honest, hostile) in [("zz/victim", "../victim"), ("zz/victim", "ln/victim"), ("zz/victim", "zz/../../")] {
         let mut bed = CopierBed::new(&[("data/zz/victim", b"evil")]).await;
         symlink("..", bed.owner.path("data/ln")).unwrap();
@@ -71,7 +71,7 @@ async fn a_path_that_leaves_the_data_is_refused() {
 }
 
 #[tokio::test]
-async fn a_frame_with_any_byte_changed_leaves_a_whole_generation() {
+async fn corrupted_frame_leaves_generation_intact() {
     let mut bed = CopierBed::new(&[("data/directory/file", b"0")]).await;
     bed.copy().await;
     let mut random = StdRng::seed_from_u64(1);
@@ -97,7 +97,7 @@ async fn a_frame_with_any_byte_changed_leaves_a_whole_generation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_or_boundless_peer_ends_the_copy_and_freezes_nothing() {
+async fn unresponsive_peer_or_invalid_frame_aborts_copy_without_freeze() {
     let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     for (bytes, why) in
         [(&[][..], "did not respond for 30 s"), (&[255; 8], "too long"), (&[1, 0, 0, 0, 0, 0, 0, 0, 9], "format 9")]
@@ -112,7 +112,7 @@ async fn a_silent_or_boundless_peer_ends_the_copy_and_freezes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_is_busy_for_long_is_not_taken_for_silent() {
+async fn busy_peer_does_not_time_out() {
     let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let stopped = Box::pin(async {
         tokio::time::sleep(Duration::from_mins(5)).await;
@@ -123,7 +123,7 @@ async fn a_peer_that_is_busy_for_long_is_not_taken_for_silent() {
 }
 
 #[tokio::test]
-async fn a_refusal_stays_one_line_and_is_no_loss_of_this_host() {
+async fn peer_error_is_sanitized_and_not_treated_as_local_data_loss() {
     let mut bed = CopierBed::new(&[]).await;
     let (mut near, mut far) = duplex(1 << 16);
     refuse(&mut far, &Error::Lost(format!("gone\n\x1b[2J{}", "!".repeat(1000)))).await;

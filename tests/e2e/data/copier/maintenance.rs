@@ -57,7 +57,7 @@ impl Mirror {
 }
 
 #[tokio::test]
-async fn redis_rewrites_its_append_only_file() {
+async fn redis_aof_rewrite_is_not_treated_as_deletion() {
     if programs::find(&["redis-server", "redis-cli", "rsync"]).is_none() {
         return;
     }
@@ -81,7 +81,7 @@ async fn redis_rewrites_its_append_only_file() {
 }
 
 #[tokio::test]
-async fn sqlite_checkpoints_its_wal_at_a_restart() {
+async fn sqlite_wal_checkpoint_is_not_treated_as_deletion() {
     if programs::find(&["python3", "rsync"]).is_none() {
         return;
     }
@@ -102,7 +102,7 @@ async fn sqlite_checkpoints_its_wal_at_a_restart() {
 }
 
 #[tokio::test]
-async fn postgresql_vacuums_a_bloated_table_and_is_initialized_again() {
+async fn postgresql_reinitialization_is_treated_as_deletion_but_vacuum_is_not() {
     let Some(mut postgres) = programs::find(&["rsync"]).and_then(|_| PostgresCluster::start(0, false)) else { return };
     let Some(mut initialized) = PostgresCluster::start(0, false) else { return };
     initialized.stop(0);
@@ -127,7 +127,7 @@ async fn postgresql_vacuums_a_bloated_table_and_is_initialized_again() {
 }
 
 #[tokio::test]
-async fn mariadb_purges_its_binary_logs() {
+async fn mariadb_binary_log_purge_is_not_treated_as_deletion() {
     let Some(mut mariadb) = programs::find(&["rsync"]).and_then(|_| Mariadb::start(0)) else { return };
     let data = Path::new(mariadb.ask(0, "select @@datadir").trim()).to_owned();
     mariadb.ask(

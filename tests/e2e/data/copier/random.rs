@@ -90,7 +90,7 @@ async fn world(seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn each_generation_is_the_owners_files_at_one_moment() {
+async fn each_generation_is_point_in_time_snapshot_of_owner() {
     for seed in 0..3 {
         world(seed).await;
     }

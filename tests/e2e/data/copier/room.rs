@@ -61,7 +61,7 @@ async fn overfill_standby(change: fn(&Host)) {
 }
 
 #[tokio::test]
-async fn a_standby_without_room_for_the_holes_of_a_file_keeps_its_generation() {
+async fn standby_without_space_to_fill_sparse_file_keeps_its_generation() {
     overfill_standby(|owner| overwrite(&owner.path("data/sparse"), 0, &noise(1, 100))).await;
 }
 
@@ -76,7 +76,7 @@ async fn a_standby_that_runs_out_of_inodes_keeps_its_generation() {
 }
 
 #[tokio::test]
-async fn overwritten_blocks_need_room_only_where_the_disk_copies_on_write() {
+async fn overwritten_blocks_need_space_only_on_copy_on_write_disks() {
     let mut bed = CopierBed::new(&[("data/large", &noise(1, 30))]).await;
     bed.copy().await;
     overwrite(&bed.owner.path("data/large"), 0, &noise(2, 29));
@@ -90,7 +90,7 @@ async fn overwritten_blocks_need_room_only_where_the_disk_copies_on_write() {
 }
 
 #[tokio::test]
-async fn a_renamed_folder_keeps_its_inodes_and_needs_no_room() {
+async fn renamed_directory_keeps_inodes_and_needs_no_disk_space() {
     let mut bed = CopierBed::new(&[("data/old/large", &noise(1, 60)), ("data/old/inner/small", b"1")]).await;
     bed.keep(&[Duration::from_hours(24)]);
     bed.copy().await;
@@ -107,7 +107,7 @@ async fn a_renamed_folder_keeps_its_inodes_and_needs_no_room() {
 }
 
 #[tokio::test]
-async fn a_standby_that_fails_again_while_it_takes_a_reservation_back_keeps_its_generation() {
+async fn standby_keeps_generation_if_releasing_reservation_also_fails() {
     let mut bed = CopierBed::new(&[("data/folder/old", b"1")]).await;
     let first = bed.copy().await;
     let picture = bed.standby.picture();

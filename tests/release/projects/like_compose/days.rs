@@ -278,7 +278,7 @@ fn live_a_day(seed: u64, mounts: &str) {
 }
 
 #[test]
-fn a_day_of_a_project_on_one_host_differs_only_as_check_has_said() {
+fn random_actions_on_one_host_match_compose_except_as_check_reports() {
     for seed in [1, 2] {
         live_a_day(seed, "");
     }
@@ -286,6 +286,6 @@ fn a_day_of_a_project_on_one_host_differs_only_as_check_has_said() {
 
 // Like a lease, a scratch mount gives each replica new containers, but it needs no failover on a reboot.
 #[test]
-fn a_day_of_a_project_with_new_containers_differs_only_as_check_has_said() {
+fn random_actions_with_new_containers_match_compose_except_as_check_reports() {
     live_a_day(3, "--mount spool=scratch");
 }

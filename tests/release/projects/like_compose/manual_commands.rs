@@ -282,7 +282,7 @@ fn a_deploy_starts_a_project_that_was_taken_down() {
 }
 
 #[test]
-fn a_restart_ends_a_down_that_interrupted_a_rollout() {
+fn restart_recovers_from_compose_down_during_rollout() {
     let Some(shop) = Shop::new(Kind::Added) else { return };
     shop.write(1);
     shop.workload(&format!("set shop --compose {} --prove-after 600 --detach", shop.file()));

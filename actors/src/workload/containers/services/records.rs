@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unwanted_container_is_sealed_and_none_is_wanted_again() {
+    fn only_unwanted_containers_are_sealed_and_none_becomes_wanted_again() {
         use Fate::{Sealed, Unwanted, Wanted};
         let after = |mut fate: Fate, transition: fn(&mut Fate)| {
             transition(&mut fate);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_is_assumed_done_has_started_only_if_that_was_seen() {
+    fn assume_done_records_whether_the_start_was_observed() {
         for (mut progress, expected) in [
             (Progress::Unstarted, Progress::DoneEarlier),
             (Progress::Started, Progress::Done),

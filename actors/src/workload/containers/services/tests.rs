@@ -217,7 +217,7 @@ impl Bench {
 }
 
 #[test]
-fn services_start_in_their_order_and_have_the_time_that_it_takes() {
+fn services_start_in_dependency_order_and_wait_for_slow_dependencies() {
     let mut bench = Bench::new(shop());
     assert_eq!(bench.steps(), "create db+migrate+web+worker, start db, start worker");
     assert_eq!(bench.check("db", true).steps(), "start migrate");
@@ -232,7 +232,7 @@ fn services_start_in_their_order_and_have_the_time_that_it_takes() {
 }
 
 #[test]
-fn a_service_that_waits_in_vain_is_a_failure() {
+fn unhealthy_or_timed_out_dependency_is_a_failure() {
     let mut bench = Bench::new(shop());
     bench.steps();
     assert_eq!(bench.check("db", false).steps(), "");
@@ -244,7 +244,7 @@ fn a_service_that_waits_in_vain_is_a_failure() {
 }
 
 #[test]
-fn a_service_restarts_alone_by_its_policy() {
+fn service_restarts_individually_according_to_its_policy() {
     use RestartPolicy::{Always, No, OnFailure, UnlessStopped};
     for (restart, status, restarts, failure) in [
         (None, 1, 3, "exit status 1"),
@@ -268,7 +268,7 @@ fn a_service_restarts_alone_by_its_policy() {
 }
 
 #[test]
-fn a_service_may_exit_until_one_that_has_started_with_it_is_ready() {
+fn early_exit_is_tolerated_while_services_started_together_come_up() {
     let all = || vec![service("queue", &[]), Service { restart: Some(RestartPolicy::Always), ..service("web", &[]) }];
     let mut bench = Bench::new(all());
     bench.services.timing.backoff = RestartBackoff { delay_seconds: Some(4), delay_max_seconds: None };
@@ -306,7 +306,7 @@ fn an_update_replaces_only_what_has_changed() {
 }
 
 #[test]
-fn a_service_takes_requests_by_its_own_state() {
+fn service_takes_requests_based_only_on_its_own_state() {
     type Change = fn(&mut Bench);
     let cases: [(&str, Change, bool); 7] = [
         ("the main service is replaced", |bench| _ = bench.renew(changed(shop(), &["web"])), true),
@@ -326,7 +326,7 @@ fn a_service_takes_requests_by_its_own_state() {
 }
 
 #[test]
-fn a_service_in_the_network_of_another_is_replaced_with_it() {
+fn service_sharing_a_network_namespace_is_replaced_with_its_owner() {
     let web = Service { follows: vec!["vpn".to_owned()], ..service("web", &[("vpn", Condition::Started)]) };
     let all = vec![service("vpn", &[]), web];
     let mut bench = Bench::new(all.clone());
@@ -336,7 +336,7 @@ fn a_service_in_the_network_of_another_is_replaced_with_it() {
 }
 
 #[test]
-fn an_original_runs_until_it_ends_or_changes_and_is_sealed_before_its_clone_starts() {
+fn original_runs_until_it_exits_or_changes_and_is_sealed_before_its_clone_starts() {
     let mut bench = Bench::adopted();
     assert_eq!(bench.check("worker", false).wait(3_600).steps(), "", "it was adopted in that state");
     assert_eq!((bench.wait(3_600).steps(), bench.failure()), (String::new(), String::new()));
@@ -360,7 +360,7 @@ fn a_service_that_turns_unhealthy_is_restarted_alone() {
 }
 
 #[test]
-fn a_version_answers_only_for_services_that_it_has_started_and_that_were_well() {
+fn unhealthy_service_fails_a_version_only_if_replaced_and_previously_healthy() {
     for (was_well, names, counts) in [(true, ["db"], true), (false, ["db"], false), (true, ["web"], false)] {
         let mut bench = Bench::running();
         bench.check("db", was_well).steps();
@@ -372,7 +372,7 @@ fn a_version_answers_only_for_services_that_it_has_started_and_that_were_well() 
 }
 
 #[test]
-fn a_replica_that_was_found_keeps_its_containers_whatever_their_digests() {
+fn resumed_replica_keeps_its_containers_even_if_digests_differ() {
     let mut bench = Bench::running();
     bench.services = Services::default();
     assert_eq!(bench.steps(), "");
@@ -384,7 +384,7 @@ fn a_replica_that_was_found_keeps_its_containers_whatever_their_digests() {
 }
 
 #[test]
-fn a_reload_restarts_nothing_for_an_original_that_was_replaced_and_runs_no_migration() {
+fn reload_after_replacing_an_original_restarts_nothing_and_skips_the_migration() {
     let all = |names: &[&str]| {
         let mut all = changed(shop(), names);
         all[3].follows = vec!["web".to_owned()];
@@ -403,7 +403,7 @@ fn a_reload_restarts_nothing_for_an_original_that_was_replaced_and_runs_no_migra
 }
 
 #[test]
-fn the_main_service_and_those_behind_it_wait_for_the_command_before_the_rollout() {
+fn main_service_and_its_dependents_wait_for_the_before_rollout_command() {
     let (web, proxy) =
         (service("web", &[("db", Condition::Healthy)]), service("proxy", &[("web", Condition::Started)]));
     let mut bench = Bench::new(vec![service("db", &[]), web, proxy]);
@@ -430,7 +430,7 @@ fn an_update_replaces_containers_and_then_waits_until_they_have_settled() {
 }
 
 #[test]
-fn each_request_of_the_node_sets_the_phase_whatever_it_was() {
+fn resume_renew_and_leave_set_the_phase_from_any_phase() {
     let resume: fn(&mut Bench) = |bench| bench.services.resume(bench.now(), shop(), "web");
     let renew: fn(&mut Bench) = |bench| _ = bench.renew(shop());
     let leave: fn(&mut Bench) = |bench| bench.services.leave();
@@ -461,7 +461,7 @@ fn a_project_with_nothing_left_to_do_becomes_steady_unless_it_is_leaving() {
 }
 
 #[test]
-fn the_life_of_a_container_follows_its_state_on_the_engine() {
+fn container_lifecycle_follows_the_engine_state() {
     let running = ContainerState::Running { pid: 7 };
     let exited = ContainerState::Exited { status: 1, is_out_of_memory: false };
     let paused = ContainerState::Other("paused".to_owned());

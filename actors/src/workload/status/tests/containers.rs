@@ -31,7 +31,7 @@ fn with(state: ClusterState, first: FleetReport, second: FleetReport) -> Workloa
 }
 
 #[test]
-fn a_standby_that_could_not_start_says_why_and_is_no_spare() {
+fn standby_that_cannot_start_shows_the_reason_and_is_not_a_spare() {
     let denied = [Prepared::Failed { reason: "access\ndenied".to_owned() }];
     for (standby, obstacle, is_preparing, is_stuck) in [
         (host(None, &[Prepared::Ready], None), "", false, false),
@@ -58,7 +58,7 @@ fn an_update_names_the_hosts_that_it_waits_for() {
 }
 
 #[test]
-fn a_deployment_runs_while_its_new_slot_is_not_healthy() {
+fn workload_counts_as_running_while_its_new_slot_is_unhealthy() {
     let state = containers(|record| {
         (record.spec.policy.available_mode, record.lease.voters) = (true, BTreeSet::new());
         let placement = PlacementRecord { replica_version: Version(9), ..PlacementRecord::default() };
@@ -76,7 +76,7 @@ fn a_deployment_runs_while_its_new_slot_is_not_healthy() {
 }
 
 #[test]
-fn an_original_is_shown_as_its_own_node_sees_it() {
+fn original_status_comes_only_from_its_own_node() {
     let found = |adoption: AdoptionState, state: OriginalState, problem: Option<&str>| {
         let original = Original { node: NodeId(1), name: "shop".to_owned(), containers: Vec::new() };
         let agreed =
@@ -96,7 +96,7 @@ fn an_original_is_shown_as_its_own_node_sees_it() {
 }
 
 #[test]
-fn a_give_back_says_what_keeps_the_node_of_the_original() {
+fn give_back_shows_what_blocks_the_originals_node() {
     let original = Original { node: NodeId(4), name: "shop".to_owned(), containers: Vec::new() };
     let adoption = Adoption { original, state: AdoptionState::GivingBack, is_stop_queued: false };
     for (home, obstacle) in [

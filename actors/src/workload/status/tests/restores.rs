@@ -107,7 +107,7 @@ fn only_copies_that_can_be_restored_are_listed() {
 }
 
 #[test]
-fn a_copy_from_before_a_deletion_is_a_problem_that_names_both_commands() {
+fn pre_deletion_copy_raises_a_problem_with_restore_and_release_hints() {
     let held = keeping(&[(0xa, KeptKind::BeforeDeletion), (0xb, KeptKind::BeforeDeletion), (0xc, KeptKind::Newest)]);
     let mut restored = with_standby();
     let outcome = RestoreOutcome { restore: writing(), ended: NOW, result: Ok(Restored::default()) };
@@ -123,7 +123,7 @@ fn a_copy_from_before_a_deletion_is_a_problem_that_names_both_commands() {
 }
 
 #[test]
-fn a_dropped_copy_is_a_problem_and_lack_of_space_comes_first() {
+fn dropped_copy_raises_a_problem_and_low_disk_space_takes_precedence() {
     for (for_space, at_limit, expected) in [
         (None, None, None),
         (None, Some(WallTime(0xa)), Some("--release")),
@@ -140,14 +140,14 @@ fn a_dropped_copy_is_a_problem_and_lack_of_space_comes_first() {
 }
 
 #[test]
-fn a_restore_may_use_two_disks_but_splits_neither_of_its_parts() {
+fn restore_can_use_two_disks_but_each_part_must_fit_on_one() {
     for (node, other, expected) in [(180, 0, 0), (100, 0, 80), (10, 180, 0), (80, 100, 0), (90, 90, 10), (60, 60, 60)] {
         assert_eq!(RestoreSpace { node, other }.shortfall(80, 100), expected, "{node} {other}");
     }
 }
 
 #[test]
-fn only_the_present_owner_counts_as_set_back() {
+fn outdated_data_is_reported_only_for_the_current_owner() {
     for (node, since, expected) in [(2, 1, true), (2, 0, false), (3, 1, false)] {
         let archivist = ArchivistReport { set_back_since: Some(since), ..keeping(&[]) };
         let (status, problems) = look(with_standby(), reports(vec![(node, archivist)]));
@@ -158,7 +158,7 @@ fn only_the_present_owner_counts_as_set_back() {
 }
 
 #[test]
-fn a_restore_that_writes_is_no_problem_and_one_that_was_interrupted_is() {
+fn interrupted_restore_is_a_problem_but_a_running_restore_is_not() {
     let half = || {
         let trouble = Some("the disk\nis full".to_owned());
         reports(vec![(1, ArchivistReport { is_half_restored: true, trouble, ..keeping(&[]) })])
@@ -228,7 +228,7 @@ fn a_backup_is_stale_after_36_hours() {
 }
 
 #[test]
-fn a_failed_backup_has_its_cause_and_a_next_step() {
+fn failed_backup_shows_its_cause_and_a_hint() {
     let mut state = with_backups(1);
     let error = BackupError::new(BackupCause::NoRestic, "restic is missing");
     record_in(&mut state).backups.log.failure = Some(FailedBackup { ended: NOW, node: NodeId(2), count: 1, error });

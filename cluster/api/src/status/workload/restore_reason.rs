@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_for_a_restore_is_no_outage_unless_it_cannot_end() {
+    fn stop_for_a_restore_is_not_an_outage_unless_it_is_stuck() {
         let writing = json!({ "moment": "m", "node": "a", "is_writing": true, "waits_for": "x" });
         let ended = |ago: u64| json!({ "moment": "m", "node": "a", "was_writing": true, "ended": NOW.0 - ago });
         let half = json!([{ "node": "a", "is_half_restored": true, "failure": "the disk is full" }]);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_cannot_restore_is_refused_with_a_way_on() {
+    fn host_that_cannot_restore_is_rejected_with_a_hint() {
         let sound = json!({ "silent_hosts": ["b"], "candidates": [{ "node": "a", "is_reporting": true }] });
         assert_eq!(workload(&sound).check_host_for_restore("a"), Ok(()));
         let with_copy = json!({ "owner": "a", "standby": "b", "copy": {}, "unreachable": ["a"] });
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_that_was_set_back_gets_both_choices() {
+    fn hint_for_outdated_owner_data_offers_both_promotions() {
         let troubles = json!([{ "node": "a", "kind": "lost", "reason": "so it says" }]);
         let data = json!({ "owner": "a", "standby": "b", "copy": {}, "troubles": troubles, "is_set_back": true });
         let (message, hint) = workload(&json!({ "data": data })).lost_data().unwrap();
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn advice_on_lost_data_names_a_restore_only_if_a_moment_may_exist() {
+    fn lost_data_hint_suggests_restore_only_if_a_restore_point_may_exist() {
         let data = json!({ "owner": "a", "troubles": [{ "node": "a", "kind": "lost" }] });
         for (more, is_named) in [
             (json!({ "data": data }), false),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_stale_because_the_standby_backs_up_says_so() {
+    fn stale_copy_message_mentions_a_backup_running_on_the_standby() {
         let data = json!({ "owner": "a", "standby": "b", "copy": {}, "is_stale": true });
         for (node, is_said) in [("b", true), ("a", false)] {
             let status = workload(&json!({ "data": data, "backup": { "running": { "node": node } } }));

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_could_not_start_says_why_and_is_no_successor() {
+    fn standby_that_cannot_start_shows_the_reason_and_is_not_a_successor() {
         for (host, data, why, hint) in [
             (
                 json!({ "obstacle": "it is getting the images" }),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_a_silence_and_the_answer_of_an_earlier_release_make_no_standby_unfit() {
+    fn drained_unreachable_or_older_standby_is_not_reported_as_unfit() {
         assert_eq!(status(json!({}), json!({})).automatic_successor(), Some("b"));
         for (host, data) in [
             (json!({}), json!({})),

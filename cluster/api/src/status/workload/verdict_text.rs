@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn beside_a_successor_only_a_further_spare_is_missing() {
+    fn forecast_with_a_successor_describes_no_spare_as_too_few_spares() {
         let forecast = Forecast {
             outcome: Outcome::TakenOver,
             successors: vec!["d".to_owned()],
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_without_the_control_nodes_has_one_reason() {
+    fn control_plane_outage_text_gives_a_single_reason() {
         let reasons = vec![Reason::TooFewControlNodes { left: 0, all: 3 }, Reason::NoSpare];
         let control_nodes = Forecast { outcome: Outcome::Stops, reasons, ..Forecast::default() };
         let verdict = Verdict { control_nodes, ..Verdict::default() };
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_standby_is_called_drained() {
+    fn drained_standby_is_described_as_drained() {
         for (is_drained, expected) in [(true, "its standby b is drained"), (false, "b cannot start it yet")] {
             let status = status(&json!({ "standby": "b" }), &json!([{ "node": "b", "is_drained": is_drained }]));
             assert_eq!(status.describe_reason(&Reason::StandbyUnfit), expected);

@@ -88,13 +88,13 @@ mod tests {
 
     // If this fails for a new field, give the field `skip_serializing_if` or list it in `ADDED_LATER`.
     #[test]
-    fn a_workload_of_an_older_command_gains_no_field() {
+    fn workload_from_an_older_cli_round_trips_without_new_fields() {
         let spec: WorkloadSpec = serde_json::from_value(released_workload()).unwrap();
         assert_eq!(json!(spec), released_workload());
     }
 
     #[test]
-    fn a_server_of_an_older_command_gains_no_field() {
+    fn default_server_spec_serializes_only_released_fields() {
         let mut server = json!(ServerSpec::default());
         server["knock"]["protocol"].take();
         let released = json!({

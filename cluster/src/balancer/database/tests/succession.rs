@@ -20,7 +20,7 @@ fn doubtful() -> [(Predecessor, u64); 3] {
 }
 
 #[test]
-fn after_a_short_handover_the_choice_stands_until_a_failover() {
+fn short_handover_keeps_the_primary_until_a_failover() {
     let (mut successor, effects) = started(&left(), &NODES, 300);
     assert_eq!((write(&successor), readers(&successor)), (Ok("a"), vec!["b", "c"]));
     assert_eq!((successor.holds_writes(), closed(&effects), successor.routing.generation), (false, None, 1));
@@ -30,14 +30,14 @@ fn after_a_short_handover_the_choice_stands_until_a_failover() {
 }
 
 #[test]
-fn a_list_that_changes_with_a_handover_closes_nothing() {
+fn node_list_change_during_a_handover_closes_no_connections() {
     let (successor, effects) = started(&left(), &["b", "c"], 300);
     assert!(write(&successor).is_err() && !successor.holds_writes());
     assert_eq!(closed(&effects), None);
 }
 
 #[test]
-fn after_a_long_handover_writes_wait_until_every_node_has_answered() {
+fn long_handover_holds_writes_until_every_node_responds() {
     for (predecessor, ms) in doubtful() {
         for (of_b, stays) in [(secondary("b", 1), "a"), (primary("b", 2), "b")] {
             let (mut successor, effects) = started(&predecessor, &NODES, ms);
@@ -51,7 +51,7 @@ fn after_a_long_handover_writes_wait_until_every_node_has_answered() {
 }
 
 #[test]
-fn a_doubted_primary_loses_its_connections_by_its_answer_or_by_all_its_misses() {
+fn unconfirmed_primary_loses_connections_when_demoted_unreachable_or_unlisted() {
     let heard_others = |nodes: &[&str]| {
         let (mut successor, _) = started(&left(), nodes, 30_000);
         let effects = ["b", "c"].map(|node| probed(&mut successor, 30_000, node, secondary(node, 1)));
@@ -66,7 +66,7 @@ fn a_doubted_primary_loses_its_connections_by_its_answer_or_by_all_its_misses() 
 }
 
 #[test]
-fn a_higher_epoch_in_the_snapshot_or_of_the_predecessor_is_not_forgotten() {
+fn successor_keeps_a_higher_epoch_from_the_snapshot_or_predecessor() {
     let mut failed_over = settled();
     probed(&mut failed_over, 50, "b", primary("b", 2));
     let (mut successor, _) = started(&failed_over.as_predecessor(at(100)), &NODES, 30_000);
@@ -85,7 +85,7 @@ fn a_higher_epoch_in_the_snapshot_or_of_the_predecessor_is_not_forgotten() {
 }
 
 #[test]
-fn a_doubt_is_passed_on_to_the_next_successor() {
+fn unconfirmed_primary_stays_unconfirmed_across_another_handover() {
     let (first, _) = started(&left(), &NODES, 30_000);
     let (second, _) = started(&first.as_predecessor(at(30_010)), &NODES, 30_020);
     assert_eq!(second.doubted.as_deref(), Some("a"));

@@ -17,7 +17,7 @@ fn step(publisher: &mut Publisher, second: u64, event: Event) -> Vec<Effect> {
 }
 
 #[test]
-fn an_address_is_judged_by_its_probers_and_by_the_reports_of_its_node() {
+fn address_state_combines_probe_results_and_its_nodes_reports() {
     // A letter for each node: `+` reaches node 1, `-` misses it, `.` has no opinion, and `x` has not reported.
     for (what, letters, second, before, expected) in [
         ("a dead host", "x--", 15, Reached, Dead),
@@ -58,7 +58,7 @@ fn an_address_is_judged_by_its_probers_and_by_the_reports_of_its_node() {
 }
 
 #[test]
-fn the_command_runs_once_at_a_time_with_the_newest_list_until_it_succeeds() {
+fn command_runs_serially_with_the_newest_list_and_retries_until_it_succeeds() {
     let ips = |nodes: &[u8]| nodes.iter().map(|node| address(*node).ip()).collect_set();
     let changed = |nodes: &[u8]| {
         let lists = [("a.test".to_owned(), ips(nodes)), ("b.test".to_owned(), ips(&[9]))].into();

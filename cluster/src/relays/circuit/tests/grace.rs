@@ -11,7 +11,7 @@ fn set_grace(world: &mut World, grace: Duration) {
 }
 
 #[test]
-fn a_late_end_leaves_a_dead_relay_only_after_the_timeout_and_the_grace() {
+fn overloaded_end_leaves_a_dead_relay_only_after_timeout_plus_grace_period() {
     for grace_ms in [100, 400, 2_000] {
         let mut world = World::new(&[(7, 1), (8, 1), (9, 1)]);
         world.ends[A].sends = true;
@@ -40,7 +40,7 @@ fn a_relay_that_is_slower_by_less_than_the_grace_is_kept() {
 }
 
 #[test]
-fn an_overloaded_end_puts_its_rounds_off_and_makes_them_up_afterwards() {
+fn overloaded_end_defers_probe_rounds_until_it_recovers() {
     let probes = |world: &mut World| {
         world.ends[A].probes.clear();
         world.run(ms(30_000));

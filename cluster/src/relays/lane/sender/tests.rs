@@ -33,7 +33,7 @@ fn sending(bytes: usize) -> Sender {
 }
 
 #[test]
-fn what_has_not_arrived_is_sent_again_however_a_lane_ends() {
+fn resends_undelivered_data_however_the_lane_closes() {
     let received = |offset| Event::Message(Received(offset));
     let cut = vec![Send(End(90)), Send(Abort), Disconnect, Resend(90)];
     let lost = [&cut[..3], &[Stalled(LaneEnd::Broken, Duration::from_millis(1)), Resend(40)]].concat();
@@ -57,7 +57,7 @@ fn what_has_not_arrived_is_sent_again_however_a_lane_ends() {
 }
 
 #[test]
-fn a_lane_that_has_opened_in_an_overload_ends_as_soon_as_any_other() {
+fn lane_opened_under_overload_uses_the_measured_round_trip_to_close() {
     for (measured_ms, ends_ms) in [(10, 1_250), (900, 5_500), (3_000, 5_500)] {
         let mut sender = new(1_500);
         on(&mut sender, 0, Event::Message(Started));
@@ -74,7 +74,7 @@ fn a_lane_that_has_opened_in_an_overload_ends_as_soon_as_any_other() {
 }
 
 #[test]
-fn the_grace_of_a_late_node_keeps_only_a_lane_that_waits_for_something() {
+fn grace_period_keeps_only_lanes_with_pending_work_open() {
     type Step = fn(&mut Sender, u64);
     let cases: [(&str, Step, _); 4] = [
         ("all has arrived", |sender, ms| _ = on(sender, ms, Acknowledged(MIB as u64)), Some(3_250)),
@@ -120,7 +120,7 @@ fn the_stream_waits_until_the_receiver_has_started() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn rejects_protocol_violations() {
     let messages = [Received(91), Received(39), Abort, End(90)].map(Event::Message);
     for event in messages.into_iter().chain([Acknowledged(91)]) {
         let mut sender = sending(90);
@@ -131,7 +131,7 @@ fn what_cannot_be_is_refused() {
 }
 
 #[test]
-fn a_lane_that_is_of_no_use_ends_with_the_reason() {
+fn unusable_lane_closes_with_a_reason() {
     let dead = RelayState { answers: false, ..HEALTHY };
     type Heard = fn(u64) -> Event;
     let cases: [(&str, usize, RelayState, Heard, _); 7] = [
@@ -155,7 +155,7 @@ fn a_lane_that_is_of_no_use_ends_with_the_reason() {
 }
 
 #[test]
-fn window_and_records_follow_rate_and_round_trip() {
+fn window_and_record_size_scale_with_rate_and_round_trip() {
     for (round_trip_ms, bytes_per_ms, window, record) in [
         (1, 1_000, 2 * MIB + 2_000, LANE_RECORD_BYTES_MIN),
         (20, 10_000, 2 * MIB + 400_000, 50_000),
@@ -171,7 +171,7 @@ fn window_and_records_follow_rate_and_round_trip() {
 }
 
 #[test]
-fn a_long_queue_holds_records_back_and_a_busy_application_does_not() {
+fn queueing_delay_throttles_records_but_a_busy_application_does_not() {
     for (was_busy, is_held_back) in [(false, true), (true, false)] {
         let mut sender = sending(0);
         on(&mut sender, 0, Sealed(MIB));
@@ -187,7 +187,7 @@ fn a_long_queue_holds_records_back_and_a_busy_application_does_not() {
 }
 
 #[test]
-fn a_lane_on_a_long_path_regains_its_speed_after_a_hiccup() {
+fn high_latency_lane_regains_throughput_after_a_delay_spike() {
     let (mut sender, mut ms) = (new(100), 0);
     on(&mut sender, 0, Event::Message(Started));
     // One acknowledgement covers everything that was sent together.
@@ -204,7 +204,7 @@ fn a_lane_on_a_long_path_regains_its_speed_after_a_hiccup() {
 }
 
 #[test]
-fn only_what_was_sent_lately_earns_a_lane() {
+fn only_recently_sent_bytes_count_toward_opening_a_lane() {
     let mut burst = Burst::default();
     burst.pause(at(0));
     let counted = [500, 1_000, 1_900, 2_100].map(|ms| burst.add(at(ms), 10));

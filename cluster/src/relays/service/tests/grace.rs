@@ -26,7 +26,7 @@ fn a_node_is_pinged_before_it_is_dropped_however_late_the_sweep_is() {
 }
 
 #[test]
-fn a_grace_delays_the_drop_of_a_silent_node_as_long_as_it_lasts() {
+fn grace_period_delays_dropping_an_unresponsive_node() {
     let cases: [(&[u64], u64); 3] = [(&[2_000], 5_500), (&[2_000, 500], 4_000), (&[2_000, 0], 3_500)];
     for (graces, silence_ms) in cases {
         let mut bench = Bench::new();

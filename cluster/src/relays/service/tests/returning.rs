@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[test]
-fn a_registration_returns_with_its_route_unless_it_was_ended_meanwhile() {
+fn registration_is_restored_with_its_route_unless_removed_in_between() {
     const UNREGISTER: NodeRequest = NodeRequest::Unregister { link: LINK, generation: Generation(1) };
     type Meanwhile = fn(&mut Bench);
     let cases: [(&str, Meanwhile, usize); 4] = [

@@ -74,7 +74,7 @@ fn on_trial(replica: Watched) -> Watched {
 
 // AV-31 is covered by three tests: timing and counts (this test), what fails a check, and routing.
 #[test]
-fn av31_two_failed_checks_take_a_replica_out_and_two_passed_ones_bring_the_next_back() {
+fn av31_two_failed_checks_restart_a_replica_and_two_passes_mark_it_healthy() {
     let mut bench = Bench::default();
     bench.run(&plain(), 200_000, |at| (1_000..100_000).contains(&at) && at != 31_000);
     assert_eq!(bench.checks, [0, 250, 500, 750, 1_000, 31_000, 61_000, 91_000, 121_000, 151_000]);
@@ -85,7 +85,7 @@ fn av31_two_failed_checks_take_a_replica_out_and_two_passed_ones_bring_the_next_
 }
 
 #[test]
-fn the_interval_and_the_threshold_are_settings() {
+fn interval_and_threshold_are_configurable() {
     let mut bench = Bench::default();
     let spec = CheckSpec { interval_seconds: Some(5), threshold: Some(3), ..CheckSpec::default() };
     bench.run(&replica(&spec), 60_000, |at| at == 0);
@@ -93,7 +93,7 @@ fn the_interval_and_the_threshold_are_settings() {
 }
 
 #[test]
-fn a_replica_on_trial_that_turns_unhealthy_never_proves_itself() {
+fn replica_that_turns_unhealthy_during_its_trial_is_never_proven() {
     for (ill_from, found) in [(40_000, 41_000), (60_000, 61_000)] {
         let mut bench = Bench::default();
         bench.run(&on_trial(plain()), found - 1, |at| at < ill_from);
@@ -104,7 +104,7 @@ fn a_replica_on_trial_that_turns_unhealthy_never_proves_itself() {
 }
 
 #[test]
-fn a_trial_ends_after_its_time_with_and_without_a_check() {
+fn trial_ends_on_time_with_or_without_a_health_check() {
     for (replica, checks) in [(plain(), 62), (Watched::default(), 0)] {
         let (mut bench, replica) = (Bench::default(), on_trial(replica));
         assert!(!bench.run(&replica, 59_999, |_| true).has_proved());
@@ -138,7 +138,7 @@ fn a_slow_program_gets_more_time_at_its_next_start() {
 }
 
 #[test]
-fn a_found_replica_keeps_its_work_until_a_check_fails() {
+fn rediscovered_replica_keeps_serving_until_a_check_fails() {
     let (mut checker, mut effects) = (Checker::default(), Vec::new());
     let found = Some(Box::new(Watched { is_found: true, ..plain() }));
     checker.on(Turn::default(), Event::Changed { replica: found }, &mut effects);
@@ -149,7 +149,7 @@ fn a_found_replica_keeps_its_work_until_a_check_fails() {
 }
 
 #[test]
-fn an_outdated_replica_loses_its_work_before_it_is_stopped() {
+fn outdated_replica_stops_receiving_traffic_before_it_is_stopped() {
     let mut bench = Bench::default();
     bench.run(&plain(), 10_000, |_| true).run(&Watched { is_outdated: true, ..plain() }, 99_000, |_| false);
     assert_eq!(bench.told, [(0, true), (10_000, false)]);
@@ -157,7 +157,7 @@ fn an_outdated_replica_loses_its_work_before_it_is_stopped() {
 }
 
 #[test]
-fn a_reload_is_passed_on_once_and_only_to_a_healthy_replica() {
+fn reload_is_sent_once_and_only_to_a_healthy_replica() {
     let (mut bench, ordered) = (Bench::default(), Watched { reload: Version(9), ..plain() });
     bench.run(&ordered, 5_000, |at| at >= 1_000).run(&ordered, 99_000, |_| true);
     assert_eq!(bench.others, [(1_000, Effect::Reload { epoch: Epoch(0), order: Version(9) })]);
@@ -170,14 +170,14 @@ fn containers() -> Watched {
 }
 
 #[test]
-fn containers_get_no_work_before_their_own_check_has_passed() {
+fn containers_get_no_traffic_until_their_health_check_passes() {
     let mut bench = Bench::default();
     bench.run(&containers(), 5_000, |at| at >= 1_000);
     assert_eq!(bench.told, [(1_000, true)]);
 }
 
 #[test]
-fn a_silent_engine_neither_fails_nor_proves_a_replica() {
+fn unresponsive_engine_neither_fails_nor_proves_a_replica() {
     let mut bench = Bench::default();
     let replica = on_trial(Watched { may_move: true, ..containers() });
     bench.run(&replica, 10_000, |_| true).silence = Some(true);
@@ -193,7 +193,7 @@ fn a_silent_engine_neither_fails_nor_proves_a_replica() {
 }
 
 #[test]
-fn a_start_that_the_engine_delays_is_no_failure() {
+fn start_delayed_by_the_engine_is_not_a_failure() {
     let gave_way = vec![(20_000, Effect::GiveWay { epoch: Epoch(0), reason: "silent".to_owned() })];
     for (is_started, may_move, others) in [(false, true, gave_way), (false, false, vec![]), (true, true, vec![])] {
         let mut bench = Bench { silence: Some(is_started), ..Bench::default() };

@@ -35,7 +35,7 @@ fn a_keeper_waits_for_the_timeout_but_never_beyond_the_lease() {
 }
 
 #[test]
-fn a_keeper_that_stands_still_is_killed_before_its_lease_ends() {
+fn hung_keeper_is_killed_before_its_lease_expires() {
     let mut keeper = keeper();
     assert_eq!(keeper.killed_at(at(0)), at(7_000));
     on(&mut keeper, 1_000, keeper::Event::Stop);
@@ -96,7 +96,7 @@ fn stopping(revision: u64) -> Ask {
 }
 
 #[test]
-fn a_withdrawn_holder_is_renewed_while_it_knows_the_voters() {
+fn withdrawn_holder_can_renew_while_its_voter_set_is_current() {
     for (voters_version, known, reply) in [(1, 1, Reply::Yes), (4, 4, Reply::Yes), (4, 3, Reply::Outdated)] {
         let mut voter = voter(LeasePolicy { revision: 9, voters_version, candidates: vec![OTHER], ..policy() });
         assert_eq!(decide(&mut voter, 2, stopping(known)), reply, "{voters_version} {known}");
@@ -106,7 +106,7 @@ fn a_withdrawn_holder_is_renewed_while_it_knows_the_voters() {
 
 // The leader treats the expiry of these promises as proof of a stop.
 #[test]
-fn a_promise_to_a_stopped_workload_ends_for_good() {
+fn expired_promise_to_a_stopped_workload_cannot_be_renewed() {
     let mut voter = voter(LeasePolicy { revision: 2, wanted: Wanted::Stopped, ..policy() });
     assert_eq!(decide(&mut voter, 7_000, stopping(2)), Reply::Yes);
     assert_eq!(decide(&mut voter, 15_000, stopping(2)), Reply::Closed);

@@ -16,7 +16,7 @@ fn spans(effects: &[claimant::Effect]) -> Vec<Duration> {
 }
 
 #[test]
-fn only_a_majority_of_longer_promises_moves_the_deadline() {
+fn deadline_extends_only_with_a_majority_of_longer_promises() {
     let (mut node, epoch) = holding();
     let before = node.until;
     assert_eq!(spans(&on(&mut node, 2_000, reloading(true))), [RELOAD_LEASE; 3]);
@@ -34,7 +34,7 @@ fn only_a_majority_of_longer_promises_moves_the_deadline() {
 }
 
 #[test]
-fn a_voter_forgets_a_longer_promise_only_when_it_has_run_out() {
+fn voter_keeps_a_longer_promise_until_it_expires() {
     let mut voter = Voter::new(VoteRecord::new(policy()), 7, at(0));
     let renewal = |span| Ask { is_first: false, span, ..ask(ME, 5) };
     decide(&mut voter, 0, ask(ME, 5));

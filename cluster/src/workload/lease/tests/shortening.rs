@@ -20,7 +20,7 @@ const fn shorten(second: u64) -> Order {
 }
 
 #[test]
-fn a_shortening_revokes_only_the_distant_deadlines_from_before_it() {
+fn shortening_revokes_only_long_deadlines_issued_before_it() {
     let extend = |second| Order::Extend(distant(second));
     // Each order is paired with the second at which it arrives. Its own argument is the second at which it was sent.
     for (case, orders, until) in [

@@ -71,8 +71,8 @@ impl Fleet {
 }
 
 // AV-20, AV-35: a lost node's replica is replaced after the replacement delay, and only then given up.
-// AV-32, with `several_replicas_stop_everywhere`, `a_node_on_which_a_replica_fails_is_left`,
-// `a_failed_return_is_retried` and `the_count_is_right_after_any_trouble`.
+// AV-32, with `stopping_a_replicated_workload_waits_for_every_node`, `failing_replica_moves_to_another_node`,
+// `failed_failback_is_retried` and `replica_count_converges_after_faults`.
 #[test]
 fn av35_a_lost_replica_is_replaced() {
     let mut fleet = fleet(Policy { replace_after_seconds: 20, ..Policy::default() });
@@ -96,7 +96,7 @@ fn av35_a_lost_replica_is_replaced() {
 
 // A program that fails to come up on just one node moves to another node. A program that comes up nowhere stays.
 #[test]
-fn a_node_on_which_a_replica_fails_is_left() {
+fn failing_replica_moves_to_another_node() {
     let mut fleet = fleet(Policy::default());
     assert_eq!(fleet.serve(290, &[], &[2]), None);
     assert_eq!(fleet.serve(20, &[], &[2]), Some(Change::Placed(nodes([4]))));
@@ -109,7 +109,7 @@ fn a_node_on_which_a_replica_fails_is_left() {
 
 // Programs are replaced one after the other, as long as enough others serve.
 #[test]
-fn a_new_program_reaches_one_replica_after_the_other() {
+fn new_program_rolls_out_one_replica_at_a_time() {
     let mut fleet = fleet(Policy::default());
     fleet.record().replica_version = Version(9);
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Renewed(NodeId(1))));
@@ -126,7 +126,7 @@ fn a_new_program_reaches_one_replica_after_the_other() {
 // In available mode, the next replica serves before the previous replica stops. If it does not come up, the previous
 // replica stays.
 #[test]
-fn the_next_replica_serves_before_the_last_one_stops() {
+fn new_replica_serves_before_the_old_replica_stops() {
     let mut record = workload([]);
     record.spec.on.clear();
     record.lease.candidates.clear();
@@ -165,7 +165,7 @@ fn the_next_replica_serves_before_the_last_one_stops() {
 
 // When the operator moves the workload, it runs on both nodes until the new replica serves.
 #[test]
-fn a_move_overlaps_too() {
+fn move_starts_the_new_replica_before_stopping_the_old_one() {
     for comes_up in [true, false] {
         let mut fleet = fleet(Policy::default());
         fleet.record().spec.policy = Policy::AVAILABLE;
@@ -182,7 +182,7 @@ fn a_move_overlaps_too() {
 
 // A workload that is getting a lease gets no new replica while its last replica may still run on an unreachable node.
 #[test]
-fn a_replica_that_nobody_sees_keeps_the_next_one_away() {
+fn unreachable_replica_blocks_starting_a_new_one() {
     let mut record = workload([]);
     record.spec.on.clear();
     record.lease.candidates.clear();
@@ -198,7 +198,7 @@ fn a_replica_that_nobody_sees_keeps_the_next_one_away() {
 // A workload that is getting a lease gets no second replica, even while relays are missing, and does not wait for a
 // replica that never serves.
 #[test]
-fn a_workload_that_becomes_strict_neither_doubles_nor_hangs() {
+fn switching_to_strict_mode_neither_duplicates_the_replica_nor_hangs() {
     let becoming_strict = |relays| {
         let mut record = workload([]);
         record.spec.on.clear();
@@ -238,7 +238,7 @@ fn av20_a_surge_keeps_all_replicas_serving() {
 
 // Node order takes priority, followed by failure domains. Scaling down stops the least needed replicas (AV-6).
 #[test]
-fn replicas_are_apart() {
+fn replicas_are_spread_across_hosts() {
     let mut fleet = fleet(Policy::default());
     fleet.record().placements.clear();
     for (node, host) in [(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "c")] {
@@ -268,7 +268,7 @@ fn replicas_return_to_preferred_nodes() {
 // AV-2: healthy replicas stay even if better nodes are free, and no node gets a second replica even if some are
 // missing.
 #[test]
-fn av2_nothing_moves_or_grows_by_itself() {
+fn av2_replicas_are_not_moved_or_added_automatically() {
     let mut fleet = fleet(Policy::default());
     fleet.record().spec.on = nodes([5, 4, 3, 2, 1]);
     assert_eq!(fleet.serve(1_000, &[], &[]), None);
@@ -280,7 +280,7 @@ fn av2_nothing_moves_or_grows_by_itself() {
 // AV-37: a failback waits for the workload's own replacements, updates and additional replicas, but not for those of
 // other workloads.
 #[test]
-fn av37_a_return_comes_after_the_own_changes_only() {
+fn av37_failback_waits_only_for_changes_of_the_same_workload() {
     let due = |silent: &[u64]| {
         let mut fleet = fleet(Policy { failback_delay_seconds: Some(60), ..Policy::default() });
         assert_eq!((fleet.serve(100, &[], &[]), fleet.serve(14, silent, &[])), (None, None));
@@ -304,7 +304,7 @@ fn av37_a_return_comes_after_the_own_changes_only() {
 
 // Every node that may have a replica must prove a stop.
 #[test]
-fn several_replicas_stop_everywhere() {
+fn stopping_a_replicated_workload_waits_for_every_node() {
     let mut fleet = fleet(Policy::default());
     fleet.record().lease.wanted = Wanted::Stopped;
     assert_eq!(fleet.serve(100, &[2], &[]), None);
@@ -313,7 +313,7 @@ fn several_replicas_stop_everywhere() {
 
 // The only replica becomes one of several replicas on its current node.
 #[test]
-fn the_only_replica_becomes_the_first_of_several() {
+fn scaling_up_keeps_the_existing_replica() {
     let mut record = workload(1..=3);
     record.spec.on.clear();
     record.spec.policy.replicas = 3;
@@ -327,7 +327,7 @@ fn the_only_replica_becomes_the_first_of_several() {
 // A lost node does not cause all workloads to start replicas at the same time, and a broken workload does not delay
 // others for long.
 #[test]
-fn few_workloads_change_at_a_time() {
+fn concurrent_workload_changes_are_limited() {
     let mut fleet = fleet(Policy::default());
     let unplaced = WorkloadRecord { placements: BTreeMap::new(), ..fleet.record().clone() };
     let names = (0..6).map(|number| format!("job-{number}").parse().unwrap());
@@ -352,7 +352,7 @@ fn few_workloads_change_at_a_time() {
 }
 
 #[test]
-fn relays_that_nodes_do_not_reach_vote_on_spares_only_to_fill_up() {
+fn unreachable_relays_vote_on_spares_only_as_a_last_resort() {
     /// The current voters, the pending relays, the unreachable relays, and the expected voters.
     type Case<'a> = (&'a [u64], &'a [u64], &'a [u64], &'a [u64]);
     let cases: [Case<'_>; 5] = [

@@ -91,7 +91,7 @@ fn expect(mut fleet: Fleet, expected: &[(&'static str, Answer)]) {
 }
 
 #[test]
-fn recovery_of_data_comes_before_a_rollout_and_a_move() {
+fn data_recovery_takes_precedence_over_rollouts_and_moves() {
     let rollout = ("rollout", Answer::NotYet(Reason::RevisionSpreading { revision: 1 }));
     let restore = ("data-doubt", Answer::NotYet(Reason::NoReport { node: ONE }));
     let unknown = "has an unknown outcome, since its node became unreachable. Look whether it still runs there";
@@ -120,7 +120,7 @@ fn recovery_of_data_comes_before_a_rollout_and_a_move() {
 }
 
 #[test]
-fn a_silent_voter_is_named_before_it_is_replaced() {
+fn unreachable_voter_is_reported_before_it_is_replaced() {
     let waits = ("voters", Answer::NotYet(Reason::VoterSilent { relay: NodeId(3) }));
     expect(fleet_after(&[], &[3], HELD), &[waits]);
 }
@@ -136,7 +136,7 @@ fn stalls_within(fleet: &mut Fleet, seconds: u64) -> bool {
 }
 
 #[test]
-fn a_rollout_does_not_stall_by_waiting_for_the_owner_of_the_data() {
+fn waiting_for_the_data_owner_does_not_mark_a_rollout_stalled() {
     let cases: [(&str, Edit); 2] = [("a restore", restore_backup), ("a promotion", order_promotion)];
     for (case, question_owner) in cases {
         let mut fleet = fleet_after(&[begin_rollout, question_owner], &[], HELD);
@@ -148,7 +148,7 @@ fn a_rollout_does_not_stall_by_waiting_for_the_owner_of_the_data() {
 }
 
 #[test]
-fn a_wait_names_what_it_is_for() {
+fn each_wait_reports_its_reason() {
     /// The edits, the unreachable nodes, the remaining promise time, and the expected concern with its result.
     type Case<'a> = (&'a [Edit], &'a [u64], Duration, &'static str, Answer);
     let stop_proved = Answer::Change(Change::StopProved { last: Some(ONE) });
@@ -174,7 +174,7 @@ fn a_wait_names_what_it_is_for() {
 }
 
 #[test]
-fn only_a_leader_explains_and_it_knows_of_its_open_proposal() {
+fn only_the_leader_explains_and_it_reports_its_pending_proposal() {
     let mut fleet = fleet_after(&[order_move], &[], HELD);
     fleet.on(Event::PlanTimer);
     assert_eq!(explain(&fleet).unwrap()[0].answer, Answer::Wait(Reason::ProposalUnanswered));
@@ -184,7 +184,7 @@ fn only_a_leader_explains_and_it_knows_of_its_open_proposal() {
 }
 
 #[test]
-fn a_finding_is_a_sentence_with_the_names_of_nodes() {
+fn findings_are_displayed_as_sentences_with_node_names() {
     let name_of = |node: NodeId| format!("ams-{}", node.0);
     let left = Duration::from_millis(41_200);
     for (answer, sentence) in [

@@ -65,7 +65,7 @@ fn nodes(nodes: &[u64]) -> Vec<NodeId> {
 }
 
 #[test]
-fn a_replica_goes_to_the_host_that_stays_emptiest() {
+fn replica_is_placed_on_the_host_with_the_most_free_capacity() {
     const MAX: u64 = u64::MAX;
     for (what, hosts, limit, expected) in [
         ("the larger host", [(8, 0, 0), (32, 0, 0)], Some(4), 2),
@@ -81,7 +81,7 @@ fn a_replica_goes_to_the_host_that_stays_emptiest() {
 }
 
 #[test]
-fn another_replica_counts_once_by_its_limit_or_its_use() {
+fn other_replicas_are_counted_once_by_limit_or_usage() {
     for (what, limit, uses, host_uses, taken) in [
         ("it has not started", Some(6), 0, 1, 7),
         ("it uses a part of its limit", Some(6), 4, 5, 7),
@@ -97,7 +97,7 @@ fn another_replica_counts_once_by_its_limit_or_its_use() {
 }
 
 #[test]
-fn workloads_that_are_planned_together_do_not_share_their_room() {
+fn workloads_planned_together_do_not_double_book_capacity() {
     for limit in [Some(6), None] {
         let mut fleet = fleet(&[(10, 0, 0); 2], placed(limit, &[]));
         fleet.planner.agreed.workloads.insert(other(), placed(limit, &[]));
@@ -106,7 +106,7 @@ fn workloads_that_are_planned_together_do_not_share_their_room() {
 }
 
 #[test]
-fn a_further_replica_needs_what_its_sibling_uses_and_keeps_apart_from_it() {
+fn extra_replica_is_sized_by_its_siblings_usage_and_placed_on_another_host() {
     let mut fleet = fleet(&[(8, 8, 4), (4, 0, 0), (16, 8, 4)], placed(None, &[1]));
     fleet.uses(api(), 1, 6);
     fleet.uses(api(), 3, 8);
@@ -121,7 +121,7 @@ fn a_further_replica_needs_what_its_sibling_uses_and_keeps_apart_from_it() {
 }
 
 #[test]
-fn the_first_spare_of_a_lease_changes_only_for_one_with_room() {
+fn first_lease_spare_is_replaced_only_by_a_node_with_capacity() {
     let mut record = workload(1..=3);
     record.spec = WorkloadSpec { policy: Policy::STRICT, ..placed(Some(6), &[]).spec };
     record.lease.candidates = nodes(&[1, 2, 3]);
@@ -136,7 +136,7 @@ fn the_first_spare_of_a_lease_changes_only_for_one_with_room() {
 }
 
 #[test]
-fn a_host_with_room_gets_the_images_once_all_standbys_are_full() {
+fn host_with_capacity_becomes_a_standby_once_all_standbys_are_full() {
     let mut record = placed(Some(6), &[]);
     record.spec.program.containers = Some(ContainerSpec::default());
     record.standbys = nodes(&[1, 2, 3]);

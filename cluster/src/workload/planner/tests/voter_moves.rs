@@ -37,7 +37,7 @@ fn av50_voters_move_off_the_control_nodes() {
 }
 
 #[test]
-fn no_vote_moves_to_a_relay_that_is_silent_or_unreached() {
+fn votes_do_not_move_to_pending_or_unreachable_relays() {
     let mut fleet = fleet(6, 3);
     fleet.planner.agreed.pending.insert(NodeId(4));
     fleet.planner.agreed.unreachable.insert(NodeId(5));
@@ -45,12 +45,12 @@ fn no_vote_moves_to_a_relay_that_is_silent_or_unreached() {
 }
 
 #[test]
-fn no_working_voter_is_given_up_while_another_is_away() {
+fn healthy_voter_is_not_removed_while_another_is_unreachable() {
     assert_eq!(settle(&mut fleet(5, 5), &[5]), [1, 2, 3, 4, 5]);
 }
 
 #[test]
-fn one_missed_report_of_the_holder_halts_the_move() {
+fn voter_move_pauses_while_the_holder_is_not_reporting() {
     let mut fleet = fleet(6, 3);
     assert_eq!(fleet.after(32, &[], 1, HELD), None);
     assert_eq!(fleet.after(100, &[1], 1, HELD), None);
@@ -58,12 +58,12 @@ fn one_missed_report_of_the_holder_halts_the_move() {
 }
 
 #[test]
-fn no_vote_moves_where_that_gains_nothing() {
+fn votes_do_not_move_without_a_benefit() {
     assert_eq!(settle(&mut fleet(4, 3), &[]), [1, 2, 3]);
 }
 
 #[test]
-fn a_new_voter_that_the_holder_does_not_reach_is_taken_back_and_tried_again_much_later() {
+fn new_voter_unreachable_from_the_holder_is_removed_and_retried_later() {
     let mut fleet = fleet(5, 3);
     fleet.unreached = vec![4];
     assert_eq!(settle(&mut fleet, &[]), [1, 2, 3]);
@@ -73,7 +73,7 @@ fn a_new_voter_that_the_holder_does_not_reach_is_taken_back_and_tried_again_much
 }
 
 #[test]
-fn a_voter_that_dies_during_a_move_is_the_one_that_goes() {
+fn voter_that_dies_during_a_move_is_the_one_removed() {
     for (dead, left) in [(4, [1, 2, 3]), (3, [1, 4, 5])] {
         let mut fleet = fleet(5, 4);
         assert_eq!(settle(&mut fleet, &[dead]), left);
@@ -96,7 +96,7 @@ fn a_dead_voter_is_replaced_by_a_relay_that_the_holder_reaches() {
 }
 
 #[test]
-fn relays_that_nodes_do_not_reach_replace_removed_voters_only_to_fill_up() {
+fn unreachable_relays_replace_removed_voters_only_as_a_last_resort() {
     /// The pending relays, the unreachable relays, and the new voters.
     type Case<'a> = (&'a [u64], &'a [u64], &'a [u64]);
     let cases: [Case<'_>; 3] = [(&[], &[], &[1, 2, 3, 4, 5]), (&[1], &[2], &[3, 4, 5]), (&[1, 2], &[3], &[1, 4, 5])];
@@ -117,7 +117,7 @@ fn fleet_after_a_move() -> Fleet {
 }
 
 #[test]
-fn after_a_move_a_stop_is_proved_without_one_of_the_voters() {
+fn after_a_move_a_stop_is_confirmed_with_one_voter_down() {
     let mut fleet = fleet_after_a_move();
     fleet.record().lease.wanted = crate::workload::lease::Wanted::Stopped;
     let change = fleet.after(60, &[1, 4], 4, Duration::ZERO);

@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_advised_loss_outlasts_a_copy_interval_and_the_lease() {
+    fn recommended_max_loss_exceeds_the_copy_interval_plus_the_lease() {
         assert_eq!(advised_loss_seconds(300, FailoverSpeed::Normal), 900);
         for failover in [FailoverSpeed::Fast, FailoverSpeed::Normal, FailoverSpeed::Slow] {
             let lease = failover.terms().duration + REPORT_INTERVAL;

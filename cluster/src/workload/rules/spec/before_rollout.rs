@@ -37,7 +37,7 @@ mod tests {
     use crate::workload::container::{ContainerSpec, PinnedImage};
 
     #[test]
-    fn a_command_that_could_not_run_is_refused() {
+    fn rejects_invalid_before_rollout_commands() {
         let project = |service: &str| ContainerSpec {
             images: ["db", "web"].map(|name| (name.to_owned(), PinnedImage::default())).into(),
             service: service.to_owned(),

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn each_byte_leaves_once_whenever_the_lane_ends() {
+    fn each_byte_is_sent_once_wherever_the_lane_is_cut() {
         let head = |flow, offset, bytes| Piece { flow, offset, bytes }.encode().to_vec();
         let wire = [head(4, 9, 3), b"one".to_vec(), head(4, 12, 0), head(8, 0, 3), b"two".to_vec()].concat();
         for cut in 0..=wire.len() {
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_wakes_the_lane_and_the_lane_wakes_a_flow_that_waits_for_room() {
+    fn push_wakes_the_lane_and_read_wakes_a_blocked_flow() {
         let outbox = Arc::new(Outbox::default());
         let (mut lane, large) = (Pieces::new(&outbox), Bytes::from(vec![0; TRUNK_QUEUE_BYTES as usize]));
         let mut end = None;
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flow_waits_until_its_piece_has_arrived_or_the_trunk_is_given_up() {
+    fn flow_waits_until_piece_is_acknowledged_or_trunk_is_closed() {
         let outbox = Arc::new(Outbox::default());
         let [first, second] = [0, 4].map(|flow| outbox.push(flow, 0, &Bytes::from("piece")).unwrap());
         assert_eq!(outbox.arrived(first), Err(Violation), "it has not left yet");

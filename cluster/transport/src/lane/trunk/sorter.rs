@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_reach_their_flows_wherever_the_lane_cuts_them() {
+    fn pieces_reach_their_flows_however_the_input_is_split() {
         let pieces = [(0, 0, "one"), (1, 7, "other"), (9, 0, "ended"), (0, 3, "two"), (0, 10, "later"), (1, 12, "")];
         let wire = pieces.map(|(flow, offset, text)| piece(flow, offset, text.as_bytes())).concat();
         for length in 1..=wire.len() {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_piece_has_not_arrived() {
+    fn partial_piece_is_not_delivered_or_acknowledged() {
         let (mut sorter, flows) = new_sorter();
         assert_eq!(sorter.sort(&piece(0, 0, b"ab")[..=Piece::BYTES]), Ok(()));
         assert_eq!(flows.0[0].next_offset(), None);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_that_overlaps_or_is_too_long_is_a_violation() {
+    fn rejects_overlapping_or_oversized_pieces() {
         let too_long = Piece { flow: 9, offset: 0, bytes: LANE_RECORD_BYTES_MAX as u32 + 1 };
         for (case, wire) in [
             ("overlapping", [piece(0, 0, b"abc"), piece(0, 2, b"c")].concat()),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_beyond_the_window_is_a_violation_however_small_the_pieces_are() {
+    fn rejects_piece_beyond_the_window_even_with_small_pieces() {
         for weight in [TRUNK_PIECE_WEIGHT_BYTES, TRUNK_FLOW_WINDOW_BYTES / 32] {
             let (mut sorter, flows) = new_sorter();
             let (length, count) = (weight - TRUNK_PIECE_WEIGHT_BYTES, TRUNK_FLOW_WINDOW_BYTES / weight);

@@ -27,21 +27,21 @@ fn strike_each_call(first_call: usize, mishap_at: impl Fn(u64) -> Mishap) {
 }
 
 #[test]
-fn each_call_on_the_standby_fails_once() {
+fn survives_transient_standby_error_at_each_call() {
     for (number, kind) in SimData::ERRORS.into_iter().enumerate() {
         strike_each_call(1 + 6 * number, |call| Mishap::Failure { call, kind, lasts: false });
     }
 }
 
 #[test]
-fn the_standby_fails_from_each_call_on_until_it_is_mended() {
+fn survives_persistent_standby_error_from_each_call() {
     for (number, kind) in SimData::ERRORS.into_iter().enumerate() {
         strike_each_call(4 + 6 * number, |call| Mishap::Failure { call, kind, lasts: true });
     }
 }
 
 #[test]
-fn the_standby_loses_power_at_each_call_of_a_copy_with_every_kind_of_change() {
+fn survives_standby_power_loss_at_each_call_with_every_kind_of_change() {
     strike_each_call(1, |call| Mishap::PowerCut(Side::Standby, call));
 }
 

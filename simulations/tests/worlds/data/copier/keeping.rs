@@ -34,7 +34,7 @@ impl Pair {
 }
 
 #[test]
-fn a_copy_of_each_age_is_kept_and_gives_the_files_of_its_moment() {
+fn keeps_a_restorable_copy_for_each_age() {
     run(|| async {
         let mut pair = Pair::with_copy(&FILES).await;
         pair.ages = vec![seconds(20), seconds(90)];
@@ -54,7 +54,7 @@ fn a_copy_of_each_age_is_kept_and_gives_the_files_of_its_moment() {
 }
 
 #[test]
-fn an_earlier_copy_yields_its_room_to_the_newest() {
+fn earlier_copy_is_dropped_to_free_space_for_the_newest() {
     run(|| async {
         let mut pair = Pair::with_copy(&[BULK]).await;
         let first = pair.newest().await;
@@ -71,7 +71,7 @@ fn an_earlier_copy_yields_its_room_to_the_newest() {
 }
 
 #[test]
-fn losing_the_last_earlier_copy_for_lack_of_space_is_reported_until_there_is_one_again() {
+fn dropping_last_earlier_copy_for_disk_space_is_reported_until_one_is_kept() {
     run(|| async {
         let mut pair = Pair::with_copy(&[BULK]).await;
         pair.ages = vec![seconds(20)];
@@ -123,7 +123,7 @@ fn a_copy_from_before_routine_shrinking_is_kept_without_a_hold_until_it_expires(
 }
 
 #[test]
-fn too_many_held_copies_stop_no_copy_and_the_dropped_one_is_reported() {
+fn held_copy_limit_does_not_block_copies_and_dropped_copy_is_reported() {
     run(|| async {
         let mut pair = Pair::with_copy(&FILES).await;
         let mut before_deletions = Vec::new();
@@ -145,7 +145,7 @@ fn too_many_held_copies_stop_no_copy_and_the_dropped_one_is_reported() {
 }
 
 #[test]
-fn copies_wait_for_a_held_one_until_there_is_room_or_it_is_released() {
+fn held_copy_blocks_new_copies_until_space_is_freed_or_it_is_released() {
     for is_released in [false, true] {
         run(move || async move {
             let mut pair = Pair::with_copy(&[BULK]).await;
@@ -170,7 +170,7 @@ fn copies_wait_for_a_held_one_until_there_is_room_or_it_is_released() {
 }
 
 #[test]
-fn a_rename_needs_no_room() {
+fn rename_needs_no_extra_disk_space() {
     run(|| async {
         let large = Edit::Write { path: "folder/large", offset: 0, length: 2_000_000 };
         let mut pair = Pair::with_copy(&[Edit::Directory("folder"), large]).await;
@@ -183,7 +183,7 @@ fn a_rename_needs_no_room() {
 }
 
 #[test]
-fn earlier_copies_outlast_a_move_and_the_writes_of_the_new_owner() {
+fn earlier_copies_survive_move_and_writes_by_new_owner() {
     run(|| async {
         let mut pair = Pair::with_copy(&FILES).await;
         let first = pair.newest().await;
@@ -200,7 +200,7 @@ fn earlier_copies_outlast_a_move_and_the_writes_of_the_new_owner() {
 }
 
 #[test]
-fn an_owner_that_was_set_back_is_refused_until_it_is_accepted_and_then_the_copy_is_held() {
+fn rolled_back_owner_is_rejected_until_accepted_and_newer_copy_is_then_held() {
     run(|| async {
         let mut pair = Pair::with_copy(&FILES).await;
         pair.data.take_snapshot(host(0));

@@ -64,7 +64,7 @@ impl Pair {
 }
 
 #[test]
-fn a_restore_gives_the_moment_and_its_undo_the_files_that_it_has_replaced() {
+fn restore_yields_the_restore_point_and_undo_yields_the_replaced_files() {
     run(|| async {
         let (mut pair, taken, moment) = pair_with_earlier_copy().await;
         pair.data.allow_restore(host(0), moment.clone());
@@ -122,12 +122,12 @@ fn strike_each_call(strike: Strike, first_call: usize) {
 }
 
 #[test]
-fn after_a_power_cut_at_any_call_the_files_are_those_from_before_or_the_moment() {
+fn restore_is_atomic_under_power_loss_at_any_call() {
     strike_each_call(Strike::PowerCut, 1);
 }
 
 #[test]
-fn after_a_failure_of_any_call_the_files_are_those_from_before_or_the_moment() {
+fn restore_is_atomic_under_failure_of_any_call() {
     for (number, kind) in SimData::ERRORS.into_iter().enumerate() {
         // A restore stops at its first error, so it hardly matters whether the failure lasts.
         strike_each_call(Strike::Failure { kind, lasts: number == 0 }, 1 + 8 * number);
@@ -135,7 +135,7 @@ fn after_a_failure_of_any_call_the_files_are_those_from_before_or_the_moment() {
 }
 
 #[test]
-fn too_many_held_copies_stop_no_restore() {
+fn held_copy_limit_does_not_block_restores() {
     run(|| async {
         let (mut pair, taken, _) = pair_with_earlier_copy().await;
         let first_replaced = pair.restore(Side::Standby, taken).await.unwrap();

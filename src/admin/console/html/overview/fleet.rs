@@ -340,7 +340,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn hosts_are_grouped_by_zone_or_else_by_the_site_of_setup() {
+    fn hosts_are_grouped_by_zone_falling_back_to_site() {
         for (zones, powers, expected) in [
             (["", "", ""], ["", "", ""], "-: 3"),
             (["", "", ""], ["n0", "n1", "n2"], "-: 3"),
@@ -360,7 +360,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_large_fleet_has_only_its_troubled_hosts_in_full() {
+    fn large_fleet_shows_details_only_for_hosts_with_problems() {
         for (count, silent, expected) in [(8, 0, 8), (200, 0, 1), (200, 3, 4), (200, 100, FULL_MAX)] {
             let mut overview = hosts(count);
             for card in &mut overview.cards[..silent] {

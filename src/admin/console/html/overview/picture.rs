@@ -166,7 +166,7 @@ mod tests {
     use crate::model::links::Endpoint;
 
     #[test]
-    fn a_crowded_host_shows_its_troubles_first_and_counts_the_rest() {
+    fn crowded_host_shows_problems_first_and_counts_the_rest() {
         let overview = hosts(200);
         let running = |number: usize| {
             workload(&json!({ "name": format!("a{number}"), "state": "running", "copies": [replica("n7", 900, None)] }))

@@ -51,7 +51,7 @@ fn page(changes: &Value, query: &Query) -> String {
 }
 
 #[test]
-fn the_list_and_one_workload_are_different_pages() {
+fn workload_list_and_detail_are_separate_pages() {
     for (path, expected) in
         [("/workloads", "/workloads"), ("/workloads/", "/workloads"), ("/workloads/shop", "/workloads/NAME")]
     {
@@ -60,7 +60,7 @@ fn the_list_and_one_workload_are_different_pages() {
 }
 
 #[test]
-fn only_the_buttons_that_fit_are_offered() {
+fn offers_only_applicable_buttons() {
     for (changes, expected) in [
         (json!({}), "Restart, Stop, Move, Availability, Disable failover"),
         (json!({ "state": "stopped" }), "Start, Availability, Disable failover"),
@@ -87,7 +87,7 @@ fn only_the_buttons_that_fit_are_offered() {
 }
 
 #[test]
-fn the_page_has_what_the_status_calls_for() {
+fn page_content_depends_on_workload_status() {
     let verdict =
         json!({ "hosts": [{ "name": "a", "outcome": "taken-over", "successors": ["b"], "after_seconds": 8 }] });
     for (changes, expected) in [
@@ -109,7 +109,7 @@ fn the_page_has_what_the_status_calls_for() {
 }
 
 #[test]
-fn only_what_was_set_aside_can_be_deleted() {
+fn only_replaced_data_and_kept_copies_can_be_deleted() {
     let replaced = json!({ "owner": "a", "replaced": [{ "node": "b", "since": 0 }] });
     for (changes, can_discard, can_release) in [
         (json!({ "has_data": true, "data": { "owner": "a" } }), false, false),
@@ -123,14 +123,14 @@ fn only_what_was_set_aside_can_be_deleted() {
 }
 
 #[test]
-fn only_another_proven_revision_can_be_rolled_back_to() {
+fn offers_rollback_only_to_other_proven_revisions() {
     let page = page(&json!({}), &Query::default());
     assert_eq!(page.matches("Roll back to this").count(), 1, "{page}");
     assert!(page.contains("/do/workload/rollback?of=shop&amp;revision=1"), "{page}");
 }
 
 #[test]
-fn a_part_that_fails_leaves_the_rest() {
+fn failed_section_does_not_break_rest_of_page() {
     let failure = Failure::unreachable("no answer");
     let page = detail::render(&shop(&json!({})), None, Err(&failure), Err(&failure), &Query::default()).into_string();
     assert_eq!(page.matches("Unknown: no answer").count(), 2, "{page}");
@@ -138,7 +138,7 @@ fn a_part_that_fails_leaves_the_rest() {
 }
 
 #[test]
-fn hostile_text_stays_text() {
+fn escapes_untrusted_text() {
     const TEXT: &str = "\"><i>";
     let mut hostile = replica(TEXT);
     hostile["obstacle"] = json!(TEXT);
@@ -155,7 +155,7 @@ fn hostile_text_stays_text() {
 }
 
 #[test]
-fn a_rollback_is_marked_with_the_revision_that_returns() {
+fn rollback_is_marked_with_restored_revision() {
     for (is_manual, expected) in [(false, vec![(WallTime(10), 3), (WallTime(20), 1)]), (true, vec![(WallTime(20), 1)])]
     {
         let mut rolled_back = rollout("rolled-back");

@@ -54,7 +54,7 @@ fn view(voters: &str, is_backup: bool) -> ClusterView {
 }
 
 #[test]
-fn only_the_named_hosts_are_given_up_and_the_rest_decides_the_way() {
+fn only_named_hosts_are_declared_lost_and_survivors_determine_strategy() {
     for (voters, is_backup, hosts, named, expected) in [
         ("a b c", false, "a c x:", "b=x", "majority without b"),
         ("a b c", false, "a c x:b", "b=x", "majority without "),
@@ -88,7 +88,7 @@ fn only_the_named_hosts_are_given_up_and_the_rest_decides_the_way() {
 }
 
 #[test]
-fn a_new_host_that_would_clash_with_another_node_is_refused() {
+fn rejects_new_host_that_conflicts_with_another_node() {
     let machine = "RELAY_EXISTS: Change domain.host";
     let taken = "ADDRESS_TAKEN: --off c=root@c";
     // Node a has no `domain.host`, and its address is a:9443. Each new host has a name and a configuration.

@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_roots_of_a_manifest_are_found_unless_one_is_inside_another() {
+    fn finds_all_manifest_roots_and_rejects_nested_ones() {
         let directory = tempfile::tempdir().unwrap();
         let top = directory.path().canonicalize().unwrap();
         for path in [manifest::DIRECTORY, "a", "b"] {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_leads_only_to_what_is_below_the_top() {
+    fn manifest_paths_cannot_escape_the_top_directory() {
         let directory = tempfile::tempdir().unwrap();
         let outside = directory.path().canonicalize().unwrap();
         let top = outside.join("files");

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_needs_the_directory_that_has_the_clusters_repository() {
+    fn workload_backup_requires_directory_with_the_cluster_repository() {
         let directory = tempfile::tempdir().unwrap();
         let top = directory.path().canonicalize().unwrap();
         let node = top.join("node");

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manifest_of_the_first_format_is_read_and_a_later_one_is_refused() {
+    fn reads_manifest_format_1_and_rejects_newer_formats() {
         let stored = r#"{"format":1,"roots":[{"kind":"volume","name":"db","at":"/volumes/db"}],
             "images":[{"reference":"shop/web","digest":"sha256:../..","upstream":null,"platform":"linux/amd64","size":7}],
             "stored_bytes":9}"#;

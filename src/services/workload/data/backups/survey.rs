@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_survey_counts_files_and_finds_links_out_of_the_data() {
+    fn survey_counts_files_and_finds_symlinks_that_leave_the_data() {
         let directory = tempfile::tempdir().unwrap();
         let top = directory.path();
         fs::write(top.join("file"), [1; 8_192]).unwrap();

@@ -31,7 +31,7 @@ fn about(oldest: &str, newest: &str) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn an_engine_that_was_upgraded_and_refuses_the_version_is_asked_again() {
+async fn renegotiates_api_version_after_engine_upgrade() {
     let is_upgraded = Arc::new(Mutex::new(false));
     let seen = Arc::clone(&is_upgraded);
     let (_directory, client) = scripted(move |request| match (request, *lock(&seen)) {
@@ -49,7 +49,7 @@ async fn an_engine_that_was_upgraded_and_refuses_the_version_is_asked_again() {
 }
 
 #[test]
-fn the_version_is_the_newest_known_one_that_the_engine_takes() {
+fn chooses_newest_known_api_version_the_engine_supports() {
     let chosen = |oldest, newest| {
         ApiVersion::choose(&serde_json::from_str(&about(oldest, newest).1).unwrap()).map(|version| version.to_string())
     };
@@ -59,7 +59,7 @@ fn the_version_is_the_newest_known_one_that_the_engine_takes() {
 }
 
 #[tokio::test]
-async fn an_engine_that_is_missing_dead_or_hung_is_explained_and_only_delays() {
+async fn missing_dead_or_hung_engine_gives_a_clear_transient_error() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("engine.sock");
     let client = Client::new(socket.clone());
@@ -79,7 +79,7 @@ async fn an_engine_that_is_missing_dead_or_hung_is_explained_and_only_delays() {
 }
 
 #[tokio::test]
-async fn another_program_on_the_socket_is_named_as_such() {
+async fn reports_when_socket_is_not_a_container_engine() {
     let (_directory, client) = scripted(|_| (404, "no such page".to_owned()));
     let error = client.get("/containers/json").await.unwrap_err();
     assert!(error.is_transient() && error.message.contains("does not appear to be a Docker"), "{error:?}");
@@ -106,7 +106,7 @@ async fn an_engine_whose_containers_cannot_be_fenced_is_not_used() {
 }
 
 #[test]
-fn the_cause_of_a_failed_start_comes_without_the_words_of_the_runtime() {
+fn start_failure_omits_runtime_boilerplate() {
     let said = "failed to create task for container: failed to create shim task: OCI runtime create failed: runc \
                 create failed: unable to start container process: exec: \"/app\": permission denied";
     let message = refusal(StatusCode::BAD_REQUEST, said).message;
@@ -114,7 +114,7 @@ fn the_cause_of_a_failed_start_comes_without_the_words_of_the_runtime() {
 }
 
 #[tokio::test]
-async fn refusals_are_told_from_an_engine_whose_runtime_is_away() {
+async fn distinguishes_rejections_from_an_unavailable_runtime() {
     let (_directory, client) = scripted(|request| match request.trim_start_matches("GET /v1.41") {
         "GET /version" => about("1.12", "1.41"),
         "/gone" => (404, json!({ "message": "No such container: a" }).to_string()),

@@ -84,7 +84,7 @@ mod tests {
     const UNSET: &str = r#"time="2026-01-05T17:59:15Z" level=warning msg="The \"NOPE\" variable is not set. Defaulting to a blank string.""#;
 
     #[test]
-    fn an_error_keeps_its_names_and_loses_its_values() {
+    fn error_keeps_names_and_redacts_values() {
         for (said, expected) in [
             (
                 "invalid interpolation format for services.a.environment.P.\nYou may need to escape any $\nhush${",
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn each_warning_is_given_once() {
+    fn deduplicates_warnings() {
         let expected = "The \"NOPE\" variable is not set. Defaulting to a blank string";
         assert_eq!(warnings(&format!("{UNSET}\n Network a Creating\n{UNSET}\n")), [expected]);
         assert_eq!(unset_variable(expected), Some("NOPE"));

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_ran_at_the_adoption_stays_on_and_a_tool_of_the_same_profile_stays_off() {
+    fn adoption_enables_running_services_but_not_others_in_their_profile() {
         let whole = json!({ "services": {
             "web": { "depends_on": { "debug": { "required": false } } },
             "backup": { "profiles": ["tools"] },

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_names_the_containers_of_the_other_services() {
+    fn partial_project_refers_to_other_services_by_container() {
         let web = json!({
             "network_mode": "service:vpn", "ipc": "service:app", "links": ["db:sql", "db", "app"],
             "depends_on": { "db": {} }, "deploy": { "replicas": 3 },

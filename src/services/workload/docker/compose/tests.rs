@@ -47,7 +47,7 @@ fn read(changes: &[(&str, Value)]) -> (Description, Project) {
 
 // A file-based secret is not a mount, because the definition contains its value.
 #[test]
-fn a_project_carries_its_secrets_and_configs() {
+fn project_includes_its_secrets_and_configs() {
     let (found, project) = read(&[]);
     assert_eq!(privileges(found.definition.as_ref().unwrap()), Ok(Vec::new()));
     let with_port = |port| service_with_port(found.definition.as_ref().unwrap(), port);
@@ -66,7 +66,7 @@ fn a_project_carries_its_secrets_and_configs() {
 
 // AV-15
 #[test]
-fn start_first_is_kept_and_outdates_no_container() {
+fn start_first_is_kept_and_does_not_force_container_recreation() {
     let key = [("/services/cache/deploy", json!({ "update_config": { "order": "start-first" } }))];
     let (found, _) = read(&key);
     assert_eq!(found.warnings, read(&[]).0.warnings);
@@ -88,7 +88,7 @@ fn start_first_is_kept_and_outdates_no_container() {
 
 // Each obstacle has a stable code, and names the line to change.
 #[test]
-fn an_obstacle_of_a_service_names_its_line() {
+fn unsupported_service_setting_is_reported_with_its_line() {
     let image = json!([{ "type": "tmpfs", "target": "/a" }, { "type": "image", "source": "a", "target": "/data" }]);
     let recursive = json!([{ "type": "bind", "source": "/a", "target": "/a", "bind": { "recursive": "disabled" } }]);
     for (key, value, code, words) in [
@@ -116,7 +116,7 @@ fn an_obstacle_of_a_service_names_its_line() {
 }
 
 #[test]
-fn the_project_of_an_epoch_is_fenced_and_has_no_fixed_names() {
+fn replica_project_is_fenced_and_has_no_fixed_names() {
     let fixed = [("/networks/default/ipam", json!({ "config": [{ "subnet": "10.5.0.0/24" }] }))];
     let (project, mut replica) = (read(&[]).1, Replica::new(ContainerKind::Compose, &["cache", "migrate", "web"]));
     let model = replica::model(&project, &replica.setup()).unwrap();
@@ -164,7 +164,7 @@ fn secret(service: Option<&str>, place: SecretPlace, value: &str) -> ReplicaSecr
 }
 
 #[test]
-fn a_secret_that_names_its_service_reaches_no_other() {
+fn service_scoped_secret_is_not_exposed_to_other_services() {
     let project = read(&[]).1;
     let mut replica = Replica::new(ContainerKind::Compose, &["cache", "migrate", "web"]);
     replica.plan.secrets = vec![
@@ -186,7 +186,7 @@ fn a_secret_that_names_its_service_reaches_no_other() {
 }
 
 #[test]
-fn a_secret_that_names_its_service_changes_the_digest_of_no_other() {
+fn service_scoped_secret_does_not_change_other_services_digests() {
     let names = ["cache", "migrate", "web"];
     let mut plan = Replica::new(ContainerKind::Compose, &names).plan;
     plan.definition = Contents::Project(read(&[]).1).encode();
@@ -217,7 +217,7 @@ fn a_network_keeps_its_name_in_an_update_from_another_directory() {
 }
 
 #[test]
-fn a_closed_gate_is_not_made_again() {
+fn closed_gate_is_not_recreated() {
     let (directory, mut project) = (TempDir::new().unwrap(), read(&[]).1);
     project.files.truncate(1);
     let path = directory.path().join("gate");
@@ -234,7 +234,7 @@ fn a_closed_gate_is_not_made_again() {
 }
 
 #[test]
-fn a_difference_is_named_by_its_key() {
+fn drift_is_reported_by_key() {
     let keys = |changes: &[(&str, Value)]| {
         let mut all = recorded();
         for (key, value) in changes {
@@ -289,7 +289,7 @@ fn a_service_starts_once_and_after_its_dependencies() {
 }
 
 #[tokio::test]
-async fn a_missing_tool_is_an_obstacle() {
+async fn reports_missing_compose_tool() {
     let directory = TempDir::new().unwrap();
     let tool = Tool::new(Some(directory.path().join("docker-compose")));
     let (found, _) = tool.read_project(&[directory.path().join("compose.yaml")], &Origin::default()).await;
@@ -344,7 +344,7 @@ const KEYS: [(&str, &str, &str); 19] = [
 ];
 
 #[test]
-fn each_key_of_the_specification_is_followed_or_named() {
+fn every_compose_spec_key_is_supported_or_reported() {
     let usual = read(&[]).0.warnings;
     for (section, expected, keys) in KEYS {
         for key in keys.split_whitespace() {
@@ -402,7 +402,7 @@ fn the_stop_timeout_covers_the_longest_chain_of_dependencies() {
 }
 
 #[test]
-fn a_service_that_has_ended_well_is_adopted_as_a_one_off() {
+fn successfully_exited_service_is_adopted_as_a_one_off() {
     for (service, restart, status, expected) in [
         ("job", json!("no"), 0, (true, 0)),
         ("job", json!("on-failure:2"), 0, (true, 0)),
@@ -429,7 +429,7 @@ fn a_service_that_has_ended_well_is_adopted_as_a_one_off() {
 }
 
 #[test]
-fn the_proxies_of_the_docker_command_are_kept_and_replace_no_variable() {
+fn docker_cli_proxy_settings_are_kept_and_override_no_variables() {
     let mut model = json!({ "services": { "web": { "environment": { "HTTP_PROXY": "own" } } } });
     let mut adopted = model.clone();
     shell::add_proxies(&mut model, &json!({ "httpProxy": "http://proxy", "noProxy": "" }));
@@ -440,13 +440,13 @@ fn the_proxies_of_the_docker_command_are_kept_and_replace_no_variable() {
 }
 
 #[test]
-fn a_relative_path_is_named_from_the_projects_directory() {
+fn paths_are_made_relative_to_the_project_directory() {
     let found = ["/srv/shop", "/srv/shop/a/b", "/srv/shopping", "/a"].map(|path| shell::relative("/srv/shop", path));
     assert_eq!(found, [".", "./a/b", "../shopping", "../../a"]);
 }
 
 #[test]
-fn an_optional_dependency_on_a_service_that_is_off_is_left_out() {
+fn drops_optional_dependency_on_a_disabled_service() {
     let need = json!({ "condition": "service_completed_successfully", "required": false });
     assert_eq!(read(&[("/services/web/depends_on/import", need)]).1, read(&[]).1);
 }

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_busy_unless_the_workload_itself_has_it() {
+    fn port_is_busy_unless_the_workload_itself_holds_it() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let held_by = |workload: &str| {

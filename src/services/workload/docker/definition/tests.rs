@@ -98,7 +98,7 @@ fn described(path: &str, value: Value) -> Description {
 }
 
 #[test]
-fn a_clone_has_what_the_operator_set_and_is_the_same_from_every_engine() {
+fn clone_keeps_operator_settings_and_is_identical_across_engines() {
     let [old, new] = [OLD, NEW].map(|recording| recorded(recording, &[]).cloned());
     let expected = json!({
         "config": { "Labels": { "team": "shop" } },
@@ -137,7 +137,7 @@ fn settings_that_look_like_defaults_are_kept() {
 }
 
 #[test]
-fn podmans_own_defaults_are_not_kept() {
+fn drops_podman_defaults() {
     let podmans = [
         ("/container/Config/Env", json!(["TERM=xterm", "container=podman", "COLOR=blue", "HOSTNAME=ba96e0d072ad"])),
         ("/container/Config/StopSignal", json!("15")),
@@ -152,7 +152,7 @@ fn podmans_own_defaults_are_not_kept() {
 
 // Each obstacle has a stable code, and names the flag to change.
 #[test]
-fn what_no_clone_could_have_is_an_obstacle() {
+fn rejects_settings_that_cannot_be_cloned() {
     for (path, value, code, words) in [
         ("/Mounts", json!([{ "Type": "image", "Destination": "/a" }]), "HAS_MOUNTS", "of type image at /a"),
         ("/HostConfig/AutoRemove", json!(true), "AUTO_REMOVE", "without --rm"),
@@ -179,7 +179,7 @@ fn what_no_clone_could_have_is_an_obstacle() {
 // Published ports are a warning.
 // AV-4, with `every_obstacle_has_a_code` and `a_running_project_is_compared_with_its_files`.
 #[test]
-fn what_a_clone_will_lack_is_a_warning() {
+fn warns_about_what_a_clone_will_not_have() {
     let changed = ["/app", "/app-2", "/app/a", "/run", "/run/a.pid", "/sbin", "/sbin/docker-init", "/scratch"];
     let changes: Value = changed.iter().map(|path| json!({ "Path": path, "Kind": 1 })).collect();
     let found = of_container(&recorded(OLD, &[("/container/Config/StopTimeout", json!(90))]), Some(&changes));
@@ -202,7 +202,7 @@ fn what_a_clone_will_lack_is_a_warning() {
 
 // AV-52: a request includes the epoch and the fence, and the workload's settings override the definition's.
 #[test]
-fn av52_a_request_has_its_epoch_and_its_fence() {
+fn av52_create_request_includes_epoch_and_fencing() {
     let (cloned, mut replica) = (recorded(NEW, &[]).cloned(), Replica::new(ContainerKind::Container, &[""]));
     let program = &mut replica.plan.program;
     program.command = vec!["serve".to_owned()];
@@ -235,7 +235,7 @@ fn av52_a_request_has_its_epoch_and_its_fence() {
 
 // AV-17: ports are published only on the original's host.
 #[test]
-fn only_a_clone_in_the_originals_place_publishes_ports() {
+fn only_a_clone_that_replaces_the_original_publishes_ports() {
     let cloned = recorded(NEW, &[]).cloned();
     for (kind, has_original, expected) in [
         (ContainerKind::Container, true, true),
@@ -275,7 +275,7 @@ fn a_created_container_is_compared_with_its_request() {
 }
 
 #[test]
-fn a_definition_from_another_host_is_judged_again() {
+fn revalidates_definition_from_another_host() {
     let judged = |contents: Value| privileges(&serde_json::from_value::<Contents>(contents).unwrap().encode().unwrap());
     let host = |host: Value| json!({ "container": { "host": host } });
     let service = |service: Value| json!({ "project": { "services": { "web": service } } });
@@ -343,7 +343,7 @@ fn a_clone_gets_its_mounts_from_the_record_and_none_from_its_definition() {
 }
 
 #[test]
-fn a_device_or_a_shared_pid_namespace_is_listed_and_has_to_be_recorded() {
+fn device_or_shared_pid_namespace_is_reported_and_must_be_recorded() {
     for (key, value, used, words) in [
         ("Devices", json!([{ "PathOnHost": "/dev/fuse" }]), HostUse::Devices, "uses the devices /dev/fuse"),
         ("DeviceRequests", json!([{ "Count": -1 }]), HostUse::Devices, "uses host devices"),
@@ -361,7 +361,7 @@ fn a_device_or_a_shared_pid_namespace_is_listed_and_has_to_be_recorded() {
 }
 
 #[test]
-fn only_the_port_that_clashes_with_the_ingress_is_left_out() {
+fn omits_only_the_port_that_conflicts_with_the_ingress() {
     let ports = serde_json::json!([
         { "published": "25" },
         { "published": "80" },

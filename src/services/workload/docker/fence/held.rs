@@ -364,7 +364,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stop_signals_are_read_as_engines_write_them() {
+    fn parses_stop_signals_in_engine_formats() {
         let known = [("SIGTERM", 15), ("quit", 3), ("9", 9), ("SIGRTMIN+3", 37), ("RTMIN", 34), ("SIGRTMAX-1", 63)];
         for (text, number) in known {
             assert_eq!(signal_number(text), Some(number), "{text}");
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_has_the_outermost_cgroup_with_its_id() {
+    fn finds_outermost_cgroup_containing_the_container_id() {
         let group = |groups: &str| own_group(Path::new("/groups"), groups, "abc").map(|it| it.display().to_string());
         assert_eq!(group("0::/docker/abc\n").unwrap(), "/groups/docker/abc");
         let nested = "4:memory:/\n0::/system.slice/docker-abc.scope/init.scope\n";

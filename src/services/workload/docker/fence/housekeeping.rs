@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_named_as_systemd_reads_them() {
+    fn limits_map_to_systemd_properties() {
         let limits = Limits { memory_bytes: Some(64 << 20), cpu_percent: Some(150), tasks: Some(9) };
         assert_eq!(properties(limits), ["MemoryMax=67108864", "MemorySwapMax=0", "CPUQuota=150%", "TasksMax=9"]);
         assert_eq!(properties(Limits { tasks: Some(1), ..Limits::default() }), ["TasksMax=1"]);

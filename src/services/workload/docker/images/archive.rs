@@ -212,7 +212,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_zstd_layer_stays_as_it_is() {
+    fn zstd_layer_is_left_unchanged() {
         let packed = [ZSTD_MAGIC, b"frame"].concat();
         let archive = Archive::read(&saved(&config(&[b"layer"]), &[&packed])[..], None).unwrap().unwrap();
         assert_eq!(archive.manifest.layers, [Blob { is_zstd: true, ..blob(&packed) }]);
@@ -221,7 +221,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_archive_that_lacks_a_layer_or_is_cut_off_has_no_image() {
+    fn truncated_archive_or_missing_layer_yields_no_image() {
         assert!(Archive::read(&saved(&config(&[b"first", b"second"]), &[b"first"])[..], None).unwrap().is_none());
         assert!(Archive::survey(&saved(&config(&[b"first", b"second"]), &[b"first"])[..]).unwrap().is_none());
         let whole = saved(&config(&[b"layer"]), &[b"layer"]);

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn errors_name_the_place_and_quote_no_password() {
+    async fn errors_give_the_location_without_leaking_passwords() {
         for (config, expected) in [
             ("{\"auths\":\n hunter2}", "has invalid JSON on line 2"),
             (r#"{"auths":{"a.invalid":{"auth":"hunter2"}}}"#, "is not Base64-encoded USER:PASSWORD"),

@@ -135,7 +135,7 @@ mod tests {
     };
 
     #[test]
-    fn each_store_gets_the_blobs_that_it_cannot_do_without() {
+    fn each_image_store_gets_only_the_blobs_it_requires() {
         let [config, base, empty, top] = ["{}", "base", "empty", "top"].map(|content| blob(content.as_bytes()));
         let manifest = Manifest { config, layers: vec![base, empty, top, empty] };
         let stored = BTreeSet::from([empty.digest]);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_archive_holds_the_image() {
+    fn complete_archive_contains_the_image() {
         let layer = vec![7; BLOCK_BYTES];
         let config = config(&[&layer]);
         let manifest = Manifest { config: blob(&config), layers: vec![blob(&layer)] };

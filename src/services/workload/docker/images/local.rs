@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_build_is_told_the_platform_of_the_hosts() {
+    fn build_receives_the_hosts_platform() {
         let build = |script: &str| {
             let mut command = Command::new("sh");
             command.args(["-c", script]);

@@ -168,7 +168,7 @@ pub(super) mod tests {
 
     /// Clusters store the digest of these bytes, so no release may change them.
     #[test]
-    fn the_bytes_of_a_manifest_never_change() {
+    fn manifest_encoding_is_stable() {
         let (config, layer) = (blob(b"{}"), blob(b"layer"));
         let manifest = Manifest { config, layers: vec![layer] };
         let expected = format!(
@@ -184,14 +184,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_zstd_layer_makes_an_oci_manifest() {
+    fn zstd_layer_produces_an_oci_manifest() {
         let manifest = Manifest { config: blob(b"{}"), layers: vec![blob(b"a"), Blob { is_zstd: true, ..blob(b"b") }] };
         assert!(!String::from_utf8(manifest.encode()).unwrap().contains("docker"));
         assert_eq!(Manifest::decode(&manifest.encode()), Some(manifest));
     }
 
     #[test]
-    fn a_manifest_that_names_addresses_is_refused() {
+    fn rejects_manifest_with_layer_urls() {
         let text = String::from_utf8(Manifest { config: blob(b"{}"), layers: vec![blob(b"layer")] }.encode()).unwrap();
         let foreign = text.replace("\"size\":5", "\"size\":5,\"urls\":[\"http://layers.invalid/\"]");
         assert_eq!(Manifest::decode(foreign.as_bytes()), None);

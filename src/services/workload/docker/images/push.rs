@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_host_takes_only_parts_of_a_bounded_size() {
+    async fn rejects_oversized_empty_or_corrupt_chunks() {
         let part = |length: usize| Frame::Input(deflate(&vec![7; length]).unwrap().into());
         for (frame, passed, end) in [
             (part(CHUNK_BYTES), CHUNK_BYTES, "eof"),

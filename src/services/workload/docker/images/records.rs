@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_image_goes_when_no_workload_names_it_any_more_or_none_has_for_an_hour() {
+    async fn image_expires_when_released_or_unclaimed_for_an_hour() {
         let directory = tempfile::tempdir().unwrap();
         let (file, start) = (directory.path().join("images/tags.json"), SystemTime::now());
         let mut records = Records::open(file.clone());

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_docker_reads_them() {
+    fn parses_references_like_docker() {
         let digest = Digest::of(b"");
         let (tag_and_digest, by_digest) = (format!("nginx:1.27@{digest}"), format!("nginx@{digest}"));
         for (text, repository, shown) in [
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_names_and_ids_are_no_references() {
+    fn rejects_malformed_names_and_image_ids() {
         let id = Digest::of(b"").to_string();
         let malformed =
             ["", "Web", "web:", "web:-1", "a//b", "../containers/x", "a/../b", "web?all=1", "a b", "web@sha256:12"];

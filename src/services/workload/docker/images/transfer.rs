@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_is_asked_for_is_sent() {
+    async fn sends_only_requested_blobs() {
         let (mut receiver, sending) = honest().await;
         let (bytes, end) = fetch(&mut receiver, blob(LAYER)).await;
         assert!(end.is_ok() && bytes == LAYER, "{end:?}");
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_receiver_gets_no_other_blob_and_no_blob_without_end() {
+    async fn receiver_cannot_fetch_unrelated_blobs_or_refetch_indefinitely() {
         let (mut receiver, _sending) = honest().await;
         let (bytes, end) = fetch(&mut receiver, blob(b"private")).await;
         assert!(bytes.is_empty() && end.unwrap_err().to_string().contains("not part of the image"));
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_sender_that_lies_or_stalls_never_completes_a_blob() {
+    async fn blob_from_malicious_or_stalled_sender_never_completes() {
         let pinned = answer(CONTENT, &manifest().encode());
         let other = Manifest { config: blob(b"{}"), ..manifest() };
         for (answers, expected) in [

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_volume_is_remembered_through_a_restart() {
+    async fn volume_claim_survives_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("volumes.json");
         let mut listed = VolumeClaims::default();

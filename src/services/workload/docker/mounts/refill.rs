@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_untouched_copy_is_overwritten_unasked_and_no_link_is_followed() {
+    fn overwrites_only_unmodified_copy_without_force_and_never_follows_symlinks() {
         let directory = TempDir::new().unwrap();
         let lasting = Lasting { all: directory.path().join("mounts"), workload: "shop".parse().unwrap() };
         let local = directory.path().join("conf");

@@ -29,7 +29,7 @@ fn send(lasting: &Lasting, from: &Path) {
 }
 
 #[test]
-fn a_lasting_directory_is_filled_once_and_nothing_leaves_it() {
+fn persistent_directory_is_filled_once_and_paths_cannot_escape_it() {
     let temporary = TempDir::new().unwrap();
     let (from, all) = (temporary.path().join("local"), temporary.path().join("mounts"));
     let lasting = Lasting { all, workload: "shop".parse().unwrap() };
@@ -62,7 +62,7 @@ fn a_lasting_directory_is_filled_once_and_nothing_leaves_it() {
 }
 
 #[test]
-fn the_files_of_a_config_come_only_into_an_open_gate() {
+fn config_files_are_written_only_into_an_open_gate() {
     let temporary = TempDir::new().unwrap();
     let (from, directory) = (temporary.path().join("local"), temporary.path().join("gate"));
     let packed = archive::for_definition(local(&from)).unwrap();

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_source_is_unmounted_below_a_point_that_only_fstab_has() {
+    fn detects_source_below_an_fstab_entry_that_is_not_mounted() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path().canonicalize().unwrap();
         fs::create_dir_all(root.join("my disk/films")).unwrap();

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_writes_if_any_of_its_mounts_of_the_data_is_writable() {
+    fn container_is_a_writer_if_any_of_its_data_mounts_is_writable() {
         let volume = |name: &str, is_writable: bool| json!({ "Name": name, "RW": is_writable });
         let bind = |source: &str, is_writable: bool| json!({ "Source": source, "RW": is_writable });
         for (mounts, expected) in [

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_appended_once_and_a_name_with_another_address_is_reported() {
+    fn appends_name_once_and_reports_conflicting_address() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("hosts");
         let names = ["cache", "db"];

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn pins_take_the_place_of_earlier_ones_and_leave_the_other_names_alone() {
+    fn pins_replace_earlier_pins_and_keep_other_entries() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("hosts");
         let own = "127.0.0.1 localhost\n127.77.0.9 db\n";

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_reports_the_file_that_is_at_its_path_now() {
+    fn listener_reports_the_file_currently_at_its_path() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("app 1.sock");
         let files = || {

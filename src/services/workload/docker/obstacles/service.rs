@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_go_writes_them() {
+    fn parses_go_durations() {
         let read =
             ["1h2m3.5s", "1m30s", "500ms", "20µs", "0s", "", "5", "3d"].map(|it| Some(duration(it)?.as_micros()));
         assert_eq!(read, [Some(3_723_500_000), Some(90_000_000), Some(500_000), Some(20), Some(0), None, None, None]);

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_has_the_labels_of_its_project_and_no_name_of_its_template() {
+    fn copy_gets_project_labels_and_drops_template_names() {
         let template = inspected(&Value::Null);
         let joined = endpoints(&template);
         let back = json!({ "Aliases": ["web"], "IPAMConfig": { "IPv4Address": "10.5.0.9" } });
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_bounded_unless_the_engine_or_the_project_has_settings_for_it() {
+    fn limits_log_size_unless_engine_or_project_configures_logging() {
         let plain = json!({ "Type": "json-file", "Config": {} });
         for (log, logging, is_bounded) in [
             (plain.clone(), Value::Null, true),
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_created_after_those_whose_containers_it_names() {
+    fn service_is_created_after_the_services_it_references() {
         let model = json!({ "services": {
             "vpn": {}, "web": { "network_mode": "service:vpn" }, "cron": { "links": ["web:site"] },
         } });

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_stop_signal_and_a_kill_stop_a_container_by_hand() {
+    fn only_the_stop_signal_or_sigkill_counts_as_a_manual_stop() {
         for (action, signal, stop_signal, expected) in [
             ("stop", "", None, true),
             ("kill", "15", None, true),

@@ -107,7 +107,7 @@ mod tests {
     use crate::workload::docker::definition::tests::Replica;
 
     #[test]
-    fn an_exported_project_has_its_own_policies_names_and_volumes() {
+    fn export_restores_restart_policies_container_names_and_volumes() {
         let web = json!({ "labels": { RESTART: "unless-stopped", "team": "shop" } });
         let origin = json!({ "container_names": { "web": "shop-web" } });
         let project = serde_json::from_value(json!({ "origin": origin, "services": { "web": web } })).unwrap();

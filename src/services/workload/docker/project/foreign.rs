@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_workload_leaves_each_service_one_container_that_can_start() {
+    fn removing_a_workload_leaves_one_startable_container_per_service() {
         let all = ["shop db blocked newer", "shop db blocked", "shop web blocked", "shop web"].map(listed);
         let ids = |owner: &str, kept: &[&str]| {
             let kept = kept.iter().map(|name| name.parse().unwrap()).collect();

@@ -170,7 +170,7 @@ mod tests {
     };
 
     #[test]
-    fn a_replica_takes_the_name_of_no_project_that_runs_or_that_another_workload_has() {
+    fn replica_avoids_project_names_that_are_running_or_owned_by_another_workload() {
         let replica = Replica::new(ContainerKind::Compose, &[]);
         let names = Names::new("owner".to_owned());
         let web = Service { name: "web".to_owned(), scale: 1, ..Service::default() };
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_definition_without_its_container_names_has_them_in_its_aliases() {
+    fn missing_container_names_are_recovered_from_aliases() {
         let services = json!({
             "db": { "networks": { "a": { "aliases": ["sql", "shop-db"] }, "b": { "aliases": ["shop-db"] } } },
             "web": { "networks": { "a": { "aliases": ["www"] }, "b": {} } },

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_belongs_to_one_directory_and_outlasts_the_notes() {
+    fn finished_record_is_per_directory_and_survives_removal_of_notes() {
         let temporary = tempfile::tempdir().unwrap();
         let files = NoteFiles::new(temporary.path().join("projects"));
         let shop: Name = "shop".parse().unwrap();

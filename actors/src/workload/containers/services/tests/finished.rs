@@ -61,7 +61,7 @@ fn a_failed_one_off_is_retried_only_by_its_policy_or_in_a_proven_revision() {
 }
 
 #[test]
-fn a_rollback_runs_no_migration_again_and_waits_for_no_service_that_it_has_not_changed() {
+fn rollback_skips_migrations_and_does_not_wait_for_unchanged_services() {
     let mut bench = Bench::running();
     for removed in ["migrate+web", "web"] {
         bench.services.timing.is_deploying = true;

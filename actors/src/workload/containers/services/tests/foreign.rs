@@ -46,7 +46,7 @@ fn a_service_starts_only_after_its_foreign_container_is_blocked() {
 }
 
 #[test]
-fn only_a_stop_that_compose_makes_for_a_replacement_ends() {
+fn service_restarts_after_compose_up_but_not_after_compose_stop_or_down() {
     for (case, events, expected) in [
         ("up", "create remove", true),
         ("up that aborts", "create stop", true),
@@ -80,7 +80,7 @@ fn only_a_stop_that_compose_makes_for_a_replacement_ends() {
 }
 
 #[test]
-fn a_project_that_was_taken_down_stays_without_containers() {
+fn containers_are_not_recreated_after_compose_down() {
     let mut bench = Bench::running();
     bench.services.workload = "shop".to_owned();
     assert_eq!(bench.remove("web", ExitCause::Hand).remove("worker", ExitCause::Hand).steps(), "");

@@ -99,7 +99,7 @@ fn a_service_that_has_finished_runs_again_only_when_it_has_changed() {
 }
 
 #[test]
-fn a_service_has_not_finished_if_its_last_run_was_interrupted() {
+fn interrupted_service_does_not_count_as_finished() {
     let mut bench = Bench::lasting(blog("seed", None));
     assert_eq!(bench.interrupt("seed", ExitCause::Shutdown).steps(), "start seed");
     bench.exit("seed", 0).steps();
@@ -109,14 +109,14 @@ fn a_service_has_not_finished_if_its_last_run_was_interrupted() {
 }
 
 #[test]
-fn the_main_service_and_one_whose_health_is_awaited_never_finish() {
+fn main_service_and_health_dependencies_restart_after_a_clean_exit() {
     for name in ["web", "db"] {
         assert_eq!(Bench::running().exit(name, 0).steps(), format!("start {name}"));
     }
 }
 
 #[test]
-fn on_another_host_a_service_runs_again_only_if_its_data_is_new() {
+fn finished_service_reruns_on_another_host_only_if_its_data_is_new() {
     let volume = |service: &str| Mount { service: service.to_owned(), source: service.to_owned(), ..Mount::default() };
     let script = Mount { origin: MountOrigin::Bind, source: "/srv/seed".to_owned(), ..volume("seed") };
     let scratch = Mount { kind: MountKind::Scratch, ..volume("db") };
@@ -143,7 +143,7 @@ fn on_another_host_a_service_runs_again_only_if_its_data_is_new() {
 }
 
 #[test]
-fn a_service_that_was_stopped_by_hand_stays_stopped_as_under_docker() {
+fn manually_stopped_service_stays_stopped_as_in_docker() {
     for (restart, end, expected) in [
         (Some(RestartPolicy::Always), End::Reload, ""),
         (Some(RestartPolicy::Always), End::Shutdown, "start db+web"),
@@ -162,7 +162,7 @@ fn a_service_that_was_stopped_by_hand_stays_stopped_as_under_docker() {
 }
 
 #[test]
-fn a_start_or_a_change_ends_a_stop_by_hand() {
+fn manual_start_or_service_change_clears_a_manual_stop() {
     let mut bench = Bench::lasting(blog("db", None));
     bench.interrupt("db", ExitCause::Hand).steps();
     assert_eq!(bench.start_by_hand("db").steps(), "");
@@ -175,7 +175,7 @@ fn a_start_or_a_change_ends_a_stop_by_hand() {
 }
 
 #[test]
-fn only_a_service_with_the_policy_no_that_nothing_needs_stays_stopped_after_a_shutdown() {
+fn only_unneeded_services_with_restart_no_stay_stopped_after_shutdown() {
     let all_start = "start db+web, start seed";
     for (name, restart, end, expected) in [
         ("seed", None, End::Shutdown, all_start),
@@ -190,7 +190,7 @@ fn only_a_service_with_the_policy_no_that_nothing_needs_stays_stopped_after_a_sh
 }
 
 #[test]
-fn an_original_starts_again_unless_it_has_a_lease() {
+fn exited_original_is_restarted_in_place_unless_it_has_a_lease() {
     for (has_lease, expected) in [(false, "start worker"), (true, "seal worker, create worker, start worker")] {
         let mut bench = Bench::adopted();
         bench.services.lasting_gate = "gate".to_owned();
@@ -203,7 +203,7 @@ fn an_original_starts_again_unless_it_has_a_lease() {
 }
 
 #[test]
-fn after_a_reboot_the_originals_start_in_the_order_of_a_migration_that_is_skipped() {
+fn originals_keep_dependency_order_after_reboot_when_the_migration_is_skipped() {
     let mut bench = Bench::adopted();
     bench.services.lasting_gate = "gate".to_owned();
     bench.steps();
@@ -212,7 +212,7 @@ fn after_a_reboot_the_originals_start_in_the_order_of_a_migration_that_is_skippe
 }
 
 #[test]
-fn a_container_whose_name_is_taken_runs_and_asks_for_it_again() {
+fn container_with_a_taken_name_runs_and_retries_the_rename() {
     let mut bench = Bench::running();
     bench.newest("db").wanted_name = "shop-db-1".to_owned();
     bench.taken_name = "shop-db-1".to_owned();

@@ -94,7 +94,7 @@ impl Bench {
 }
 
 #[test]
-fn the_old_container_serves_then_stands_by_and_goes_before_the_proof() {
+fn old_container_serves_then_stands_by_and_is_removed_before_the_update_is_proven() {
     let mut bench = Bench::overlapping();
     bench.newest("app").wanted_name = "shop-app-1".to_owned();
     assert_eq!(bench.listen("app3", 9_090).wait(15).steps(), "");
@@ -116,7 +116,7 @@ fn the_old_container_serves_then_stands_by_and_goes_before_the_proof() {
 }
 
 #[test]
-fn a_service_has_a_gap_unless_it_is_asked_to_overlap_and_its_old_container_is_well() {
+fn service_overlaps_only_if_requested_and_its_old_container_is_healthy() {
     type Change = fn(&mut Bench, &mut Service);
     let cases: [(&str, Change, bool); 6] = [
         ("it has the key", |_, _| {}, true),
@@ -145,7 +145,7 @@ fn a_service_has_a_gap_unless_it_is_asked_to_overlap_and_its_old_container_is_we
 }
 
 #[test]
-fn the_main_service_is_ready_by_the_workloads_check_and_by_its_own() {
+fn main_service_must_pass_both_the_workload_check_and_its_own() {
     let mut bench = Bench::site("web");
     bench.renew(site("web", 2));
     bench.steps();
@@ -161,7 +161,7 @@ fn the_main_service_is_ready_by_the_workloads_check_and_by_its_own() {
 }
 
 #[test]
-fn a_new_container_that_fails_loses_the_connections_and_the_rollback_starts_nothing() {
+fn traffic_leaves_a_failed_new_container_and_rollback_starts_nothing() {
     type Defect = fn(&mut Bench);
     let cases: [(Defect, &str); 4] = [
         (|bench| _ = bench.exit("app", 1), "exit status 1"),
@@ -206,7 +206,7 @@ fn a_new_container_fails_when_it_does_not_listen_in_time_or_a_proxy_does_not_rel
 }
 
 #[test]
-fn a_service_that_asks_to_restart_with_another_does_so_at_the_switch_if_it_cannot_reload() {
+fn dependent_service_restarts_at_the_switch_if_it_cannot_reload() {
     let mut bench = Bench::overlapping();
     bench.without_proxy.insert("web2".to_owned());
     assert_eq!(bench.listen("app3", 80).steps(), "pin app3 and reload, stop web, start web");
@@ -224,7 +224,7 @@ fn a_second_update_replaces_the_unproven_container_after_its_drain() {
 }
 
 #[test]
-fn the_next_process_of_the_node_goes_on_with_an_overlap() {
+fn overlap_resumes_after_a_node_reload() {
     for (mut bench, front) in [(Bench::overlapping(), "app1"), (Bench::switched(), "app3")] {
         assert_eq!(bench.after(End::Reload).chosen(Choice::Front, "app"), front);
         assert_eq!(bench.listen("app1", 80).steps(), "");
@@ -236,7 +236,7 @@ fn the_next_process_of_the_node_goes_on_with_an_overlap() {
 }
 
 #[test]
-fn a_stop_of_the_old_container_holds_the_service_and_its_crash_ends_the_overlap() {
+fn stopping_the_old_container_pauses_the_overlap_and_a_crash_ends_it() {
     let exited = ContainerState::Exited { status: 0, is_out_of_memory: false };
     let mut bench = Bench::overlapping();
     bench.causes.insert("app1".to_owned(), ExitCause::Hand);
@@ -265,7 +265,7 @@ fn a_rollback_restarts_the_old_container_only_if_the_new_one_took_its_socket_fil
 }
 
 #[test]
-fn a_server_that_stops_first_is_judged_once_it_listens_or_its_time_is_up() {
+fn stop_first_server_is_checked_once_it_listens_or_times_out() {
     for listens in [true, false] {
         let mut bench = Bench::site("web");
         bench.renew(

@@ -79,7 +79,7 @@ fn below_level_3_a_restart_has_no_trial() {
 }
 
 #[test]
-fn a_failed_rollback_is_not_what_the_next_rollout_returns_to() {
+fn failed_rollback_is_not_the_fallback_of_the_next_rollout() {
     for (level, is_on_trial, expected) in [(2, false, 1), (3, false, 2), (3, true, 2)] {
         for policy in [THREE, Policy::STRICT] {
             let mut cluster = Cluster::proven_at(level, 3, policy);
@@ -100,7 +100,7 @@ fn a_failed_rollback_is_not_what_the_next_rollout_returns_to() {
 }
 
 #[test]
-fn a_check_names_an_address_that_it_has_passed_with_while_the_workload_has_that() {
+fn health_check_keeps_its_proven_origin_while_the_workload_has_that_address() {
     for (addresses, expected) in [
         ("http://* http://a.org/shop https://b.org", Some("https://b.org")),
         ("https://*.a.org http://a.org", Some("http://a.org")),
@@ -121,7 +121,7 @@ fn a_check_names_an_address_that_it_has_passed_with_while_the_workload_has_that(
 }
 
 #[test]
-fn a_check_from_before_level_3_stays_as_it_is_until_it_is_changed() {
+fn health_check_from_before_level_3_is_unchanged_until_edited() {
     let mut cluster = Cluster::new(Level(2), 4, THREE, "one");
     cluster.edit(|spec| spec.health = Some("/up".to_owned()));
     cluster.pass_requests_on("https://a.org");
@@ -141,7 +141,7 @@ fn a_check_from_before_level_3_stays_as_it_is_until_it_is_changed() {
 }
 
 #[test]
-fn the_port_must_be_the_replica_s_unless_its_check_cannot_fail() {
+fn replica_must_own_its_port_unless_its_check_cannot_fail() {
     for (program, expected) in [("/usr/bin/redis-cli", Some(80)), ("/bin/true", None), ("/usr/bin/true", None)] {
         let mut cluster = Cluster::proven_at(3, 3, THREE);
         let check = CheckSpec { command: Some(vec![program.to_owned()]), ..CheckSpec::default() };
@@ -152,7 +152,7 @@ fn the_port_must_be_the_replica_s_unless_its_check_cannot_fail() {
 }
 
 #[test]
-fn only_an_ingress_fails_a_trial_and_only_by_the_answers_of_the_new_replica() {
+fn trial_fails_only_on_ingress_reports_of_errors_from_the_new_replica() {
     for policy in [THREE, Policy::AVAILABLE, Policy::STRICT] {
         let mut cluster = Cluster::proven_at(3, 5, policy);
         cluster.pass_requests_on("http://a.org");
@@ -188,7 +188,7 @@ fn replicas_that_cannot_start_move_while_none_serves() {
 }
 
 #[test]
-fn a_program_that_fails_everywhere_moves_seldom_and_loses_no_spare() {
+fn program_that_fails_everywhere_rarely_moves_and_keeps_its_spares() {
     let mut cluster = Cluster::proven_at(2, 3, Policy::AVAILABLE);
     cluster.broken.extend((1..=3).map(|node| ("one", node)));
     let before = cluster.info.version.0;
@@ -202,7 +202,7 @@ fn a_program_that_fails_everywhere_moves_seldom_and_loses_no_spare() {
 }
 
 #[test]
-fn a_slow_replica_gets_a_rival_and_is_not_stopped_for_it() {
+fn slow_replica_keeps_running_while_a_second_one_is_tried() {
     let mut cluster = Cluster::new(Level(2), 5, Policy::AVAILABLE, "deaf");
     cluster.pass(5);
     let began = cluster.fleet.now;

@@ -51,7 +51,7 @@ fn av24_a_failed_revision_is_rolled_back_and_keeps_its_first_error() {
 }
 
 #[test]
-fn replicas_restart_and_are_healed_with_the_proven_revision() {
+fn replicas_are_restarted_and_replaced_with_the_proven_revision() {
     let mut cluster = Cluster::proven(4, THREE);
     cluster.set("two");
     cluster.pass(5);
@@ -64,7 +64,7 @@ fn replicas_restart_and_are_healed_with_the_proven_revision() {
 }
 
 #[test]
-fn a_later_replica_that_fails_takes_the_proof_back() {
+fn failure_of_a_later_replica_marks_the_revision_unproven() {
     let mut cluster = Cluster::proven(3, THREE);
     cluster.broken.insert(("two", 3));
     cluster.set("two");
@@ -112,7 +112,7 @@ fn without_a_proven_revision_a_rollout_halts() {
 
 // AV-24
 #[test]
-fn a_set_supersedes_the_rollout_and_reuses_its_first_replica() {
+fn update_supersedes_the_rollout_and_reuses_its_first_replica() {
     for policy in [THREE, Policy::AVAILABLE] {
         let mut cluster = Cluster::proven(5, policy);
         cluster.set("two");
@@ -132,7 +132,7 @@ fn a_set_supersedes_the_rollout_and_reuses_its_first_replica() {
 }
 
 #[test]
-fn a_restart_waits_for_the_rollout_and_a_stop_holds_it() {
+fn restart_waits_for_the_rollout_and_stop_pauses_the_rollout() {
     let mut cluster = Cluster::proven(3, THREE);
     cluster.set("two");
     cluster.pass(10);
@@ -157,7 +157,7 @@ fn a_restart_waits_for_the_rollout_and_a_stop_holds_it() {
 }
 
 #[test]
-fn elections_neither_fail_nor_hurry_a_rollout() {
+fn elections_neither_fail_nor_speed_up_a_rollout() {
     let mut cluster = Cluster::proven(3, THREE);
     cluster.set("two");
     while cluster.rollout().state == Proving {
@@ -181,7 +181,7 @@ fn elections_neither_fail_nor_hurry_a_rollout() {
 
 // AV-24
 #[test]
-fn av24_a_rollout_ends_whatever_becomes_of_its_nodes() {
+fn av24_rollout_terminates_despite_node_failures() {
     for losses in [1, 3] {
         let mut cluster = Cluster::proven(7, THREE);
         cluster.set("two");
@@ -214,7 +214,7 @@ fn av24_a_rollout_ends_whatever_becomes_of_its_nodes() {
 }
 
 #[test]
-fn a_node_is_believed_only_about_the_replica_that_it_is_to_run() {
+fn node_reports_are_trusted_only_for_its_assigned_replica() {
     let version = Version(u64::MAX);
     let failure = ReplicaFailure { version, reason: "東".repeat(100_000), ..ReplicaFailure::default() };
     let health =
@@ -233,7 +233,7 @@ fn a_node_is_believed_only_about_the_replica_that_it_is_to_run() {
 }
 
 #[test]
-fn what_ran_at_level_1_is_the_first_revision() {
+fn program_from_level_1_becomes_the_first_revision() {
     let mut cluster = Cluster::new(Level(1), 3, THREE, "zero");
     cluster.pass(5);
     cluster.set("one");
@@ -265,7 +265,7 @@ fn each_replica_keeps_its_port_until_it_is_replaced() {
 }
 
 #[test]
-fn histories_stay_bounded_and_keep_the_way_back() {
+fn history_is_bounded_and_keeps_rollback_targets() {
     let mut cluster = Cluster::proven(3, THREE);
     cluster.set("two");
     cluster.reach(Done, 90);

@@ -121,7 +121,7 @@ const POLICIES: [Policy; 4] = [Policy::STRICT, Policy::AVAILABLE, THREE, Policy 
 
 // AV-60
 #[test]
-fn a_few_standbys_get_the_images_and_keep_them_while_it_is_stopped() {
+fn a_few_standbys_pull_images_and_keep_them_while_the_workload_is_stopped() {
     let mut cluster = Cluster::of_containers(20, spec(THREE, &[]));
     cluster.engines.without.extend([1, 2]);
     cluster.engines.unready.insert(("one", 0), Prepared::Working);
@@ -152,7 +152,7 @@ fn av35_a_lost_replica_goes_to_a_standby_that_is_ready() {
 }
 
 #[test]
-fn an_image_that_no_node_can_get_fails_the_first_rollout_and_is_tried_on_few() {
+fn unpullable_image_fails_the_first_rollout_after_trying_few_nodes() {
     for policy in [Policy::STRICT, THREE] {
         let mut cluster = Cluster::of_containers(40, spec(policy, &[]));
         cluster.engines.unready.insert(("one", 0), refused());
@@ -164,7 +164,7 @@ fn an_image_that_no_node_can_get_fails_the_first_rollout_and_is_tried_on_few() {
 }
 
 #[test]
-fn the_first_replica_waits_for_the_preferred_node_but_not_for_ever() {
+fn first_replica_waits_for_the_preferred_node_until_a_timeout() {
     for (pulls_for, place) in [(60, 2), (200, 1)] {
         let mut cluster = Cluster::of_containers(3, spec(Policy::AVAILABLE, &[2, 1]));
         cluster.engines.unready.insert(("one", 2), Prepared::Working);
@@ -176,7 +176,7 @@ fn the_first_replica_waits_for_the_preferred_node_but_not_for_ever() {
 }
 
 #[test]
-fn nothing_stops_before_the_images_are_there_and_a_slow_registry_fails_nothing() {
+fn replicas_keep_running_and_the_rollout_waits_during_a_slow_pull() {
     for policy in POLICIES {
         let mut cluster = Cluster::proven_containers(5, spec(policy, &[]));
         let before = cluster.starts();
@@ -214,7 +214,7 @@ fn a_failed_pull_changes_nothing() {
 }
 
 #[test]
-fn an_update_waits_a_while_for_a_standby_and_not_for_a_broken_one() {
+fn update_waits_briefly_for_a_pulling_standby_but_not_for_a_failed_one() {
     for (state, waits) in [(Prepared::Working, 118..125), (refused(), 0..4)] {
         let mut cluster = Cluster::proven_containers(3, spec(Policy::STRICT, &[]));
         cluster.engines.unready.insert(("two", 2), state);
@@ -237,7 +237,7 @@ fn a_replica_that_is_lost_during_a_pull_is_replaced_by_the_old_revision() {
 }
 
 #[test]
-fn a_rollback_by_hand_waits_for_its_images_too() {
+fn manual_rollback_waits_for_its_images() {
     let mut cluster = Cluster::proven_containers(3, spec(Policy::STRICT, &[]));
     cluster.set_image("two");
     cluster.reach(Done, 70);
@@ -290,7 +290,7 @@ fn a_replica_that_its_engine_cannot_restart_moves_after_a_minute() {
 }
 
 #[test]
-fn a_strict_replica_leaves_its_node_only_for_one_that_has_the_images() {
+fn strict_replica_moves_only_to_a_node_that_has_the_images() {
     let ways: [fn(&mut Cluster); 3] = [
         |cluster| cluster.order(ReplicaOrder::MoveTo(NodeId(2))),
         |cluster| cluster.edit(|spec| spec.on = vec![NodeId(2)]),
@@ -312,7 +312,7 @@ fn a_strict_replica_leaves_its_node_only_for_one_that_has_the_images() {
 }
 
 #[test]
-fn a_move_makes_its_node_a_standby_and_is_given_up_if_that_node_is_refused() {
+fn move_makes_the_target_a_standby_and_aborts_if_its_pull_fails() {
     let mut cluster = Cluster::proven_containers(9, spec(Policy::AVAILABLE, &[]));
     cluster.engines.unready.insert(("one", 8), refused());
     cluster.order(ReplicaOrder::MoveTo(NodeId(8)));

@@ -65,7 +65,7 @@ fn av10_no_other_node_starts_before_the_original_is_taken_over() {
 }
 
 #[test]
-fn a_stop_right_after_an_adoption_follows_the_takeover() {
+fn stop_right_after_adoption_waits_for_the_takeover() {
     let mut cluster = Cluster::adopting(Policy::STRICT);
     cluster.order(ReplicaOrder::Stop);
     cluster.pass(20);
@@ -93,7 +93,7 @@ fn the_original_stays_until_another_node_serves() {
 }
 
 #[test]
-fn the_original_is_given_back_and_nothing_else_runs_meanwhile() {
+fn nothing_else_runs_while_the_original_is_given_back() {
     for policy in [Policy::STRICT, THREE] {
         let mut cluster = Cluster::adopted(policy);
         for _ in 0..2 {
@@ -126,7 +126,7 @@ fn the_lease_is_closed_before_the_original_starts_again() {
 }
 
 #[test]
-fn an_adoption_that_cannot_work_is_refused() {
+fn rejects_invalid_adoptions() {
     let mut cluster = Cluster::adopting(Policy::STRICT);
     let with = |change: fn(&mut OriginalContainer)| {
         let mut original = original(3);

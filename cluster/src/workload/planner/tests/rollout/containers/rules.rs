@@ -30,7 +30,7 @@ fn project() -> WorkloadSpec {
 }
 
 #[test]
-fn containers_that_no_engine_could_run_are_refused() {
+fn rejects_invalid_container_specs() {
     let of_container: [fn(&mut WorkloadSpec); 9] = [
         |spec| containers(spec).images.clear(),
         |spec| containers(spec).service = "web".to_owned(),
@@ -81,7 +81,7 @@ fn naming(mut spec: WorkloadSpec, addresses: &str, variables: &[&str]) -> Worklo
 }
 
 #[test]
-fn addresses_and_secrets_name_only_services_that_are_there_and_need_level_4() {
+fn service_references_require_an_existing_service_and_level_4() {
     let single = || spec(Policy::STRICT, &[]);
     let process = || WorkloadSpec { program: program("one"), ..single() };
     for (level, wanted, refusal) in [
@@ -107,7 +107,7 @@ fn addresses_and_secrets_name_only_services_that_are_there_and_need_level_4() {
 }
 
 #[test]
-fn a_host_learns_which_services_the_addresses_name_and_its_check_names_the_main_one() {
+fn host_view_lists_backends_and_the_health_check_targets_the_main_service() {
     let mut cluster = Cluster::empty(Level(4), 3);
     let wanted = WorkloadSpec { health: Some("/up".to_owned()), ..project() };
     let wanted = naming(wanted, "https://cache.test#service=cache#port=81 http://web.test#service=web", &[]);
@@ -120,7 +120,7 @@ fn a_host_learns_which_services_the_addresses_name_and_its_check_names_the_main_
 }
 
 #[test]
-fn only_a_workload_from_before_level_4_keeps_its_visitors_on_loopback_unasked() {
+fn only_workloads_from_before_level_4_default_to_loopback_client_addresses() {
     for (added_at, chosen, expected) in
         [(3, None, false), (3, Some(false), true), (4, None, true), (4, Some(true), false)]
     {
@@ -145,7 +145,7 @@ fn only_containers_on_the_hosts_network_compete_for_a_port() {
 }
 
 #[test]
-fn an_image_is_its_digest_wherever_it_was_pinned() {
+fn image_identity_depends_only_on_the_digest() {
     let mut cluster = Cluster::proven_containers(4, spec(Policy::STRICT, &[1, 2]));
     let before = cluster.starts();
     cluster.edit(|spec| {
@@ -161,7 +161,7 @@ fn an_image_is_its_digest_wherever_it_was_pinned() {
 }
 
 #[test]
-fn a_definition_reaches_only_its_hosts_and_gives_way_when_no_revision_needs_it() {
+fn definition_is_sent_only_to_its_hosts_and_pruned_when_unused() {
     let mut cluster = Cluster::empty(Level(2), 3);
     let large = |key| Sealed { ciphertext: Ciphertext(vec![1; VALUE_BYTES_MAX]), ..sealed(key) };
     for _ in 0..2 {
@@ -180,7 +180,7 @@ fn a_definition_reaches_only_its_hosts_and_gives_way_when_no_revision_needs_it()
 }
 
 #[test]
-fn the_audit_takes_only_a_printable_command() {
+fn exec_audit_accepts_only_printable_commands() {
     let mut cluster = Cluster::of_containers(3, spec(Policy::STRICT, &[]));
     for (command, is_taken) in [("ls /", true), ("ls\nworkload api removed", false), ("", false)] {
         let action = WorkloadAction::Exec { name: api(), node: NodeId(1), command: command.to_owned() };
@@ -196,7 +196,7 @@ fn mounting(kind: MountKind, policy: Policy, on: &[u64]) -> WorkloadSpec {
 }
 
 #[test]
-fn only_one_replica_on_named_nodes_may_have_data_devices_or_shared_pids() {
+fn data_devices_and_shared_pids_require_one_replica_on_listed_nodes() {
     let data = |policy, on: &[u64]| mounting(MountKind::Data, policy, on);
     let with = |change: fn(&mut ContainerSpec), mut spec: WorkloadSpec| {
         change(containers(&mut spec));
