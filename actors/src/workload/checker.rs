@@ -114,7 +114,10 @@ async fn ask_engine(
     is_confirming: bool,
 ) -> Result<(), Miss> {
     inspect(node, replica, timeout).await?;
-    let Some(project) = replica.project().filter(|_| is_confirming) else { return Ok(()) };
+    if !is_confirming {
+        return Ok(());
+    }
+    let Some(project) = replica.project() else { return Ok(()) };
     if project.repeat_own_check().await? {
         return Ok(());
     }

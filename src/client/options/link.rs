@@ -115,7 +115,7 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
         if link.is_reserved() { vec![("", sentence.to_owned())] } else { Vec::new() }
     }))
     .effect(|name, _, new| {
-        let when = if new == "on" { "last" } else { "like those of any other link" };
+        let when = if new == "on" { "last" } else { "without giving them priority" };
         format!("an overloaded relay rejects connections of link {name} {when}")
     }),
 ];
@@ -391,7 +391,7 @@ mod tests {
         }
         let back = changes(&after, &before);
         assert!(back[4].effect.contains("over 2 relays,") && back[4].undo.text() == "1", "{back:?}");
-        assert!(back[5].effect.ends_with("like those of any other link") && back[5].undo.text() == "on", "{back:?}");
+        assert!(back[5].effect.ends_with("without giving them priority") && back[5].undo.text() == "on", "{back:?}");
         assert_eq!(changes(&before, &before), []);
     }
 

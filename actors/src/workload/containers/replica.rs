@@ -281,8 +281,10 @@ impl ContainerHandle for Replica {
 
     fn connect_to(&self, service: &str, port: u16, avoids_loopback: bool, is_check: bool) -> Pending<TcpStream> {
         let mut state = self.state();
-        let project = state.project.as_mut().filter(|_| !is_check);
-        let targets = project.map(|project| project.services.next_targets(service)).unwrap_or_default();
+        let targets = match &mut state.project {
+            Some(project) if !is_check => project.services.next_targets(service),
+            _ => Vec::new(),
+        };
         let service = if service.is_empty() { state.main_service.as_str() } else { service };
         let connect = |choice: Choice| {
             let is_chosen = |its_service: &str, id: &str| state.is_chosen(choice, its_service, id);

@@ -46,7 +46,8 @@ fn has_service(project: &Map<String, Value>, service: &str) -> bool {
 /// The services that start or stop being pulled at every deploy. Earlier releases did not record this, and an upgrade
 /// alone must not count as a change.
 fn pull_policies(old: &Origin, new: &Origin) -> BTreeSet<Difference> {
-    let (Some(old), Some(new)) = (&old.always_pulled, &new.always_pulled) else { return BTreeSet::new() };
+    let Some(old) = &old.always_pulled else { return BTreeSet::new() };
+    let Some(new) = &new.always_pulled else { return BTreeSet::new() };
     old.symmetric_difference(new).map(|service| changed(service, "pull_policy".to_owned())).collect_set()
 }
 
@@ -199,7 +200,7 @@ mod tests {
         ] {
             let compared = compare(&stored, &wanted);
             let lines: Vec<String> =
-                compared.differences.iter().map(|it| format!("{} {}", it.service, it.key)).collect();
+                compared.differences.iter().map(|found| format!("{} {}", found.service, found.key)).collect();
             assert_eq!((lines.join(", ").as_str(), compared.is_same), (expected, expected.is_empty()));
         }
     }

@@ -268,9 +268,11 @@ fn a_rollback_restarts_the_old_container_only_if_the_new_one_took_its_socket_fil
 fn stop_first_server_is_checked_once_it_listens_or_times_out() {
     for listens in [true, false] {
         let mut bench = Bench::site("web");
-        bench.renew(
-            changed(site("web", 1), &["app"]).into_iter().map(|it| Service { follows: Vec::new(), ..it }).collect(),
-        );
+        let mut services = changed(site("web", 1), &["app"]);
+        for service in &mut services {
+            service.follows.clear();
+        }
+        bench.renew(services);
         assert_eq!(bench.bind("app1", 1, Some(10)).steps(), "stop app, remove app, create app, start app");
         bench.wait(29).steps();
         let standing = bench.services.standing(bench.now());
