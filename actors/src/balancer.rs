@@ -21,7 +21,7 @@ pub mod status;
 
 use std::{
     collections::BTreeMap,
-    fmt, io,
+    io,
     net::{IpAddr, SocketAddr},
     sync::{
         Arc, Mutex,
@@ -207,24 +207,15 @@ pub struct BalancerHandle {
 }
 
 /// Why a standalone balancer did not start.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A port could not be opened.
+    #[error("{} on {address}: {error}", .port.as_str())]
     Port { port: Port, address: SocketAddr, error: io::Error },
     /// The actors did not start.
+    #[error("{0}")]
     Tree(String),
 }
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Port { port, address, error } => write!(f, "{} on {address}: {error}", port.as_str()),
-            Self::Tree(reason) => f.write_str(reason),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
 
 /// Starts a standalone balancer and adopts the connections that the previous worker left in `handover`.
 ///

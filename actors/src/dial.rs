@@ -1,7 +1,7 @@
 //! Connects to a node by name: resolves `host:port` and races connections to its addresses.
 
 use std::{
-    fmt, io,
+    io,
     sync::{Arc, OnceLock},
 };
 
@@ -16,16 +16,20 @@ use postroad_transport::{
 use crate::{context::NodeContext, ports::sleep};
 
 /// Why a connection attempt failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// The node's settings forbid it.
+    #[error("{0} is blocked by this node's settings")]
     Blocked(String),
     /// The name did not resolve.
+    #[error("{0}: {1}")]
     Resolve(String, io::Error),
     /// The name resolved to no addresses.
+    #[error("{0} does not resolve to an address")]
     NoAddress(String),
     /// No address accepted the connection. Holds the error from an address that responded, or else from the first
     /// address.
+    #[error("{0}")]
     Connect(ConnectError),
 }
 
@@ -46,19 +50,6 @@ impl DialError {
         }
     }
 }
-
-impl fmt::Display for DialError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Blocked(address) => write!(f, "{address} is blocked by this node's settings"),
-            Self::Resolve(address, error) => write!(f, "{address}: {error}"),
-            Self::NoAddress(address) => write!(f, "{address} does not resolve to an address"),
-            Self::Connect(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for DialError {}
 
 /// Dials `host:port` from the node's outbound socket; the caller bounds the wait.
 ///

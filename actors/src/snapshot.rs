@@ -1,7 +1,6 @@
 //! Verifies a node's snapshots when they arrive, and stores the current snapshot for the next start.
 
 use std::{
-    fmt,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -141,9 +140,10 @@ pub(crate) fn forget(store: &NodeStore) -> Result<(), StoreError> {
 }
 
 /// Why a snapshot was rejected.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
     /// Its signatures or its hash are wrong.
+    #[error("the snapshot from {signer} is invalid: {error}")]
     Untrusted {
         /// The claimed signer.
         signer: NodeId,
@@ -151,8 +151,10 @@ pub(crate) enum SnapshotError {
         error: TrustError,
     },
     /// It is signed correctly, but this node cannot use it, or not at this time.
+    #[error("{0}")]
     Refused(SnapshotRefusal),
     /// It revokes control nodes that are still members according to the cluster state.
+    #[error("the snapshot from {signer} revokes valid control nodes, so {signer} may be compromised")]
     RevokesControls { signer: NodeId },
 }
 
@@ -170,18 +172,6 @@ impl SnapshotError {
     /// clock may be wrong and get corrected.
     pub(crate) const fn is_final(&self) -> bool {
         !self.is_overtaken() && !matches!(self, Self::Refused(SnapshotRefusal::Expired | SnapshotRefusal::Early { .. }))
-    }
-}
-
-impl fmt::Display for SnapshotError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Untrusted { signer, error } => write!(f, "the snapshot from {signer} is invalid: {error}"),
-            Self::Refused(refusal) => refusal.fmt(f),
-            Self::RevokesControls { signer } => {
-                write!(f, "the snapshot from {signer} revokes valid control nodes, so {signer} may be compromised")
-            }
-        }
     }
 }
 

@@ -4,7 +4,6 @@
 //! If its certificate has already expired and is no longer accepted, the node proves possession of its key instead.
 
 use std::{
-    fmt,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
@@ -31,42 +30,35 @@ use super::ControlContext;
 use crate::{context::NodeContext, identity::NodeIdentity};
 
 /// Why a certificate renewal failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum RenewError {
     /// No control node is connected.
+    #[error("not connected to any control node")]
     NoControl,
     /// A control node rejected the request.
+    #[error("{0}: {1}")]
     Refused(NodeId, Refusal),
     /// A control node sent an unexpected response.
+    #[error("{0} sent an unexpected response")]
     Unexpected(NodeId),
     /// A control node did not respond.
+    #[error("{0}")]
     Call(CallError),
     /// The certificate has expired, and no control node issued a new one.
+    #[error("the certificate has expired: {0}")]
     Join(JoinError),
     /// No socket could be opened for the request.
+    #[error("cannot open a UDP socket: {0}")]
     Socket(std::io::Error),
     /// The new certificate is invalid, or was not issued.
+    #[error("{0}")]
     Untrusted(TrustError),
     /// The new certificate belongs to another node.
+    #[error("the certificate belongs to another node")]
     OtherNode,
     /// The new certificate could not be stored.
+    #[error("{0}")]
     Store(StoreError),
-}
-
-impl fmt::Display for RenewError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoControl => f.write_str("not connected to any control node"),
-            Self::Refused(node, refusal) => write!(f, "{node}: {refusal}"),
-            Self::Unexpected(node) => write!(f, "{node} sent an unexpected response"),
-            Self::Call(error) => error.fmt(f),
-            Self::Join(error) => write!(f, "the certificate has expired: {error}"),
-            Self::Socket(error) => write!(f, "cannot open a UDP socket: {error}"),
-            Self::Untrusted(error) => error.fmt(f),
-            Self::OtherNode => f.write_str("the certificate belongs to another node"),
-            Self::Store(error) => error.fmt(f),
-        }
-    }
 }
 
 /// Issues a certificate for this node with its own issuing key. Returns `None` if the authority has not certified such

@@ -5,7 +5,6 @@
 use std::{
     borrow::Borrow,
     collections::BTreeMap,
-    fmt,
     sync::{Arc, Mutex, OnceLock, Weak},
     time::Duration,
 };
@@ -37,36 +36,27 @@ use crate::{
 };
 
 /// Why a request to a control node got no response.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ControlError {
     /// This node has not started yet, or has stopped.
+    #[error("the node is not running")]
     NotUp,
     /// This node does not know the control node's address.
+    #[error("{0} has no address")]
     NoAddress(NodeId),
     /// The connection was not established.
+    #[error("{0}")]
     Dial(DialError),
     /// Dialing the control node timed out.
+    #[error("{0} did not respond")]
     Silent(NodeId),
     /// The request was sent but got no response. The control node may have acted on it.
+    #[error("{0}")]
     Call(CallError),
     /// The control node's release does not support the request.
+    #[error("{0} runs an older release that does not support this request")]
     Older(NodeId),
 }
-
-impl fmt::Display for ControlError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotUp => f.write_str("the node is not running"),
-            Self::NoAddress(node) => write!(f, "{node} has no address"),
-            Self::Dial(error) => error.fmt(f),
-            Self::Silent(node) => write!(f, "{node} did not respond"),
-            Self::Call(error) => error.fmt(f),
-            Self::Older(node) => write!(f, "{node} runs an older release that does not support this request"),
-        }
-    }
-}
-
-impl std::error::Error for ControlError {}
 
 impl ControlError {
     /// Converts this error to a `Refusal` if the control node closed the connection because this node was removed. The

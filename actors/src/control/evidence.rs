@@ -12,7 +12,7 @@ use postroad_cluster::{
     state::ClusterState,
 };
 use postroad_core::collect::Collect;
-use postroad_trust::{Anchors, PeerIdentity, verify_snapshot};
+use postroad_trust::{Anchors, PeerIdentity, TrustError, verify_snapshot};
 
 use super::{
     ControlContext, client,
@@ -54,11 +54,12 @@ pub(super) async fn collect(
     let state = group.state();
     let snapshot = match answer.map_err(|_| silent())? {
         ControlResponse::Snapshot(signed) => verify(&context.node, &state, peer, &signed),
-        _ => Err("the node did not keep the signature".to_owned()),
+        _ => Err(EvidenceError::NoSignature),
     };
     // An invalid snapshot is only logged. Rejecting the node would protect nothing, because it can always withhold its
     // snapshot.
-    let snapshot = snapshot.inspect_err(|reason| {
+    let snapshot = snapshot.inspect_err(|error| {
+        let reason = error.to_string();
         tracing::warn!(node = %peer.node, reason, "ignoring the node's snapshot from before the restore because it \
             cannot be verified");
     });
@@ -73,23 +74,38 @@ pub(super) async fn collect(
     applied.map(drop).map_err(|error| Refusal::new(code::NO_LEADER, error.to_string(), "It is retried automatically"))
 }
 
+/// Why a node's snapshot from before the restore cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum EvidenceError {
+    #[error("the node did not keep the signature")]
+    NoSignature,
+    #[error("it was not signed by a control node from before the restore")]
+    WrongSigner,
+    #[error(transparent)]
+    Invalid(#[from] TrustError),
+    #[error("this control node cannot read all of it")]
+    Unreadable,
+    #[error("it is for another node or key")]
+    WrongRecipient,
+}
+
 /// Checks that a control node from before the restore has signed the snapshot, for this peer and its key.
 fn verify(
     node: &NodeContext,
     state: &ClusterState,
     peer: &PeerIdentity,
     signed: &SignedSnapshot,
-) -> Result<ActiveSnapshot, String> {
+) -> Result<ActiveSnapshot, EvidenceError> {
     let restore = state.restore.as_ref().filter(|restore| signed.signer < restore.node);
-    let restore = restore.ok_or("it was not signed by a control node from before the restore")?;
+    let restore = restore.ok_or(EvidenceError::WrongSigner)?;
     let revoked_nodes = state.revoked_nodes.difference(&restore.signers).copied().collect_set();
     let anchors = Anchors { revoked_nodes, ..node.stored_identity().anchors() };
-    let held = verify_snapshot(signed, &anchors, None).map_err(|error| error.to_string())?.into_inner();
+    let held = verify_snapshot(signed, &anchors, None)?.into_inner();
     if !held.unreadable.is_empty() {
-        return Err("this control node cannot read all of it".to_owned());
+        return Err(EvidenceError::Unreadable);
     }
     if held.active.header.recipient != peer.node || held.active.content.me.public != peer.public.0 {
-        return Err("it is for another node or key".to_owned());
+        return Err(EvidenceError::WrongRecipient);
     }
     Ok(ActiveSnapshot::clone(&held.active))
 }

@@ -47,8 +47,12 @@ pub fn obstacle(control: &ControlContext) -> Option<String> {
 ///
 /// Returns a human-readable reason why the socket cannot be opened.
 pub fn check_port(node: &NodeContext) -> Result<(), String> {
+    try_bind(node).map_err(|error| error.to_string())
+}
+
+fn try_bind(node: &NodeContext) -> std::io::Result<()> {
     let _entered = node.io_runtime.enter();
-    node.network.udp_bind(node.settings.listen).map(drop).map_err(|error| error.to_string())
+    node.network.udp_bind(node.settings.listen).map(drop)
 }
 
 /// Keeps the stored role in sync with the snapshot while the worker runs in the role `running`.
@@ -69,6 +73,7 @@ pub(crate) async fn follow(control: Arc<ControlContext>, running: Role) {
         // Wait until the snapshot is on disk, so that an older one cannot revert the role after a crash.
         if node.stored_version() >= accepted.header.version {
             let failure = adopt(&control, running, accepted.content.me.roles.clone()).await.err();
+            let failure = failure.map(|error| error.to_string());
             let before = std::mem::replace(&mut *lock(&control.role.obstacle), failure.clone());
             if let Some(reason) = failure.filter(|reason| before.as_ref() != Some(reason)) {
                 tracing::warn!(reason, "this node cannot switch to its new role yet");
@@ -79,33 +84,49 @@ pub(crate) async fn follow(control: Arc<ControlContext>, running: Role) {
     }
 }
 
-async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -> Result<(), String> {
+/// Why this node cannot switch to its new role yet.
+#[derive(Debug, thiserror::Error)]
+enum RoleChangeError {
+    #[error("it is still a voter in the control plane")]
+    StillVoter,
+    #[error(transparent)]
+    Socket(#[from] std::io::Error),
+    #[error(transparent)]
+    Renew(#[from] certificate::RenewError),
+    #[error(transparent)]
+    Untrusted(#[from] postroad_trust::TrustError),
+    #[error("the control node that issued its certificate is not up to date")]
+    StaleIssuer,
+    #[error(transparent)]
+    Store(#[from] postroad_store::StoreError),
+}
+
+async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -> Result<(), RoleChangeError> {
     let node = &control.node;
     let role = highest_role(&roles);
     // A control node that still votes keeps its role. A snapshot has the signature of only one control node, which must
     // not be enough to make the others erase their keys (RP-51).
     let votes = |group: &Consensus| group.leader().is_some() && group.status().voters.contains_key(&node.me);
     if role != Role::Control && control.group().is_some_and(votes) {
-        return Err("it is still a voter in the control plane".to_owned());
+        return Err(RoleChangeError::StillVoter);
     }
     if running == Role::Node && role != Role::Node {
-        check_port(node)?;
+        try_bind(node)?;
     }
     let identity = node.stored_identity();
-    let chain = certificate::by_connection(control, &identity).await.map_err(|error| error.to_string())?;
-    let issued = Identity::new(chain.clone(), identity.key(), &node.credentials.trust.current());
-    let issued = issued.map_err(|error| error.to_string())?;
+    let chain = certificate::by_connection(control, &identity).await?;
+    let issued = Identity::new(chain.clone(), identity.key(), &node.credentials.trust.current())?;
     // A control node certifies that role itself, once the authority has certified its keys.
     let peer = issued.peer_identity();
     let others = roles.iter().filter(|role| **role != Role::Control);
     if peer.node != node.me || !peer.roles.iter().eq(others) {
-        return Err("the control node that issued its certificate is not up to date".to_owned());
+        return Err(RoleChangeError::StaleIssuer);
     }
     let mut next = identity;
     next.set_roles(roles.clone(), chain.clone());
     // Write to disk first. If the role were only in memory, the replacement worker would start with the old one.
-    next.save(&node.store).map_err(|error| error.to_string())?;
-    node.update_identity(|stored| stored.set_roles(roles, chain)).map_err(|error| error.to_string())?;
+    next.save(&node.store)?;
+    node.update_identity(|stored| stored.set_roles(roles, chain))?;
     node.credentials.identity.replace(issued);
     tracing::info!(%role, "this node's role changed; the next worker will start with the new role");
     control.role.stored.notify_waiters();

@@ -27,7 +27,7 @@ use postroad_runtime::{actor::EffectHandler, handle::Handle};
 use postroad_transport::{
     connection::{CloseCode, Connection},
     endpoint::ExpectedPeer,
-    node_socket::{ChannelSpec, CircuitEvent, CircuitKey, CircuitSpec},
+    node_socket::{ChannelSpec, CircuitError, CircuitEvent, CircuitKey, CircuitSpec},
     tls::Protocol,
 };
 use tokio::sync::oneshot;
@@ -200,7 +200,7 @@ impl PeerHandler {
             match outcome {
                 Ok(connection) => match keyed(&context, key, &connection) {
                     Ok(()) => Event::Connected { circuit, connection: context.node.connections.add(connection) },
-                    Err(reason) => failed(reason),
+                    Err(error) => failed(error.to_string()),
                 },
                 Err(error) => failed(error.to_string()),
             }
@@ -337,18 +337,27 @@ fn prove_address(context: &RelaysContext, from: SocketAddr, challenge: Challenge
     });
 }
 
+/// Why a connection cannot belong to a circuit.
+#[derive(Debug, thiserror::Error)]
+enum RegisterError {
+    #[error("{0} shows another key than the one that it joined with")]
+    WrongKey(NodeId),
+    #[error(transparent)]
+    Socket(#[from] CircuitError),
+}
+
 /// Registers a circuit's connection with the socket, so that the socket can authenticate moves and see what is in
 /// flight. Fails if the connection cannot belong to this circuit.
-fn keyed(context: &RelaysContext, key: CircuitKey, connection: &Connection) -> Result<(), String> {
+fn keyed(context: &RelaysContext, key: CircuitKey, connection: &Connection) -> Result<(), RegisterError> {
     // A control node could certify its own key for the peer's ID, and then read the traffic through its relay.
     let snapshot = context.node.snapshot();
     let known = snapshot.as_ref().and_then(|accepted| accepted.content.peers.get(&key.peer));
     if known.is_none_or(|peer| peer.public != connection.peer().get().public.0) {
-        return Err(format!("{} shows another key than the one that it joined with", key.peer));
+        return Err(RegisterError::WrongKey(key.peer));
     }
     let secret = connection.exporter(PATH_LABEL);
     let stats = Arc::new(connection.quinn().clone());
-    context.socket.circuit_connected(key, stats, &secret).map_err(|error| error.to_string())
+    Ok(context.socket.circuit_connected(key, stats, &secret)?)
 }
 
 /// Accepts a circuit that a peer has dialed, if it comes from the peer to whom the circuit's address belongs.
@@ -369,8 +378,8 @@ pub(crate) fn accept_circuit(context: &Arc<RelaysContext>, connection: Connectio
     let Some(peer) = addresses::peer(&context.node.registry, key.peer) else {
         return refuse("there is no link between the two nodes");
     };
-    if let Err(reason) = keyed(context, key, &connection) {
-        return refuse(&reason);
+    if let Err(error) = keyed(context, key, &connection) {
+        return refuse(&error.to_string());
     }
     let number = context.node.connections.add(connection);
     if peer.send(Event::Connected { circuit: key.circuit, connection: number }).is_err() {

@@ -28,7 +28,7 @@ fn key(peer: NodeId) -> Vec<u8> {
 /// Loads the stored setbacks that have not expired.
 pub(super) fn load(node: &NodeContext, peer: NodeId) -> BTreeMap<NodeId, Setbacks> {
     let stored = read(node, peer).unwrap_or_else(|error| {
-        tracing::warn!(%peer, error, "ignoring the stored relay failure history");
+        tracing::warn!(%peer, error = error.to_string(), "ignoring the stored relay failure history");
         Vec::new()
     });
     let now = node.now();
@@ -41,9 +41,18 @@ pub(super) fn load(node: &NodeContext, peer: NodeId) -> BTreeMap<NodeId, Setback
     restored.collect_map()
 }
 
-fn read(node: &NodeContext, peer: NodeId) -> Result<Vec<StoredSetbacks>, String> {
-    let bytes = node.store.get(Table::Setting, &key(peer)).map_err(|error| error.to_string())?;
-    bytes.map_or(Ok(Vec::new()), |bytes| serde_json::from_slice(&bytes).map_err(|error| error.to_string()))
+/// Why the stored setbacks cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+}
+
+fn read(node: &NodeContext, peer: NodeId) -> Result<Vec<StoredSetbacks>, ReadError> {
+    let bytes = node.store.get(Table::Setting, &key(peer))?;
+    bytes.map_or(Ok(Vec::new()), |bytes| Ok(serde_json::from_slice(&bytes)?))
 }
 
 /// Replaces the stored setbacks, without waiting for the disk.

@@ -1,28 +1,31 @@
 //! The error type for node startup, with a code and a message for each cause.
 
-use std::fmt;
-
 use postroad_raft::ConsensusError;
 use postroad_store::StoreError;
 
 use crate::identity::IdentityError;
 
 /// Why a node did not start.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Its stored identity is not usable.
+    #[error("{0}")]
     Identity(IdentityError),
     /// The Raft group's member did not start.
+    #[error("{0}")]
     Consensus(ConsensusError),
     /// A socket could not be opened.
+    #[error("cannot open {what}: {reason}. Free the address, or configure a different one")]
     Socket {
         /// The socket's purpose and address.
         what: String,
         reason: String,
     },
     /// The replicas running on this host could not be discovered.
+    #[error("cannot determine which workloads are running on this host: {0}. Check the data directory")]
     Replicas(String),
     /// The tree did not start.
+    #[error("the node's actors failed to start: {0}")]
     Tree(String),
 }
 
@@ -39,27 +42,6 @@ impl StartError {
         }
     }
 }
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Identity(error) => error.fmt(f),
-            Self::Consensus(error) => error.fmt(f),
-            Self::Socket { what, reason } => {
-                write!(f, "cannot open {what}: {reason}. Free the address, or configure a different one")
-            }
-            Self::Replicas(reason) => {
-                write!(
-                    f,
-                    "cannot determine which workloads are running on this host: {reason}. Check the data directory"
-                )
-            }
-            Self::Tree(reason) => write!(f, "the node's actors failed to start: {reason}"),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
 
 impl From<StoreError> for StartError {
     fn from(error: StoreError) -> Self {

@@ -77,7 +77,7 @@ impl ClaimantHandler {
             Some(item) => item.lease,
             None => first.clone(),
         };
-        let asked = Asked::load(&node.store, workload)?.epoch;
+        let asked = Asked::load(&node.store, workload).map_err(|error| error.to_string())?.epoch;
         let claimant = Claimant { is_unprepared, ..Claimant::new(node.me, policy, asked, node.entropy.next_u64()) };
         let retry_for = if workloads.replicas.runs(workload) { RETRY_FOR } else { Duration::ZERO };
         let retries_until = node.now().saturating_add(retry_for);

@@ -41,7 +41,7 @@ impl PlacementHandler {
         first: &PlacementView,
     ) -> Result<(Placement, Self), String> {
         let view = workloads.placement(workload).unwrap_or_else(|| first.clone());
-        let last = Asked::load(&workloads.node.store, workload)?.epoch;
+        let last = Asked::load(&workloads.node.store, workload).map_err(|error| error.to_string())?.epoch;
         let former = workloads.replicas.former(workload);
         let former =
             former.map(|former| Former { epoch: former.epoch, version: former.version, stands_by: !former.is_ending });

@@ -4,7 +4,6 @@
 //! that is itself the relay takes over the other end's connection instead.
 
 use std::{
-    fmt,
     future::poll_fn,
     io,
     net::SocketAddr,
@@ -335,28 +334,19 @@ impl LaneOwner for ListedLane {
 }
 
 /// Why a lane did not open.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum OpenError {
+    #[error("no TCP connection to {0} ({1})")]
     Connect(SocketAddr, io::ErrorKind),
+    #[error("it rejects lanes ({0})")]
     Refused(Code),
+    #[error("it does not respond, or its release does not support lanes")]
     Unanswered,
+    #[error("the other node cannot reach it over TCP, or its release does not support lanes")]
     PeerAbsent,
     /// The other end declined a lane for this flow, which is not the relay's fault.
+    #[error("the other node does not accept a lane for this flow")]
     Declined,
-}
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Connect(address, kind) => write!(f, "no TCP connection to {address} ({kind})"),
-            Self::Refused(code) => write!(f, "it rejects lanes ({code})"),
-            Self::Unanswered => f.write_str("it does not respond, or its release does not support lanes"),
-            Self::PeerAbsent => {
-                f.write_str("the other node cannot reach it over TCP, or its release does not support lanes")
-            }
-            Self::Declined => f.write_str("the other node does not accept a lane for this flow"),
-        }
-    }
 }
 
 /// The channel whose relay gets the next lane of a circuit.

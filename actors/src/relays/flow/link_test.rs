@@ -2,7 +2,7 @@
 //!
 //! The consumer's end takes the measurements. The target node itself responds to any node that may open tunnels.
 
-use std::{error::Error, fmt, sync::Arc, time::Duration};
+use std::{error::Error, sync::Arc, time::Duration};
 
 pub use postroad_api::types::{Latency, RelayLoss, Throughput};
 use postroad_cluster::{
@@ -41,25 +41,34 @@ const BEFORE_LOSS: Duration = Duration::from_secs(1);
 const AFTER_LOSS: Duration = Duration::from_secs(4);
 
 /// Why a test failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum LinkTestError {
     /// The node has no such link.
+    #[error("this node has no such link")]
     LinkAbsent,
     /// The node is not a consumer of the link.
+    #[error("this node is not a consumer of the link; run the test on a consumer")]
     NotConsumer,
     /// The node holds no grant for the link yet.
+    #[error("this node has no grant for the link yet")]
     GrantAbsent,
     /// The tunnel did not open, for this reason.
+    #[error("{0}")]
     NotOpened(String),
     /// The flow was interrupted.
+    #[error("the test was aborted: {0}")]
     Ended(Box<dyn Error + Send + Sync>),
     /// No relay carries the link's circuit.
+    #[error("no relay is available for the link's circuit")]
     RelayAbsent,
     /// There is no session with the relay in use.
+    #[error("there is no session with the relay in use")]
     SessionAbsent,
     /// The flow has not resumed after the loss of its relay.
+    #[error("the flow did not resume in time")]
     Stalled,
     /// Bytes were lost.
+    #[error("sent {sent} bytes, but {arrived} arrived")]
     Lost {
         /// Bytes that were sent.
         sent: u64,
@@ -67,30 +76,12 @@ pub enum LinkTestError {
         arrived: u64,
     },
     /// An echoed message differed from the one that was sent.
+    #[error("the echo of message {number} does not match what was sent")]
     Altered {
         /// The message's sequence number.
         number: usize,
     },
 }
-
-impl fmt::Display for LinkTestError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::LinkAbsent => f.write_str("this node has no such link"),
-            Self::NotConsumer => f.write_str("this node is not a consumer of the link; run the test on a consumer"),
-            Self::GrantAbsent => f.write_str("this node has no grant for the link yet"),
-            Self::NotOpened(reason) => f.write_str(reason),
-            Self::Ended(error) => write!(f, "the test was aborted: {error}"),
-            Self::RelayAbsent => f.write_str("no relay is available for the link's circuit"),
-            Self::SessionAbsent => f.write_str("there is no session with the relay in use"),
-            Self::Stalled => f.write_str("the flow did not resume in time"),
-            Self::Lost { sent, arrived } => write!(f, "sent {sent} bytes, but {arrived} arrived"),
-            Self::Altered { number } => write!(f, "the echo of message {number} does not match what was sent"),
-        }
-    }
-}
-
-impl Error for LinkTestError {}
 
 fn ended(error: impl Into<Box<dyn Error + Send + Sync>>) -> LinkTestError {
     LinkTestError::Ended(error.into())

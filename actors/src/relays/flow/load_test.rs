@@ -5,8 +5,6 @@
 
 use std::{
     convert::Infallible,
-    error::Error,
-    fmt,
     future::poll_fn,
     io::{self, IoSlice},
     sync::{
@@ -34,32 +32,21 @@ use crate::{ports::sleep, relays::RelaysContext};
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// Why a load test failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum LoadTestError {
     /// A relay opens a lane only alongside a channel, and the node has no channel there.
+    #[error("none of this node's links has a path through the relay; try from the other end of a link")]
     NoChannel,
+    #[error("the relay rejected the traffic ({0})")]
     Refused(Code),
+    #[error("the relay does not respond, or its release does not support lanes")]
     Unanswered,
     /// A TCP connection to the relay failed to open or was interrupted.
+    #[error("a TCP connection to the relay failed: {0}")]
     Connection(io::Error),
+    #[error("timed out waiting for a response over TCP")]
     NothingArrived,
 }
-
-impl fmt::Display for LoadTestError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoChannel => {
-                f.write_str("none of this node's links has a path through the relay; try from the other end of a link")
-            }
-            Self::Refused(code) => write!(f, "the relay rejected the traffic ({code})"),
-            Self::Unanswered => f.write_str("the relay does not respond, or its release does not support lanes"),
-            Self::Connection(error) => write!(f, "a TCP connection to the relay failed: {error}"),
-            Self::NothingArrived => f.write_str("timed out waiting for a response over TCP"),
-        }
-    }
-}
-
-impl Error for LoadTestError {}
 
 impl From<io::Error> for LoadTestError {
     fn from(error: io::Error) -> Self {

@@ -372,23 +372,15 @@ pub(in crate::relays) async fn connect(
 }
 
 /// Why the target was not reached.
+#[derive(Debug, thiserror::Error)]
 enum TargetError {
     /// An error from the network port. Its message already includes the address.
+    #[error("{0}")]
     Network(io::Error),
+    #[error("{0} does not resolve to an address")]
     NoAddress(String),
+    #[error("{0} did not respond within {seconds} s", seconds = TARGET_CONNECT_TIMEOUT.as_secs())]
     Silent(String),
-}
-
-impl fmt::Display for TargetError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Network(error) => error.fmt(f),
-            Self::NoAddress(target) => write!(f, "{target} does not resolve to an address"),
-            Self::Silent(target) => {
-                write!(f, "{target} did not respond within {} s", TARGET_CONNECT_TIMEOUT.as_secs())
-            }
-        }
-    }
 }
 
 /// Resolves the target, and races connections to those of its addresses that this node's settings allow.

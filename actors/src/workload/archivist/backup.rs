@@ -173,7 +173,7 @@ impl ErrandRunner {
         } else {
             None
         };
-        self.writers.wait_for_keepers().await.map_err(Error::Failed)?;
+        self.writers.wait_for_keepers().await.map_err(|error| Error::Failed(error.to_string()))?;
         let stage = runner.host.open_stage(self.wanted(DataPurpose::Send)).await?;
         let staging = Staging {
             data: stage.data,

@@ -180,11 +180,11 @@ impl ErrandRunner {
         self.announce(ErrandState::Fetching);
         let lacking = self.fetch(&mut restore, &files, order, download).await?;
         restore.check_room(&files).await?;
-        self.writers.wait_for_keepers().await.map_err(Error::Failed)?;
+        self.writers.wait_for_keepers().await.map_err(|error| Error::Failed(error.to_string()))?;
         self.announce(ErrandState::Verified);
 
         writing_allowed.await.map_err(|_| Error::Failed("the restore was aborted".to_owned()))?;
-        self.writers.shut_gate_and_wait().await.map_err(Error::Failed)?;
+        self.writers.shut_gate_and_wait().await.map_err(|error| Error::Failed(error.to_string()))?;
         self.announce(ErrandState::Writing);
         let files = self.open_stopped_data().await?;
         // If this task is cancelled, replicas must stay blocked until the host has checked whether the files are

@@ -105,24 +105,38 @@ pub(super) async fn open(
         network.expect(&gate);
         let wanted = OneOffContainer { name, epoch, gate, neighbors, request };
         let (container, started) = host.engine.start_one_off(plan, wanted).await.map_err(|error| error.message)?;
-        hold(&host, &*fence, &*network, container).await?;
+        hold(&host, &*fence, &*network, container).await.map_err(|error| error.to_string())?;
         Ok::<StartedCommand, String>(started)
     };
     Ok((OneOff { keeper, start: Box::pin(start) }, removal))
 }
 
+/// Why a one-off's container cannot be put under its keeper's control.
+#[derive(Debug, thiserror::Error)]
+enum HoldError {
+    #[error(transparent)]
+    Inspect(#[from] crate::ports::engine::EngineError),
+    #[error("its keeper cannot hold it: {0}")]
+    Keeper(String),
+}
+
 /// Tells the keeper to tie and signal the container, unless it has already exited.
-async fn hold(host: &Host, keeper: &dyn FenceHandle, network: &dyn ReplicaNetwork, id: String) -> Result<(), String> {
+async fn hold(
+    host: &Host,
+    keeper: &dyn FenceHandle,
+    network: &dyn ReplicaNetwork,
+    id: String,
+) -> Result<(), HoldError> {
     let mut pauses = host.pauses();
     let give_up = host.clock.now().saturating_add(UNHELD_MAX);
     loop {
-        let containers = host.engine.inspect(Selection::Ids(vec![id.clone()])).await.map_err(|error| error.message)?;
+        let containers = host.engine.inspect(Selection::Ids(vec![id.clone()])).await?;
         network.enter(&containers);
         let Some(process) = containers.first().and_then(launch::first_process) else { return Ok(()) };
         // The keeper outlasts the process, so that the container is not removed before its status has been read.
         match keeper.hold(FirstProcess { is_one_off: true, ..process }).await {
             Ok(()) => return Ok(()),
-            Err(why) if host.clock.now() >= give_up => return Err(format!("its keeper cannot hold it: {why}")),
+            Err(why) if host.clock.now() >= give_up => return Err(HoldError::Keeper(why)),
             Err(_) => {}
         }
         pauses.pause().await;

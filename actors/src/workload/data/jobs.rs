@@ -262,7 +262,7 @@ impl JobRunner {
         writers: &Writers,
         ending: Ending,
     ) -> Result<Record, Error> {
-        writers.wait_for_keepers().await.map_err(Error::Failed)?;
+        writers.wait_for_keepers().await.map_err(|error| Error::Failed(error.to_string()))?;
 
         // Moves have separate permits, so that they never wait behind regular copies.
         let [ordinary_turns, move_turns] = &self.workloads.copy_turns;
@@ -337,7 +337,7 @@ async fn stop_for_move(
     if rest_allowed.await.is_err() {
         return Err("the move was aborted".to_owned());
     }
-    writers.shut_gate_and_wait().await
+    writers.shut_gate_and_wait().await.map_err(|error| error.to_string())
 }
 
 async fn wait_for_one_offs(writers: &Writers, custodian: &Handle<Custodian>) -> Result<(), String> {

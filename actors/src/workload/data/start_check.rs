@@ -35,8 +35,8 @@ async fn find_obstacle(runner: &JobRunner) -> Option<String> {
     if !is_standby {
         return None;
     }
-    if let Err(reason) = secrets::check(node, &view.program) {
-        return Some(reason);
+    if let Err(error) = secrets::check(node, &view.program) {
+        return Some(error.to_string());
     }
     runner.workloads.replicas.find_obstacle(view.program).await
 }

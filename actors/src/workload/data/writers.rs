@@ -68,7 +68,7 @@ impl Writers {
     }
 
     /// Waits until every writer has a keeper. An adopted original has none until the node has taken it over.
-    pub(in crate::workload) async fn wait_for_keepers(&self) -> Result<(), String> {
+    pub(in crate::workload) async fn wait_for_keepers(&self) -> Result<(), WritersError> {
         let node = &self.0.workloads.node;
         let deadline = node.now().saturating_add(TAKEOVER_WAIT);
         while self.0.keepers().is_err() && node.now() < deadline {
@@ -88,7 +88,7 @@ impl Writers {
     ///
     /// The gate stays shut until the job has finished, even if the move is aborted earlier. Otherwise the standby could
     /// get a copy that was read while a process was writing.
-    pub(in crate::workload) async fn shut_gate_and_wait(&self) -> Result<(), String> {
+    pub(in crate::workload) async fn shut_gate_and_wait(&self) -> Result<(), WritersError> {
         self.0.shut_gate();
         self.0.wait_for_starts().await;
         for keeper in self.0.keepers()? {
@@ -109,26 +109,43 @@ impl Writers {
     }
 }
 
+/// Why a workload's writers cannot be frozen, thawed or waited for.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::workload) enum WritersError {
+    #[error("the workload's original is not under Postroad's control and may be writing")]
+    UncontrolledOriginal,
+    #[error("the node is reloading")]
+    Reloading,
+    #[error("a process of the workload is starting")]
+    Starting,
+    #[error("nothing was frozen")]
+    NotFrozen,
+    #[error("a process of the workload started during the pause")]
+    StartedDuringPause,
+    #[error("{0}")]
+    Keeper(String),
+}
+
 impl Freezer for Writers {
     fn freeze(&self, at_most: Duration) -> Pending<Result<(), String>> {
         let shared = Arc::clone(&self.0);
-        Box::pin(async move { shared.freeze(at_most).await })
+        Box::pin(async move { shared.freeze(at_most).await.map_err(|error| error.to_string()) })
     }
 
     fn thaw(&self) -> Pending<Result<Duration, String>> {
         let shared = Arc::clone(&self.0);
-        Box::pin(async move { shared.thaw().await })
+        Box::pin(async move { shared.thaw().await.map_err(|error| error.to_string()) })
     }
 }
 
 impl Shared {
     /// The keepers whose processes may still be running. Fails if something may be writing without a keeper.
-    fn keepers(&self) -> Result<Vec<Keeper>, String> {
+    fn keepers(&self) -> Result<Vec<Keeper>, WritersError> {
         let replicas = self.workloads.replicas.both(&self.workload);
         let mut keepers: Vec<Keeper> = replicas.into_iter().map(|replica| replica.handle).collect();
         keepers.retain(|keeper| !has_ended(keeper));
         if self.may_original_write_without_keeper() {
-            return Err("the workload's original is not under Postroad's control and may be writing".to_owned());
+            return Err(WritersError::UncontrolledOriginal);
         }
         keepers.extend(self.one_off_keepers());
         Ok(keepers)
@@ -154,7 +171,7 @@ impl Shared {
         }
     }
 
-    async fn freeze(&self, at_most: Duration) -> Result<(), String> {
+    async fn freeze(&self, at_most: Duration) -> Result<(), WritersError> {
         let starts_before = self.announce_pause(at_most)?;
         let result = self.freeze_keepers(at_most, starts_before).await;
         if result.is_err() {
@@ -164,30 +181,30 @@ impl Shared {
     }
 
     /// Tells the rest of the node how long the workload may be frozen. Returns how many starts have passed the gate.
-    fn announce_pause(&self, at_most: Duration) -> Result<u64, String> {
+    fn announce_pause(&self, at_most: Duration) -> Result<u64, WritersError> {
         let paused_until = self.workloads.node.now().saturating_add(at_most);
         let mut state = self.custody.state();
         // The flag is read under the lock, so a reload either waits for this freeze or prevents it.
         if self.workloads.is_reloading.load(Ordering::SeqCst) {
-            return Err("the node is reloading".to_owned());
+            return Err(WritersError::Reloading);
         }
         if state.passing > 0 {
-            return Err("a process of the workload is starting".to_owned());
+            return Err(WritersError::Starting);
         }
         state.paused_until = paused_until;
         Ok(state.passed)
     }
 
-    async fn freeze_keepers(&self, at_most: Duration, starts_before: u64) -> Result<(), String> {
+    async fn freeze_keepers(&self, at_most: Duration, starts_before: u64) -> Result<(), WritersError> {
         let keepers = self.keepers()?;
         let freezing = keepers.iter().map(|keeper| keeper.freeze(at_most)).collect();
         *lock(&self.freeze) = Some(Freeze { keepers, starts_before });
-        wait_for_all(freezing).await?;
+        wait_for_all(freezing).await.map_err(WritersError::Keeper)?;
         Ok(())
     }
 
     /// Thaws the writers and returns the longest pause. Fails unless all writers stayed frozen the entire time.
-    async fn thaw(&self) -> Result<Duration, String> {
+    async fn thaw(&self) -> Result<Duration, WritersError> {
         // The freeze stays recorded during the wait, so that `release` thaws again if the job is canceled in the
         // meantime.
         let freeze = lock(&self.freeze).clone();
@@ -199,16 +216,16 @@ impl Shared {
         *lock(&self.freeze) = None;
         self.custody.change(|state| state.paused_until = self.workloads.node.now());
 
-        let Some(freeze) = freeze else { return Err("nothing was frozen".to_owned()) };
+        let Some(freeze) = freeze else { return Err(WritersError::NotFrozen) };
         // The thaw fails for a writer that exited during the pause, so only new writers remain to be ruled out.
-        let pauses = pauses?;
+        let pauses = pauses.map_err(WritersError::Keeper)?;
         if self.has_writer_started_since(&freeze)? {
-            return Err("a process of the workload started during the pause".to_owned());
+            return Err(WritersError::StartedDuringPause);
         }
         Ok(pauses.into_iter().max().unwrap_or_default())
     }
 
-    fn has_writer_started_since(&self, freeze: &Freeze) -> Result<bool, String> {
+    fn has_writer_started_since(&self, freeze: &Freeze) -> Result<bool, WritersError> {
         for keeper in self.keepers()? {
             let was_frozen = freeze.keepers.iter().any(|frozen| Arc::ptr_eq(frozen, &keeper));
             if !was_frozen {

@@ -5,10 +5,10 @@ use postroad_cluster::{
     workload::lease::Epoch,
 };
 use postroad_core::{
-    codec::{self, Message},
+    codec::{self, Message, WireError},
     time::WallTime,
 };
-use postroad_store::{KeyWrite, NodeStore, Table};
+use postroad_store::{KeyWrite, NodeStore, StoreError, Table};
 use serde::{Deserialize, Serialize};
 
 /// The key prefixes of the newest record, and of the record for the replica in a deployment's other slot.
@@ -29,13 +29,22 @@ impl Message for Asked {
     const NAME: &'static str = "asked epoch";
 }
 
+/// Why the stored record cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Malformed(#[from] WireError),
+}
+
 fn key(slot: &str, workload: &Name) -> Vec<u8> {
     format!("{slot}/{workload}").into_bytes()
 }
 
 impl Asked {
     /// Loads the stored record, or the default if this node has never requested an epoch.
-    pub(crate) fn load(store: &NodeStore, workload: &Name) -> Result<Self, String> {
+    pub(crate) fn load(store: &NodeStore, workload: &Name) -> Result<Self, LoadError> {
         Self::read(store, NEWEST, workload)
     }
 
@@ -46,9 +55,9 @@ impl Asked {
         stored.find(|asked| asked.epoch == epoch).unwrap_or_default()
     }
 
-    fn read(store: &NodeStore, slot: &str, workload: &Name) -> Result<Self, String> {
-        let stored = store.get(Table::Promise, &key(slot, workload)).map_err(|error| error.to_string())?;
-        stored.map_or(Ok(Self::default()), |bytes| codec::decode(&bytes).map_err(|error| error.to_string()))
+    fn read(store: &NodeStore, slot: &str, workload: &Name) -> Result<Self, LoadError> {
+        let stored = store.get(Table::Promise, &key(slot, workload))?;
+        stored.map_or(Ok(Self::default()), |bytes| Ok(codec::decode(&bytes)?))
     }
 
     /// The writes that store this as the newest record, along with the record of a replica that keeps running.

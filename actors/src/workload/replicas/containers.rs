@@ -50,7 +50,7 @@ impl Replicas {
         workload: &Name,
         program: &ProgramSpec,
     ) -> Result<ContainerSetup, String> {
-        let definition = secrets::definition(&self.node, program)?;
+        let definition = secrets::definition(&self.node, program).map_err(|error| error.to_string())?;
         let original = view.originals.get(workload).cloned();
         // Only a definition has networks.
         let programs = view

@@ -140,7 +140,7 @@ impl Replicas {
         };
         let deadline = deadline.ok_or("a quorum of relays has not renewed the replica's lease yet")?;
         let view = ReplicaView { program, links, ..ReplicaView::default() };
-        let secrets = secrets::open(&self.node, &view.program)?;
+        let secrets = secrets::open(&self.node, &view.program).map_err(|error| error.to_string())?;
         let setup = self.start_setup(workload, &view)?;
         let beside = beside.map(|replica| replica.epoch);
         let program = view.program;

@@ -98,7 +98,10 @@ impl Replicas {
         let setup = self.setup(view, workload, &wanted.program)?;
         let setup = ContainerSetup { links: self.peers.links(workload, wanted), ..setup };
         let plan = containers::plan(workload.clone(), wanted.program.clone(), &setup);
-        Ok(ContainerPlan { secrets: secrets::open(&self.node, &wanted.program)?, ..plan })
+        Ok(ContainerPlan {
+            secrets: secrets::open(&self.node, &wanted.program).map_err(|error| error.to_string())?,
+            ..plan
+        })
     }
 
     fn overlap_rules(

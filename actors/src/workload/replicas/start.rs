@@ -108,7 +108,8 @@ impl Replicas {
         let timing = project::timing(&replica, has_lease);
 
         tracing::info!(%workload, epoch = epoch.0, "starting replica");
-        let handle = match (secrets::open(&self.node, &replica.program), self.start_setup(workload, &replica)) {
+        let secrets = secrets::open(&self.node, &replica.program).map_err(|error| error.to_string());
+        let handle = match (secrets, self.start_setup(workload, &replica)) {
             (Ok(secrets), Ok(setup)) => {
                 let program = replica.program.clone();
                 runner.start(ReplicaStart { workload: workload.clone(), epoch, program, deadline, secrets, setup })
