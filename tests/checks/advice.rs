@@ -43,7 +43,8 @@ const CONTINUED: &[(&str, &str)] =
 
 /// The string literals of non-test Rust code as a user sees them, with continued lines joined.
 fn texts(source: &source::Source) -> Vec<(usize, String)> {
-    let (mut found, mut open): (Vec<(usize, String)>, bool) = (Vec::new(), false);
+    let mut found: Vec<(usize, String)> = Vec::new();
+    let mut open: bool = false;
     for line in source.lines.iter().filter(|line| !line.test && !line.raw.trim_start().starts_with("//")) {
         let mut text = String::new();
         for (raw, code) in line.raw.chars().zip(line.code.chars()) {
@@ -85,7 +86,7 @@ fn parses(words: &[&str]) -> bool {
         for word in words {
             command = command.and_then(|command| command.find_subcommand(word));
         }
-        error.kind() == ErrorKind::MissingRequiredArgument && command.is_some_and(|it| !it.has_subcommands())
+        error.kind() == ErrorKind::MissingRequiredArgument && command.is_some_and(|command| !command.has_subcommands())
     };
     filled(&line).iter().any(|line| {
         let parsed = parse(line.split_whitespace());
@@ -114,7 +115,8 @@ fn every_suggested_command_exists_and_is_complete() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let product = ["src/", "actors/src/", "cluster/"];
     let sources = source::all(root).into_iter().filter(source::Source::is_rust);
-    let (mut checked, mut bad) = (0, Vec::new());
+    let mut checked = 0;
+    let mut bad = Vec::new();
     for source in sources.filter(|source| product.iter().any(|start| source.path.starts_with(start))) {
         for (number, text) in texts(&source) {
             for line in commands(&text) {

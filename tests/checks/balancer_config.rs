@@ -115,7 +115,8 @@ fn warns_about_readable_passwords_and_never_prints_them() {
 
 #[test]
 fn accepts_bom_crlf_utf_16_and_home_paths() {
-    let (directory, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let home = tempfile::tempdir().unwrap();
     fs::write(home.path().join("password"), "\u{feff}hush\r\n").unwrap();
     let text = format!("\u{feff}{MINIMAL}password_file = \"~/password\"\n").replace('\n', "\r\n");
     for bytes in [text.clone().into_bytes(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {

@@ -97,7 +97,7 @@ fn messages() -> Vec<Vec<u8>> {
         (0..hex.len()).step_by(2).map(digits).collect::<Vec<u8>>()
     });
     let messages: Vec<Vec<u8>> = messages.collect();
-    let as_each = |kind: usize| messages.iter().map(move |it| [&[kind as u8][..], it].concat());
+    let as_each = |kind: usize| messages.iter().map(move |message| [&[kind as u8][..], message].concat());
     (0..wire::READERS.len()).flat_map(as_each).collect()
 }
 

@@ -27,7 +27,8 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// The fixtures of each release, and its unpacked data directories.
 fn releases() -> Vec<(PathBuf, TempDir)> {
     let unpack = |release: PathBuf| {
-        let (nodes, mut tar) = (tempfile::tempdir().unwrap(), Command::new("tar"));
+        let nodes = tempfile::tempdir().unwrap();
+        let mut tar = Command::new("tar");
         tar.arg("-xzf").arg(release.join("nodes.tar.gz")).arg("-C").arg(nodes.path());
         assert!(tar.status().unwrap().success(), "{}", release.display());
         (release, nodes)

@@ -30,7 +30,9 @@ impl fmt::Display for Breach {
 }
 
 fn breach(source: &Source, line: usize, what: impl Into<String>, why: &str, instead: &str) -> Breach {
-    let (what, why, instead) = (what.into(), why.to_owned(), instead.to_owned());
+    let what = what.into();
+    let why = why.to_owned();
+    let instead = instead.to_owned();
     Breach { path: source.path.clone(), line, what, why, instead }
 }
 

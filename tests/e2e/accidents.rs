@@ -188,7 +188,8 @@ fn unreachable_control_node_can_correct_its_address() {
         hosts.join_control(host, name);
         hosts.promote(host, name).done();
     }
-    let (wrong, right) = ("127.0.0.1:9".to_owned(), hosts.address(2));
+    let wrong = "127.0.0.1:9".to_owned();
+    let right = hosts.address(2);
     for address in [wrong, right] {
         hosts.signal(2, Signal::TERM);
         hosts.configure(2, &format!("[relay]\nadvertised = \"{address}\"\n"));
@@ -209,7 +210,8 @@ fn unreachable_control_node_can_correct_its_address() {
 fn node_joins_through_a_seed_that_is_paused_for_several_seconds() {
     let mut hosts = Hosts::new(2);
     hosts.init_cluster();
-    let (line, seed) = (Hosts::join(&hosts.token("node"), "web-1"), hosts.worker(0));
+    let line = Hosts::join(&hosts.token("node"), "web-1");
+    let seed = hosts.worker(0);
     kill_process(seed, Signal::STOP).unwrap();
     let joining = hosts.begin(1, &line);
     std::thread::sleep(Duration::from_secs(7));

@@ -68,7 +68,8 @@ fn links_and_dns_work_with_secondary_ip_multi_address_name_and_localhost() {
     hosts.start(WEB);
     // Replace `/etc/hosts` for this node only.
     fs::write(hosts.path("names"), format!("{SILENT} database\n{SECOND} database\n")).unwrap();
-    let (inner, mut node) = (hosts.command(DB, &["node"]), Command::new("unshare"));
+    let inner = hosts.command(DB, &["node"]);
+    let mut node = Command::new("unshare");
     node.args(["--mount", "sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(hosts.path("names"));
     node.arg(inner.get_program()).args(inner.get_args()).env("RESOLV_MULTI", "on");
     start(&mut hosts, DB, node.envs(inner.get_envs().filter_map(|(key, value)| Some((key, value?)))));

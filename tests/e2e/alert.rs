@@ -51,7 +51,8 @@ struct Server<T> {
 impl<T: Clone + Send + 'static> Server<T> {
     fn start(serve: impl Fn(TcpStream) -> Option<T> + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (port, got) = (listener.local_addr().unwrap().port(), Arc::default());
+        let port = listener.local_addr().unwrap().port();
+        let got = Arc::default();
         let kept: Arc<Mutex<Vec<T>>> = Arc::clone(&got);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -100,7 +101,9 @@ fn take_mail(stream: TcpStream) -> Option<String> {
 fn take_mail_unless(stream: TcpStream, refusal: impl Fn(&str) -> Option<&'static str>) -> Option<String> {
     let mut writer = stream.try_clone().ok()?;
     let mut say = |text: &str| writer.write_all(format!("{text}\r\n").as_bytes()).ok();
-    let (mut reader, mut mail, mut is_data) = (BufReader::new(stream), String::new(), false);
+    let mut reader = BufReader::new(stream);
+    let mut mail = String::new();
+    let mut is_data = false;
     say("220 mail.example.com")?;
     loop {
         let mut line = String::new();
@@ -170,14 +173,17 @@ fn problem_and_resolution_are_sent_through_every_integration() {
     });
     let mail = Server::start(take_mail);
     let mut hosts = Hosts::new(1);
-    let (secret, program, log) = (hosts.path("secret"), hosts.path("notify"), hosts.path("notified"));
+    let secret = hosts.path("secret");
+    let program = hosts.path("notify");
+    let log = hosts.path("notified");
     fs::write(&secret, format!("{SECRET}\n")).unwrap();
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
     let script =
         format!("#!/bin/sh\nread -r json\necho \"$POSTROAD_EVENT $POSTROAD_TITLE $json\" >> {}\n", log.display());
     fs::write(&program, script).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).unwrap();
-    let (web_port, mail_port) = (web.port, mail.port);
+    let web_port = web.port;
+    let mail_port = mail.port;
     let config = format!(
         "[alert]\nwebhook = \"http://127.0.0.1:{web_port}/hook?key=7\"\nsecret_file = \"{}\"\ncommand = \"{}\"\n\
          heartbeat = \"http://127.0.0.1:{web_port}/heartbeat\"\nmail_to = \"ops@example.com, kim@example.com\"\n\
@@ -298,16 +304,19 @@ async fn each_recipient_gets_one_email_even_if_others_fail() {
             policy: Policy::default(),
         })
     };
-    let (cluster, node) = ("harbour".parse().unwrap(), "ams-1".parse().unwrap());
+    let cluster = "harbour".parse().unwrap();
+    let node = "ams-1".parse().unwrap();
     let outgoing = OutgoingAlert { id: "harbour-7".into(), cluster, node, message: AlertMessage::test(WallTime(0)) };
     let send = async |sender: &SystemAlertSender| sender.send(Integration::Mail, outgoing.clone()).await.unwrap_err();
     let session = |number: usize| until("the session ends", || mail.got().get(number).cloned());
 
     let all = sender("gone@example.com, ops@example.com, grey@example.com", "").unwrap();
-    let (first, second) = (send(&all).await, send(&all).await);
+    let first = send(&all).await;
+    let second = send(&all).await;
     assert!(first.is_partial && !first.is_final && second.is_partial && second.is_final, "{first:?} {second:?}");
     assert!(second.reason.contains("2 of 3") && second.reason.contains("gone@example.com"), "{second:?}");
-    let (first, second) = (session(0), session(1));
+    let first = session(0);
+    let second = session(1);
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
     let greeting = format!("EHLO {} 250", if host.contains('.') { host.trim() } else { "[127.0.0.1]" });
     for line in [&greeting, "AUTH PLAIN AGtpbQBwQHNz 235", "RCPT TO:<ops@example.com> 250", "Subject: harbour"] {
@@ -330,7 +339,9 @@ fn urls_are_handled_like_curl_and_each_service_gets_its_format() {
     let web = Server::start(|stream| {
         answer(stream, |request| if request.line.starts_with("GET") { "200 OK|OK (not found)" } else { "200 OK" })
     });
-    let (mut hosts, port, closed) = (Hosts::new(1), web.port, ports::free_port());
+    let mut hosts = Hosts::new(1);
+    let port = web.port;
+    let closed = ports::free_port();
     let first = "[alert]\nwebhook = \"http://127.0.0.1/\"\nformat = \"alertmanager\"";
     hosts.configure(0, &format!("{first}\nmore_alertmanagers = \"http://kim:se#cret@127.0.0.1/\"\n"));
     let refused = hosts.say(0, "config check").failed(3, "ALERT_INVALID");
@@ -376,7 +387,8 @@ fn urls_are_handled_like_curl_and_each_service_gets_its_format() {
 fn verifies_receiver_certificates_against_system_cas() {
     let Some(found) = programs::find(&["openssl"]) else { return };
     let mut hosts = Hosts::new(1);
-    let (certificate, key) = (hosts.path("web.pem"), hosts.path("web.key"));
+    let certificate = hosts.path("web.pem");
+    let key = hosts.path("web.key");
     let make = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=localhost \
                 -addext subjectAltName=DNS:localhost -addext basicConstraints=critical,CA:FALSE";
     let made = Command::new(&found[0])

@@ -260,7 +260,8 @@ fn assert_rests(balancer: &Balancer) {
 fn send(mut stream: &TcpStream, block: &[u8], bytes: u64) -> Vec<u8> {
     let random = SystemRandom::new();
     let mut hash = Context::new(&SHA256);
-    let (mut left, mut at) = (bytes, 0);
+    let mut left = bytes;
+    let mut at = 0;
     while left > 0 {
         let mut drawn = [0; 8];
         random.fill(&mut drawn).unwrap();

@@ -247,7 +247,8 @@ fn replay_paused(cluster: &PostgresCluster, balancer: &Balancer) {
 fn read_only_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     let keeping = balance(cluster, &[0], "close_rw_on_primary_change = false");
     keeping.settle("db-1", &[]);
-    let (session, kept) = (Session::open(balancer.rw), Session::open(keeping.rw));
+    let session = Session::open(balancer.rw);
+    let kept = Session::open(keeping.rw);
     assert_eq!(session.node().as_deref(), Some("db-1"));
     let since = Instant::now();
     cluster.ask(0, "ALTER SYSTEM SET default_transaction_read_only = on");
@@ -309,7 +310,8 @@ fn follows_failovers_and_rejects_writes_with_two_primaries() {
     balancer.settle("db-1", &["db-2", "db-3"]);
 
     // db-2 is elected while db-1 is partitioned and continues as the primary of the old timeline.
-    let (session, reader) = (Session::open(balancer.rw), Session::open(balancer.ro));
+    let session = Session::open(balancer.rw);
+    let reader = Session::open(balancer.ro);
     assert_eq!(session.node().as_deref(), Some("db-1"));
     let since = Instant::now();
     cluster.promote(1);
@@ -421,7 +423,7 @@ fn clients_stay_connected_while_the_monitoring_account_is_rejected() {
     let mut crowd: Vec<_> = std::iter::repeat_with(client).take(places.parse().unwrap()).collect();
     until("a full server", || {
         // A client that was rejected while a slot was briefly occupied tries again.
-        for gone in crowd.iter_mut().filter_map(|it| it.try_wait().unwrap().is_some().then_some(it)) {
+        for gone in crowd.iter_mut().filter_map(|client| client.try_wait().unwrap().is_some().then_some(client)) {
             *gone = client();
         }
         (cluster.ask(0, open) == places).then_some(())
@@ -500,7 +502,8 @@ fn tls_is_end_to_end_and_scram_channel_binding_works() {
         "SELECT bool_and(s.ssl) FROM pg_stat_activity a JOIN pg_stat_ssl s USING (pid) WHERE usename = 'monitor'";
     assert_eq!(cluster.ask(0, probes), "t", "the probe came with TLS");
     let variable = format!("POSTROAD_PROXY_PASSWORD={MONITOR_PASSWORD}");
-    let (engine, user) = ("engine = \"postgres\"", "user = \"monitor\"");
+    let engine = "engine = \"postgres\"";
+    let user = "user = \"monitor\"";
     let without_password = Balancer::start_under(&["env", &variable], engine, &nodes(&cluster, &[0]), user, "");
     without_password.settle("db-1", &[]);
     assert!(without_password.log().contains("started"), "the log is beside the configuration");

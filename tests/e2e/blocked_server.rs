@@ -58,7 +58,9 @@ fn web_server(hosts: &Hosts, host: usize) -> Process {
 /// file up to date.
 fn balancer(hosts: &Hosts) -> [Process; 2] {
     let path = |name: &str| hosts.path(name).display().to_string();
-    let (base, config, pid) = (path("base.cfg"), path("web.cfg"), path("haproxy.pid"));
+    let base = path("base.cfg");
+    let config = path("web.cfg");
+    let pid = path("haproxy.pid");
     let text = "global\n  master-worker\ndefaults\n  mode http\n  timeout client 5s\n  timeout server 5s\n  \
                 timeout connect 5s\nfrontend shop\n  bind 127.0.0.1:8080\n  default_backend web\nbackend web\n";
     fs::write(&base, text).unwrap();

@@ -31,7 +31,8 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
     hosts.say(0, &format!("{} --agree-terms", site.enable_line())).done();
     let shown = hosts.until(0, "workload show shop", |shop| all_show(named(shop, "shop.test"), "acme"));
     let shop = named(&shown, "shop.test");
-    let (expires, next) = (shop["expires"].as_u64().unwrap(), shop["next_attempt"].as_u64().unwrap());
+    let expires = shop["expires"].as_u64().unwrap();
+    let next = shop["next_attempt"].as_u64().unwrap();
     assert!((29..=30).contains(&((expires - next) / 86_400_000)) && shop["problem"].is_null(), "{shop}");
     for (host, name, trusted) in
         [(1, "shop.test", "roots.pem"), (2, "shop.test", "roots.pem"), (2, "a.files.test", "certificates/wildcard.pem")]
@@ -59,7 +60,9 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
     hosts.until(2, "address list", |page| {
         let has = |url: &str, state: &str, source: &str| {
             let mut all = page["addresses"].as_array().unwrap().iter();
-            all.any(|it| it["url"] == url && it["state"] == state && it["certificate"]["source"] == source)
+            all.any(|address| {
+                address["url"] == url && address["state"] == state && address["certificate"]["source"] == source
+            })
         };
         has("https://wiki.test", "ok", "acme") && has("https://*.wild.test", "failing", "missing")
     });

@@ -49,8 +49,11 @@ fn new_cluster_carries_bytes_through_a_link() {
     let passphrase = hosts.path("empty");
     fs::write(&passphrase, "\n").unwrap();
     let line = |authority: &str, passphrase: &str| {
-        let (address, authority, passphrase) = (hosts.address(0), hosts.path(authority), hosts.path(passphrase));
-        let (authority, passphrase) = (authority.display(), passphrase.display());
+        let address = hosts.address(0);
+        let authority = hosts.path(authority);
+        let passphrase = hosts.path(passphrase);
+        let authority = authority.display();
+        let passphrase = passphrase.display();
         format!("init harbour --advertise {address} --authority {authority} --passphrase-file {passphrase}")
     };
     hosts.say(0, &line("authority", "empty")).failed(3, "PASSPHRASE_EMPTY");
@@ -361,7 +364,9 @@ fn three_control_nodes_survive_losing_one_and_it_rejoins() {
     hosts.until(1, "setting set flow_wait_seconds 90", |_| true);
     hosts.until(2, "status", |status| {
         let silent = status["problems"].as_array().unwrap().iter().find(|problem| problem["code"] == "CONTROL_SILENT");
-        led(status) && status["can_lose"]["controls"] == 0 && silent.is_some_and(|it| it["subject"] == "control ams-1")
+        led(status)
+            && status["can_lose"]["controls"] == 0
+            && silent.is_some_and(|problem| problem["subject"] == "control ams-1")
     });
     // Removing another voter would lose quorum.
     hosts.say(1, "control demote ams-3").failed(3, "QUORUM_WOULD_BE_LOST");

@@ -121,7 +121,7 @@ fn scripts(fleet: &DemoFleet, console: &str) {
                 continue;
             }
             assert!(page["data"]["raw"].is_object(), "{path} of {node}: {page}");
-            assert!(page["data"]["messages"].as_array().unwrap().iter().all(|it| it["kind"].is_string()));
+            assert!(page["data"]["messages"].as_array().unwrap().iter().all(|message| message["kind"].is_string()));
         }
     }
     // A plain node also shows the whole cluster, by querying a control node.
@@ -137,7 +137,8 @@ fn scripts(fleet: &DemoFleet, console: &str) {
     // For a given relay, the page shows the link's circuits on that relay or reports where they are instead. A circuit
     // may move in the meantime.
     let relays = why["data"]["relays"].as_array().unwrap().iter().map(|relay| relay.as_str().unwrap());
-    let (mut here, mut elsewhere) = (0, 0);
+    let mut here = 0;
+    let mut elsewhere = 0;
     for relay in relays {
         let of = fleet.run("web", &["explain", "files", relay]);
         assert!(!of["data"]["circuits"].as_array().unwrap().is_empty(), "{of}");

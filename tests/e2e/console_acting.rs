@@ -40,7 +40,8 @@ fn the_printed_address_operates(fleet: &DemoFleet) {
 
 /// Checks who may perform which actions, and that the cluster's audit log records them.
 fn acting(fleet: &DemoFleet, console: &str) {
-    let (acts, reads) = (fleet.token("control-1", "ann", "act"), fleet.token("control-1", "bob", "read"));
+    let acts = fleet.token("control-1", "ann", "act");
+    let reads = fleet.token("control-1", "bob", "read");
     let form = |action: &str, token: &str| format!("do={action}&reason=because+of+a+test&token={token}");
     let relay = |name: &str| {
         let list = json(console, "/")["data"]["relays"]["list"].clone();
@@ -145,10 +146,12 @@ fn refused_elsewhere(fleet: &DemoFleet, console: &str) {
     let text = std::fs::read_to_string(&config).unwrap();
     assert!(text.contains("act = \"on\"\n"), "{text}");
     std::fs::write(&config, text.replace("act = \"on\"\n", "")).unwrap();
-    let (old, own) = (fleet.pid_of("web"), fleet.console_of("web"));
+    let old = fleet.pid_of("web");
+    let own = fleet.console_of("web");
     // The demo restarts the node with its new configuration.
     kill_process(old, Signal::KILL).unwrap();
-    let (acts, reads) = (fleet.token("control-1", "dan", "act"), fleet.token("web", "dan", "act"));
+    let acts = fleet.token("control-1", "dan", "act");
+    let reads = fleet.token("web", "dan", "act");
     let form =
         |token: &str, on: &str| format!("do=restart&what=node/links&on={on}&reason=from+elsewhere&token={token}");
     let page = |console: &str| request(console, "GET", "/actor/node/links?node=web", "Accept: application/json\r\n");

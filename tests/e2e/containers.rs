@@ -26,11 +26,13 @@ fn av10_each_kind_supports_adoption_failover_rollback_and_disable() {
 
     bed.power_off(PRIMARY);
     side_by_side(&SITES, |site| {
-        site.until(&bed, "runs on the backup", |it| it["state"] == "running" && it["copies"][0]["node"] == "par-1");
+        site.until(&bed, "runs on the backup", |status| {
+            status["state"] == "running" && status["copies"][0]["node"] == "par-1"
+        });
         site.serves(&bed, "one");
         assert!(site.epoch(&bed).is_some(), "{site:?} has no fencing token");
         // A give-back that could not complete is not started.
-        site.until(&bed, "misses the original's node", |it| it["original"]["obstacle"] == "it is unreachable");
+        site.until(&bed, "misses the original's node", |status| status["original"]["obstacle"] == "it is unreachable");
         site.say(&bed, "disable", "--on fra-1 --yes").failed(3, "AVAILABILITY_NODE_UNFIT");
         assert_eq!(site.say(&bed, "show", "").done()["status"]["original"]["state"], "adopted");
     });
@@ -66,7 +68,7 @@ fn is_adopted_as_it_runs(bed: &EngineBed, site: ContainerSite) {
     let after = site.original(bed);
     assert_eq!((&after["Id"], &after["State"]["Pid"]), (&before["Id"], &before["State"]["Pid"]));
     assert_eq!(after["HostConfig"]["RestartPolicy"]["Name"], "no");
-    let runs_on_backup = site.containers(bed.engine(BACKUP)).iter().any(|it| it["State"] == "running");
+    let runs_on_backup = site.containers(bed.engine(BACKUP)).iter().any(|container| container["State"] == "running");
     assert!(!runs_on_backup, "{site:?} runs twice");
 }
 
@@ -88,14 +90,18 @@ fn survives_a_bad_update(bed: &EngineBed, site: ContainerSite) {
     let data = &update.json["data"];
     let found = (update.exit, &data["outcome"], &data["rollout"]["state"], &data["status"]["revision"]);
     assert_eq!(found, (1, &json!("failed"), &json!("rolled-back"), &json!(1)), "{site:?}: {}", update.text);
-    assert!(data["output"].as_str().is_some_and(|it| it.contains("the configuration is broken")), "{}", update.text);
+    assert!(
+        data["output"].as_str().is_some_and(|output| output.contains("the configuration is broken")),
+        "{}",
+        update.text
+    );
     site.serves(bed, "one");
     let history = site.say(bed, "history", "").done();
     assert!(history["revisions"][1]["spec"]["containers"].to_string().contains("web:bad"), "{history}");
 }
 
 fn is_given_back(bed: &EngineBed, site: ContainerSite) {
-    site.until(bed, "can be given back", |it| it["original"]["obstacle"].is_null());
+    site.until(bed, "can be given back", |status| status["original"]["obstacle"].is_null());
     site.say(bed, "disable", "--on fra-1").failed(3, "NOT_CONFIRMED");
     assert_eq!(site.say(bed, "disable", "--on fra-1 --yes").done()["outcome"], "done");
     site.say(bed, "show", "").failed(3, "WORKLOAD_UNKNOWN");

@@ -29,7 +29,8 @@ fn program() -> Program {
 
 #[test]
 fn mcp_tools_keep_their_parameters() {
-    let (program, mut found) = (program(), Lines::default());
+    let program = program();
+    let mut found = Lines::default();
     if !program.is_first {
         let mut server =
             program.command(&["workload", "mcp"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -37,7 +38,8 @@ fn mcp_tools_keep_their_parameters() {
             .unwrap();
         let answer: Value = serde_json::from_slice(&server.wait_with_output().unwrap().stdout).unwrap();
         for tool in answer["result"]["tools"].as_array().unwrap() {
-            let (name, schema) = (tool["name"].as_str().unwrap(), &tool["inputSchema"]);
+            let name = tool["name"].as_str().unwrap();
+            let schema = &tool["inputSchema"];
             // A new required parameter would break every caller.
             found.add(name, format!("tool that requires {}", schema["required"]));
             for (parameter, schema) in schema["properties"].as_object().unwrap() {

@@ -17,7 +17,12 @@ fn remove_selects_node_by_name_never_by_id() {
         hosts.promote(host, name).done();
     }
     let voters = |list: &Value| {
-        list["members"].as_array().unwrap().iter().filter(|it| it["votes"] == true && it["live"] == true).count()
+        list["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|member| member["votes"] == true && member["live"] == true)
+            .count()
     };
     hosts.until(0, "control list", |list| voters(list) == 5);
     let said = hosts.say(0, "node remove n5 --yes").failed(3, "NODE_UNKNOWN");

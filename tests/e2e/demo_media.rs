@@ -61,13 +61,15 @@ fn once_flag_measures_playback_gap_and_cleans_up() {
 #[test]
 fn video_plays_in_browser_before_and_after_relay_is_killed() {
     let Some(_) = programs::find(&["chromedriver"]) else { return };
-    let (temporary, mut browser) = (tempfile::tempdir().unwrap(), Browser::start());
+    let temporary = tempfile::tempdir().unwrap();
+    let mut browser = Browser::start();
     let mut running = Process::start("the demo", &mut demo(temporary.path()), &temporary.path().join("log")).unwrap();
     let page = running.says(WITHIN, |said| Some(said.split_once("http://")?.1.split_once('/')?.0.to_owned())).unwrap();
 
     // Another site cannot kill a relay, even if its name resolves to this host.
     for host in [page.as_str(), "example.org"] {
-        let (mut stream, mut answer) = (TcpStream::connect(&page).unwrap(), String::new());
+        let mut stream = TcpStream::connect(&page).unwrap();
+        let mut answer = String::new();
         write!(stream, "POST /kill HTTP/1.0\r\nHost: {host}\r\nOrigin: http://example.org\r\n\r\n").unwrap();
         stream.read_to_string(&mut answer).unwrap();
         assert!(answer.contains("403 Forbidden"), "{answer}");

@@ -21,13 +21,15 @@ fn deploy_key_cannot_access_other_routes_or_workloads() {
     }
     let mut command = hosts.command(0, &["connect", "--key", "ci", "--workload", "shop"]);
     let mut bridge = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut input, mut output) = (bridge.stdin.take().unwrap(), BufReader::new(bridge.stdout.take().unwrap()));
+    let mut input = bridge.stdin.take().unwrap();
+    let mut output = BufReader::new(bridge.stdout.take().unwrap());
     let greeting = output.by_ref().lines().nth(1).unwrap().unwrap();
     assert!(greeting.contains("\"data\""), "{greeting}");
     let mut ask = |method: &str, path: &str, body: &str| -> Value {
         write!(input, "{method} /api/{path} HTTP/1.1\r\nhost: a\r\ncontent-length: {}\r\n\r\n{body}", body.len())
             .unwrap();
-        let head: Vec<String> = output.by_ref().lines().map(Result::unwrap).take_while(|it| !it.is_empty()).collect();
+        let head: Vec<String> =
+            output.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
         let mut answer = vec![0; length.parse().unwrap()];
         output.read_exact(&mut answer).unwrap();

@@ -33,7 +33,8 @@ while [ -e $0 ]; do sleep 0.1; done
 
 /// Starts one node whose workload `api` has the proven revision 1. Also returns the address of its console.
 fn proven() -> (Hosts, String) {
-    let (mut hosts, console) = (cluster(PROGRAM), format!("127.0.0.1:{}", free_port()));
+    let mut hosts = cluster(PROGRAM);
+    let console = format!("127.0.0.1:{}", free_port());
     hosts.configure(0, &format!("[workload]\nrun = \"on\"\n[console]\nserve = \"on\"\nlisten = \"{console}\"\n"));
     hosts.signal(0, Signal::TERM);
     hosts.start(0);
@@ -99,7 +100,9 @@ fn failed_rollout_is_reported_until_operator_accepts_it() {
     eventually("the program handles its signal", || hosts.path("ready-3").exists());
     let reloaded = hosts.say(0, "workload reload api").done();
     assert_eq!(reloaded["status"]["copies"][0]["epoch"], good["status"]["copies"][0]["epoch"]);
-    eventually("the program has reloaded", || fs::read_to_string(hosts.path("reloaded")).is_ok_and(|it| it == "3\n"));
+    eventually("the program has reloaded", || {
+        fs::read_to_string(hosts.path("reloaded")).is_ok_and(|text| text == "3\n")
+    });
 
     let back = ended(hosts.say(0, "workload rollback api"), 0, "done");
     assert_eq!(back["spec"]["program"]["environment"]["VERSION"], "1");
@@ -118,7 +121,8 @@ fn failed_rollout_is_reported_until_operator_accepts_it() {
 #[test]
 fn distinguishes_timeout_interruption_later_change_and_stop() {
     let (hosts, _) = proven();
-    let is_on_trial = |revision: u32| hosts.until(0, "workload show api", |it| it["status"]["revision"] == revision);
+    let is_on_trial =
+        |revision: u32| hosts.until(0, "workload show api", |shown| shown["status"]["revision"] == revision);
     let detached = ended(hosts.say(0, "workload set api --env VERSION=2 --prove-after 600 --detach"), 0, "detached");
     // Repeating the same command must not be mistaken for a success.
     let again = ended(hosts.say(0, "workload set api --env VERSION=2 --timeout 1"), 5, "timed-out");
@@ -127,7 +131,7 @@ fn distinguishes_timeout_interruption_later_change_and_stop() {
     let progress = hosts.path("progress");
     let mut waits = hosts.command(0, &["--json", "workload", "wait", "api", "--timeout", "90"]);
     let waits = waits.stdout(Stdio::piped()).stderr(fs::File::create(&progress).unwrap()).spawn().unwrap();
-    eventually("the command follows", || fs::read_to_string(&progress).is_ok_and(|it| it.contains("is on trial")));
+    eventually("the command follows", || fs::read_to_string(&progress).is_ok_and(|text| text.contains("is on trial")));
     // A test that runs in the background of a script inherits an ignored SIGINT.
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());

@@ -32,7 +32,8 @@ fn bundle_includes_logs_of_affected_nodes_and_works_when_node_is_down() {
     let script = format!("#!/bin/sh\necho \"asked for $1 $2\"\n/bin/cat {}\n", hosts.path("log-2").display());
     fs::write(&journal, script).unwrap();
     fs::set_permissions(&journal, fs::Permissions::from_mode(0o755)).unwrap();
-    let (http, console) = (free_address().to_string(), free_address().to_string());
+    let http = free_address().to_string();
+    let console = free_address().to_string();
     hosts.configure(WEB, &format!("[http]\nlisten = \"{http}\"\n[console]\nlisten = \"{console}\"\n"));
     hosts.init_cluster();
     let relay = format!("{} --advertise {}", Hosts::join(&hosts.token("relay"), "fra-1"), hosts.address(FRA));
@@ -67,7 +68,7 @@ fn bundle_includes_logs_of_affected_nodes_and_works_when_node_is_down() {
     assert!(has(&of_host["journal"], "accepting HTTP requests"), "{}", of_host["journal"]);
     assert_eq!(of_host["data_directory"]["node.redb"]["mode"], "600", "{of_host}");
     assert_eq!(
-        of_host["configuration"]["listen.relay"].as_str().map(|it| it.contains(&hosts.address(FRA))),
+        of_host["configuration"]["listen.relay"].as_str().map(|listen| listen.contains(&hosts.address(FRA))),
         Some(true)
     );
 }

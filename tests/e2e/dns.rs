@@ -120,7 +120,8 @@ fn address_records_omit_duplicate_and_unreachable_addresses() {
     assert_eq!(records(&zone, "shop"), ["192.0.2.1"]);
 
     for dnssec_ok in [false, true] {
-        let (mut asked, mut edns) = (request("shop.fleet.example.", RecordType::A), Edns::new());
+        let mut asked = request("shop.fleet.example.", RecordType::A);
+        let mut edns = Edns::new();
         edns.set_dnssec_ok(dnssec_ok);
         asked.set_edns(edns);
         assert_eq!(answered(&zone, &asked, Room::Udp).edns.unwrap().flags().dnssec_ok, dnssec_ok);
@@ -133,7 +134,8 @@ async fn closes_idle_connections_and_keeps_busy_ones() {
     let question = request("fleet.example.", RecordType::NS).to_vec().unwrap();
     let mut idle = TcpStream::connect(dns.address()).await.unwrap();
     let mut busy = TcpStream::connect(dns.address()).await.unwrap();
-    let (began, mut answers_since) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut answers_since = 0;
     while answers_since < 3 {
         busy.write_all(&[&(question.len() as u16).to_be_bytes()[..], &question].concat()).await.unwrap();
         let mut answer = vec![0; busy.read_u16().await.unwrap().into()];
@@ -268,7 +270,8 @@ async fn flood_from_one_network_does_not_starve_others() {
     // Sends `count` queries from one client, and counts the responses that are not truncated.
     let complete = async |from: &str, count: usize| {
         let socket = UdpSocket::bind((from, 0)).await.unwrap();
-        let (mut bytes, mut complete) = ([0; 512], 0);
+        let mut bytes = [0; 512];
+        let mut complete = 0;
         for _ in 0..count {
             socket.send_to(&question, dns.address()).await.unwrap();
             let length = socket.recv(&mut bytes).await.unwrap();

@@ -32,11 +32,13 @@ fn two_hosts() -> Processes {
 #[test]
 fn exec_runs_command_in_context_of_process_replica() {
     let mut cluster = two_hosts();
-    let (hosts, directory) = (&cluster.0, tempfile::tempdir().unwrap());
+    let hosts = &cluster.0;
+    let directory = tempfile::tempdir().unwrap();
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(hosts.path("value"), "hush").unwrap();
     hosts.say(0, &format!("secret set key --file {}", hosts.path("value").display())).done();
-    let (user, workdir) = (if geteuid().is_root() { 65_534 } else { geteuid().as_raw() }, directory.path().display());
+    let user = if geteuid().is_root() { 65_534 } else { geteuid().as_raw() };
+    let workdir = directory.path().display();
     let flags =
         format!("--on fra-1 --mode available --user {user} --workdir {workdir} --env COLOUR=red --secret-env KEY=key");
     cluster.add("app", "/bin/sleep 600", &flags);

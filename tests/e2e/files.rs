@@ -58,7 +58,8 @@ fn read(hosts: &Hosts, name: &str) -> String {
 }
 
 fn tree(top: &Path) -> BTreeMap<PathBuf, String> {
-    let (mut folders, mut files) = (vec![top.to_owned()], BTreeMap::new());
+    let mut folders = vec![top.to_owned()];
+    let mut files = BTreeMap::new();
     while let Some(folder) = folders.pop() {
         for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
             if path.is_dir() {
@@ -121,7 +122,8 @@ fn configuration(hosts: &Hosts) -> Value {
 
 #[test]
 fn export_recreates_fleet_on_new_cluster_and_apply_is_idempotent() {
-    let (old, new) = (fleet(), fleet());
+    let old = fleet();
+    let new = fleet();
     let [db, cache, api] = free_ports(3)[..] else { unreachable!() };
     set_secret(&old, "password");
     write(&old, "media.toml", filled(MEDIA));
@@ -203,7 +205,8 @@ fn link(name: &str, port: u16) -> String {
 
 #[test]
 fn apply_runs_only_reviewed_plan_and_removes_only_on_request() {
-    let (hosts, port) = (fleet(), free_ports(1)[0]);
+    let hosts = fleet();
+    let port = free_ports(1)[0];
     set_secret(&hosts, "password");
     write(&hosts, "f/links/db.toml", link("db", port));
     write(&hosts, "f/cluster.toml", "[settings]\nflow_wait_seconds = 90\n");
@@ -298,7 +301,8 @@ fn new_workloads_start_concurrently_and_nothing_starts_after_failure() {
 
 #[test]
 fn error_in_any_file_reports_line_and_key_and_nothing_is_applied() {
-    let (hosts, port) = (fleet(), free_ports(1)[0]);
+    let hosts = fleet();
+    let port = free_ports(1)[0];
     write(&hosts, "f/links/a.toml", link("a", port));
     let before = audit(&hosts);
     let job = |lines: &str| format!("[workload]\nname = \"b\"\nrun = \"/a\"\n{lines}\n");
@@ -348,7 +352,8 @@ fn error_in_any_file_reports_line_and_key_and_nothing_is_applied() {
 
 #[test]
 fn accepts_manually_edited_files_and_export_preserves_edits() {
-    let (hosts, port) = (fleet(), free_ports(1)[0]);
+    let hosts = fleet();
+    let port = free_ports(1)[0];
     let plain = link("db", port);
     write(&hosts, "f/links/db.toml", &plain);
     say(&hosts, "apply f --yes").done();

@@ -69,7 +69,8 @@ fn steps(page: &str) -> Vec<Step> {
 
 /// Returns whether a line matches the line on the page, ignoring indentation.
 fn fits(shown: &str, line: &str) -> bool {
-    let (shown, line) = (shown.trim(), line.trim());
+    let shown = shown.trim();
+    let line = line.trim();
     let Some((start, rest)) = shown.split_once('…') else { return shown == line };
     let Some(line) = line.strip_prefix(start) else { return false };
     (0..=line.len()).filter_map(|at| line.get(at..)).any(|tail| fits(rest, tail))
@@ -194,7 +195,8 @@ impl Reader {
             written.to_owned()
         };
         let as_shown = |output: String| {
-            let (name, shown) = (NAMES[host], step.shown.join("\n"));
+            let name = NAMES[host];
+            let shown = step.shown.join("\n");
             let differs = format!("on {name}: {commands}\n--- the page shows\n{shown}\n--- the output is\n{output}");
             if shows(&output, &step.shown) { Ok(output) } else { Err(differs) }
         };

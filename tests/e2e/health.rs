@@ -48,8 +48,10 @@ fn health_commands_configure_explain_and_track_servers_during_failure() {
     let console = ports::free_address();
     hosts.configure(0, &format!("[console]\nlisten = \"{console}\"\n"));
     hosts.init_cluster();
-    let (one, other) = (TcpListener::bind(ports::free_address()).unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
-    let (first, second) = (one.local_addr().unwrap(), other.local_addr().unwrap());
+    let one = TcpListener::bind(ports::free_address()).unwrap();
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    let first = one.local_addr().unwrap();
+    let second = other.local_addr().unwrap();
 
     // Nothing is configured yet, and wrong names and invalid settings are reported.
     assert_eq!(hosts.say(0, "health").done()["servers"].as_array().map(Vec::len), Some(0));

@@ -96,7 +96,8 @@ fn curl(networks: Networks, arguments: &[&str]) -> (u16, Value) {
 fn cluster_with_http([first, second]: [&str; 2]) -> Option<Hosts> {
     programs::find(&["python3", "hostname", "ip", "curl"])?;
     let hosts = Hosts::apart(NAMES.len())?;
-    let (certificate, key) = (hosts.path("http.pem"), hosts.path("http.key"));
+    let certificate = hosts.path("http.pem");
+    let key = hosts.path("http.key");
     let made = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
     let pem = |of: &str, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
     fs::write(&certificate, pem("CERTIFICATE", made.cert.der())).unwrap();
@@ -243,7 +244,7 @@ fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
     hosts.until(0, "workload show api", |shown| {
         shown["status"]["copies"]
             .as_array()
-            .is_some_and(|all| all.iter().filter(|it| it["obstacle"].is_null()).count() == 2)
+            .is_some_and(|all| all.iter().filter(|copy| copy["obstacle"].is_null()).count() == 2)
     });
     eventually("the own replica answers", || curl(&[], "/").1["who"] == "1");
     for path in ["/once-1", "/once-2", "/once-3"] {

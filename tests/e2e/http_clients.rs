@@ -36,7 +36,8 @@ fn all_request_forms_reach_their_workload() {
     assert_eq!((Answer::read(&mut idle).status(), Answer::read(&mut halfway).status()), (200, 200));
     let pause = thread::spawn(|| thread::sleep(Duration::from_millis(2_300)));
 
-    let (plain, secure) = (format!("http://127.0.0.1:{}", site.plain), format!("https://127.0.0.1:{}", site.secure));
+    let plain = format!("http://127.0.0.1:{}", site.plain);
+    let secure = format!("https://127.0.0.1:{}", site.secure);
     for (host, path, replica, passed_host, passed_path) in [
         ("a.test", "/%73hop?q=%73", shop, "a.test", "/shop?q=%73"),
         ("a.test", "//shop/a%2Fb//c", shop, "a.test", "/shop/a%2Fb//c"),
@@ -118,7 +119,8 @@ fn request_over_limit_gets_matching_status_code() {
     let late_head = site.send(1, "GET / HTTP/1.1\r\nHo");
     let late_body = site.send(1, request("/", "Content-Length: 9\r\n") + "half");
 
-    let (full, chunked) = ("x".repeat(100), "Transfer-Encoding: chunked\r\n");
+    let full = "x".repeat(100);
+    let chunked = "Transfer-Encoding: chunked\r\n";
     for (sent, status) in [
         (request("/", "Content-Length: 100\r\n") + &full, 200),
         (request("/", "Content-Length: 101\r\nExpect: 100-continue\r\n"), 413),

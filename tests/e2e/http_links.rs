@@ -20,7 +20,8 @@ const PAGE: &str = "<h1>Back soon</h1>";
 
 /// Starts ams-1, which is an ingress, and db-1, which is not. The link `wiki` points to the returned port on db-1.
 fn published() -> Option<(IngressSite, u16)> {
-    let (hosts, port) = (Hosts::new(2), free_port());
+    let hosts = Hosts::new(2);
+    let port = free_port();
     let pages = hosts.path("pages");
     fs::create_dir(&pages).unwrap();
     fs::write(pages.join("wiki.html"), PAGE).unwrap();
@@ -42,7 +43,7 @@ fn ask(site: &IngressSite, line: &str) -> Answer {
 /// Waits until the address in the worst state has this state and reason.
 #[track_caller]
 fn listed(site: &IngressSite, state: &str, why: &str) -> Value {
-    let fits = |it: &Value| it["state"] == state && it["why"].as_str().unwrap().contains(why);
+    let fits = |address: &Value| address["state"] == state && address["why"].as_str().unwrap().contains(why);
     site.hosts.until(1, "address list", |page| fits(&page["addresses"][0]))["addresses"][0].take()
 }
 
@@ -60,18 +61,18 @@ fn link_serves_custom_error_page_until_service_runs() {
     let _service = serve(&site, port);
     listed(&site, "ok", "");
     fs::write(site.hosts.path("large"), vec![b'x'; 8 << 20]).unwrap();
-    let (file, url) =
-        (format!("@{}", site.hosts.path("large").display()), format!("https://127.0.0.1:{}", site.secure));
+    let file = format!("@{}", site.hosts.path("large").display());
+    let url = format!("https://127.0.0.1:{}", site.secure);
     let seen = curl(&["--header", "Host: wiki.test", "--data-binary", &file, &url]).json();
     assert!(seen["bytes"] == 8 << 20 && seen["headers"]["x-forwarded-proto"] == "https", "{seen}");
 
     // Move the target to the ingress's own host, and give an address to a node that has no HTTP ports.
     site.hosts.say(0, "link set wiki --to ams-1 --from db-1=http://a.test --from db-1=http://b.test").done();
     assert_eq!(listed(&site, "failing", "does not accept HTTP requests")["node"], "db-1");
-    site.hosts.until(0, "status", |it| it["problems"].to_string().contains("on db-1, link wiki cannot listen"));
+    site.hosts.until(0, "status", |status| status["problems"].to_string().contains("on db-1, link wiki cannot listen"));
     assert_eq!(ask(&site, "POST /").json()["port"], port);
     site.hosts.say(0, "link set wiki --no-from db-1").done();
-    site.hosts.until(0, "status", |it| !it["problems"].to_string().contains("LINK_"));
+    site.hosts.until(0, "status", |status| !status["problems"].to_string().contains("LINK_"));
 
     fs::remove_file(site.hosts.path("pages/wiki.html")).unwrap();
     assert!(site.hosts.say(0, "config check").text.contains("it contains no error pages"));
@@ -81,7 +82,9 @@ fn link_serves_custom_error_page_until_service_runs() {
 #[test]
 fn an_address_moves_from_a_link_to_a_workload_without_a_failed_request() {
     let Some((site, old)) = published() else { return };
-    let (hosts, new, _service) = (&site.hosts, free_port(), serve(&site, old));
+    let hosts = &site.hosts;
+    let new = free_port();
+    let _service = serve(&site, old);
     listed(&site, "ok", "");
     let [late, go, server] = ["late", "go", "server"].map(|name| hosts.path(name).display().to_string());
     fs::copy(&server, &late).unwrap();

@@ -230,7 +230,9 @@ else:
 
 /// Starts a cluster in which `ams-1` accepts requests on the returned port, and `fra-1` runs the program as `api`.
 fn site(program: &str) -> (Hosts, u16) {
-    let (mut hosts, ingress, port) = (cluster(program), free_port(), free_port());
+    let mut hosts = cluster(program);
+    let ingress = free_port();
+    let port = free_port();
     let http = format!("listen = '127.0.0.1:{ingress}'\nbody_bytes_max = 10000000");
     hosts.configure(0, &format!("[workload]\nrun = 'on'\n[http]\n{http}\n"));
     hosts.signal(0, rustix::process::Signal::TERM);
@@ -268,7 +270,8 @@ fn interim_answers_arrive_before_the_final_one(program: &Path, port: u16) {
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
     tcp.write_all(b"POST /thinking HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
     tcp.write_all(b"GET /hints HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
-    let (mut hint, mut rest) = ([0; HINT.len()], String::new());
+    let mut hint = [0; HINT.len()];
+    let mut rest = String::new();
     tcp.read_exact(&mut hint).expect("the hint comes while the replica is still at work");
     assert_eq!(String::from_utf8_lossy(&hint), HINT);
     ask(port, "GET /a.css", "\r\n");
@@ -362,7 +365,8 @@ fn grpc_works_by_default_and_other_http2_needs_setting() {
     let is_logged = |line: &str| line.contains("cut_off=true") && line.contains("http.body_bytes_max");
     eventually("the log says why a stream was ended", || hosts.log(0).lines().any(is_logged));
 
-    let (own, config) = (free_port(), hosts.path("nginx.conf"));
+    let own = free_port();
+    let config = hosts.path("nginx.conf");
     let server = format!("listen 127.0.0.1:{own} http2; return 200 '$server_protocol $host $connection_requests';");
     let text = format!(
         "daemon off; master_process off; pid {}; events {{}} http {{ access_log off; server {{ {server} }} }}",

@@ -261,7 +261,8 @@ async fn replica_gets_its_epoch_and_stop_signal_at_start_of_grace_period() {
         let host = Host::new();
         let script = "trap 'date +%s%N; exit 0' TERM; echo $POSTROAD_EPOCH; sleep 600 & wait";
         let spec = host.spec(kind, within(ms(4_000)), script);
-        let (wall, boot) = (SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap(), now());
+        let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+        let boot = now();
         let replica = host.replicas.start(&spec).await.unwrap();
         assert_eq!(replica.ended().await, ReplicaEnd::Expired);
         wait_until("its last words", || host.output().lines().count() == 2).await;
@@ -555,7 +556,8 @@ async fn a_replica_stops_in_time_when_its_node_is_dead() {
 async fn restarted_node_adopts_running_replica() {
     for kind in kinds().await {
         let host = Host::new();
-        let (node, lease_end) = (Node::start(&host, kind, ms(6_000)), tokio::time::Instant::now() + ms(6_000));
+        let node = Node::start(&host, kind, ms(6_000));
+        let lease_end = tokio::time::Instant::now() + ms(6_000);
         wait_until("all run", || host.running().len() >= STUBBORN_PROCESSES).await;
         node.kill();
         let stopping = host.replicas.find().await.unwrap();

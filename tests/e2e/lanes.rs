@@ -28,7 +28,9 @@ fn part() -> Vec<u8> {
 
 /// Reads the content until EOF, verifies it, and returns its length.
 fn receive(mut tcp: TcpStream) -> usize {
-    let (expected, mut bytes, mut length) = (part(), vec![0; PART], 0);
+    let expected = part();
+    let mut bytes = vec![0; PART];
+    let mut length = 0;
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
     while let count @ 1.. = tcp.read(&mut bytes[length % PART..]).unwrap() {
         let range = length % PART..length % PART + count;
@@ -40,7 +42,8 @@ fn receive(mut tcp: TcpStream) -> usize {
 
 /// Sends until it is told to stop, and returns the number of bytes sent.
 fn send(mut tcp: TcpStream, stop: &Receiver<()>) -> usize {
-    let (part, mut length) = (part(), 0);
+    let part = part();
+    let mut length = 0;
     tcp.set_write_timeout(Some(PATIENCE)).unwrap();
     while stop.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
         tcp.write_all(&part).unwrap();

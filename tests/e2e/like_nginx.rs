@@ -67,7 +67,8 @@ fn nginx(hosts: &Hosts, port: u16, application: u16) -> Nginx {
 }
 
 fn nginx_with(hosts: &Hosts, servers: &str) -> Nginx {
-    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path {it};"));
+    let temporary =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
     let http = format!("http {{ access_log off; {} {servers} }}", temporary.join(" "));
     let config = format!("daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}} {http}");
     fs::write(hosts.path("nginx.conf"), config).unwrap();
@@ -80,13 +81,15 @@ fn nginx_with(hosts: &Hosts, servers: &str) -> Nginx {
 /// protocols.
 fn draw(seed: u64, way: &str) -> (Vec<(u64, Vec<u8>)>, bool) {
     let rng = &mut StdRng::seed_from_u64(seed);
-    let (kind, speed) = (seed % 6, if rng.random_bool(0.4) { "slow" } else { "fast" });
+    let kind = seed % 6;
+    let speed = if rng.random_bool(0.4) { "slow" } else { "fast" };
     let method = if kind == 0 || kind == 5 && rng.random_bool(0.5) { "GET" } else { "POST" };
     let mut head = format!("{method} /{way}/{seed}/{speed} HTTP/1.1\r\nHost: a\r\n");
     for name in ["X-Own-Token", "x-OWN-id", "OWNERAction", "own"].iter().filter(|_| rng.random_bool(0.7)) {
         write!(head, "{name}: 1\r\n").unwrap();
     }
-    let (count, bytes_max) = (rng.random_range(1..5), [10, 20_000, 200_000][rng.random_range(0..3)]);
+    let count = rng.random_range(1..5);
+    let bytes_max = [10, 20_000, 200_000][rng.random_range(0..3)];
     let mut parts: Vec<_> =
         (0..count).map(|at| (rng.random_range(0..300), vec![b'a' + at; rng.random_range(1..bytes_max)])).collect();
     match kind {
@@ -136,7 +139,8 @@ fn answers(port: u16) -> bool {
 
 /// Starts a cluster with two additional relays, in which `ams-1` accepts requests on the returned port.
 fn site() -> (Hosts, u16) {
-    let (mut hosts, ingress) = (cluster(APPLICATION), free_port());
+    let mut hosts = cluster(APPLICATION);
+    let ingress = free_port();
     hosts.configure(0, &format!("[workload]\nrun = 'on'\n[http]\nlisten = '127.0.0.1:{ingress}'\n"));
     hosts.say(0, "node reload").done();
     join_relays(&mut hosts);
@@ -145,7 +149,8 @@ fn site() -> (Hosts, u16) {
 
 /// Adds the workload and returns the port of its replica.
 fn add(hosts: &Hosts, ingress: u16, flags: &str) -> u16 {
-    let (port, program) = (free_port(), hosts.path("api"));
+    let port = free_port();
+    let program = hosts.path("api");
     let flags = format!("--port {port} --env PORT={port} --from ams-1=http://* --prove-after 1 {flags}");
     hosts.until(0, &format!("workload add api --run {} {flags}", program.display()), |_| true);
     eventually("the ingress leads to the application", || answers(ingress));
@@ -161,7 +166,8 @@ fn requests(hosts: &Hosts, path: &str) -> Vec<String> {
 #[test]
 fn application_and_client_see_same_behavior_as_behind_nginx() {
     let Some((hosts, ingress)) = programs::find(&["python3", "curl", "nginx"]).map(|_| site()) else { return };
-    let (application, other) = (add(&hosts, ingress, "--on fra-1 --mode available"), free_port());
+    let application = add(&hosts, ingress, "--on fra-1 --mode available");
+    let other = free_port();
     let _nginx = nginx(&hosts, other, application);
     eventually("nginx leads to the application", || answers(other));
     let mut wrong = Vec::new();
@@ -279,7 +285,8 @@ fn redirects_and_hsts_match_nginx() {
     let www = "https://www.a.test#hsts=subdomains,preload#redirect=https://a.test";
     let application =
         site.add("shop", &["https://a.test/#hsts=300", www, "https://b.test/old#redirect=http://c.test/new"]);
-    let (plain, secure) = (free_port(), free_port());
+    let plain = free_port();
+    let secure = free_port();
     let hsts = |value| format!("add_header Strict-Transport-Security 'max-age={value}' always;");
     let proxy = format!("proxy_pass http://127.0.0.1:{application}; proxy_hide_header Strict-Transport-Security;");
     let servers = [

@@ -136,7 +136,8 @@ impl Script {
             Ending::Refuses => _ = tcp.peek(&mut [0]).unwrap(),
             _ => {}
         }
-        let (content, mut at) = (content(self.length()), 0);
+        let content = content(self.length());
+        let mut at = 0;
         for (pause_ms, bytes) in &self.writes {
             thread::sleep(Duration::from_millis(*pause_ms));
             tcp.write_all(&content[at..][..*bytes]).unwrap();
@@ -214,7 +215,9 @@ fn content(length: usize) -> Vec<u8> {
 
 /// Reads until EOF, or until it has read `enough` bytes.
 fn read(mut tcp: &TcpStream, enough: usize, mut before_read: impl FnMut()) -> Seen {
-    let (mut got, mut buffer, mut end) = (Vec::new(), vec![0; 16 << 10], Ok(()));
+    let mut got = Vec::new();
+    let mut buffer = vec![0; 16 << 10];
+    let mut end = Ok(());
     while got.len() < enough && end.is_ok() {
         before_read();
         match tcp.read(&mut buffer) {
@@ -277,11 +280,14 @@ fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
     for (host, name) in [(1, "web-1"), (2, "db-1")] {
         hosts.join_as(host, name, "node");
     }
-    let (target, taker) = (TcpListener::bind("127.0.0.1:0").unwrap(), UnixListener::bind(hosts.path("taker")).unwrap());
-    let (plain, [link, far, near]) = (target.local_addr().unwrap(), [(); 3].map(|()| ports::free_address()));
+    let target = TcpListener::bind("127.0.0.1:0").unwrap();
+    let taker = UnixListener::bind(hosts.path("taker")).unwrap();
+    let plain = target.local_addr().unwrap();
+    let [link, far, near] = [(); 3].map(|()| ports::free_address());
     hosts.say(0, &format!("link add backup --from web-1={link} --to db-1={plain}")).done();
     hosts.until(1, "status", |status| status["links"][0]["listener"] == "open");
-    let (port, program) = (ports::free_port(), hosts.path("api"));
+    let port = ports::free_port();
+    let program = hosts.path("api");
     let flags =
         format!("--port {port} --env PORT={port} --on db-1 --mode available --from web-1={far} --from db-1={near}");
     hosts.until(0, &format!("workload add api --run {} {flags} --prove-after 1", program.display()), |_| true);
@@ -290,7 +296,8 @@ fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
     for address in [far, near] {
         until("the workload's address", || TcpStream::connect(address).ok());
     }
-    let (database, (handing, taken)) = (MysqlNode::start("n1", "NONE", ""), mpsc::channel());
+    let database = MysqlNode::start("n1", "NONE", "");
+    let (handing, taken) = mpsc::channel();
     database.says.lock().unwrap().taker = Some(handing);
     let monitor = "user = 'monitor'\npassword = 'watching'\ntls = 'disabled'\ntimeout_ms = 10000";
     let routing = format!("proxy_protocol = true\nmax_lag_seconds = 0\n{CUSTOM}");

@@ -26,7 +26,10 @@ fn target_problem(status: &Value) -> Option<&str> {
 /// Returns the subjects of the problems about a link that cannot listen.
 fn listen_problems(status: &Value) -> Vec<&str> {
     let problems = status["problems"].as_array().into_iter().flatten();
-    problems.filter(|it| it["code"] == "LINK_LISTEN_FAILED").filter_map(|it| it["subject"].as_str()).collect()
+    problems
+        .filter(|problem| problem["code"] == "LINK_LISTEN_FAILED")
+        .filter_map(|problem| problem["subject"].as_str())
+        .collect()
 }
 
 /// Repeats a command until it prints this warning.
@@ -81,7 +84,8 @@ fn link_is_updated_in_place_and_failing_target_is_reported_everywhere() {
     hosts.say(AMS, "link set db --no-from web-9").failed(3, "NODE_UNKNOWN");
     assert!(hosts.say(AMS, "link set db --no-from web-1").failed(3, "LINK_INVALID").contains("link remove db"));
     let added = hosts.command(AMS, &["link", "set", "db", "--from", &format!("web-2={second}")]).output().unwrap();
-    let (goes, beside) = (open(second), open(other));
+    let goes = open(second);
+    let beside = open(other);
     let undo = advised::commands(&String::from_utf8_lossy(&added.stdout));
     assert_eq!(undo, ["link set db --no-from web-2"]);
     hosts.say(AMS, &undo[0]).done();

@@ -107,7 +107,8 @@ fn long_command_does_not_block_ping_and_can_be_cancelled() {
     let node = UnixListener::bind(&socket).unwrap();
     let mut command = hosts.command(0, &["--node", socket.to_str().unwrap(), "workload", "mcp"]);
     let mut server = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut input, mut output) = (server.stdin.take().unwrap(), BufReader::new(server.stdout.take().unwrap()).lines());
+    let mut input = server.stdin.take().unwrap();
+    let mut output = BufReader::new(server.stdout.take().unwrap()).lines();
     writeln!(input, "{}", manage("stop api")).unwrap();
     let (mut asked, _) = node.accept().unwrap();
     writeln!(input, "{}", json!({ "id": "ping", "method": "ping" })).unwrap();

@@ -40,7 +40,8 @@ fn peer(stack: &str, arguments: &[&str]) -> Process {
 }
 
 fn relays<const N: usize>(site: &MediaSite, stack: &str, ports: [u16; N], options: &[&str]) -> [Process; N] {
-    let (certificate, key) = (site.file("certificate"), site.file("key"));
+    let certificate = site.file("certificate");
+    let key = site.file("key");
     let relays = ports.map(|port| peer(stack, &[&["relay", &port.to_string(), &certificate, &key], options].concat()));
     for relay in &relays {
         relay.wait_for(if stack == AIOMOQT { "Listening on" } else { "ready" });
@@ -53,7 +54,10 @@ fn client(stack: &str, role: &str, scheme: &str, port: u16) -> Process {
 }
 
 fn is_watched_at(report: &BalancerReport, relay: usize) -> bool {
-    report.namespaces.iter().any(|it| it.relay.as_str() == RELAYS[relay] && it.viewers == 1 && it.bytes > 0)
+    report
+        .namespaces
+        .iter()
+        .any(|namespace| namespace.relay.as_str() == RELAYS[relay] && namespace.viewers == 1 && namespace.bytes > 0)
 }
 
 /// Takes away a viewer's relay, so that the viewer has to continue on the other relay. Returns the number of lost
@@ -74,7 +78,8 @@ fn lose_relay(site: &MediaSite, viewer: &Process, take: impl FnOnce()) -> usize 
     let silence = objects[before..].windows(2).map(|pair| pair[1].0 - pair[0].0).max().unwrap();
     println!("  silence {silence:.2?}, {lost} objects lost, {} twice", objects.len() - numbers.len());
     let mut seen = BTreeSet::new();
-    let repeated: BTreeSet<u64> = objects.iter().filter(|(_, it)| !seen.insert(*it)).map(|(_, it)| it / 5).collect();
+    let repeated: BTreeSet<u64> =
+        objects.iter().filter(|(_, number)| !seen.insert(*number)).map(|(_, number)| number / 5).collect();
     assert!(repeated.len() <= 1, "more than the group that was broken off has come twice: {repeated:?}");
     lost
 }
@@ -87,7 +92,7 @@ fn matrix(stack: &str, signal: Signal) {
         let relays = relays(&site, stack, site.relay_ports, &[]);
         let _balancer = site.balancer(&format!("drafts = [{draft}]"));
         let _publisher = client(publisher, "publish", scheme, site.port);
-        site.until(|report| report.namespaces.iter().any(|it| it.publishers == 1));
+        site.until(|report| report.namespaces.iter().any(|namespace| namespace.publishers == 1));
         lose_relay(&site, &client(viewer, "view", scheme, site.port), || relays[0].signal(signal));
     }
 }
@@ -118,7 +123,7 @@ fn viewers_of_a_killed_balancer_are_reset_by_the_next_one() {
     let _relays = relays(&site, MOQ_NET, site.relay_ports, &[]);
     let mut balancer = site.balancer("");
     let _publisher = client(MOQ_NET, "publish", "moqt", site.port);
-    site.until(|report| report.namespaces.iter().any(|it| it.publishers == 1));
+    site.until(|report| report.namespaces.iter().any(|namespace| namespace.publishers == 1));
     let viewers = [(AIOMOQT, "moqt"), (AIOMOQT, "https"), (MOQ_NET, "https")];
     let viewers = viewers.map(|(stack, scheme)| client(stack, "view", scheme, site.port));
     viewers.iter().for_each(Process::watch);
@@ -137,7 +142,8 @@ fn viewers_of_a_killed_balancer_are_reset_by_the_next_one() {
 fn no_object_is_lost_between_meshed_relays() {
     for stack in [AIOMOQT, MOQ_NET].into_iter().filter(|_| media_peers::python().is_some()) {
         println!("meshed relays {stack}");
-        let (site, origin) = (MediaSite::new(), free_port());
+        let site = MediaSite::new();
+        let origin = free_port();
         let _origin = relays(&site, stack, [origin], &[]);
         let publisher = client(stack, "publish", "moqt", origin);
         publisher.wait_for("ready");
@@ -211,7 +217,9 @@ fn balancer_without_control_plane_rejects_new_viewers_and_keeps_existing_ones() 
     let mut site = MediaSite::new();
     let relays = relays(&site, MOQ_NET, site.relay_ports, &[]);
     site.hosts.init_cluster();
-    let (port, certificate, key) = (site.port, site.file("certificate"), site.file("key"));
+    let port = site.port;
+    let certificate = site.file("certificate");
+    let key = site.file("key");
     site.hosts.configure(
         1,
         &format!("[media]\nlisten = \"127.0.0.1:{port}\"\ncertificate = {certificate:?}\nkey = {key:?}\n"),

@@ -12,7 +12,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
 fn standalone_balancer_keeps_last_valid_table() {
-    let (mut hosts, admin) = (Hosts::new(4), ports::free_address().to_string());
+    let mut hosts = Hosts::new(4);
+    let admin = ports::free_address().to_string();
     start_alone(&mut hosts, &admin);
     let status = format!("balancer status --admin {admin}");
     let reload = |text| {

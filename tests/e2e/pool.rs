@@ -47,7 +47,8 @@ fn pool(console: &str) -> (Hosts, TcpStream) {
         hosts.start(host);
     }
     hosts.join_as(WEB, "web-1", "node");
-    let (listen, target) = (free_address(), echo::serve(TcpListener::bind("127.0.0.1:0").unwrap()));
+    let listen = free_address();
+    let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
     hosts.say(AMS, &format!("link add db --from web-1={listen} --to ams-1={target}")).done();
     let mut flow = None;
     eventually("the link works", || {
@@ -129,7 +130,9 @@ fn protected(hosts: &Hosts) {
     hosts.until(AMS, "relay renew-certificate fra-1", |renewed| renewed["expires"].as_u64() > before);
     hosts.until(FRA, "status", |status| status["renewals"]["certificate_expires"].as_u64() > before);
     hosts.say(AMS, &format!("link add inside --from web-1={} --to fra-1={}", free_address(), free_address())).done();
-    hosts.until(AMS, "status", |status| rows(&status["problems"]).any(|it| it["code"] == "LINK_END_PROTECTED"));
+    hosts.until(AMS, "status", |status| {
+        rows(&status["problems"]).any(|problem| problem["code"] == "LINK_END_PROTECTED")
+    });
     hosts.say(AMS, "link remove inside").done();
 }
 

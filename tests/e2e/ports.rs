@@ -44,7 +44,8 @@ async fn sleepers_wake_in_the_order_of_their_deadlines() {
     let woken = Arc::new(Mutex::new(Vec::new()));
     let mut tasks = Vec::new();
     for ms in [60, 20, 40, 0] {
-        let (clock, woken) = (clock.clone(), Arc::clone(&woken));
+        let clock = clock.clone();
+        let woken = Arc::clone(&woken);
         tasks.push(tokio::spawn(async move {
             let deadline = start.saturating_add(Duration::from_millis(ms));
             clock.sleep_until(deadline).await;
@@ -240,7 +241,8 @@ async fn receives_datagrams_that_arrive_after_socket_is_drained() {
         }
     });
     let mut numbers = Vec::new();
-    let (mut room, mut meta) = ([[0; 64]; 4], [RecvMeta::default(); 4]);
+    let mut room = [[0; 64]; 4];
+    let mut meta = [RecvMeta::default(); 4];
     while numbers.len() < DATAGRAMS as usize {
         let count = soon(poll_fn(|context| {
             let mut buffers = room.each_mut().map(|buffer| IoSliceMut::new(buffer));
@@ -509,7 +511,8 @@ async fn a_listener_accepts_connections_and_knows_its_address() {
     let address = listener.local_address().unwrap();
     assert_ne!(address.port(), 0);
     let (accepted, connected) = soon(async { tokio::join!(listener.accept(), network.tcp_connect(address)) }).await;
-    let (mut accepted, mut connected) = (accepted.unwrap(), connected.unwrap());
+    let mut accepted = accepted.unwrap();
+    let mut connected = connected.unwrap();
     soon(poll_fn(|context| connected.write.poll_write(context, &[IoSlice::new(b"hello")]))).await.unwrap();
     assert_eq!(soon(read(&mut accepted)).await.unwrap(), b"hello");
     assert_eq!(connected.peer, address);

@@ -207,7 +207,8 @@ async fn counting_web_server(config: ServerConfig, handshakes: Arc<[AtomicUsize;
     let acceptor = TlsAcceptor::from(Arc::new(config));
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (accepting, handshakes) = (acceptor.accept(stream), Arc::clone(&handshakes));
+            let accepting = acceptor.accept(stream);
+            let handshakes = Arc::clone(&handshakes);
             tokio::spawn(async move {
                 let Ok(stream) = accepting.await else { return };
                 let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
@@ -241,7 +242,8 @@ fn quic_server(config: ServerConfig) -> SocketAddr {
 async fn certificates_are_checked_against_the_hosts_trust_store() {
     const NAME: &str = "shop.example";
     let Some(file) = own_trust_store() else { return };
-    let (trusted, other) = (authority("trusted"), authority("other"));
+    let trusted = authority("trusted");
+    let other = authority("other");
     trust(&trusted, &file);
     let unknown = "certificate signed by a CA that this host does not trust";
     let cases = [
@@ -332,7 +334,8 @@ async fn postgresql_probes_are_rarely_logged_and_fail_while_sessions_are_rejecte
     assert_eq!(log(), before);
 
     // Without password authentication, a role that does not exist is rejected, and the rejection is logged.
-    let (node, address) = (SystemServerProbes::default(), format!("127.0.0.1:{}", cluster.port(0)));
+    let node = SystemServerProbes::default();
+    let address = format!("127.0.0.1:{}", cluster.port(0));
     fs::write(cluster.data(0).join("pg_hba.conf"), "host all all all trust\n").unwrap();
     cluster.ask(0, "SELECT pg_reload_conf(), pg_sleep(0.5)");
     for has_role in [false, true] {
@@ -387,7 +390,8 @@ async fn mariadb_probes_log_in_rarely_and_always_complete_login() {
         }
         let lines = || fs::read_to_string(cluster.path("0.log")).unwrap();
         let aborted = || cluster.ask(0, "SHOW GLOBAL STATUS LIKE 'Aborted_connects'")[17..].parse::<usize>().unwrap();
-        let (before, aborted_before) = (lines().len(), aborted());
+        let before = lines().len();
+        let aborted_before = aborted();
         for _ in 0..30 {
             probe_from(&node, &address, by(Protocol::Mysql)).await.unwrap();
         }

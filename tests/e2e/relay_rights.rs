@@ -24,7 +24,8 @@ const NOBODY: u32 = 65_534;
 
 /// Starts a control node whose console allows actions, and the relay `fra-1`.
 fn pool() -> (Hosts, String) {
-    let (mut hosts, console) = (Hosts::new(2), free_address());
+    let mut hosts = Hosts::new(2);
+    let console = free_address();
     hosts.configure(AMS, &format!("[console]\nlisten = \"{console}\"\nact = \"on\"\n"));
     hosts.init_cluster();
     let join = Hosts::join(&hosts.token("relay"), "fra-1");
@@ -61,7 +62,8 @@ fn only_an_administrator_drains_resumes_or_disconnects_a_relay() {
         let made = hosts.say(AMS, &format!("console --make-token {role}s --role {role}")).done();
         made["token"].as_str().unwrap().to_owned()
     };
-    let (acts, reads) = (token("act"), token("read"));
+    let acts = token("act");
+    let reads = token("read");
     let form = |verb: &str, token: &str| act(&console, &format!("do={verb}&what=fra-1&reason=a+test&token={token}"));
     let drain = || hosts.say(AMS, "relay show fra-1").done()["relay"]["drain"]["ends"].as_u64();
     let others_change_nothing = || {

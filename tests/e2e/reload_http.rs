@@ -114,7 +114,8 @@ struct ReloadedSite {
 
 impl ReloadedSite {
     fn new() -> Self {
-        let (mut hosts, [http, https, local, console, dns, port]) = (cluster(SERVER), [(); 6].map(|()| free_port()));
+        let mut hosts = cluster(SERVER);
+        let [http, https, local, console, dns, port] = [(); 6].map(|()| free_port());
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let parts = [("CERTIFICATE", made.cert.der().to_vec()), ("PRIVATE KEY", made.signing_key.serialize_der())];
         let [certificate, key] = parts.map(|(of, bytes)| {
@@ -131,7 +132,8 @@ impl ReloadedSite {
         hosts.configure(INGRESS, &config);
         hosts.say(INGRESS, "node reload").done();
         join_relays(&mut hosts);
-        let (program, from) = (hosts.path("api"), format!("--from ams-1=http://* --from fra-1=127.0.0.1:{local}"));
+        let program = hosts.path("api");
+        let from = format!("--from ams-1=http://* --from fra-1=127.0.0.1:{local}");
         hosts
             .say(
                 0,
@@ -151,7 +153,8 @@ impl ReloadedSite {
     /// Starts one POST over HTTP/1.1 and one over HTTP/2, and waits until the replica is processing both.
     fn hold(&self, name: &str) -> [(String, Child); 2] {
         [("1.1", "http", self.http), ("2", "https", self.https)].map(|(version, scheme, port)| {
-            let (name, mut curl) = (format!("{name}-{version}"), Command::new("curl"));
+            let name = format!("{name}-{version}");
+            let mut curl = Command::new("curl");
             curl.args(["--silent", "--insecure", "--max-time", "60", "--data", "x", "--output", "/dev/null"]);
             curl.args(["--noproxy", "*", "--write-out", "%{http_version} %{http_code} %{size_download}"]);
             curl.arg(format!("{scheme}://127.0.0.1:{port}/held/{name}"));
@@ -175,7 +178,8 @@ impl ReloadedSite {
 fn requests_finish_and_streams_close_gracefully_across_reloads() {
     let Some(_) = programs::find(&["python3", "curl"]) else { return };
     let site = ReloadedSite::new();
-    let (mut socket, mut events) = (Connection::open(site.http), Connection::open(site.http));
+    let mut socket = Connection::open(site.http);
+    let mut events = Connection::open(site.http);
     assert!(socket.request("GET /", "Connection: Upgrade\r\nUpgrade: websocket\r\n").starts_with("http/1.1 101"));
     assert!(events.request("GET /events", "").contains("transfer-encoding: chunked"));
     let mut local = Connection::open(site.local);
@@ -190,7 +194,9 @@ fn requests_finish_and_streams_close_gracefully_across_reloads() {
     assert_eq!(local.post(), replica);
 
     // Reload the ingress.
-    let (held, mut idle, is_over) = (site.hold("second"), Connection::open(site.http), AtomicBool::new(false));
+    let held = site.hold("second");
+    let mut idle = Connection::open(site.http);
+    let is_over = AtomicBool::new(false);
     idle.post();
     let reloading = site.hosts.begin(INGRESS, "node reload");
     assert_eq!(idle.rest(), b"", "an idle connection is closed");

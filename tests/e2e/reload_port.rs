@@ -43,10 +43,15 @@ fn a_control_node_has_one_public_port_which_its_supervisor_holds() {
     let mut hosts = Hosts::new(2);
     hosts.configure(0, NO_CONSOLE);
     hosts.init_cluster();
-    let public =
-        |pid| -> Vec<_> { listeners(pid).into_iter().filter(|it| it.0 == "tcp" || it.1 == hosts.ports[0]).collect() };
-    let (port, before) = (hosts.ports[0], public(hosts.worker(0)));
-    assert_eq!(before.iter().map(|it| (it.0, it.1)).collect::<Vec<_>>(), [("tcp", port), ("udp", port)]);
+    let public = |pid| -> Vec<_> {
+        listeners(pid).into_iter().filter(|listener| listener.0 == "tcp" || listener.1 == hosts.ports[0]).collect()
+    };
+    let port = hosts.ports[0];
+    let before = public(hosts.worker(0));
+    assert_eq!(
+        before.iter().map(|listener| (listener.0, listener.1)).collect::<Vec<_>>(),
+        [("tcp", port), ("udp", port)]
+    );
 
     // A DNS port that is already in use neither fails the reload nor drops a connection, but it must be reported.
     let dns = free_address();
@@ -67,15 +72,19 @@ fn a_control_node_has_one_public_port_which_its_supervisor_holds() {
 #[test]
 fn reload_onto_busy_port_rolls_back_unless_previous_worker_also_failed_to_bind() {
     let mut hosts = Hosts::new(1);
-    let (tcp, udp) = (TcpListener::bind(free_address()).unwrap(), UdpSocket::bind(free_address()).unwrap());
-    let (busy, busy_udp, free) = (tcp.local_addr().unwrap(), udp.local_addr().unwrap(), free_address());
+    let tcp = TcpListener::bind(free_address()).unwrap();
+    let udp = UdpSocket::bind(free_address()).unwrap();
+    let busy = tcp.local_addr().unwrap();
+    let busy_udp = udp.local_addr().unwrap();
+    let free = free_address();
     let http = |address| format!("{NO_CONSOLE}[http]\nlisten = \"{address}\"\n");
     hosts.configure(0, &http(busy));
     hosts.init_cluster();
     hosts.say(0, "node reload").done();
     hosts.configure(0, &http(free));
     hosts.say(0, "node reload").done();
-    let socket = || listeners(hosts.supervisor(0)).into_iter().find(|it| (it.0, it.1) == ("tcp", free.port()));
+    let socket =
+        || listeners(hosts.supervisor(0)).into_iter().find(|listener| (listener.0, listener.1) == ("tcp", free.port()));
     hosts.until(0, "status", |_| socket().is_some());
     let before = socket();
 
@@ -99,7 +108,8 @@ fn reload_onto_busy_port_rolls_back_unless_previous_worker_also_failed_to_bind()
 #[test]
 fn at_most_four_reloads_queue_and_stop_does_not_wait_for_them() {
     let mut hosts = Hosts::new(1);
-    let (installed, idle) = (hosts.path("postroad"), idle_program(&hosts.path("")));
+    let installed = hosts.path("postroad");
+    let idle = idle_program(&hosts.path(""));
     symlink(paths::program(), &installed).unwrap();
     hosts.programs[0].clone_from(&installed);
     hosts.init_cluster();

@@ -55,10 +55,17 @@ fn answering(laptop: &Laptop, flags: &str) -> Value {
 
 /// Returns every runnable command with its full name.
 fn commands() -> Vec<(String, clap::Command)> {
-    let mut open: Vec<_> = Cli::command().get_subcommands().map(|it| (it.get_name().to_owned(), it.clone())).collect();
+    let mut open: Vec<_> = Cli::command()
+        .get_subcommands()
+        .map(|subcommand| (subcommand.get_name().to_owned(), subcommand.clone()))
+        .collect();
     let mut found = Vec::new();
     while let Some((name, command)) = open.pop() {
-        open.extend(command.get_subcommands().map(|it| (format!("{name} {}", it.get_name()), it.clone())));
+        open.extend(
+            command
+                .get_subcommands()
+                .map(|subcommand| (format!("{name} {}", subcommand.get_name()), subcommand.clone())),
+        );
         if !command.is_subcommand_required_set() {
             found.push((name, command));
         }
@@ -74,13 +81,13 @@ fn every_command_is_classified_and_host_commands_require_host_name() {
         listed.extend(verbs.split(' ').map(|verb| format!("{noun} {verb}").trim_end_matches(" -").to_owned()));
     }
     for (name, _) in &all {
-        let count = listed.iter().filter(|it| *it == name).count();
+        let count = listed.iter().filter(|entry| *entry == name).count();
         assert_eq!(count, 1, "say once in src/cli/reach.rs whether postroad {name} concerns the cluster or one host");
     }
-    assert_eq!(listed.iter().find(|name| !all.iter().any(|(it, _)| it == *name)), None, "this is no command");
+    assert_eq!(listed.iter().find(|name| !all.iter().any(|(known, _)| known == *name)), None, "this is no command");
     for (name, id, _) in reach::WITH_ARGUMENT {
-        let (_, command) = all.iter().find(|(it, _)| it == name).unwrap();
-        assert!(command.get_arguments().any(|it| it.get_id() == id), "{name} has no {id}");
+        let (_, command) = all.iter().find(|(known, _)| known == name).unwrap();
+        assert!(command.get_arguments().any(|argument| argument.get_id() == id), "{name} has no {id}");
     }
 
     let hosts = Hosts::new(1);
@@ -141,7 +148,8 @@ fn a_context_is_chosen_by_flag_variable_or_use_and_a_local_node_wins() {
     fs::remove_file(laptop.path("data")).unwrap();
 
     // A second cluster.
-    let (authority, passphrase) = (hosts.path("other"), hosts.path("passphrase"));
+    let authority = hosts.path("other");
+    let passphrase = hosts.path("passphrase");
     let files = format!("--authority {} --passphrase-file {}", authority.display(), passphrase.display());
     hosts.say(2, &format!("init harbour --name par-1 --advertise {} {files}", hosts.address(2))).done();
     hosts.start(2);
@@ -231,7 +239,8 @@ fn host_command_runs_on_selected_host() {
     // The token and the authority are read on the laptop.
     let token = laptop.say("token create --role control").done();
     fs::write(laptop.path("token"), token["token"].as_str().unwrap()).unwrap();
-    let (seed, fingerprint) = (hosts.address(0), token["fingerprint"].as_str().unwrap());
+    let seed = hosts.address(0);
+    let fingerprint = token["fingerprint"].as_str().unwrap();
     let flags =
         format!("--seed {seed} --fingerprint {fingerprint} --token-file token --advertise {}", hosts.address(2));
     laptop.say(&format!("--context ssh://par-1 --node par-1 join --name par-1 {flags}")).done();
@@ -272,7 +281,8 @@ fn remote_commands_use_local_files_terminal_and_browser() {
 
     let mut cat = laptop.command("workload exec app -i -- cat");
     let mut cat = cat.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (bytes, mut stdin) = ((0..=255).cycle().take(300_000).collect::<Vec<u8>>(), cat.stdin.take().unwrap());
+    let bytes = (0..=255).cycle().take(300_000).collect::<Vec<u8>>();
+    let mut stdin = cat.stdin.take().unwrap();
     let sent = bytes.clone();
     let writer = std::thread::spawn(move || stdin.write_all(&sent).unwrap());
     assert!(cat.wait_with_output().unwrap().stdout == bytes);

@@ -20,7 +20,8 @@ use serde_json::{Value, json};
 /// Runs the host's side of `control found`, and certifies its keys unless `is_cut` simulates a lost connection. Returns
 /// the result.
 fn found(hosts: &Hosts, authority: &Authority, is_cut: bool) -> Value {
-    let (address, fingerprint) = (hosts.address(0), authority.fingerprint());
+    let address = hosts.address(0);
+    let fingerprint = authority.fingerprint();
     let line = format!("control found harbour --name ams-1 --advertise {address} --fingerprint {fingerprint} --json");
     let mut command = hosts.command(0, &line.split(' ').collect::<Vec<_>>());
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -28,7 +29,8 @@ fn found(hosts: &Hosts, authority: &Authority, is_cut: bool) -> Value {
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         last = serde_json::from_str(&line.unwrap()).unwrap_or_default();
         if let Ok(keys) = serde_json::from_value(last["keys"].clone()) {
-            let (mut input, issuer) = (child.stdin.take().unwrap(), authority.certify(&keys, now(), &SystemEntropy));
+            let mut input = child.stdin.take().unwrap();
+            let issuer = authority.certify(&keys, now(), &SystemEntropy);
             let answer = json!({ "authority": authority.certificate(), "issuer": issuer.unwrap() }).to_string() + "\n";
             input.write_all(&answer.as_bytes()[..if is_cut { 100 } else { answer.len() }]).unwrap();
         }
@@ -62,7 +64,8 @@ fn join_plain(hosts: &mut Hosts, host: usize) {
 /// Changes the role of one host with a command on another host.
 #[track_caller]
 fn change(hosts: &Hosts, on: usize, host: usize, role: &str) {
-    let (authority, passphrase) = (hosts.path("authority"), hosts.path("passphrase"));
+    let authority = hosts.path("authority");
+    let passphrase = hosts.path("passphrase");
     let flags = format!("--authority {} --passphrase-file {}", authority.display(), passphrase.display());
     let line = format!("node role {} {role} --advertise {} {flags}", NAMES[host], hosts.address(host));
     assert_eq!(hosts.say(on, &line).done()["role"], role, "{}", hosts.log(host));
@@ -71,7 +74,8 @@ fn change(hosts: &Hosts, on: usize, host: usize, role: &str) {
 #[test]
 fn role_changes_keep_connections_and_replicas_running() {
     let mut hosts = cluster(SERVER);
-    let (port, link) = (free_port(), SocketAddr::from(([127, 0, 0, 1], free_port())));
+    let port = free_port();
+    let link = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let program = hosts.path("api");
     hosts.say(0, &format!("workload add api --run {} --on any --env PORT={port}", program.display())).done();
     join_plain(&mut hosts, 1);

@@ -145,7 +145,8 @@ fn ciphertext(files: &[(String, Vec<u8>)]) -> Option<Vec<u8>> {
 
 #[test]
 fn a_secret_reaches_its_replica_and_nothing_else() {
-    let (mut hosts, address) = (cluster(""), free_address());
+    let mut hosts = cluster("");
+    let address = free_address();
     // `cluster` would mistake part of the variable's name for its own placeholder.
     fs::write(hosts.path("api"), PROGRAM.replace("OUT", &hosts.path("got").display().to_string())).unwrap();
     let verbose = "[workload]\nrun = \"on\"\n[log]\nlevel = \"debug\"\n";
@@ -245,7 +246,7 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
         let found = wanted.iter().find(|form| holds(content, form));
         assert_eq!(found.map(|form| form.escape_ascii().to_string()), None, "{place} holds a value or its hash");
     }
-    println!("searched {} places, {} bytes", places.len(), places.iter().map(|(_, it)| it.len()).sum::<usize>());
+    println!("searched {} places, {} bytes", places.len(), places.iter().map(|(_, bytes)| bytes.len()).sum::<usize>());
 
     let hint = hosts.say(0, "secret remove db --yes").failed(3, "SECRET_IN_USE");
     let advice = advised::commands(&hint).into_iter().find(|command| command.starts_with("workload set")).unwrap();

@@ -102,7 +102,8 @@ fn node_runs_as_configured_and_restarts_automatically() {
     let Some(host) = Systemd::boot() else { return };
     // The binary is a symbolic link in a home directory, the key belongs to another user, and nothing is in its default
     // location.
-    let (folder, (certificate, key)) = (format!("/srv/{ODD}\nUser=nobody"), certificate());
+    let folder = format!("/srv/{ODD}\nUser=nobody");
+    let (certificate, key) = certificate();
     let config = format!(
         "[node]\ndata = {:?}\n[api]\nsocket = \"/run/postroad/api.sock\"\n\
          [http]\nlisten_tls = \"127.0.0.1:443\"\ncertificate = \"/tmp/http.pem\"\nkey = \"http.key\"\n",
@@ -187,7 +188,8 @@ fn each_balancer_has_a_unit_of_its_own() {
         );
         host.write(&format!("{folder}/proxy.toml"), 0o644, config);
         host.write(&format!("{folder}/proxy.env"), 0o600, format!("POSTROAD_PROXY_PASSWORD=word-{at}\n"));
-        let (folder, user) = (quoted(folder), ["postroad", "root", "root"][at]);
+        let folder = quoted(folder);
+        let user = ["postroad", "root", "root"][at];
         let install = format!(
             "cd {folder}; chown {user} .; {home} postroad service install --database-balancer proxy.toml --user {user}"
         );

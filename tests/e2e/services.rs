@@ -40,7 +40,9 @@ const WEB: &str = "trap 'sleep 1; ping -q -c 1 db && echo last write; exit 0' TE
 /// Returns the ID and the main process of the container in which a service runs.
 fn running(bed: &EngineBed, service: &str) -> Option<(String, Value)> {
     let engine = bed.engine(0);
-    let is_own = |it: &Value| it["Labels"]["com.docker.compose.service"] == service && it["State"] == "running";
+    let is_own = |container: &Value| {
+        container["Labels"]["com.docker.compose.service"] == service && container["State"] == "running"
+    };
     let id = engine.containers().into_iter().find(is_own)?["Id"].as_str().unwrap().to_owned();
     let pid = engine.api("GET", &format!("/containers/{id}/json"), &Value::Null).1["State"]["Pid"].clone();
     Some((id, pid)).filter(|(_, pid)| pid.as_u64() > Some(0))
@@ -57,21 +59,25 @@ fn write(bed: &EngineBed, image: &str) -> String {
 fn services_of_adopted_project_restart_and_update_independently() {
     let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
     bed.start_fleet();
-    let (bed, engine) = (&bed, bed.engine(0));
+    let bed = &bed;
+    let engine = bed.engine(0);
     engine.load(&Image::web("web:1", "one"));
     engine.load(&Image::web("web:2", "two").script(WEB));
     engine.load(&Image::busybox("web:bad").script("echo the configuration is broken; exit 3"));
     engine.run(&format!("docker-compose --file {} up --detach --pull never", write(bed, "web:1")));
     let others = || ["db", "side"].map(|service| running(bed, service).unwrap());
-    let (before, first_web) = (others(), running(bed, "web"));
+    let before = others();
+    let first_web = running(bed, "web");
 
     let flags = "--on ams-1 --mode available --service web --port 80 --from ams-1=127.0.0.1:8003 --prove-after 1";
     SHOP.say(bed, "adopt", &format!("{flags} --yes")).done();
     SHOP.serves(bed, "one");
-    let is_side = |it: &&Value| it["name"] == "side" && it["state"] == "is unhealthy" && it["is_original"] == true;
+    let is_side = |service: &&Value| {
+        service["name"] == "side" && service["state"] == "is unhealthy" && service["is_original"] == true
+    };
     SHOP.until(bed, "names its unhealthy service", |status| {
         let services = status["copies"][0]["services"].as_array();
-        status["state"] == "running" && services.is_some_and(|all| all.iter().any(|it| is_side(&it)))
+        status["state"] == "running" && services.is_some_and(|all| all.iter().any(|service| is_side(&service)))
     });
 
     // The original worker restarts in its container.
@@ -111,13 +117,16 @@ fn services_of_adopted_project_restart_and_update_independently() {
 fn disable_works_while_only_some_services_are_clones() {
     let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
     bed.start_fleet();
-    let (bed, engine, file) = (&bed, bed.engine(0), bed.hosts.path("shop.yaml"));
+    let bed = &bed;
+    let engine = bed.engine(0);
+    let file = bed.hosts.path("shop.yaml");
     engine.load(&Image::web("web:1", "one"));
     let service = "{ image: 'web:1', restart: always }";
     let write_web = |web: &str| fs::write(&file, format!("name: shop\nservices:\n  db: {service}\n  web: {web}\n"));
     write_web(service).unwrap();
     engine.run(&format!("docker-compose --file {} up --detach --pull never", file.display()));
-    let (db, web) = (running(bed, "db"), running(bed, "web").unwrap().0);
+    let db = running(bed, "db");
+    let web = running(bed, "web").unwrap().0;
     SHOP.say(bed, "adopt", "--service db --prove-after 1 --yes").done();
     write_web("{ image: 'web:1', restart: always, environment: { COLOR: red } }").unwrap();
     SHOP.say(bed, "set", &format!("--compose {}", file.display())).done();

@@ -12,7 +12,8 @@ use postroad_test_support::{
 fn av50_the_ingress_follows_a_spare_while_the_control_plane_is_down() {
     let Some(_) = programs::find(&["python3", "ip"]) else { return };
     let Some(hosts) = Hosts::apart(NAMES.len()) else { return };
-    let (networks, mut hosts) = (hosts.networks(), cluster_on(hosts, SERVER));
+    let networks = hosts.networks();
+    let mut hosts = cluster_on(hosts, SERVER);
     hosts.configure(2, "[http]\nlisten = \"127.0.0.1:8000\"\n");
     join_relays(&mut hosts);
     let add = format!(

@@ -83,7 +83,7 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 async fn close_when_acknowledged(socket: TcpStream) {
     const FIN_WAIT2: &str = "05";
     let [own, peer] =
-        [socket.local_addr(), socket.peer_addr()].map(|it| format!("0100007F:{:04X}", it.unwrap().port()));
+        [socket.local_addr(), socket.peer_addr()].map(|address| format!("0100007F:{:04X}", address.unwrap().port()));
     socket.shutdown(Shutdown::Write).unwrap();
     let line = format!("{own} {peer} {FIN_WAIT2}");
     soon(async {

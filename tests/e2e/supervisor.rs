@@ -32,7 +32,8 @@ const OWN_KIBIBYTES_MAX: u64 = 1_464;
 fn linked(hosts: &mut Hosts) -> SocketAddr {
     hosts.init_cluster();
     hosts.join_as(WEB, "web-1", "node");
-    let (listen, target) = (free_address(), echo::serve(TcpListener::bind("127.0.0.1:0").unwrap()));
+    let listen = free_address();
+    let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
     hosts.say(AMS, &format!("link add db --from web-1={listen} --to ams-1={target}")).done();
     listen
 }
@@ -58,7 +59,8 @@ fn status_line(pid: Pid, name: &str) -> String {
 /// Returns the private memory of a process. It excludes the tables that the loader fills in, whose size depends on how
 /// the binary was built.
 fn own_kibibytes(pid: Pid) -> u64 {
-    let (mut is_writable, mut sum) = (false, 0);
+    let mut is_writable = false;
+    let mut sum = 0;
     for line in fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap().lines() {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["Anonymous:", size, _] if is_writable => sum += size.parse::<u64>().unwrap(),
@@ -77,7 +79,9 @@ fn crashed_or_stopped_worker_restarts_with_same_sockets_and_configuration() {
     let mut hosts = Hosts::new(2);
     hosts.configure(WEB, "");
     let listen = linked(&mut hosts);
-    let (before, supervisor, first) = (open(listen), hosts.supervisor(WEB), hosts.worker(WEB));
+    let before = open(listen);
+    let supervisor = hosts.supervisor(WEB);
+    let first = hosts.worker(WEB);
     let own = own_kibibytes(supervisor);
     assert!((1..=OWN_KIBIBYTES_MAX).contains(&own), "{own} KiB");
     assert_eq!(status_line(supervisor, "Threads:"), "1");
@@ -116,7 +120,8 @@ fn crashed_or_stopped_worker_restarts_with_same_sockets_and_configuration() {
     open(listen);
 
     // A terminal or systemd signals both processes. That counts as one request to stop, not two.
-    let (supervisor, worker) = (hosts.supervisor(WEB), hosts.worker(WEB));
+    let supervisor = hosts.supervisor(WEB);
+    let worker = hosts.worker(WEB);
     kill_process(worker, Signal::STOP).unwrap();
     eventually("the worker stands still", || status_line(worker, "State:") == "T");
     for (pid, signal) in [(supervisor, Signal::INT), (worker, Signal::INT), (worker, Signal::CONT)] {
@@ -169,7 +174,8 @@ fn a_worker_that_hangs_is_replaced() {
 #[test]
 fn failed_reload_keeps_binary_configuration_and_connections() {
     let mut hosts = Hosts::new(2);
-    let (installed, newer) = (hosts.path("postroad"), program_of("0.5.1"));
+    let installed = hosts.path("postroad");
+    let newer = program_of("0.5.1");
     let install = |program: &Path| {
         let _ = fs::remove_file(&installed);
         symlink(program, &installed).unwrap();
@@ -179,7 +185,9 @@ fn failed_reload_keeps_binary_configuration_and_connections() {
     hosts.configure(WEB, "");
     let listen = linked(&mut hosts);
     hosts.programs[WEB] = paths::program().into();
-    let (flow, supervisor, first) = (open(listen), hosts.supervisor(WEB), process(&hosts, WEB, |_| true));
+    let flow = open(listen);
+    let supervisor = hosts.supervisor(WEB);
+    let first = process(&hosts, WEB, |_| true);
     let runs = |program: &Path| {
         let program = program.canonicalize().unwrap();
         eventually("the supervisor runs its worker's program", || {

@@ -100,7 +100,8 @@ fn cluster() -> (Hosts, SocketAddr) {
         hosts.start(host);
     }
     let target = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (link, to) = (ports::free_address(), target.local_addr().unwrap());
+    let link = ports::free_address();
+    let to = target.local_addr().unwrap();
     thread::spawn(move || {
         for tcp in target.incoming().flatten() {
             thread::spawn(move || serve(tcp));
@@ -163,7 +164,8 @@ impl Clients {
     /// Waits until lanes have carried most of the bytes, even though there were far fewer lanes than connections.
     fn until_they_share(&self, hosts: &Hosts) {
         hosts.until(self.sender, "status", |status| {
-            let (lanes, number) = (&status["flows"]["lanes"], |value: &Value| value.as_u64().unwrap());
+            let lanes = &status["flows"]["lanes"];
+            let number = |value: &Value| value.as_u64().unwrap();
             let ended: u64 = lanes["ended"].as_object().unwrap().values().map(number).sum();
             let is_most = 2 * number(&lanes["sent_bytes"]) > self.progress.bytes.load(Ordering::Relaxed);
             is_most && self.count() >= 20 * (number(&lanes["open"]) + ended).max(2)
@@ -175,7 +177,8 @@ impl Clients {
         let relay_of = |status: &Value| {
             let paths = status["flows"]["lanes"]["paths"].as_array()?;
             let busy = paths.iter().filter(|path| path["bytes"].as_u64() > Some(1 << 20));
-            busy.filter_map(|path| NAMES.iter().position(|name| path["relay"] == *name)).find(|it| Some(*it) != lost)
+            busy.filter_map(|path| NAMES.iter().position(|name| path["relay"] == *name))
+                .find(|relay| Some(*relay) != lost)
         };
         relay_of(&hosts.until(self.sender, "status", |status| relay_of(status).is_some())).unwrap()
     }

@@ -36,7 +36,8 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 
 /// Exchanges messages for the given duration, and returns the longest round trip.
 fn busy(tcp: &mut TcpStream, for_: Duration) -> Duration {
-    let (began, mut longest) = (Instant::now(), Duration::ZERO);
+    let began = Instant::now();
+    let mut longest = Duration::ZERO;
     while began.elapsed() < for_ {
         let sent = Instant::now();
         let mut answer = [0; 5];

@@ -46,7 +46,8 @@ fn printed(hosts: &Hosts, host: usize, line: &str) -> String {
 fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     let mut hosts = Hosts::new(2);
     let key = Key::generate(&hosts.path(""));
-    let (directory, newer_config) = (hosts.path(""), hosts.path("newer.toml"));
+    let directory = hosts.path("");
+    let newer_config = hosts.path("newer.toml");
     let program = program_reading(&directory, NEXT, &newer_config);
     let archive = key.pack(&directory, NEXT, ARCH, &program).display().to_string();
     fs::write(&newer_config, key.configuration()).unwrap();
@@ -55,7 +56,8 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     }
     hosts.init_cluster();
     hosts.join_as(WEB, "web-1", "node");
-    let (target, listen) = (echo::serve(TcpListener::bind("127.0.0.1:0").unwrap()), ports::free_port());
+    let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
+    let listen = ports::free_port();
     hosts.say(CONTROL, &format!("link add echo --from web-1=127.0.0.1:{listen} --to ams-1={target}")).done();
     let connect = || TcpStream::connect(("127.0.0.1", listen));
     hosts.until(WEB, "status", |_| connect().is_ok_and(|tcp| echo::works(&tcp)));
@@ -112,8 +114,8 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     let status = String::from_utf8(hosts.command(WEB, &["status", "--verbose"]).output().unwrap().stdout).unwrap();
     let lines = ["because an update installed release 0.5.1", &format!("this command is release {RELEASE}")];
     assert!(lines.iter().all(|line| status.contains(line)), "{status}");
-    let (supervisor, own) =
-        (format!("/proc/{}/exe", hosts.supervisor(WEB)), fs::canonicalize(paths::program()).unwrap());
+    let supervisor = format!("/proc/{}/exe", hosts.supervisor(WEB));
+    let own = fs::canonicalize(paths::program()).unwrap();
     eventually("the supervisor runs the release too", || fs::read_link(&supervisor).unwrap() != own);
 
     // Root never runs a binary from another user's directory. If this binary ran, it would reject its file first.

@@ -18,7 +18,8 @@ fn get(console: SocketAddr, path: &str) -> String {
 
 #[test]
 fn the_version_and_the_commit_are_shown_everywhere() {
-    let (mut hosts, console) = (Hosts::new(1), ports::free_address());
+    let mut hosts = Hosts::new(1);
+    let console = ports::free_address();
     hosts.configure(0, &format!("[console]\nlisten = \"{console}\"\n"));
     hosts.init_cluster();
 

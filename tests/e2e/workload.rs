@@ -241,7 +241,8 @@ fn several_replicas_share_the_work() {
     let server = SERVER.replace("os.environ['POSTROAD_EPOCH']", address).replace("import ", "import subprocess, ");
     let mut hosts = cluster_on(hosts, &server);
     join_relays(&mut hosts);
-    let (program, file) = (hosts.path("api").display().to_string(), hosts.path("api.toml"));
+    let program = hosts.path("api").display().to_string();
+    let file = hosts.path("api.toml");
     let described = |replicas: u32| {
         format!(
             "[workload]\nname = \"api\"\nrun = \"{program}\"\non = \"fra-1, par-1, ams-1\"\nreplicas = {replicas}\n\
@@ -268,7 +269,8 @@ fn several_replicas_share_the_work() {
     let ended = Arc::clone(&is_over);
     let client = std::thread::spawn(move || {
         networks.on(0, move || {
-            let (mut longest, mut lost) = (Duration::ZERO, 0);
+            let mut longest = Duration::ZERO;
+            let mut lost = 0;
             while !ended.load(Ordering::Relaxed) {
                 let began = Instant::now();
                 lost += usize::from(ask(9_000).is_none());
@@ -317,7 +319,8 @@ fn requests_reach_the_replica_wherever_it_runs() {
     let Some(_) = programs::find(&["python3"]) else { return };
     let mut hosts = cluster(SERVER);
     join_relays(&mut hosts);
-    let ([port, ingress], program) = ([free_port(), free_port()], hosts.path("api").display().to_string());
+    let [port, ingress] = [free_port(), free_port()];
+    let program = hosts.path("api").display().to_string();
     let add = format!("workload add api --run {program} --env PORT={port} --port {port} --on fra-1 --on par-1");
     refused(hosts.say(0, &format!("{add} --health up")), "WORKLOAD_INVALID");
     hosts.say(0, &format!("{add} --health /up")).done();
@@ -327,7 +330,8 @@ fn requests_reach_the_replica_wherever_it_runs() {
     let status = hosts.until(0, "status", |status| status["links"][0]["listener"] == "open");
     assert_eq!(status["links"][0]["name"], "api", "{status}");
 
-    let (mut last, mut longest) = (ask(ingress).expect("it is served"), Duration::ZERO);
+    let mut last = ask(ingress).expect("it is served");
+    let mut longest = Duration::ZERO;
     if std::net::TcpListener::bind("[::1]:0").is_ok() {
         std::net::TcpStream::connect(("::1", ingress)).expect("localhost stands for both loopback addresses");
     }
@@ -338,7 +342,8 @@ fn requests_reach_the_replica_wherever_it_runs() {
         let began = Instant::now();
         let epoch = ask(ingress).expect("a request that waits for the replica is answered");
         assert!(epoch >= last, "{epoch} after {last}");
-        (last, longest) = (epoch, longest.max(began.elapsed()));
+        last = epoch;
+        longest = longest.max(began.elapsed());
         std::thread::sleep(Duration::from_millis(50));
     }
     println!("the longest answer took {longest:?}");

@@ -45,7 +45,8 @@ fn cut(networks: Networks, host: usize, random: &mut Random) {
 
 /// Sends SIGSTOP to the only keeper of a host.
 fn stop_keeper(hosts: &Hosts, host: usize) {
-    let mut files = fs::read_dir(hosts.path(&format!("data-{host}/workloads"))).unwrap().map(|it| it.unwrap().path());
+    let mut files =
+        fs::read_dir(hosts.path(&format!("data-{host}/workloads"))).unwrap().map(|entry| entry.unwrap().path());
     let record = files.find(|path| path.extension().is_some_and(|extension| extension == "json")).unwrap();
     let record: serde_json::Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
     let pid = Pid::from_raw(record["keeper"]["pid"].as_i64().unwrap() as i32).unwrap();

@@ -54,7 +54,8 @@ impl Server {
 
     /// Adds the workload. If that fails, the error contains the command's output.
     fn add(&self, run: &str, flags: &[&str]) -> Result<(), String> {
-        let (port, workdir) = (self.port.to_string(), self.path(""));
+        let port = self.port.to_string();
+        let workdir = self.path("");
         let add = ["workload", "add", "app", "--on", "ams-1", "--mode", "available", "--prove-after", "1"];
         let words = [&add[..], &["--port", &port, "--workdir", &workdir, "--run", run], flags].concat();
         let output = self.hosts.command(0, &words).output().unwrap();
@@ -125,7 +126,9 @@ fn redis_is_checked_by_its_client_and_saves_its_data_when_it_stops() {
     let Some(found) = programs::find(&["redis-server", "redis-cli"]) else { return };
     let user = ordinary_user().to_string();
     let server = Server::start(&format!("users = \"{user}\"\n"));
-    let (redis, client, port) = (found[0].display(), found[1].display(), server.port.to_string());
+    let redis = found[0].display();
+    let client = found[1].display();
+    let port = server.port.to_string();
     let run = format!("{redis} --bind 127.0.0.1 --port {port} --save 3600 1 --daemonize no");
     server.add(&run, &["--user", &user, "--health-command", &format!("{client} -p {port} -e ping")]).unwrap();
     server.hosts.say(0, "workload wait app").done();
@@ -144,7 +147,8 @@ fn nginx_reloads_and_shuts_down_gracefully() {
     let Some(found) = programs::find(&["nginx"]) else { return };
     let server = Server::start("");
     let configure = |body: &str| {
-        let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path {it};"));
+        let temporary =
+            ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
         let site = format!("server {{ listen 127.0.0.1:{}; return 200 {body}; }}", server.port);
         let http = format!("http {{ access_log /dev/stdout; {} {site} }}", temporary.join(" "));
         server.write("nginx.conf", &format!("pid nginx.pid; error_log stderr notice; events {{}} {http}"));
@@ -174,7 +178,8 @@ fn a_gunicorn_application_has_its_directory_user_and_environment_file() {
     application("first");
     server.write("shop.env", "GREETING=\"good day\"\r\nPYTHONDONTWRITEBYTECODE=1\r\n");
     let run = format!("{} --bind 127.0.0.1:{} shop:app", found[0].display(), server.port);
-    let (user, file) = (ordinary_user().to_string(), server.path("shop.env"));
+    let user = ordinary_user().to_string();
+    let file = server.path("shop.env");
     server.add(&run, &["--user", &user, "--env-file", &file, "--health", "/", "--reload-signal", "HUP"]).unwrap();
     server.until_it_answers(&format!("first good day {user}"));
     application("second");

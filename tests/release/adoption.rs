@@ -89,18 +89,25 @@ fn tool(engine: &Engine) -> Tool {
 }
 
 fn look(engine: &Engine, name: &str) -> Option<Description> {
-    let (client, tool) = (Client::new(engine.socket()), tool(engine));
+    let client = Client::new(engine.socket());
+    let tool = tool(engine);
     answered(|| block(describe(&client, &tool, OriginalQuery::Any(name.to_owned())))).unwrap()
 }
 
 fn lines(findings: &[Obstacle]) -> String {
-    findings.iter().map(|it| format!("{}: {}. {}", it.code, it.message, it.hint)).collect::<Vec<_>>().join("\n")
+    findings
+        .iter()
+        .map(|finding| format!("{}: {}. {}", finding.code, finding.message, finding.hint))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// Creates the replica `shop-EPOCH-owner` behind a gate, with this image for every service, and starts it.
 fn launch(engine: &Engine, found: &Description, image: &str, epoch: u64) -> Result<(), EngineError> {
     assert_eq!(lines(&found.obstacles), "");
-    let (client, names, epoch) = (Client::new(engine.socket()), Names::new("owner".to_owned()), Epoch(epoch));
+    let client = Client::new(engine.socket());
+    let names = Names::new("owner".to_owned());
+    let epoch = Epoch(epoch);
     let kind = if found.is_project { ContainerKind::Compose } else { ContainerKind::Container };
     let plan = ContainerPlan {
         workload: "shop".parse().unwrap(),
@@ -118,8 +125,10 @@ fn launch(engine: &Engine, found: &Description, image: &str, epoch: u64) -> Resu
     fs::create_dir_all(&directory).unwrap();
     let gate = Gate { directory: directory.display().to_string(), cgroup_parent: "/fence".into(), ..Gate::default() };
     let images: BTreeMap<_, _> = found.images.keys().map(|service| (service.clone(), image.to_owned())).collect();
-    let (replica, info) = (ReplicaId { workload: plan.workload.clone(), epoch }, answered(|| block(client.info()))?);
-    let (name, labels) = (names.replica(&replica), names.labels(&replica));
+    let replica = ReplicaId { workload: plan.workload.clone(), epoch };
+    let info = answered(|| block(client.info()))?;
+    let name = names.replica(&replica);
+    let labels = names.labels(&replica);
     let setup = Setup { name, labels, epoch, gate: Some(&gate), plan: &plan, images: &images, info: &info };
     answered(|| block(create(&client, &tool(engine), &setup)))?;
     if found.is_project {
@@ -140,7 +149,8 @@ fn write_project(engine: &Engine) {
 #[test]
 fn clone_keeps_explicit_settings_and_takes_defaults_from_new_image() {
     let Some(bed) = EngineBed::new(2) else { return };
-    let (home, away) = (bed.engine(0), bed.engine(1));
+    let home = bed.engine(0);
+    let away = bed.engine(1);
     home.load(&Image::web("web:1", "one").set("Env", json!(["PATH=/bin", "VERSION=1", "COLOR=red"])));
     away.load(&Image::web("web:2", "two").set("Env", json!(["PATH=/bin", "VERSION=2", "COLOR=red"])));
     bed.load(&Image::web("db:1", "db").set("Volumes", json!({ "/data": {} })));
@@ -217,8 +227,12 @@ fn a_running_project_is_compared_with_its_files() {
     engine.load(&Image::web("web:1", "one"));
     write_project(engine);
     engine.run("cd shop; docker-compose up --detach --pull never");
-    let (file, found) = (engine.path("shop/compose.yaml"), look(engine, "shop").unwrap());
-    assert_eq!(found.containers.iter().map(|it| it.service.as_str()).collect::<Vec<_>>(), ["cache", "web"]);
+    let file = engine.path("shop/compose.yaml");
+    let found = look(engine, "shop").unwrap();
+    assert_eq!(
+        found.containers.iter().map(|container| container.service.as_str()).collect::<Vec<_>>(),
+        ["cache", "web"]
+    );
     let (from_files, _) = block(tool(engine).read_project(std::slice::from_ref(&file), &Origin::default()));
     assert_eq!(from_files.definition, found.definition, "applying the unchanged files begins no rollout");
 
@@ -271,7 +285,8 @@ fn a_running_project_is_compared_with_its_files() {
 #[test]
 fn an_adopted_project_runs_elsewhere_without_its_files() {
     let (Some(_), Some(bed)) = (compose_tool(), EngineBed::fleet()) else { return };
-    let (home, hosts) = (bed.engine(1), &bed.hosts);
+    let home = bed.engine(1);
+    let hosts = &bed.hosts;
     home.load(&Image::web("web:1", "one"));
     write_project(home);
     home.run(&format!("{RUN} --name stuck --rm web:1; cd shop; docker-compose up --detach --pull never"));
@@ -299,8 +314,9 @@ fn an_adopted_project_runs_elsewhere_without_its_files() {
     fs::remove_dir_all(home.path("shop")).unwrap();
     for (host, node, port) in [(2, "par-1", ""), (1, "fra-1", "8080")] {
         bed.eventually("the move is accepted", || hosts.say(0, &format!("workload move shop {node}")).exit == 0);
-        hosts.until(0, "workload show shop", |it| node_of(it) == node && it["status"]["state"] == "running");
-        let (engine, filter) = (bed.engine(host), "--filter label=postroad.workload=shop --filter name=shop-web");
+        hosts.until(0, "workload show shop", |shown| node_of(shown) == node && shown["status"]["state"] == "running");
+        let engine = bed.engine(host);
+        let filter = "--filter label=postroad.workload=shop --filter name=shop-web";
         let web = engine.run(&format!("docker ps --quiet {filter}"));
         let said = engine.run(&format!("docker exec {web} sh -c 'echo $PASSWORD $(cat /run/secrets/key)'"));
         assert_eq!(said, "hu$h sesame");

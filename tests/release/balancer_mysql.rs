@@ -24,7 +24,8 @@ struct Server {
 
 impl Server {
     fn start(programs: PathBuf, id: u32) -> Self {
-        let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
+        let directory = tempfile::tempdir().unwrap();
+        let port = free_ports(1)[0];
         let server = || {
             let mut server = Command::new(programs.join("mysqld"));
             server.arg("--no-defaults").arg(format!("--datadir={}", directory.path().join("data").display()));

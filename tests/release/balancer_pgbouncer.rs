@@ -23,7 +23,8 @@ struct Pooler {
 
 impl Pooler {
     fn start(program: &Path, cluster: &PostgresCluster, node: usize) -> Self {
-        let (port, users) = (free_ports(1)[0], cluster.path("users"));
+        let port = free_ports(1)[0];
+        let users = cluster.path("users");
         let accounts = format!("\"monitor\" \"{MONITOR_PASSWORD}\"\n\"application\" \"{APPLICATION_PASSWORD}\"\n");
         fs::write(&users, accounts).unwrap();
         let text = format!(

@@ -28,7 +28,8 @@ fn host_reboots_with_fresh_state_and_is_cleaned_up_after_panic() {
     let boot = |bed: &EngineBed| bed.engine(0).run("cat /proc/sys/kernel/random/boot_id");
     bed.load(&Image::web("web:1", "one"));
     bed.engine(0).run("docker run --detach --pull never --name web --restart always web:1; touch /run/earlier");
-    let (first_pid, first_boot) = (pid(&bed), boot(&bed));
+    let first_pid = pid(&bed);
+    let first_boot = boot(&bed);
     assert!(bed.engine(0).inside("/run/earlier").exists());
 
     bed.power_off(0);
@@ -37,7 +38,8 @@ fn host_reboots_with_fresh_state_and_is_cleaned_up_after_panic() {
     assert!(!bed.engine(0).inside("/run/earlier").exists());
     assert_ne!(boot(&bed), first_boot);
 
-    let (last_pid, directory) = (pid(&bed), bed.hosts.path(""));
+    let last_pid = pid(&bed);
+    let directory = bed.hosts.path("");
     let name = bed.hosts.networks().name(0);
     let unified = bed.hosts.networks().command(0, "findmnt").args(["-nft", "cgroup2", "-o", "TARGET"]).output();
     let cgroup = PathBuf::from(String::from_utf8(unified.unwrap().stdout).unwrap().trim()).join(&name);

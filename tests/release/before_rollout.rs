@@ -39,7 +39,7 @@ secrets: { key: { file: ./key.txt } }
 ";
 
 fn one_offs(bed: &EngineBed, site: ContainerSite) -> Vec<Value> {
-    let is_one_off = |it: &Value| it["Labels"]["postroad.epoch"].as_str().unwrap().parse::<u32>().is_ok();
+    let is_one_off = |container: &Value| container["Labels"]["postroad.epoch"].as_str().unwrap().parse::<u32>().is_ok();
     site.containers(bed.engine(PRIMARY)).into_iter().filter(is_one_off).collect()
 }
 
@@ -53,7 +53,9 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
     for (name, page) in [("web:1", "one"), ("web:2", "two"), ("db:1", "rows")] {
         bed.load(&Image::web(name, page).layer(&[("/bin/migrate", MIGRATE)]));
     }
-    let (single, site, file) = (SITES[0], SITES[2], bed.hosts.path("shop/compose.yaml"));
+    let single = SITES[0];
+    let site = SITES[2];
+    let file = bed.hosts.path("shop/compose.yaml");
     fs::create_dir(bed.hosts.path("shop")).unwrap();
     fs::write(bed.hosts.path("shop/key.txt"), "opens").unwrap();
     fs::write(&file, PROJECT.replace("IMAGE", "web:1")).unwrap();
@@ -91,10 +93,11 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
     has_logged(&bed, site, &format!("page two, db rows, alias rows, epoch {epoch}"));
     let has_migrated = |bed: &EngineBed| site.say(bed, "exec", "-- cat /data/history").text.contains("migrated wait");
     bed.eventually("it has written to the volume", || has_migrated(&bed));
-    let running = one_offs(&bed, site).into_iter().find(|it| it["State"] == "running").unwrap();
+    let running = one_offs(&bed, site).into_iter().find(|container| container["State"] == "running").unwrap();
     let seen = bed.engine(PRIMARY).inspect(running["Id"].as_str().unwrap());
     let networks = seen["NetworkSettings"]["Networks"].as_object().unwrap();
-    let mut aliases = networks.values().filter_map(|it| it["Aliases"].as_array()).flatten().filter_map(Value::as_str);
+    let mut aliases =
+        networks.values().filter_map(|network| network["Aliases"].as_array()).flatten().filter_map(Value::as_str);
     assert!(networks.len() == 2 && aliases.all(|alias| seen["Id"].as_str().unwrap().starts_with(alias)), "{seen}");
     assert!(running["Ports"].as_array().unwrap().iter().all(|port| port["PublicPort"].is_null()), "{running}");
     bed.hosts.signal(PRIMARY, Signal::KILL);

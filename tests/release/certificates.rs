@@ -50,7 +50,8 @@ fn next_certificate(site: &AcmeSite, host: usize, before: &Value) -> Value {
 
 /// Makes the control node write its alerts to a file, and returns the path.
 fn record_alerts(site: &AcmeSite) -> PathBuf {
-    let (program, sent) = (site.hosts.path("notify"), site.hosts.path("notified"));
+    let program = site.hosts.path("notify");
+    let sent = site.hosts.path("notified");
     fs::write(&program, format!("#!/bin/sh\nread -r json\necho \"$json\" >> {}\n", sent.display())).unwrap();
     fs::set_permissions(&program, Permissions::from_mode(0o700)).unwrap();
     let alert = format!("[alert]\ncommand = \"{}\"\nbegins_after_seconds = 1\n", program.display());
@@ -70,7 +71,8 @@ fn serve_shop(site: &AcmeSite) -> Value {
 fn certificates_renew_through_either_node_and_survive_ca_outage() {
     let Some(mut site) = AcmeSite::start(3, 60) else { return };
     let alerts = record_alerts(&site);
-    let (began, mut shop) = (Instant::now(), serve_shop(&site));
+    let began = Instant::now();
+    let mut shop = serve_shop(&site);
     let has_answered = |site: &AcmeSite, host| site.hosts.log(host).contains("/.well-known/acme-challenge/");
     eventually("fra-1 has logged its answer", || has_answered(&site, 1).then_some(()));
     site.resolve(SHOP, 2);
@@ -82,7 +84,8 @@ fn certificates_renew_through_either_node_and_survive_ca_outage() {
     assert!(has_answered(&site, 2), "par-1 has answered no challenge: {}", site.hosts.log(2));
 
     site.pebble = None;
-    let is_absent = |shop: &Value| shop["last_error"].as_str().is_some_and(|it| it.contains("could not reach the CA"));
+    let is_absent =
+        |shop: &Value| shop["last_error"].as_str().is_some_and(|error| error.contains("could not reach the CA"));
     let failed = until(&site, 0, SHOP, |shop| is_absent(shop) && all_show(shop, "acme"));
     assert!(failed["problem"].is_string(), "{failed}");
     let chain = site.chain(1, SHOP).unwrap();
@@ -95,7 +98,8 @@ fn certificates_renew_through_either_node_and_survive_ca_outage() {
     let renewed = next_certificate(&site, 0, &failed);
     assert!(renewed["failures"] == 0 && renewed["last_error"].is_null(), "{renewed}");
     // A renewal is due after half of the lifetime, regardless of how many nodes serve the name.
-    let (log, seconds) = (site.authority_log(), began.elapsed().as_secs());
+    let log = site.authority_log();
+    let seconds = began.elapsed().as_secs();
     assert!(log.matches("Issued certificate").count() as u64 <= 1 + seconds / 20, "in {seconds} s: {log}");
 }
 
@@ -161,7 +165,8 @@ fn wrong_dns_record_is_explained_and_key_of_stolen_host_is_rotated() {
     site.resolve("blog.test", 0);
     let addresses = "--from fra-1=https://shop.test --from fra-1=https://blog.test --from par-1=https://shop.test";
     site.hosts.say(0, &format!("workload set shop {addresses}")).done();
-    let is_explained = |blog: &Value| blog["problem"].as_str().is_some_and(|it| it.contains("of type connection"));
+    let is_explained =
+        |blog: &Value| blog["problem"].as_str().is_some_and(|problem| problem.contains("of type connection"));
     let blog = until(&site, 0, "blog.test", |blog| is_explained(blog) && blog["next_attempt"].is_u64());
     assert!(blog["next_attempt"].as_u64() >= Some(before + 120_000), "after {before}: {blog}");
     site.resolve("blog.test", 1);

@@ -28,7 +28,9 @@ fn from_inside(bed: &EngineBed, host: usize, pid: &Value, url: &str) -> Result<S
 
 #[track_caller]
 fn reaches(bed: &EngineBed, host: usize, pid: &Value, url: &str, page: &str) {
-    bed.eventually(&format!("{url} answers {page}"), || from_inside(bed, host, pid, url).is_ok_and(|it| it == page));
+    bed.eventually(&format!("{url} answers {page}"), || {
+        from_inside(bed, host, pid, url).is_ok_and(|body| body == page)
+    });
 }
 
 /// The first process of the only running container whose name contains `web`.

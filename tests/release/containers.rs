@@ -40,7 +40,11 @@ fn add(bed: &EngineBed, site: ContainerSite, image: &str, flags: &str) {
 /// The ids of a site's running containers on a host.
 fn running(bed: &EngineBed, site: ContainerSite, host: usize) -> Vec<String> {
     let containers = site.containers(bed.engine(host));
-    containers.iter().filter(|it| it["State"] == "running").map(|it| it["Id"].as_str().unwrap().to_owned()).collect()
+    containers
+        .iter()
+        .filter(|container| container["State"] == "running")
+        .map(|container| container["Id"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 #[test]
@@ -95,7 +99,7 @@ fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(bed: &Eng
     let found = site.say(bed, "check", "").json["data"]["found"].to_string();
     assert!(!found.contains("AVAILABILITY_ORIGINAL"), "{found}");
     site.say(bed, "move", "par-1").done();
-    site.until(bed, "has left fra-1", |it| it["copies"][0]["node"] == "par-1" && it["copies"][1].is_null());
+    site.until(bed, "has left fra-1", |status| status["copies"][0]["node"] == "par-1" && status["copies"][1].is_null());
     let disabled = site.say(bed, "disable", "--on fra-1 --yes");
     assert!(disabled.text.contains("was not given back, because it no longer exists"), "{}", disabled.text);
     let replicas = disabled.done()["status"]["copies"].clone();
@@ -135,7 +139,7 @@ fn a_version_that_turns_unhealthy_is_rolled_back_and_a_proven_one_restarted(bed:
     bed.eventually("the unhealthy replica is replaced", || site.epoch(bed) > first);
 
     site.say(bed, "set", "--env VERSION=2 --prove-after 600 --detach").done();
-    site.until(bed, "tries revision 2", |it| it["state"] == "running" && it["copies"][0]["revision"] == 2);
+    site.until(bed, "tries revision 2", |status| status["state"] == "running" && status["copies"][0]["revision"] == 2);
     fall_ill();
     let ended = site.say(bed, "wait", "--timeout 120");
     let rollout = &ended.json["data"]["rollout"];
@@ -187,7 +191,9 @@ fn each_kind_fails_over_to_pruned_standby_in_alternate_mode() {
     bed.eventually("the status has the engine", || bed.hosts.say(FRONT, "status").text.contains("WORKLOAD_ENGINE"));
     bed.power_off(PRIMARY);
     for (site, before) in SITES.into_iter().zip(before) {
-        site.until(&bed, "runs on the backup", |it| it["state"] == "running" && it["copies"][0]["node"] == "par-1");
+        site.until(&bed, "runs on the backup", |status| {
+            status["state"] == "running" && status["copies"][0]["node"] == "par-1"
+        });
         bed.eventually("the backup answers", || site.epoch(&bed).is_some_and(|epoch| epoch != before));
     }
 }

@@ -91,13 +91,16 @@ fn logged(bed: &EngineBed, epoch: u64, after: u64) -> u64 {
 /// A proxy between a node and its engine. For each of `losses`, the first request that contains all of its words is
 /// executed, but the response is dropped.
 fn lose_answers(socket: &Path, engine: PathBuf, losses: &Arc<Mutex<Vec<[&'static str; 2]>>>) {
-    let (listener, losses) = (UnixListener::bind(socket).unwrap(), Arc::clone(losses));
+    let listener = UnixListener::bind(socket).unwrap();
+    let losses = Arc::clone(losses);
     let pass = move |mut node: UnixStream| -> io::Result<()> {
-        let (mut engine, mut head) = (UnixStream::connect(&engine)?, [0; 512]);
+        let mut engine = UnixStream::connect(&engine)?;
+        let mut head = [0; 512];
         let length = node.read(&mut head)?;
         engine.write_all(&head[..length])?;
         let request = String::from_utf8_lossy(&head[..length]).lines().next().unwrap_or_default().to_owned();
-        let (mut from, mut to) = (node.try_clone()?, engine.try_clone()?);
+        let mut from = node.try_clone()?;
+        let mut to = engine.try_clone()?;
         thread::spawn(move || io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Both)));
         let mut losses = losses.lock().unwrap();
         let lost = losses.iter().position(|words| words.iter().all(|word| request.contains(word)));
@@ -121,7 +124,8 @@ fn lose_answers(socket: &Path, engine: PathBuf, losses: &Arc<Mutex<Vec<[&'static
 #[test]
 fn missing_or_hung_engine_and_lost_responses_only_delay_start() {
     let Some(mut bed) = EngineBed::new(1) else { return };
-    let (socket, losses) = (bed.hosts.path("lossy.sock"), Arc::new(Mutex::new(Vec::new())));
+    let socket = bed.hosts.path("lossy.sock");
+    let losses = Arc::new(Mutex::new(Vec::new()));
     lose_answers(&socket, bed.engine(0).socket(), &losses);
     bed.hosts.configure(0, &format!("[workload]\nrun = \"on\"\nengine = \"unix://{}\"\n", socket.display()));
     bed.load(&Image::web("web:1", "one"));
@@ -162,7 +166,8 @@ fn replica_survives_live_restore_and_node_restart_and_stale_health_is_detected()
     bed.load(&Image::web("checked:1", "one").set("Healthcheck", check));
     add_web(&bed);
     bed.hosts.say(0, &format!("workload add checked --image checked:1 {HERE} --health-interval 1")).done();
-    let ((epoch, before), (_, checked)) = (only_container(&bed, "web", 0), only_container(&bed, "checked", 0));
+    let (epoch, before) = only_container(&bed, "web", 0);
+    let (_, checked) = only_container(&bed, "checked", 0);
     let mut line = logged(&bed, epoch, 0);
 
     bed.engine(0).stop();
@@ -237,7 +242,8 @@ fn container_supports_secrets_limits_exec_and_failure_reports() {
 
     let said = exec("30", "echo $(id -un) $PASSWORD $(cat /run/postroad/secrets/key); echo oh >&2");
     let said: Value = serde_json::from_str(&said).unwrap();
-    let (stdout, stderr) = (&said["data"]["stdout"], &said["data"]["stderr"]);
+    let stdout = &said["data"]["stdout"];
+    let stderr = &said["data"]["stderr"];
     assert_eq!((stdout, stderr), (&json!("nobody hunter2 hunter2\n"), &json!("oh\n")), "{said}");
     exec("2", "sleep 1234 & sleep 1234");
     bed.eventually("the command is killed at its timeout", || {

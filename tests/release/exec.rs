@@ -40,7 +40,8 @@ fn exec_supports_psql_and_gigabyte_dump() {
     hosts.init_cluster();
     hosts.join_as(1, "db-1", "node");
     let directory = tempfile::tempdir().unwrap();
-    let (cluster, place) = (Processes(hosts), directory.path().display());
+    let cluster = Processes(hosts);
+    let place = directory.path().display();
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let user = if geteuid().is_root() { 65_534 } else { geteuid().as_raw() };
     let mut init = Command::new(&found[4]);
@@ -49,7 +50,8 @@ fn exec_supports_psql_and_gigabyte_dump() {
     let run = format!("{} -D {place}/data -k {place} -c listen_addresses=", found[1].display());
     let variables = format!("--env PGHOST={place} --env PGUSER=shop --env PGDATABASE=postgres");
     cluster.add("db", &run, &format!("--on db-1 --mode available --user {user} {variables}"));
-    let (hosts, streams) = (&cluster.0, Streams { hosts: &cluster.0, from: 0, line: "exec db" });
+    let streams = Streams { hosts: &cluster.0, from: 0, line: "exec db" };
+    let hosts = &cluster.0;
     hosts.until(0, "workload exec db -- psql -l", |data| data["exit_code"] == 0);
 
     let mut psql = Terminal::start(streams.command("-it", &["psql"]));

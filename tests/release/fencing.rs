@@ -29,7 +29,8 @@ struct Sighting {
 fn sight(pid: u32, script: &str) -> Option<Sighting> {
     let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
     read("cmdline").filter(|line| *line == format!("sh\0-c\0{script}\0"))?;
-    let epoch = read("environ")?.split('\0').find_map(|it| it.strip_prefix("POSTROAD_EPOCH=")?.parse().ok())?;
+    let epoch =
+        read("environ")?.split('\0').find_map(|variable| variable.strip_prefix("POSTROAD_EPOCH=")?.parse().ok())?;
     Some(Sighting { epoch, pid })
 }
 
@@ -40,11 +41,12 @@ fn watch(script: String) -> Arc<Mutex<Vec<Sighting>>> {
     let wanted = Arc::downgrade(&seen);
     thread::spawn(move || {
         while let Some(seen) = wanted.upgrade() {
-            let pids = fs::read_dir("/proc").unwrap().filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
+            let pids =
+                fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
             let mut found: Vec<Sighting> = pids.filter_map(|pid| sight(pid, &script)).collect();
             // An older replica only counts if it is still running after the newer one was seen.
-            found.sort_by_key(|it| Reverse(it.epoch));
-            seen.lock().unwrap().extend(found.iter().filter_map(|it| sight(it.pid, &script)));
+            found.sort_by_key(|sighting| Reverse(sighting.epoch));
+            seen.lock().unwrap().extend(found.iter().filter_map(|sighting| sight(sighting.pid, &script)));
             sleep(Duration::from_millis(50));
         }
     });
@@ -61,7 +63,7 @@ fn two_containers_never_run_concurrently_while_engines_hang() {
     let script = format!("trap '' TERM; sleep 86400 & wait # {}", bed.hosts.networks().name("a9"));
     bed.load(&Image::busybox("api:1").script(&script));
     let seen = watch(script);
-    let newest = || seen.lock().unwrap().iter().copied().max_by_key(|it| it.epoch);
+    let newest = || seen.lock().unwrap().iter().copied().max_by_key(|sighting| sighting.epoch);
     bed.hosts.say(0, "workload add api --image api:1 --on fra-1 --on par-1").done();
 
     for cut in 0..cuts {
@@ -69,7 +71,7 @@ fn two_containers_never_run_concurrently_while_engines_hang() {
         bed.eventually("the cluster knows where the newest replica runs", || {
             let shown = bed.hosts.say(0, "workload show api").json["data"].clone();
             let epoch = shown["status"]["copies"][0]["epoch"].as_u64();
-            let is_newest = shown["status"]["state"] == "running" && epoch == newest().map(|it| it.epoch);
+            let is_newest = shown["status"]["state"] == "running" && epoch == newest().map(|sighting| sighting.epoch);
             holder = epoch.filter(|_| is_newest).and_then(|epoch| {
                 let host = bed.host_of(node_of(&shown));
                 let keeper = node::keeper_pid(bed.hosts.path(&format!("data-{host}/containers/api-{epoch}.json")))?;
@@ -98,9 +100,9 @@ fn two_containers_never_run_concurrently_while_engines_hang() {
         }
     }
     bed.eventually("only one container is left", || {
-        (1..3).map(|it| bed.engine(it).containers().len()).sum::<usize>() == 1
+        (1..3).map(|host| bed.engine(host).containers().len()).sum::<usize>() == 1
     });
-    let mut epochs: Vec<u64> = seen.lock().unwrap().iter().map(|it| it.epoch).collect();
+    let mut epochs: Vec<u64> = seen.lock().unwrap().iter().map(|sighting| sighting.epoch).collect();
     epochs.dedup();
     assert!(epochs.is_sorted(), "a replica ran after the next one had begun: {epochs:?}\n{}", bed.logs());
     assert!(epochs.len() > cuts, "{epochs:?}");

@@ -43,8 +43,11 @@ fn dns_omits_dead_address_of_server_and_keeps_the_other() {
         return skip("there is no mount namespace for a hosts file");
     }
     let Some(_) = programs::find(&["dig"]) else { return };
-    let (mut hosts, dns, port) = (Hosts::new(2), free_address(), free_port());
-    let (names, wrapper) = (hosts.path("hosts"), hosts.path("with-names"));
+    let mut hosts = Hosts::new(2);
+    let dns = free_address();
+    let port = free_port();
+    let names = hosts.path("hosts");
+    let wrapper = hosts.path("with-names");
     fs::write(&names, "127.0.0.1 localhost\n127.0.0.2 two.test\n127.0.0.3 two.test\n").unwrap();
     let inner = format!("mount --bind {} /etc/hosts; RESOLV_MULTI=on exec \"$0\" \"$@\"", names.display());
     let postroad = paths::program();
@@ -59,7 +62,8 @@ fn dns_omits_dead_address_of_server_and_keeps_the_other() {
     hosts.init_cluster();
     hosts.join_as(1, "web-1", "node");
     let listen = |address: &str| TcpListener::bind((address, port)).unwrap();
-    let (first, _second) = (listen("127.0.0.2"), listen("127.0.0.3"));
+    let first = listen("127.0.0.2");
+    let _second = listen("127.0.0.3");
     hosts.say(0, "setting set health_knock_seconds 10").done();
     hosts.say(0, &format!("health server add two --address two.test:{port} --route web")).done();
     until_records(dns, &["127.0.0.2", "127.0.0.3"]);

@@ -51,12 +51,15 @@ fn a_version_costs_its_new_layers(hosts: &[Host<'_>]) {
     let next = |version: u64, page: &str| {
         base.renamed(&format!("web:{version}")).noise(version, NEW_LAYER_BYTES).layer(&[("/www/index.html", page)])
     };
-    let (first, second) = (hosts[0].build(&base), hosts[0].build(&next(2, "two")));
+    let first = hosts[0].build(&base);
+    let second = hosts[0].build(&next(2, "two"));
     // Each host forwards the image that it received.
     for pair in hosts.windows(2) {
-        let (from, to) = (&pair[0], &pair[1]);
+        let from = &pair[0];
+        let to = &pair[1];
         assert_eq!(to.ensure(&first, None).unwrap_err().kind, EngineErrorKind::Missing);
-        let (whole, change) = (to.get(&first, from), to.get(&second, from));
+        let whole = to.get(&first, from);
+        let change = to.get(&second, from);
         println!("to host {}: {whole} bytes for the first version, {change} for the second", to.number);
         assert!((first.size as usize..first.size as usize + OVERHEAD_BYTES).contains(&whole), "{whole} of {first:?}");
         assert!(
@@ -99,7 +102,8 @@ fn every_engine_pins_an_image_alike(hosts: &[Host<'_>]) {
         assert_eq!(host.ensure(&pinned, None), Ok(0), "a lost tag is set again on host {}", host.number);
     }
     // An adopted container may run an image whose tag now points to another image.
-    let (host, id) = (&hosts[0], hosts[0].id(&pinned));
+    let host = &hosts[0];
+    let id = hosts[0].id(&pinned);
     assert_ne!(host.build(&image.script("true")).digest, pinned.digest);
     assert_ne!(host.find("same:1"), hosts[1].find("same:1"));
     assert_eq!(host.pin("same:1", Some(&id)).as_ref(), Ok(&pinned));

@@ -92,7 +92,8 @@ fn visited<T>(address: &str, work: impl FnOnce() -> T) -> T {
 fn django_works_with_its_security_settings_and_its_bad_versions_are_rolled_back() {
     let Some(gunicorn) = programs::find(&["gunicorn"]).filter(|_| has_modules("django")) else { return };
     let Some(site) = IngressSite::start("trusted_proxies = '127.0.0.2'") else { return };
-    let (hosts, port) = (&site.hosts, free_port());
+    let hosts = &site.hosts;
+    let port = free_port();
     let mut start = Command::new(PYTHON);
     assert!(
         start.args(["-m", "django", "startproject", "shop"]).current_dir(hosts.path("")).status().unwrap().success()
@@ -111,7 +112,8 @@ fn django_works_with_its_security_settings_and_its_bad_versions_are_rolled_back(
     hosts.say(0, "workload wait shop").done();
 
     let address = format!("https://shop.localhost:{}", site.secure);
-    let (form, cookies) = (format!("{address}/form"), hosts.path("cookies").display().to_string());
+    let form = format!("{address}/form");
+    let cookies = hosts.path("cookies").display().to_string();
     let page = curl(&["--ipv4", "--http1.1", "--cookie-jar", &cookies, &form]);
     assert!(page.0.contains("\r\nX-Frame-Options: DENY\r\n"), "{page:?}");
     let data = format!("note=seven&csrfmiddlewaretoken={}", page.0.lines().last().unwrap());

@@ -117,10 +117,12 @@ fn no_safe_request_fails_under_load_when_one_replica_is_drained_and_another_kill
     hosts.say(0, &format!("workload add api --run {} {flags}", hosts.path("api").display())).done();
     hosts.until(0, "status", |status| status["links"][0]["listener"] == "open");
 
-    let (reads, writes) = (Load::start(&hosts, "GET"), Load::start(&hosts, "POST"));
+    let reads = Load::start(&hosts, "GET");
+    let writes = Load::start(&hosts, "POST");
     until_busy(&hosts, 1);
     until_busy(&hosts, 2);
-    let (connections, requests) = (count(&hosts, "connections", 1), count(&hosts, "requests", 1));
+    let connections = count(&hosts, "connections", 1);
+    let requests = count(&hosts, "requests", 1);
     assert!(connections * 4 < requests, "{requests} requests have come on {connections} connections");
     hosts.say(0, "node drain web-1").done();
     until(&hosts, "the drained replica stops", || has_stopped(&hosts, 1));

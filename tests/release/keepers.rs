@@ -42,6 +42,7 @@ async fn an_earlier_keeper_is_adopted_and_never_ignores_a_setting() {
     replica.order(Order::Stop).unwrap();
     assert_eq!(replica.ended().await, ReplicaEnd::Stopped);
 
-    (spec.label.epoch, spec.setup.settings.user) = (Epoch(2), Some("nobody".to_owned()));
+    spec.label.epoch = Epoch(2);
+    spec.setup.settings.user = Some("nobody".to_owned());
     assert_eq!(replicas.start(&spec).await.unwrap_err().code(), "COPY_NO_KEEPER");
 }

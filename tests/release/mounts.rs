@@ -46,7 +46,8 @@ fn bed() -> Option<EngineBed> {
 
 /// Writes the project into the directory `name`, and returns the flag that refers to it.
 fn write(bed: &EngineBed, name: &str, text: &str) -> String {
-    let (engine, place) = (bed.engine(HOME), bed.engine(HOME).path("place"));
+    let engine = bed.engine(HOME);
+    let place = bed.engine(HOME).path("place");
     engine.run(&format!(
         "mkdir -p {name}/files {name}/conf; cd {name}; echo A=1 >web.env; echo PLACE={} >.env
          echo {name} >files/seed; chown 33:34 files/seed; printf '#!/bin/sh\\necho {name}' >conf/run; chmod +x conf/run",
@@ -76,7 +77,7 @@ fn volumes(engine: &Engine) -> String {
 
 fn kinds(workload: &Value) -> Vec<String> {
     let mounts = workload["spec"]["containers"]["mounts"].as_array().unwrap().iter();
-    mounts.map(|it| ["service", "target", "kind"].map(|key| it[key].as_str().unwrap()).join(" ")).collect()
+    mounts.map(|mount| ["service", "target", "kind"].map(|key| mount[key].as_str().unwrap()).join(" ")).collect()
 }
 
 fn remove(bed: &EngineBed, name: &str) {
@@ -155,7 +156,8 @@ fn project_added_from_files_creates_mount_sources_once_and_reuses_them() {
     let Some(bed) = bed() else { return };
     let engine = bed.engine(HOME);
     let text = PROJECT.replace("    devices: [\"/dev/null:/dev/spare\"]\n    pid: service:db\n", "");
-    let (first, second) = (write(&bed, "first", &text), write(&bed, "second", &text));
+    let first = write(&bed, "first", &text);
+    let second = write(&bed, "second", &text);
     engine.run("head -c 3000000 /dev/urandom >first/files/large");
     let add = |files: &str, more: &str| say(&bed, &format!("add shop {files} --mode available --prove-after 1 {more}"));
     add(&first, "--on any").failed(3, "AVAILABILITY_HAS_MOUNTS");
@@ -263,7 +265,8 @@ fn a_container_keeps_its_volumes_until_they_are_declared_scratch() {
 #[test]
 fn add_rejects_data_used_by_running_project() {
     let Some(bed) = bed() else { return };
-    let (engine, file) = (bed.engine(HOME), bed.hosts.path("site.yaml"));
+    let engine = bed.engine(HOME);
+    let file = bed.hosts.path("site.yaml");
     engine.load(&Image::web("plain:1", "one"));
     let text = "name: site\nservices:\n  backup: { image: 'plain:1', volumes: ['data:/backup:ro'] }\n  \
         db: { image: 'plain:1', volumes: ['data:/data', /spool] }\nvolumes:\n  data:\n";

@@ -77,7 +77,8 @@ fn await_copy(bed: &EngineBed, owner: &str) -> Value {
 #[test]
 fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
     let Some(bed) = bed() else { return };
-    let (home, away) = (bed.engine(HOME), bed.engine(AWAY));
+    let home = bed.engine(HOME);
+    let away = bed.engine(AWAY);
     home.run("mkdir -p /srv/shop/files /srv/place /srv/bound; echo hello >/srv/shop/motd");
     fs::write(home.path("srv/shop/compose.yaml"), PROJECT).unwrap();
     home.run("cd /srv/shop; docker-compose up --detach --pull never");
@@ -131,7 +132,8 @@ fn rejects_data_that_cannot_be_copied_safely_with_reason() {
          docker create --pull never --name retired -v /srv/fine:/a web:1",
     );
     say(&bed, "add blog --image db:1 --on fra-1 --mode available --prove-after 1").done();
-    let (path, volume) = (|path: &str| json!({ "Path": path }), |name: &str| json!({ "Volume": name }));
+    let path = |path: &str| json!({ "Path": path });
+    let volume = |name: &str| json!({ "Volume": name });
     let cases = [
         (path("/srv/fine"), ""),
         (path("/srv/missing/db"), ""),

@@ -48,7 +48,8 @@ fn services(workload: &Value) -> Vec<&str> {
 #[test]
 fn single_host_project_shows_and_preserves_its_compose_inputs() {
     let Some(mut bed) = one_host() else { return };
-    let (base, more) = (write(&bed, "shop/compose.yaml", SHOP), write(&bed, "shop/compose.override.yaml", OVERRIDE));
+    let base = write(&bed, "shop/compose.yaml", SHOP);
+    let more = write(&bed, "shop/compose.override.yaml", OVERRIDE);
     bed.engine(0).run(&format!("docker-compose -f {base} -f {more} --profile backup up --detach --pull never"));
     let original = |bed: &EngineBed| {
         let web = bed.engine(0).inspect("shop-web-1");
@@ -69,7 +70,8 @@ fn single_host_project_shows_and_preserves_its_compose_inputs() {
     assert!(say(&bed, "check shop").done()["promises"][0].as_str().unwrap().contains("no failover"));
 
     // The same files, from another checkout.
-    let (base, more) = (write(&bed, "new/compose.yaml", SHOP), write(&bed, "new/compose.override.yaml", OVERRIDE));
+    let base = write(&bed, "new/compose.yaml", SHOP);
+    let more = write(&bed, "new/compose.override.yaml", OVERRIDE);
     let same = say(&bed, &format!("set shop --compose {base} --compose {more}")).done();
     assert_eq!((&same["status"]["revision"], original(&bed).0), (&json!(1), before.0));
 
@@ -132,7 +134,8 @@ fn restart_on_single_host_frees_subnet_that_another_project_requires() {
     let plain = "services: { app: { image: 'web:1' } }\n";
     say(&bed, &format!("add blog --compose {} --on ams-1", write(&bed, "blog/compose.yaml", plain))).done();
     let (_, networks) = bed.engine(0).api("GET", "/networks", &Value::Null);
-    let own = networks.as_array().unwrap().iter().find(|it| it["Labels"]["postroad.workload"] == "blog").unwrap();
+    let own =
+        networks.as_array().unwrap().iter().find(|network| network["Labels"]["postroad.workload"] == "blog").unwrap();
     let subnet = &own["IPAM"]["Config"][0]["Subnet"];
     let fixed = format!("{plain}networks: {{ default: {{ ipam: {{ config: [{{ subnet: {subnet} }}] }} }} }}");
     say(&bed, &format!("add shop --compose {} --on ams-1 --detach", write(&bed, "shop/compose.yaml", &fixed))).done();

@@ -128,7 +128,8 @@ fn tarball_contains_static_binary_that_runs_demo() {
     if programs::find(&["readelf"]).is_none() {
         return;
     }
-    let (place, tarball) = (tempfile::tempdir().unwrap(), quoted(&packages.tarball));
+    let place = tempfile::tempdir().unwrap();
+    let tarball = quoted(&packages.tarball);
     let run = |script: &str| run(place.path(), script);
     assert_eq!(run(&format!("tar -tv --numeric-owner -f {tarball} | awk '{{ print $2 }}' | sort -u")), "0/0");
     run(&format!("tar -xf {tarball} --strip-components 1"));
@@ -149,8 +150,8 @@ fn tarball_contains_static_binary_that_runs_demo() {
 fn tarball_is_release_with_valid_minisign_signature() {
     let (Some(packages), Some(_)) = (Packages::find(), programs::find(&["minisign"])) else { return };
     let place = tempfile::tempdir().unwrap();
-    let (tarball, script) =
-        (quoted(&packages.tarball), quoted(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/package")));
+    let tarball = quoted(&packages.tarball);
+    let script = quoted(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/package"));
     run(
         place.path(),
         &format!(

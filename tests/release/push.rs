@@ -60,7 +60,8 @@ impl FleetWithLaptop {
     }
 
     fn command(&self, line: &str) -> Command {
-        let (local, mut command) = (self.local(), Command::new(&self.bed.hosts.programs[0]));
+        let local = self.local();
+        let mut command = Command::new(&self.bed.hosts.programs[0]);
         command.env_clear().current_dir(local.path("")).env("HOME", local.path(""));
         command.env("PATH", format!("{}:{}", local.path("bin").display(), env::var("PATH").unwrap()));
         command.env("DOCKER_HOST", format!("unix://{}", local.socket().display()));
@@ -110,7 +111,8 @@ fn push_sends_only_missing_layers_and_changes_no_tags_on_host() {
     assert!((3_000_000..3_200_000).contains(&sent(&added)), "the host has busybox: {}", added["pushed"]);
     assert_eq!(added["spec"]["on"], json!([]));
     assert_eq!(added["spec"]["from"], json!({ "fra-1": "http://shop.test", "par-1": "http://shop.test" }));
-    let values: Vec<_> = added["dns_records"].as_array().unwrap().iter().map(|it| it["value"].clone()).collect();
+    let values: Vec<_> =
+        added["dns_records"].as_array().unwrap().iter().map(|record| record["value"].clone()).collect();
     assert_eq!(values, [1, 2].map(|host| json!(fleet.bed.hosts.address(host).split(':').next())));
     fleet.serves("/", "one");
 
@@ -157,7 +159,8 @@ fn forged_manifest_cannot_redefine_existing_image_on_host() {
         r#"{{"schemaVersion":2,"mediaType":"application/vnd.docker.distribution.manifest.v2+json","config":{{"mediaType":"application/vnd.docker.container.image.v1+json","digest":"{id}","size":1}},"layers":[]}}"#
     );
     let digest = format!("sha256:{}", data_encoding::HEXLOWER.encode(&postroad_trust::sha256(&[manifest.as_bytes()])));
-    let (reference, platform) = ("web:1".to_owned(), "linux/amd64".to_owned());
+    let reference = "web:1".to_owned();
+    let platform = "linux/amd64".to_owned();
     let image = PinnedImage { reference, digest: digest.clone(), upstream: None, platform, size: 1 };
     let request = endpoint::WORKLOAD_PUSH.with("other", &ImagePush { node: "fra-1".to_owned(), image });
     let client = Client::new(fleet.bed.hosts.path("data-0/api.sock"), String::new());

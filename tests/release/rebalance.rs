@@ -18,12 +18,14 @@ use serde_json::{Value, json};
 // With a spread of 1 the link has to move to the remote relay, which stops forwarding just before that.
 #[test]
 fn relay_rebalance_retries_failed_move_immediately() {
-    let (mut hosts, drops) = (Hosts::new(4), Arc::new(AtomicBool::new(false)));
+    let mut hosts = Hosts::new(4);
+    let drops = Arc::new(AtomicBool::new(false));
     hosts.init_cluster();
     for (host, name) in [(WEB, "web-1"), (DB, "db-1")] {
         hosts.join_as(host, name, "node");
     }
-    let (listen, target) = (free_address(), free_address());
+    let listen = free_address();
+    let target = free_address();
     hosts.say(AMS, &format!("link add db --from web-1={listen} --to db-1={target} --spread 1")).done();
     let is_primary =
         |page: &Value, relay: &str| has(&page["assignment"], |row| row["relay"] == relay && row["role"] == "primary");

@@ -33,7 +33,9 @@ impl Psql {
         let (output, writer) = std::io::pipe().unwrap();
         let process = command.stdin(Stdio::piped()).stdout(writer.try_clone().unwrap()).stderr(writer).spawn().unwrap();
         let (sender, lines) = channel();
-        thread::spawn(move || BufReader::new(output).lines().map_while(Result::ok).try_for_each(|it| sender.send(it)));
+        thread::spawn(move || {
+            BufReader::new(output).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
         Self { process, lines }
     }
 
@@ -83,7 +85,8 @@ impl Balanced<'_> {
         until("both nodes are routed to", || {
             ((self.status)()["primary"] == "db-1" && nodes()[1]["reads"] == true).then_some(())
         });
-        let (mut writer, mut reader) = (Psql::open(self.rw), Psql::open(self.ro));
+        let mut writer = Psql::open(self.rw);
+        let mut reader = Psql::open(self.ro);
         assert_eq!(writer.ask("CREATE TABLE orders (id int)"), "CREATE TABLE");
         assert_eq!(writer.ask("BEGIN"), "BEGIN");
         assert_eq!(writer.ask("INSERT INTO orders VALUES (1)"), "INSERT 0 1");
@@ -132,7 +135,8 @@ fn transaction_survives_reloads_of_standalone_balancer() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let nodes = format!("db-1 = \"{}\"\ndb-2 = \"{}\"\n", cluster.address(0), cluster.address(1));
     let balancer = Balancer::start("engine = \"postgres\"", &nodes, &monitor(), "max_lag_seconds = 0");
-    let (status, reload) = (&|| balancer.status(), &|| hand_over(&balancer));
+    let status = &|| balancer.status();
+    let reload = &|| hand_over(&balancer);
     Balanced { cluster: &cluster, rw: balancer.rw, ro: balancer.ro, status, reload }.check();
 }
 
@@ -140,7 +144,8 @@ fn transaction_survives_reloads_of_standalone_balancer() {
 #[test]
 fn transaction_survives_reloads_of_node_with_database_behind_link() {
     let Some(cluster) = PostgresCluster::start(1, false) else { return };
-    let (mut hosts, [rw, ro, admin, link]) = (Hosts::new(2), [(); 4].map(|()| free_port()));
+    let mut hosts = Hosts::new(2);
+    let [rw, ro, admin, link] = [(); 4].map(|()| free_port());
     let ports = format!("rw = \"127.0.0.1:{rw}\"\nro = \"127.0.0.1:{ro}\"\nadmin = \"127.0.0.1:{admin}\"");
     let file =
         format!("[proxy]\n{ports}\nengine = \"postgres\"\n[monitor]\n{}[routing]\nmax_lag_seconds = 0\n", monitor());

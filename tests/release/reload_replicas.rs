@@ -95,7 +95,7 @@ fn output_is_whole(bed: &EngineBed) {
 
 fn in_web(bed: &EngineBed, script: &str) {
     let containers: Vec<Value> = SITES[0].containers(bed.engine(PRIMARY));
-    let id = containers.iter().find(|it| it["State"] == "running").unwrap()["Id"].as_str().unwrap();
+    let id = containers.iter().find(|container| container["State"] == "running").unwrap()["Id"].as_str().unwrap();
     bed.engine(PRIMARY).run(&format!("docker exec {id} sh -c '{script}'"));
 }
 
@@ -151,7 +151,8 @@ fn assert_replica_runs_on(release: Release) {
     for host in [1, 2] {
         hosts.join_as(host, NAMES[host], "relay");
     }
-    let (program, port) = (hosts.path("api"), free_port());
+    let program = hosts.path("api");
+    let port = free_port();
     let add = format!("workload add api --run {} --on fra-1 --failover normal --env PORT={port}", program.display());
     hosts.until(0, &add, |_| true);
     let epoch = Some(eventually("the replica answers", || ask(port)));

@@ -84,7 +84,8 @@ impl Runbook {
     }
 
     fn back_up(&mut self) {
-        let (passphrase, file) = (self.path("passphrase"), self.path("harbour.backup"));
+        let passphrase = self.path("passphrase");
+        let file = self.path("harbour.backup");
         let answer = format!("--passphrase-file {passphrase}");
         self.run(AMS, "backup", &answer);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
@@ -103,7 +104,8 @@ impl Runbook {
         assert!(child.wait().unwrap().success());
         drop(terminal);
 
-        let (key, public) = (self.path("backup.key"), self.back_up_to_new_key(AMS, "backup.key"));
+        let key = self.path("backup.key");
+        let public = self.back_up_to_new_key(AMS, "backup.key");
         shell(&self.next("age --decrypt"));
         for plain in ["plain", "nightly.json"] {
             let document: Value = serde_json::from_slice(&fs::read(self.path(plain)).unwrap()).unwrap();
@@ -127,7 +129,8 @@ impl Runbook {
     }
 
     fn bad_files_change_nothing(&self) {
-        let (good, bad) = (fs::read(self.path("nightly.backup")).unwrap(), self.path("bad"));
+        let good = fs::read(self.path("nightly.backup")).unwrap();
+        let bad = self.path("bad");
         let rest = format!("--authority {} --advertise {} --yes", self.path("authority"), self.hosts.address(AMS));
         let mut altered = good.clone();
         altered[good.len() - 40] ^= 1;
@@ -140,7 +143,8 @@ impl Runbook {
             format!("restore {} --passphrase-file {} {rest}", self.path("harbour.backup"), self.path("new-password"));
         self.hosts.say(AMS, &line).failed(3, "BACKUP_PASSPHRASE");
         assert!(!self.hosts.path("data-0").exists());
-        let (file, key) = (self.path("nightly.backup"), self.path("backup.key"));
+        let file = self.path("nightly.backup");
+        let key = self.path("backup.key");
         let checked = self.hosts.command(AMS, &["restore", &file, "--check", "--identity", &key]).output().unwrap();
         let checked = String::from_utf8(checked.stdout).unwrap();
         assert!(
@@ -222,7 +226,8 @@ impl Runbook {
     }
 
     fn replace_key_of_releases(&mut self) {
-        let (old, archive) = (Key::generate(&self.hosts.path("")), self.hosts.path("postroad.tar.gz"));
+        let old = Key::generate(&self.hosts.path(""));
+        let archive = self.hosts.path("postroad.tar.gz");
         fs::rename(old.release(&self.hosts.path(""), "9.0.0"), &archive).unwrap();
         old.sign(&archive);
         let trust = |hosts: &Hosts, key: &str| hosts.configure(AMS_2, &format!("[update]\nkeys = [{key:?}]\n"));
@@ -249,7 +254,8 @@ impl Runbook {
     }
 
     fn replace_authority(&mut self) {
-        let (passphrase, new) = (self.path("passphrase"), self.path("harbour-2.authority"));
+        let passphrase = self.path("passphrase");
+        let new = self.path("harbour-2.authority");
         fs::remove_file(self.path("authority")).unwrap();
         let backup = format!("{} --passphrase-file {passphrase}", self.next("backup"));
         self.hosts.until(AMS_2, &backup, |_| true);
@@ -341,7 +347,8 @@ fn runbook_recovers_fleet_from_every_loss() {
     book.replace_token_of_console();
     Flow::open(on_fra);
     book.replace_authority();
-    let (test, status) = (book.next("link test"), book.next("status"));
+    let test = book.next("link test");
+    let status = book.next("status");
     Flow::open(on_fra);
     book.hosts.until(FRA, &test, |_| true);
     book.hosts.until(AMS_2, &status, |status| status["severity"] == "at-risk");

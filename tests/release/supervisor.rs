@@ -66,7 +66,8 @@ fn pause_of_both_processes_or_slow_stop_is_not_treated_as_hang() {
 #[test]
 fn reverts_to_previous_binary_if_new_worker_is_not_ready_in_30_s() {
     let hosts = node(Duration::from_mins(2));
-    let (supervisor, old) = (hosts.supervisor(0), hosts.worker(0));
+    let supervisor = hosts.supervisor(0);
+    let old = hosts.worker(0);
     // Freeze the old worker until the new one has passed its check and has been frozen too.
     send(&[old], Signal::STOP);
     send(&[supervisor], Signal::USR2);

@@ -32,8 +32,10 @@ const SPARE_BYTES: u64 = 4 << 20;
 /// Starts the plain node with its releases on a small disk that only the node sees. Returns the test's path to that
 /// disk.
 fn start_with_small_disk(hosts: &mut Hosts) -> PathBuf {
-    let (releases, wrapper) = (hosts.path(&format!("data-{WEB}/releases")), hosts.path("with-small-disk"));
-    let (bytes, shown) = (RELEASE_FREE_BYTES_MIN + SPARE_BYTES, releases.display());
+    let releases = hosts.path(&format!("data-{WEB}/releases"));
+    let wrapper = hosts.path("with-small-disk");
+    let bytes = RELEASE_FREE_BYTES_MIN + SPARE_BYTES;
+    let shown = releases.display();
     let inner =
         format!("mkdir -pm 700 {shown}; mount -t tmpfs -o size={bytes},mode=700 none {shown}; exec \"$0\" \"$@\"");
     let postroad = paths::program();
@@ -158,8 +160,9 @@ fn update_is_reapplied_to_reverted_node_then_restored_paused_abandoned_confirmed
     hosts.say(CONTROL, &format!("update start {archive} --observe 1h --no-wait")).done();
     hosts.say(CONTROL, "update confirm --yes").failed(3, "UPDATE_UNDER_WAY");
     hosts.until(CONTROL, "update status", |status| status["run"]["nodes"][0]["phase"] == "observing");
-    hosts
-        .until(CONTROL, "status", |status| status["update"].as_str().is_some_and(|it| it.ends_with("web-1 observing")));
+    hosts.until(CONTROL, "status", |status| {
+        status["update"].as_str().is_some_and(|update| update.ends_with("web-1 observing"))
+    });
     assert_eq!(hosts.say(CONTROL, "update pause").done()["run"]["state"], "paused");
     let abandoned = hosts.command(CONTROL, &["update", "abandon", "--yes"]).output().unwrap();
     let said = String::from_utf8_lossy(&abandoned.stdout);

@@ -17,7 +17,8 @@ fn status_reports_node_that_no_longer_applies_snapshots() {
     let mut hosts = hosts_of(Release::First, 2);
     hosts.init_cluster();
     hosts.join_as(1, "web-1", "node");
-    let (link, echo) = (free_address(), echo_server());
+    let link = free_address();
+    let echo = echo_server();
     hosts.say(0, &format!("link add sql --from web-1={link} --to ams-1={echo}")).done();
     switch(&mut hosts, 0, Release::This);
     Flow::open(link);

@@ -70,7 +70,9 @@ fn talk(link: SocketAddr, bytes: usize, is_over: &Arc<AtomicBool>) -> JoinHandle
     let mut reading = TcpStream::connect(link).unwrap();
     reading.set_read_timeout(Some(PATIENCE)).unwrap();
     reading.set_write_timeout(Some(PATIENCE)).unwrap();
-    let (mut writing, is_over, (announce, announced)) = (reading.try_clone().unwrap(), Arc::clone(is_over), channel());
+    let mut writing = reading.try_clone().unwrap();
+    let is_over = Arc::clone(is_over);
+    let (announce, announced) = channel();
     let writer = thread::spawn(move || {
         let mut number = 0;
         while !is_over.load(Ordering::Relaxed) && announce.send(number).is_ok() {
@@ -96,7 +98,8 @@ fn talk(link: SocketAddr, bytes: usize, is_over: &Arc<AtomicBool>) -> JoinHandle
 fn mishaps(hosts: &Hosts) -> Vec<(usize, u64, u64)> {
     let of_host = |host: usize| {
         let status = hosts.until(host, "status", |_| true);
-        let (reconnects, restarts) = (&status["relay_service"]["reconnects"], &status["process"]["restarts"]);
+        let reconnects = &status["relay_service"]["reconnects"];
+        let restarts = &status["process"]["restarts"];
         (hosts.log(host).matches("session closed").count(), reconnects.as_u64().unwrap(), restarts.as_u64().unwrap())
     };
     (0..NAMES.len()).map(of_host).collect()
@@ -130,16 +133,20 @@ fn cpu_saturation_does_not_disrupt_flows_sessions_or_strict_replica() {
     hosts.say(0, "workload wait api --timeout 120").done();
     let began = eventually("the replica answers", || ask(port));
 
-    let (is_over, target, mut flows) = (Arc::new(AtomicBool::new(false)), echo_server(), Vec::new());
+    let is_over = Arc::new(AtomicBool::new(false));
+    let target = echo_server();
+    let mut flows = Vec::new();
     for (host, from) in NAMES.iter().enumerate() {
-        let (link, to) = (free_address(), NAMES[(host + 1) % NAMES.len()]);
+        let link = free_address();
+        let to = NAMES[(host + 1) % NAMES.len()];
         hosts.say(0, &format!("link add echo-{host} --from {from}={link} --to {to}={target}")).done();
         Flow::open(link);
         flows.extend(MESSAGE_BYTES.map(|bytes| talk(link, bytes, &is_over)));
     }
     for host in 0..NAMES.len() {
         hosts.until(host, "status", |status| {
-            let has_sessions = status["sessions"].as_array().is_some_and(|all| all.iter().all(|it| it["up"] == true));
+            let has_sessions =
+                status["sessions"].as_array().is_some_and(|all| all.iter().all(|session| session["up"] == true));
             has_sessions && status["flows"]["lanes"]["sent_bytes"].as_u64() > Some(0)
         });
     }
@@ -151,7 +158,7 @@ fn cpu_saturation_does_not_disrupt_flows_sessions_or_strict_replica() {
     while Instant::now() < end && !flows.iter().any(JoinHandle::is_finished) {
         thread::sleep(Duration::from_secs(1));
     }
-    assert!(spinners.iter_mut().all(|it| it.0.try_wait().unwrap().is_none()), "the cores were not kept busy");
+    assert!(spinners.iter_mut().all(|spinner| spinner.0.try_wait().unwrap().is_none()), "the cores were not kept busy");
     drop(spinners);
 
     is_over.store(true, Ordering::Relaxed);

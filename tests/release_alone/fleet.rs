@@ -65,7 +65,8 @@ impl UpgradedFleet {
             fleet.hosts.join_as(host, NAMES[host], "node");
         }
         let Self { link, echo, workload: [from, _], databases: [n0, n1], .. } = &fleet;
-        let (program, port) = (fleet.hosts.path("api"), free_address().port());
+        let program = fleet.hosts.path("api");
+        let port = free_address().port();
         // From format level 2 on, an update waits until its revision is proven.
         let proof = if release == Release::Second { "" } else { "--prove-after 1" };
         for line in [
@@ -92,7 +93,9 @@ impl UpgradedFleet {
         write("api", SERVER);
         self.hosts.configure(1, &format!("{NO_CONSOLE}[http]\nlisten = \"{}\"\n", self.workload[1]));
         for (host, rw) in [WEB, DB].into_iter().zip(self.balancers) {
-            let (file, ro, admin) = (format!("orders-{host}.toml"), free_address(), free_address());
+            let file = format!("orders-{host}.toml");
+            let ro = free_address();
+            let admin = free_address();
             let balancer = format!(
                 "[proxy]\nrw = \"{rw}\"\nro = \"{ro}\"\nadmin = \"{admin}\"\nengine = \"custom\"\n\
                  [monitor]\nuser = \"monitor\"\npassword = \"watching\"\ntls = \"disabled\"\nperiod_ms = 500\n\

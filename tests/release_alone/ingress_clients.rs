@@ -64,8 +64,8 @@ fn an_idle_connection_holds_little_memory() {
         let mut python = Command::new("python3");
         python.args(["-c", IDLE_CLIENTS]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut clients = python.spawn().unwrap();
-        let (mut orders, mut said) =
-            (clients.stdin.take().unwrap(), BufReader::new(clients.stdout.take().unwrap()).lines());
+        let mut orders = clients.stdin.take().unwrap();
+        let mut said = BufReader::new(clients.stdout.take().unwrap()).lines();
         let port = if scheme == "https" { site.secure } else { site.plain };
         let mut open = |batches| {
             for _ in 0..batches {

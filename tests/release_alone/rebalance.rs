@@ -28,7 +28,9 @@ fn an_upgrade_moves_a_link_from_the_local_relay_to_a_far_remote_one() {
     // The flow is on this relay, and both relays are measured paths.
     let is_on = |status: &Value, relay: &str| {
         has(&status["circuits"], |circuit| {
-            let is_path = |name: &&str| has(&circuit["channels"], |it| it["name"] == *name && it["candidate"] == true);
+            let is_path = |name: &&str| {
+                has(&circuit["channels"], |channel| channel["name"] == *name && channel["candidate"] == true)
+            };
             circuit["flows"] == 1 && circuit["relay_name"] == relay && ["ams-1", "fra-1"].iter().all(is_path)
         })
     };

@@ -128,7 +128,8 @@ fn fleet_updates_and_rolls_back_under_load_even_if_uploading_node_dies() {
         return;
     };
     let place = tempfile::tempdir().unwrap();
-    let (path, key) = (|name: &str| place.path().join(name), Key::generate(place.path()));
+    let path = |name: &str| place.path().join(name);
+    let key = Key::generate(place.path());
     let archive = key.pack(place.path(), NEXT, ARCH, &program_of(NEXT));
     let mut hosts = fleet(&key);
 
@@ -143,15 +144,19 @@ fn fleet_updates_and_rolls_back_under_load_even_if_uploading_node_dies() {
     let mut benchmark = pgbench(&format!("--client={CLIENTS} --rate=100 --time={seconds}"), "pgbench.log");
     let clients = || database.ask(0, "SELECT pid FROM pg_stat_activity WHERE application_name = 'pgbench' ORDER BY 1");
     let transactions = || database.ask(0, "SELECT count(*) FROM pgbench_history").parse::<u64>().unwrap();
-    let sessions =
-        eventually("pgbench runs", || Some(clients()).filter(|it| transactions() > 0 && it.lines().count() == CLIENTS));
+    let sessions = eventually("pgbench runs", || {
+        Some(clients()).filter(|count| transactions() > 0 && count.lines().count() == CLIENTS)
+    });
 
-    let (source, copy, server) = (path("files/backup"), path("copy"), free_address());
+    let source = path("files/backup");
+    let copy = path("copy");
+    let server = free_address();
     fs::create_dir(path("files")).unwrap();
     let mut noise = Command::new("head");
     noise.args(["-c", &BACKUP_BYTES.to_string(), "/dev/urandom"]).stdout(File::create(&source).unwrap());
     assert!(noise.status().unwrap().success());
-    let (user, files) = (rustix::process::geteuid(), path("files"));
+    let user = rustix::process::geteuid();
+    let files = path("files");
     let identity = if user.is_root() { "uid = 0\ngid = 0\n" } else { "" };
     fs::write(path("rsyncd.conf"), format!("use chroot = no\n{identity}[files]\npath = {}\n", files.display()))
         .unwrap();
@@ -178,9 +183,9 @@ fn fleet_updates_and_rolls_back_under_load_even_if_uploading_node_dies() {
     println!("the archive of {} bytes is on the control nodes after {:?}", size(&archive), began.elapsed());
     // The archive was uploaded only to this node, which is the leader.
     hosts.signal(0, Signal::KILL);
-    until_run(&hosts, |run| run["nodes"].as_array().is_some_and(|all| all.iter().any(|it| it["phase"] == "done")));
+    until_run(&hosts, |run| run["nodes"].as_array().is_some_and(|all| all.iter().any(|node| node["phase"] == "done")));
     hosts.start(0);
-    until_run(&hosts, |run| run["nodes"].as_array().is_some_and(|all| all.iter().all(|it| it["phase"] == "done")));
+    until_run(&hosts, |run| run["nodes"].as_array().is_some_and(|all| all.iter().all(|node| node["phase"] == "done")));
     until_all_run(&hosts, NEXT);
     println!("the fleet is updated after {:?}", began.elapsed());
     assert_undisturbed();
@@ -195,7 +200,8 @@ fn fleet_updates_and_rolls_back_under_load_even_if_uploading_node_dies() {
     let sums = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history)";
     assert_eq!(database.ask(0, sums), "t");
     drop(backup);
-    let (sent, received) = (fs::read(source).unwrap(), fs::read(copy).unwrap());
+    let sent = fs::read(source).unwrap();
+    let received = fs::read(copy).unwrap();
     assert!(sent.starts_with(&received), "the {} bytes of the backup differ from their source", received.len());
 }
 
@@ -204,14 +210,18 @@ fn fleet_updates_and_rolls_back_under_load_even_if_uploading_node_dies() {
 fn signs_release_with_key_encrypted_by_minisign() {
     let Some(_) = programs::find(&["minisign"]) else { return };
     let hosts = Hosts::new(1);
-    let (directory, key, passphrase) = (hosts.path(""), hosts.path("theirs.key"), hosts.path("passphrase"));
+    let directory = hosts.path("");
+    let key = hosts.path("theirs.key");
+    let passphrase = hosts.path("passphrase");
     let shell = |line: &str| {
         let output = Command::new("sh").args(["-c", line]).current_dir(&directory).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
     };
     shell("cat passphrase passphrase | minisign -G -s theirs.key -p theirs.pub");
     let archive = unsigned(&directory, NEXT, ARCH, &passphrase);
-    let (archive, key, passphrase) = (archive.display(), key.display(), passphrase.display());
+    let archive = archive.display();
+    let key = key.display();
+    let passphrase = passphrase.display();
     hosts.say(0, &format!("update sign {archive} --key {key} --passphrase-file {passphrase}")).done();
     shell(&format!("minisign -V -H -p theirs.pub -m {archive}"));
 }

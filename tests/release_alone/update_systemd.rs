@@ -46,7 +46,8 @@ fn sandboxed_node_updates_and_keeps_release_until_package_catches_up() {
          systemctl daemon-reload; postroad {INIT}; systemctl start postroad"
     ));
     assert_eq!(host.run("systemctl show --value -p ProtectSystem postroad"), "strict");
-    let (main, installed) = (host.run(&format!("echo {MAIN}")), "/var/lib/postroad/releases/.*/postroad");
+    let main = host.run(&format!("echo {MAIN}"));
+    let installed = "/var/lib/postroad/releases/.*/postroad";
 
     host.until("postroad update start /srv/next.tar.gz --no-wait");
     host.until("postroad update status | tee /dev/stderr | grep -E 'has (finished|failed)'");

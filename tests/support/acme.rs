@@ -57,7 +57,8 @@ fn address(host: usize) -> String {
 }
 
 fn configure_ingress(hosts: &Hosts, host: usize, Ports { plain, tls, console, .. }: &Ports) {
-    let (ip, files) = (address(host), hosts.path("certificates").display().to_string());
+    let ip = address(host);
+    let files = hosts.path("certificates").display().to_string();
     let http = format!("listen = \"{ip}:{plain}\"\nlisten_tls = \"{ip}:{tls}\"\ncertificates = \"{files}\"");
     let console = format!("serve = \"on\"\nlisten = \"{ip}:{console}\"");
     hosts.configure(host, &format!("[workload]\nrun = \"on\"\n[http]\n{http}\n[console]\n{console}\n"));
@@ -145,7 +146,8 @@ impl AcmeSite {
     pub fn start_authority_refusing(&mut self, percent: u8) {
         self.pebble = None;
         let Ports { directory, management, dns, .. } = self.ports;
-        let (config, dns) = (self.file("pebble.json"), format!("127.0.0.1:{dns}"));
+        let config = self.file("pebble.json");
+        let dns = format!("127.0.0.1:{dns}");
         let arguments = ["-config", &config, "-dnsserver", &dns];
         self.pebble =
             Some(serve("pebble", &arguments, self.hosts.path("pebble.log"), &[directory, management], percent));
@@ -200,7 +202,8 @@ impl AcmeSite {
 
     fn fetch(&self, host: usize, name: &str, arguments: &[&str]) -> Result<String, String> {
         let port = self.ports.tls;
-        let (resolve, url) = (format!("{name}:{port}:{}", address(host)), format!("https://{name}:{port}/"));
+        let resolve = format!("{name}:{port}:{}", address(host));
+        let url = format!("https://{name}:{port}/");
         curl(&[&["--output", "/dev/null", "--resolve", &resolve, &url], arguments].concat())
     }
 
@@ -217,7 +220,8 @@ impl AcmeSite {
 
     /// The HTTP status that a host returns for a request without TLS.
     pub fn plain_status(&self, host: usize, name: &str) -> String {
-        let (header, url) = (format!("Host: {name}"), format!("http://{}:{}/", address(host), self.ports.plain));
+        let header = format!("Host: {name}");
+        let url = format!("http://{}:{}/", address(host), self.ports.plain);
         curl(&["--output", "/dev/null", "--write-out", "%{http_code}", "--header", &header, &url]).unwrap()
     }
 

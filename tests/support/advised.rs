@@ -31,7 +31,8 @@ pub fn commands(text: &str) -> Vec<String> {
     });
     let rest = after.map(|(at, word)| &text[at + word.len()..]);
     // A placeholder for the data directory flag may follow the binary's name, as in `postroad{data} node`.
-    let rest = rest.map(|rest| rest.strip_prefix('{').and_then(|rest| rest.split_once('}')).map_or(rest, |it| it.1));
+    let rest =
+        rest.map(|rest| rest.strip_prefix('{').and_then(|rest| rest.split_once('}')).map_or(rest, |parts| parts.1));
     let lines = rest.filter(|rest| rest.starts_with(' ')).map(|rest| phrase(&unquoted(rest)).to_owned());
     lines.filter(|line| !line.is_empty()).collect()
 }

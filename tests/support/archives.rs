@@ -66,7 +66,8 @@ pub fn program_of(version: &str) -> PathBuf {
 }
 
 fn compile(directory: &Path, name: &str, body: &str) -> PathBuf {
-    let (source, program) = (directory.join(format!("{name}.c")), directory.join(name));
+    let source = directory.join(format!("{name}.c"));
+    let program = directory.join(name);
     let head =
         "#include <signal.h>\n#include <stdio.h>\n#include <stdlib.h>\n#include <string.h>\n#include <unistd.h>\n";
     fs::write(&source, format!("{head}int main(int count, char **words) {{ {body} }}\n")).unwrap();
@@ -83,7 +84,8 @@ pub fn small_program(directory: &Path, version: &str) -> PathBuf {
 /// Like [`small_program`], but it reads `config` instead of the host's configuration. It therefore looks like a release
 /// that accepts a file that the binary under test rejects. If `config` does not exist, it kills itself with a signal.
 pub fn program_reading(directory: &Path, version: &str, config: &Path) -> PathBuf {
-    let (config, program) = (config.display(), program_of(version));
+    let config = config.display();
+    let program = program_of(version);
     let body = format!(
         "if (access(\"{config}\", F_OK)) raise(SIGKILL); setenv(\"POSTROAD_CONFIG\", \"{config}\", 1); \
          return execv(\"{}\", words);",
@@ -119,14 +121,16 @@ pub fn cut_off(path: &Path, bytes: usize) {
 /// Builds an unsigned archive with the layout of `.ci/package`, replacing any archive of the same version and
 /// architecture.
 pub fn unsigned(directory: &Path, version: &str, architecture: &str, program: &Path) -> PathBuf {
-    let (content, name) = (tempfile::tempdir().unwrap(), format!("postroad-{version}-{architecture}-linux"));
+    let content = tempfile::tempdir().unwrap();
+    let name = format!("postroad-{version}-{architecture}-linux");
     let top = content.path().join(&name);
     for inner in ["bin", "share/postroad"] {
         fs::create_dir_all(top.join(inner)).unwrap();
     }
     fs::copy(program, top.join("bin/postroad")).unwrap();
     let (program_sha256, program_bytes) = digest(File::open(program).unwrap()).unwrap();
-    let (version, architecture) = (version.to_owned(), architecture.to_owned());
+    let version = version.to_owned();
+    let architecture = architecture.to_owned();
     let description = Description { version, level: Level::NEWEST, architecture, program_bytes, program_sha256 };
     fs::write(top.join("share/postroad/release.json"), serde_json::to_vec(&description).unwrap()).unwrap();
     let archive = directory.join(format!("{name}.tar.gz"));

@@ -38,7 +38,9 @@ impl Balancer {
     pub fn start_under(limits: &[&str], proxy: &str, nodes: &str, monitor: &str, routing: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let ports = free_ports(3);
-        let (rw, ro, admin) = (ports[0], ports[1], ports[2]);
+        let rw = ports[0];
+        let ro = ports[1];
+        let admin = ports[2];
         let text = format!(
             "[proxy]\nrw = \"127.0.0.1:{rw}\"\nro = \"127.0.0.1:{ro}\"\nadmin = \"127.0.0.1:{admin}\"\n\
              log_file = \"balancer.log\"\n{proxy}\n[monitor]\n{monitor}\n[routing]\n{routing}\n[nodes]\n{nodes}\n"

@@ -44,11 +44,12 @@ pub fn literals(root: &Path) -> Vec<(String, Option<Kind>)> {
     let mut found = Vec::new();
     for code in product(&source::all(root)) {
         for pair in code.split('"').collect::<Vec<_>>().windows(2) {
-            let (before, word) = (pair[0].trim_end(), pair[1]);
+            let before = pair[0].trim_end();
+            let word = pair[1];
             let is_capitals = word.len() > 3
-                && word.starts_with(|it: char| it.is_ascii_uppercase())
+                && word.starts_with(|letter: char| letter.is_ascii_uppercase())
                 && !word.ends_with('_')
-                && word.bytes().all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == b'_');
+                && word.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_');
             if is_capitals && !NO_CODES.iter().any(|end| before.ends_with(end)) && !other_words.contains(&word) {
                 let kind = KINDS.into_iter().find(|(end, _)| before.ends_with(end)).map(|(_, kind)| kind);
                 found.push((word.to_owned(), kind));

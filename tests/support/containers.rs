@@ -111,7 +111,11 @@ impl ContainerSite {
 
     /// The containers that Postroad has created for the workload, in any state.
     pub fn containers(self, engine: &Engine) -> Vec<Value> {
-        engine.containers().into_iter().filter(|it| it["Labels"]["postroad.workload"] == self.name).collect()
+        engine
+            .containers()
+            .into_iter()
+            .filter(|container| container["Labels"]["postroad.workload"] == self.name)
+            .collect()
     }
 
     pub fn get(self, bed: &EngineBed, path: &'static str) -> Result<String, String> {
@@ -149,8 +153,9 @@ impl ContainerSite {
     #[track_caller]
     pub fn settled(self, bed: &EngineBed) -> usize {
         let status = self.until(bed, "runs and has a standby", |status| {
-            let are_fit =
-                |list: &str| status[list].as_array().is_some_and(|all| all.iter().all(|it| it["obstacle"].is_null()));
+            let are_fit = |list: &str| {
+                status[list].as_array().is_some_and(|all| all.iter().all(|entry| entry["obstacle"].is_null()))
+            };
             status["state"] == "running" && status["next"].is_string() && are_fit("candidates") && are_fit("voters")
         });
         bed.host_of(status["copies"][0]["node"].as_str().unwrap())
@@ -161,6 +166,9 @@ impl ContainerSite {
         let client = Client::start(bed.hosts.networks(), FRONT, self.port);
         work();
         let answers = client.stop();
-        (answers.len(), answers.into_iter().filter_map(|(path, it)| Some(format!("{path}: {}", it.err()?))).collect())
+        (
+            answers.len(),
+            answers.into_iter().filter_map(|(path, response)| Some(format!("{path}: {}", response.err()?))).collect(),
+        )
     }
 }

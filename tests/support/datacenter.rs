@@ -144,15 +144,15 @@ impl Datacenter {
         self.until_json(at, "node list", |list| {
             let nodes = list["nodes"].as_array().unwrap();
             nodes.len() == names.len()
-                && names.iter().all(|name| nodes.iter().any(|it| it["name"] == *name && is_ready(it)))
+                && names.iter().all(|name| nodes.iter().any(|node| node["name"] == *name && is_ready(node)))
         });
     }
 
     /// The server on which a workload runs.
     #[track_caller]
     pub fn server_of(&self, workload: &str) -> &'static str {
-        let shown =
-            self.until_json(LAPTOP, &format!("workload show {workload}"), |it| it["status"]["state"] == "running");
+        let shown = self
+            .until_json(LAPTOP, &format!("workload show {workload}"), |shown| shown["status"]["state"] == "running");
         self.servers.iter().find(|name| shown["status"]["copies"][0]["node"] == **name).expect("a server runs it")
     }
 
@@ -189,7 +189,8 @@ impl Datacenter {
         let script = format!("set -e; stty cols 100 rows 50; export NO_COLOR=1\n{script}");
         let mut command = self.command(&["on", LAPTOP, "script", "-qfec", &script, "/dev/null"]);
         let mut shell = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let (mut output, (sender, printed)) = (shell.stdout.take().unwrap(), mpsc::channel());
+        let mut output = shell.stdout.take().unwrap();
+        let (sender, printed) = mpsc::channel();
         thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Ok(count @ 1..) = output.read(&mut buffer) {

@@ -40,7 +40,8 @@ impl DemoFleet {
                 let _ = sender.send(line);
             }
         });
-        let (mut directory, mut console) = (None, None);
+        let mut directory = None;
+        let mut console = None;
         let until = Instant::now() + 2 * PATIENCE;
         while console.is_none() {
             let wait = until.saturating_duration_since(Instant::now());

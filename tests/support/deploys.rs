@@ -172,7 +172,8 @@ fn serving_cluster() -> Option<Hosts> {
     hosts.say(FRONT, &add).done();
     hosts.until(MEMBER, "workload show api", |_| true);
     hosts.say(MEMBER, "workload wait api --timeout 120").done();
-    let (networks, deadline) = (hosts.networks(), Instant::now() + PATIENCE);
+    let networks = hosts.networks();
+    let deadline = Instant::now() + PATIENCE;
     while let Err(error) = networks.on(FRONT, || get(INGRESS, "/first")) {
         assert!(Instant::now() < deadline, "the ingress does not answer: {error}\n{}", hosts.log(FRONT));
         sleep(ASK_EVERY);
@@ -242,9 +243,11 @@ impl Deploy {
     pub fn check(&self) {
         let Self { case, command, .. } = self;
         let is_good = case.version == Version::Good;
-        let (data, said) = (&command.json["data"], format!("{case}: {}", command.text));
+        let data = &command.json["data"];
+        let said = format!("{case}: {}", command.text);
         let expected = if is_good { (0, "done", "done", 2, 3) } else { (1, "failed", "rolled-back", 1, 1) };
-        let [outcome, state] = [&data["outcome"], &self.rollout()["state"]].map(|it| it.as_str().unwrap_or_default());
+        let [outcome, state] =
+            [&data["outcome"], &self.rollout()["state"]].map(|value| value.as_str().unwrap_or_default());
         let revision = data["status"]["revision"].as_u64().unwrap_or_default();
         assert_eq!((command.exit, outcome, state, revision, self.hosts_reached), expected, "{said}");
         assert_eq!(Vec::from_iter(&self.serving), [if is_good { "good" } else { "old" }], "{said}");
@@ -309,7 +312,8 @@ impl Client {
         let is_over = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&is_over);
         let ask = move || {
-            let (began, mut requests) = (Instant::now(), Vec::new());
+            let began = Instant::now();
+            let mut requests = Vec::new();
             for number in (0..).take_while(|_| !seen.load(Ordering::Relaxed)) {
                 sleep((ASK_EVERY * number).saturating_sub(began.elapsed()));
                 let path = format!("/?{number}");

@@ -77,7 +77,8 @@ impl EngineBed {
         for host in 1..self.engines.len() {
             self.hosts.join_as(host, &node_name(host), "relay");
         }
-        let alive = |list: &Value| list["nodes"].as_array().unwrap().iter().filter(|it| it["alive"] == true).count();
+        let alive =
+            |list: &Value| list["nodes"].as_array().unwrap().iter().filter(|node| node["alive"] == true).count();
         self.hosts.until(0, "node list", |list| alive(list) == self.engines.len());
     }
 
@@ -164,7 +165,8 @@ impl EngineBed {
     /// The last log lines of all nodes and engines.
     pub fn logs(&self) -> String {
         let of_host = |host| {
-            let (node, engine) = (last_lines(&self.hosts.log(host), 30), last_lines(&self.engine(host).log(), 8));
+            let node = last_lines(&self.hosts.log(host), 30);
+            let engine = last_lines(&self.engine(host).log(), 8);
             format!("== node of host {host}\n{node}\n== engine of host {host}\n{engine}\n")
         };
         (0..self.engines.len()).map(of_host).collect()
@@ -177,7 +179,9 @@ impl EngineBed {
         let mut text =
             "\nThe test bed stays up. A shell on a host has postroad, docker and docker-compose:\n".to_owned();
         for (host, engine) in self.engines.iter().enumerate() {
-            let (enter, name, address) = (engine.path("enter"), node_name(host), self.hosts.address(host));
+            let enter = engine.path("enter");
+            let name = node_name(host);
+            let address = self.hosts.address(host);
             let log = self.hosts.path(&format!("log-{host}"));
             writeln!(text, "  {} bash    # {name}, {address}, log in {}", enter.display(), log.display()).unwrap();
         }

@@ -241,7 +241,8 @@ impl Hosts {
 
     /// Creates the cluster on host 0 and runs it.
     pub fn init_cluster(&mut self) {
-        let (authority, passphrase) = (self.path("authority"), self.path("passphrase"));
+        let authority = self.path("authority");
+        let passphrase = self.path("passphrase");
         let line = format!(
             "init harbour --name ams-1 --advertise {} --authority {} --passphrase-file {}",
             self.address(0),
@@ -268,7 +269,9 @@ impl Hosts {
             .iter()
             .map(|seed| format!("--seed {}", seed.as_str().unwrap()))
             .collect();
-        let (seeds, fingerprint, token) = (seeds.join(" "), text("fingerprint"), text("token"));
+        let seeds = seeds.join(" ");
+        let fingerprint = text("fingerprint");
+        let token = text("token");
         format!("{seeds} --fingerprint {fingerprint} --token {token}")
     }
 
@@ -286,8 +289,10 @@ impl Hosts {
 
     /// Promotes a control node to a voter, by running the command on its own host.
     pub fn promote(&self, host: usize, name: &str) -> CommandOutput {
-        let (authority, passphrase) = (self.path("authority"), self.path("passphrase"));
-        let (authority, passphrase) = (authority.display(), passphrase.display());
+        let authority = self.path("authority");
+        let passphrase = self.path("passphrase");
+        let authority = authority.display();
+        let passphrase = passphrase.display();
         self.say(host, &format!("control promote {name} --authority {authority} --passphrase-file {passphrase}"))
     }
 

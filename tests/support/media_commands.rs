@@ -45,5 +45,8 @@ pub fn start_alone(hosts: &mut Hosts, admin: &str) -> String {
     command.stderr(File::create(hosts.path(&format!("log-{ALONE}"))).unwrap());
     hosts.nodes[ALONE] = Some(command.spawn().unwrap());
     hosts.until(ALONE, &format!("balancer status --admin {admin}"), |report| report["version"] == 1);
-    format!("sha256 Fingerprint={}", postroad_trust::sha256(&[made.cert.der()]).map(|it| format!("{it:02X}")).join(":"))
+    format!(
+        "sha256 Fingerprint={}",
+        postroad_trust::sha256(&[made.cert.der()]).map(|byte| format!("{byte:02X}")).join(":")
+    )
 }

@@ -19,7 +19,8 @@ pub fn python() -> Option<PathBuf> {
 
 fn install() -> Result<PathBuf, String> {
     let folder = paths::cache().join("media-peers");
-    let (python, installed) = (folder.join("bin/python"), folder.join("installed"));
+    let python = folder.join("bin/python");
+    let installed = folder.join("installed");
     // Use a file lock, because tests may run in separate processes.
     let lock = fs::File::create(folder.with_extension("lock")).map_err(|error| error.to_string())?;
     lock.lock().map_err(|error| error.to_string())?;
@@ -36,7 +37,7 @@ fn install() -> Result<PathBuf, String> {
 fn interpreter() -> Option<PathBuf> {
     let versions = env::home_dir().and_then(|home| fs::read_dir(home.join(".pyenv/versions")).ok());
     let mut of_pyenv: Vec<_> =
-        versions.into_iter().flatten().flatten().map(|it| it.path().join("bin/python3")).collect();
+        versions.into_iter().flatten().flatten().map(|version| version.path().join("bin/python3")).collect();
     of_pyenv.sort();
     let named = env::var_os("POSTROAD_PYTHON").map(PathBuf::from);
     let mut all = named.into_iter().chain(["python3.12", "python3.13", "python3"].map(PathBuf::from)).chain(of_pyenv);

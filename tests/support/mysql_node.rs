@@ -63,13 +63,15 @@ impl MysqlNode {
             taker: None,
         };
         let node = Self { address, says: Arc::new(Mutex::new(says)), ended: Arc::default() };
-        let (says, ended) = (Arc::clone(&node.says), Arc::clone(&node.ended));
+        let says = Arc::clone(&node.says);
+        let ended = Arc::clone(&node.ended);
         thread::spawn(move || {
             for stream in listener.incoming() {
                 if ended.load(Ordering::Relaxed) {
                     return;
                 }
-                let (says, stream) = (Arc::clone(&says), stream.unwrap());
+                let says = Arc::clone(&says);
+                let stream = stream.unwrap();
                 // An error means that the peer closed the connection, which the test observes on its own side.
                 thread::spawn(move || serve(&stream, &says));
             }

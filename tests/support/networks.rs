@@ -43,12 +43,14 @@ impl Networks {
             return None;
         }
         let networks = Self { number: NEXT.fetch_add(1, Ordering::Relaxed) };
-        let (made, bridge) = (Namespaces { networks, hosts }, networks.name("bridge"));
+        let made = Namespaces { networks, hosts };
+        let bridge = networks.name("bridge");
         ip(&format!("netns add {bridge}"));
         ip(&format!("-n {bridge} link add bridge type bridge"));
         ip(&format!("-n {bridge} link set bridge up"));
         for host in 0..hosts {
-            let (name, address) = (networks.name(host), Self::address(host));
+            let name = networks.name(host);
+            let address = Self::address(host);
             ip(&format!("netns add {name}"));
             ip(&format!("-n {name} link set lo up"));
             ip(&format!("-n {name} link add eth0 type veth peer name host{host} netns {bridge}"));

@@ -61,7 +61,8 @@ impl Patroni {
         if is_special {
             cluster.home.make_certificate();
         }
-        let (client, peer) = (format!("http://127.0.0.1:{}", ports[0]), format!("http://127.0.0.1:{}", ports[3]));
+        let client = format!("http://127.0.0.1:{}", ports[0]);
+        let peer = format!("http://127.0.0.1:{}", ports[3]);
         let cluster_of_one = format!("default={peer}");
         let data = cluster.home.path("etcd");
         let mut etcd = cluster.program(0);
@@ -107,7 +108,10 @@ impl Patroni {
     }
 
     fn configuration(&self, member: usize) -> String {
-        let (host, postgres, rest, etcd) = (Self::host(member), self.postgres, self.rest, self.etcd_port);
+        let host = Self::host(member);
+        let postgres = self.postgres;
+        let rest = self.rest;
+        let etcd = self.etcd_port;
         let home = self.home.directory().display();
         let programs = self.programs[2].parent().map_or(Path::new("").display(), Path::display);
         let tls = format!(", certfile: {home}/server.crt, keyfile: {home}/server.key");

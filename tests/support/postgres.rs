@@ -48,10 +48,12 @@ struct NetworkNamespace {
 impl NetworkNamespace {
     fn make() -> Self {
         let number = std::process::id();
-        let (name, near) = (format!("postroad-{number}"), format!("prn{number}"));
+        let name = format!("postroad-{number}");
+        let near = format!("prn{number}");
         let network = format!("10.98.{}", number % 250);
         let apart = Self { far: format!("{network}.2"), name, near };
-        let (gateway, peer) = (format!("{network}.1"), format!("prf{number}"));
+        let gateway = format!("{network}.1");
+        let peer = format!("prf{number}");
         apart.ip(&["netns", "add", &apart.name]);
         apart.ip(&["link", "add", &apart.near, "type", "veth", "peer", "name", &peer, "netns", &apart.name]);
         apart.ip(&["addr", "add", &format!("{gateway}/24"), "dev", &apart.near]);
@@ -194,7 +196,8 @@ impl PostgresCluster {
     pub fn launch(&mut self, node: usize) {
         let mut server = self.program("postgres");
         if let (Some(apart), Some((user, group))) = (&self.namespace, self.home.user) {
-            let (user, group) = (format!("--reuid={user}"), format!("--regid={group}"));
+            let user = format!("--reuid={user}");
+            let group = format!("--regid={group}");
             let program = server.get_program().to_owned();
             server = Command::new("ip");
             server.current_dir(self.home.directory()).stdin(Stdio::null());

@@ -96,8 +96,9 @@ impl Drop for Process {
 pub fn program(name: &str) -> Result<Option<PathBuf>, String> {
     let cargo = env::var_os("CARGO_HOME").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".cargo")));
     let path = env::var_os("PATH").unwrap_or_default();
-    let more = [PathBuf::from("/usr/sbin"), PathBuf::from("/sbin")].into_iter().chain(cargo.map(|it| it.join("bin")));
-    if let Some(found) = env::split_paths(&path).chain(more).map(|place| place.join(name)).find(|it| it.is_file()) {
+    let more =
+        [PathBuf::from("/usr/sbin"), PathBuf::from("/sbin")].into_iter().chain(cargo.map(|home| home.join("bin")));
+    if let Some(found) = env::split_paths(&path).chain(more).map(|place| place.join(name)).find(|path| path.is_file()) {
         return Ok(Some(found));
     }
     if env::var_os("POSTROAD_REQUIRE_ALL").is_some_and(|value| value == "1") {
@@ -111,7 +112,10 @@ pub fn program(name: &str) -> Result<Option<PathBuf>, String> {
 pub fn ports(count: usize) -> Result<Vec<u16>, String> {
     let bound = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>();
     let bound = bound.map_err(|error| format!("no free port on 127.0.0.1: {error}"))?;
-    bound.iter().map(|it| it.local_addr().map(|it| it.port()).map_err(|error| error.to_string())).collect()
+    bound
+        .iter()
+        .map(|listener| listener.local_addr().map(|address| address.port()).map_err(|error| error.to_string()))
+        .collect()
 }
 
 /// The worker of the supervisor with this process id. During a reload, it is the older of the two.

@@ -34,10 +34,12 @@ pub fn firewall(relay: SocketAddr, delay: Duration, drops: Arc<AtomicBool>) -> S
     let address = outside.local_addr().unwrap();
     let (queue, queued) = mpsc::channel::<(Instant, Arc<UdpSocket>, Vec<u8>)>();
     thread::spawn(move || {
-        let (mut inside, mut packet) = (BTreeMap::new(), vec![0; 65_536]);
+        let mut inside = BTreeMap::new();
+        let mut packet = vec![0; 65_536];
         while let Ok((length, node)) = outside.recv_from(&mut packet) {
             let socket = inside.entry(node).or_insert_with(|| {
-                let (socket, outside) = (bind(), Arc::clone(&outside));
+                let socket = bind();
+                let outside = Arc::clone(&outside);
                 let answers = Arc::clone(&socket);
                 thread::spawn(move || {
                     let mut packet = vec![0; 65_536];

@@ -90,7 +90,8 @@ impl IngressSite {
     /// Like [`Self::start`], on the first of these hosts.
     pub fn start_on(mut hosts: Hosts, settings: &str) -> Option<Self> {
         programs::find(&["python3", "curl"])?;
-        let (plain, secure) = (ports::free_port(), ports::free_port());
+        let plain = ports::free_port();
+        let secure = ports::free_port();
         let write = |name: &str, text: String, mode: u32| {
             fs::write(hosts.path(name), text).unwrap();
             fs::set_permissions(hosts.path(name), Permissions::from_mode(mode)).unwrap();
@@ -115,7 +116,8 @@ impl IngressSite {
 
     /// Adds a workload at these addresses, and waits until both ingress ports route to it. Returns its replica's port.
     pub fn add(&self, name: &str, addresses: &[&str]) -> u16 {
-        let (port, server) = (ports::free_port(), self.hosts.path("server"));
+        let port = ports::free_port();
+        let server = self.hosts.path("server");
         let from = addresses.join(" --from ams-1=");
         let flags = format!("--port {port} --env PORT={port} --on ams-1 --mode available --from ams-1={from}");
         let add = format!("workload add {name} --run {} {flags} --detach", server.display());
@@ -124,7 +126,8 @@ impl IngressSite {
         let (host, path) = rest.split_once('/').unwrap_or((&rest, ""));
         let address = format!("https://127.0.0.1:{}/{path}", self.secure);
         self.hosts.until(0, "status", |status| {
-            let is_open = status["links"].as_array().is_some_and(|all| all.iter().any(|it| it["listener"] == "open"));
+            let is_open =
+                status["links"].as_array().is_some_and(|all| all.iter().any(|link| link["listener"] == "open"));
             is_open && curl(&["--header", &format!("Host: {host}"), &address]).json()["port"] == port
         });
         port
@@ -146,7 +149,8 @@ impl IngressSite {
         const HEADERS: u8 = 1;
         // GET and http from the static table, then the host and the path as literals (RFC 7541).
         let fields = [&[0x82, 0x86, 0x01, 1, b'a', 0x04, path.len() as u8], path.as_bytes()].concat();
-        let (settings, head) = ([0, 0, 0, 4, 0, 0, 0, 0, 0], [0, 0, fields.len() as u8, HEADERS, 5, 0, 0, 0, 1]);
+        let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        let head = [0, 0, fields.len() as u8, HEADERS, 5, 0, 0, 0, 1];
         let mut tcp = self.send(1, [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &head, &fields].concat());
         let mut frame = [0; 9];
         while frame[3] != HEADERS {
@@ -165,7 +169,8 @@ impl Answer {
     /// Reads a response that has a `Content-Length`.
     #[track_caller]
     pub fn read(tcp: &mut TcpStream) -> Self {
-        let (mut text, mut byte) = (String::new(), [0]);
+        let mut text = String::new();
+        let mut byte = [0];
         while !text.ends_with("\r\n\r\n") {
             assert!(tcp.read_exact(&mut byte).is_ok(), "the answer ends after {text:?}");
             text.push(byte[0].into());

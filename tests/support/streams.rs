@@ -57,7 +57,8 @@ impl Terminal {
 
     #[track_caller]
     pub fn shows(&mut self, text: &str) {
-        let (deadline, mut buffer) = (Instant::now() + PATIENCE, [0; 4_096]);
+        let deadline = Instant::now() + PATIENCE;
+        let mut buffer = [0; 4_096];
         while !self.seen.contains(text) {
             let left = deadline.saturating_duration_since(Instant::now()).try_into().unwrap();
             let ready = poll(&mut [PollFd::new(&self.outside, PollFlags::IN)], Some(&left)).unwrap();
@@ -88,7 +89,8 @@ impl Mark {
     }
 
     pub(crate) fn runs(&self) -> bool {
-        let mut lines = fs::read_dir("/proc").unwrap().filter_map(|it| fs::read(it.ok()?.path().join("cmdline")).ok());
+        let mut lines =
+            fs::read_dir("/proc").unwrap().filter_map(|entry| fs::read(entry.ok()?.path().join("cmdline")).ok());
         let end = format!("\0{}\0", self.0);
         lines.any(|line| line.ends_with(end.as_bytes()) && !String::from_utf8_lossy(&line).contains("\0workload\0"))
     }
@@ -148,7 +150,8 @@ impl Streams<'_> {
         let noise = (0..8_u32 << 20).map(|index| (index.wrapping_mul(2_654_435_761) >> 24) as u8);
         let input: Vec<u8> = [16, 17].into_iter().chain(noise).collect();
         let mut child = self.shell("-i", r"cat; printf '\377\r\n' >&2; exit 42").stdin(Stdio::piped()).spawn().unwrap();
-        let (mut stdin, sent) = (child.stdin.take().unwrap(), &input);
+        let mut stdin = child.stdin.take().unwrap();
+        let sent = &input;
         let Output { status, stdout, stderr } = thread::scope(|scope| {
             scope.spawn(move || stdin.write_all(sent));
             child.wait_with_output().unwrap()
@@ -234,7 +237,9 @@ impl Drop for Processes {
                 self.0.signal(host, Signal::KILL);
             }
             let files = fs::read_dir(self.0.path(&format!("data-{host}/workloads"))).into_iter().flatten().flatten();
-            let records = files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|it| it == "json"));
+            let records = files
+                .map(|file| file.path())
+                .filter(|path| path.extension().is_some_and(|extension| extension == "json"));
             let keeper = |path| {
                 let record: serde_json::Value = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
                 Pid::from_raw(record["keeper"]["pid"].as_i64()?.try_into().ok()?)

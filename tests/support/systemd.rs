@@ -70,7 +70,8 @@ impl Systemd {
     #[track_caller]
     fn expect_success(&self, script: &str, output: &Output) -> String {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let (said, errors) = (text(&output.stdout), text(&output.stderr));
+        let said = text(&output.stdout);
+        let errors = text(&output.stderr);
         let journal = || text(&self.output("journalctl --no-pager --lines 60").stdout);
         assert!(output.status.success(), "{script}\n{said}\n{errors}\n{}", journal());
         said

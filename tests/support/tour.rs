@@ -121,7 +121,8 @@ impl Tour {
     pub fn new(of_nodes: Program, of_commands: Program) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let databases = [MysqlNode::start("db-1", "PRIMARY", "db-2"), MysqlNode::start("db-2", "SECONDARY", "")];
-        let (api, webhook) = (Log::default(), Log::default());
+        let api = Log::default();
+        let webhook = Log::default();
         let servers = [webhook.clone(), Log::default()].map(http::web_server);
         let [web, other_web] = servers.each_ref().map(|server| server.local_addr().unwrap());
         http::lend(&directory.path().join("ports.sock"), servers);
@@ -142,7 +143,8 @@ impl Tour {
             let file = |end: &str| directory.path().join(format!("{node}{end}"));
             http::proxy(&file(".sock"), file("/api.sock"), api.clone());
         }
-        let (processes, flows) = (BTreeMap::new(), Vec::new());
+        let processes = BTreeMap::new();
+        let flows = Vec::new();
         let tour =
             Self { directory, of_nodes, of_commands, processes, values, api, webhook, flows, _databases: databases };
         tour.write_files();
@@ -236,7 +238,8 @@ impl Tour {
     /// Runs the steps of a section. The requests of a background command are recorded with the steps that run
     /// meanwhile.
     pub fn take_all(&mut self, section: &str) -> Vec<(Step, Outcome)> {
-        let (mut taken, mut aside) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut aside = Vec::new();
         for step in self.steps(section) {
             if step.is_aside {
                 let mut command = self.request(&step);
@@ -321,7 +324,12 @@ impl Tour {
             [method @ ("GET" | "POST"), path, ref body @ ..] => {
                 let socket = UnixStream::connect(self.path(&format!("{}.sock", step.node))).unwrap();
                 let answer = http::ask(socket, "postroad", method, path, &body.concat());
-                of_text(answer.map_or_else(|error| json!({ "error": error.to_string() }).to_string(), |it| it.body))
+                of_text(
+                    answer.map_or_else(
+                        |error| json!({ "error": error.to_string() }).to_string(),
+                        |response| response.body,
+                    ),
+                )
             }
             _ => outcome_of(&mut self.request(step)),
         };

@@ -59,7 +59,8 @@ fn a_relay_forwards_from_the_address_that_was_dialled() {
 #[test]
 fn session_upgrades_from_tcp_to_udp_on_the_dialled_address() {
     let block_udp = |fleet: &Fleet, udp_blocked| {
-        let (web, ams) = (fleet.world.hosts[fleet.web].host, fleet.world.hosts[AMS].host);
+        let web = fleet.world.hosts[fleet.web].host;
+        let ams = fleet.world.hosts[AMS].host;
         for (from, to) in [(web, ams), (ams, web)] {
             fleet.world.fabric.set(from, to, PathCondition { udp_blocked, ..PathCondition::default() });
         }
@@ -67,7 +68,8 @@ fn session_upgrades_from_tcp_to_udp_on_the_dialled_address() {
     run(move || async move {
         let mut fleet = with_floating_relay(302, |fleet| block_udp(fleet, true)).await;
         assert!(is_over_tcp(&fleet));
-        let (mut flow, session) = (fleet.open().await, fleet.session(fleet.web, AMS).generation);
+        let mut flow = fleet.open().await;
+        let session = fleet.session(fleet.web, AMS).generation;
         block_udp(&fleet, false);
         let stall = flow.busy(seconds(60)).await;
         assert!(stall < seconds(1), "{stall:?}");

@@ -104,10 +104,10 @@ fn dead_relay_or_node_raises_one_alert_that_includes_its_consequences() {
             fleet.start(host).await;
             observe(&fleet.world, &seen, 400).await;
             let sent = fleet.world.receiver.messages().split_off(before);
-            let kinds: Vec<_> = sent.iter().map(|it| (it.message.kind, it.message.count)).collect();
+            let kinds: Vec<_> = sent.iter().map(|outgoing| (outgoing.message.kind, outgoing.message.count)).collect();
             assert_eq!(kinds, [(AlertKind::Begin, 1), (AlertKind::End, 1)], "{sent:#?}");
             let cause = &sent[0].message.items[0].problem;
-            let codes: Vec<&str> = cause.consequences.worst.iter().map(|it| it.code.as_str()).collect();
+            let codes: Vec<&str> = cause.consequences.worst.iter().map(|problem| problem.code.as_str()).collect();
             assert_eq!(cause.key(), format!("NODE_SILENT node {dead}"));
             assert!(expected.iter().all(|code| codes.contains(code)), "{cause:#?}");
         });
@@ -120,7 +120,9 @@ fn about_unreachable(world: &World) -> Vec<(AlertKind, String)> {
     for outgoing in world.receiver.messages() {
         let problems = outgoing.message.items.iter().map(|item| &item.problem);
         let unreachable = problems.filter(|problem| problem.code == "RELAY_UNREACHABLE");
-        found.extend(unreachable.map(|it| (outgoing.message.kind, format!("{}. {}", it.message, it.hint))));
+        found.extend(
+            unreachable.map(|problem| (outgoing.message.kind, format!("{}. {}", problem.message, problem.hint))),
+        );
     }
     found
 }
@@ -133,7 +135,8 @@ fn about_unreachable(world: &World) -> Vec<(AlertKind, String)> {
 fn relay_unreachable_by_most_nodes_raises_alert_and_becomes_last_resort() {
     run(|| async {
         let mut fleet = Fleet::new(43, PathCondition::default(), 1).await;
-        let (seen, fra) = ([ProblemAges::default()], fleet.id(FRA));
+        let seen = [ProblemAges::default()];
+        let fra = fleet.id(FRA);
         let mut flows = vec![fleet.open().await, fleet.open().await];
         assert!(fleet.assigned_relays().contains(&fra));
         for name in ["one", "two", "three", "four"] {
@@ -151,7 +154,7 @@ fn relay_unreachable_by_most_nodes_raises_alert_and_becomes_last_resort() {
             assert_eq!((fleet.current_relay(), fleet.assigned_relays()), (AMS, vec![fleet.id(AMS)]));
         }
         let states =
-            |fleet: &Fleet| [fleet.fleet_status(), fleet.status(fleet.web)].map(|it| it.relays.list[FRA].state);
+            |fleet: &Fleet| [fleet.fleet_status(), fleet.status(fleet.web)].map(|status| status.relays.list[FRA].state);
         assert_eq!(states(&fleet), [RelayState::Unreachable; 2]);
 
         // The relay remains a last resort for open flows, new flows, and a node that starts with the verdict on disk.
@@ -195,10 +198,12 @@ fn unreachable_reports_during_relay_update_count_only_if_they_persist() {
                 fleet.cut_both(node, FRA, persists);
             }
             fleet.world.take_over(FRA).await.unwrap();
-            let (mut was_named, seen) = (false, [ProblemAges::default()]);
+            let mut was_named = false;
+            let seen = [ProblemAges::default()];
             let watch = async {
                 for _ in 0..40 {
-                    was_named |= fleet.fleet_status().problems.iter().any(|it| it.code == "RELAY_UNREACHABLE");
+                    was_named |=
+                        fleet.fleet_status().problems.iter().any(|problem| problem.code == "RELAY_UNREACHABLE");
                     tokio::time::sleep(ms(500)).await;
                 }
             };

@@ -68,11 +68,13 @@ async fn upload(world: &World, index: usize, id: Digest) {
 fn an_archive_reaches_every_node_from_any_one_control_node() {
     run(|| async {
         let world = world().await;
-        let (id, far) = (Digest([1; 32]), CONTROLS.into_iter().find(|it| !sources(&world).contains(it)).unwrap());
+        let id = Digest([1; 32]);
+        let far = CONTROLS.into_iter().find(|node| !sources(&world).contains(node)).unwrap();
         upload(&world, far, id).await;
         within("a control node fetches it for web", seconds(10), fetch(&world, id)).await.unwrap();
 
-        let (id, began) = (Digest([2; 32]), Instant::now());
+        let id = Digest([2; 32]);
+        let began = Instant::now();
         upload(&world, far, id).await;
         loop {
             let others = spread(&context(&world, far), id).await;
@@ -129,7 +131,8 @@ fn skips_control_node_that_sends_corrupt_data() {
 #[test]
 fn every_node_stops_searching_for_an_unavailable_archive() {
     run(|| async {
-        let (world, id) = (world().await, Digest([1; 32]));
+        let world = world().await;
+        let id = Digest([1; 32]);
         let refusal = within("web gives up", ARCHIVE_STALL_MAX + seconds(5), fetch(&world, id)).await.unwrap_err();
         assert_eq!(refusal.code, code::RELEASE_UNAVAILABLE, "{refusal}");
         // If a control node were still searching for the archive, it would find it now.

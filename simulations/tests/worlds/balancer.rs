@@ -62,7 +62,8 @@ impl Places {
     async fn list(&self, databases: usize) {
         let consensus = self.world.hosts[AMS].node.as_ref().unwrap().control().consensus.clone().unwrap();
         let known = consensus.state().balancers.get(&orders()).map(|record| record.changed);
-        let (name, spec) = (orders(), self.spec(databases));
+        let name = orders();
+        let spec = self.spec(databases);
         let action = match known {
             None => Action::BalancerAdd { name, spec },
             Some(changed) => Action::BalancerSet { name, spec, changed },
@@ -101,7 +102,8 @@ fn handed_over_connection_is_closed_on_primary_failover() {
         let mut places = Places::new(22).await;
         places.list(3).await;
         places.settled(0, 2, seconds(10)).await;
-        let (mut writer, mut reader) = (places.connect(false).await.unwrap(), places.connect(true).await.unwrap());
+        let mut writer = places.connect(false).await.unwrap();
+        let mut reader = places.connect(true).await.unwrap();
         places.world.crash(AMS);
         for _ in 0..2 {
             assert_eq!(places.world.reload(WEB).await.unwrap(), Detached { kept: 2, reset: 0 });
@@ -130,7 +132,8 @@ fn handed_over_connection_is_closed_on_primary_failover() {
         places.databases.elect(2);
         writer.send(b"COMMIT").await.unwrap();
         let web = &places.world.hosts[WEB];
-        let (applications, host) = (web.applications.clone(), web.host);
+        let applications = web.applications.clone();
+        let host = web.host;
         let waiting = tokio::spawn(async move { connect(&applications, host, false).await });
         sleep(seconds(3)).await;
         assert!(writer.is_open().await);
@@ -266,7 +269,8 @@ fn balancer_learns_epochs_seen_by_another_balancer() {
 fn link_accepts_proxy_headers_only_from_trusted_hosts() {
     run(|| async {
         let mut fleet = Fleet::new(30, PathCondition::default(), 1).await;
-        let (web, host) = (fleet.web, fleet.world.hosts[fleet.web].host);
+        let web = fleet.web;
+        let host = fleet.world.hosts[fleet.web].host;
         let header = Header::Proxied {
             source: "203.0.113.9:51000".parse().unwrap(),
             destination: "198.51.100.1:3306".parse().unwrap(),

@@ -23,10 +23,11 @@ const BACK: u16 = NEAR_PORT + 10;
 /// The sorted relays of the pair's circuits. Empty while the two ends disagree about which circuits exist.
 fn circuit_relays(fleet: &Fleet) -> Vec<NodeId> {
     let of = |node: usize| -> BTreeMap<u64, Option<NodeId>> {
-        let established = fleet.circuits(node).into_iter().filter(|it| it.connected);
-        established.map(|it| (it.circuit, it.relay)).collect()
+        let established = fleet.circuits(node).into_iter().filter(|circuit| circuit.connected);
+        established.map(|circuit| (circuit.circuit, circuit.relay)).collect()
     };
-    let (web, db) = (of(fleet.web), of(fleet.db));
+    let web = of(fleet.web);
+    let db = of(fleet.db);
     if !web.keys().eq(db.keys()) {
         return Vec::new();
     }
@@ -67,8 +68,12 @@ fn each_relay_that_takes_new_connections_has_a_circuit() {
         assert_eq!(flows(&fleet).into_values().collect::<Vec<_>>(), [5, 5]);
         tokio::time::sleep(ms(200)).await;
         for (relay, admitted) in admitted(&fleet) {
-            let carried: u64 =
-                fleet.circuits(fleet.web).iter().filter(|it| it.relay == Some(relay)).map(|it| it.flows).sum();
+            let carried: u64 = fleet
+                .circuits(fleet.web)
+                .iter()
+                .filter(|circuit| circuit.relay == Some(relay))
+                .map(|circuit| circuit.flows)
+                .sum();
             let admitted = admitted - before[&relay];
             assert!(admitted >= carried, "{relay} carries {carried} and has admitted {admitted}, those ahead too");
             assert_eq!(admitted > 0, carried > 0, "{relay} carries what it has admitted");
@@ -86,8 +91,12 @@ fn each_relay_that_takes_new_connections_has_a_circuit() {
         })
         .await;
         until("each of them has a circuit", seconds(15), || {
-            let there: BTreeSet<NodeId> =
-                fleet.circuits(fleet.web).iter().filter(|it| it.connected).filter_map(|it| it.relay).collect();
+            let there: BTreeSet<NodeId> = fleet
+                .circuits(fleet.web)
+                .iter()
+                .filter(|circuit| circuit.connected)
+                .filter_map(|circuit| circuit.relay)
+                .collect();
             fleet.assigned_relays().iter().all(|relay| there.contains(relay))
         })
         .await;
@@ -113,7 +122,8 @@ fn link_spread_sets_the_number_of_relays() {
             open.push(fleet.open().await);
         }
         assert_eq!(flows(&fleet).into_values().collect::<Vec<_>>(), [3, 3, 3]);
-        let carry: BTreeSet<Option<NodeId>> = fleet.circuits(fleet.web).into_iter().map(|it| it.relay).collect();
+        let carry: BTreeSet<Option<NodeId>> =
+            fleet.circuits(fleet.web).into_iter().map(|circuit| circuit.relay).collect();
         assert_eq!(carry.len(), 3, "each on a relay of its own");
         assert_eq!(fleet.status(fleet.web).links[0].spread, 3);
 
@@ -126,7 +136,8 @@ fn link_spread_sets_the_number_of_relays() {
         until("one circuit is left", seconds(90), || circuit_relays(&fleet) == fleet.assigned_relays()).await;
         let mut open = vec![fleet.open().await, fleet.open().await];
 
-        let (web, db) = (fleet.web, fleet.db);
+        let web = fleet.web;
+        let db = fleet.db;
         let back = fleet.world.link("back", &[db], BACK, web, BACK + 1).await.unwrap();
         until("the other link's spread counts", seconds(15), || fleet.assigned_relays().len() == 2).await;
         fleet.world.propose(Action::LinkRemove { link: back }).await.unwrap();
@@ -265,7 +276,8 @@ fn flow_opened_on_closing_circuit_is_retried_on_another() {
     run(|| async {
         let slow = PathCondition { delay: ms(100), ..PathCondition::default() };
         let fleet = Fleet::new(113, slow, 1).await;
-        let (web, db) = (fleet.web, fleet.db);
+        let web = fleet.web;
+        let db = fleet.db;
         let target = listen(&fleet.world, web, BACK + 1);
         fleet.world.link("back", &[db], BACK, web, BACK + 1).await.unwrap();
         let drained = fleet.assigned_relays()[0];

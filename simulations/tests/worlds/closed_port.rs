@@ -38,7 +38,8 @@ fn a_forged_error_needs_a_token_and_works_once() {
     run(|| async {
         let mut fleet = Fleet::new(221, PathCondition { icmp: true, ..PathCondition::default() }, 1).await;
         let mut flow = fleet.open().await;
-        let (seen, web) = (Arc::new(Mutex::new(Vec::new())), fleet.world.hosts[fleet.web].host.ip());
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let web = fleet.world.hosts[fleet.web].host.ip();
         let wiretap = Arc::clone(&seen);
         fleet.world.fabric.tamper(Some(Box::new(move |datagram: Datagram| {
             let is_probe = Header::parse(&datagram.bytes).is_some_and(|header| header.packet_type == PacketType::Probe);

@@ -71,7 +71,9 @@ async fn remove_by_force(world: &World, index: usize) {
 fn compromised_plain_node_can_use_its_own_links_until_removed() {
     run(|| async {
         let mut fleet = Fleet::new(721, PathCondition::default(), 1).await;
-        let (fra, stolen, db) = (fleet.relays[1], fleet.web, fleet.db);
+        let fra = fleet.relays[1];
+        let stolen = fleet.web;
+        let db = fleet.db;
         let other = fleet.world.add(HostPlan { name: "other", role: Role::Node });
         fleet.world.join(other).await.unwrap();
         let add = [(fleet.id(other), format!("{}:{NEAR_PORT}", host(other).ip()))].into();
@@ -105,7 +107,8 @@ fn compromised_plain_node_can_use_its_own_links_until_removed() {
 #[test]
 fn compromised_plain_node_reads_only_the_secrets_listed_on_removal() {
     run(|| async {
-        let (stolen, db) = (workload::WEB, workload::DB);
+        let stolen = workload::WEB;
+        let db = workload::DB;
         let world = workload::world_with(722, &[stolen, db]).await;
         for (workload, on, replicas) in [("api", &[stolen, db][..], 2), ("only", &[stolen], 1), ("apart", &[db], 1)] {
             set_secret(&world, workload).await;
@@ -144,7 +147,8 @@ fn compromised_plain_node_reads_only_the_secrets_listed_on_removal() {
 fn compromised_relay_can_forward_and_vote_until_removed() {
     run(|| async {
         let mut fleet = Fleet::new(723, PathCondition::default(), 2).await;
-        let (stolen, web) = (fleet.relays[1], fleet.web);
+        let stolen = fleet.relays[1];
+        let web = fleet.web;
         set_secret(&fleet.world, "password").await;
         let voted = Box::new(spec(&fleet.world, &[fleet.db, web], "one"));
         change(&fleet.world, WorkloadAction::Put { name: api(), spec: voted, changed: None }).await;
@@ -170,7 +174,8 @@ fn compromised_relay_can_forward_and_vote_until_removed() {
 fn compromised_control_node_can_change_cluster_within_node_limits_until_removed() {
     run(|| async {
         let mut fleet = Fleet::new(724, PathCondition::default(), 1).await;
-        let (web, db) = (fleet.web, fleet.db);
+        let web = fleet.web;
+        let db = fleet.db;
         fleet.world.allow_targets(db, &format!("{}:{FAR_PORT}", host(db).ip())).unwrap();
         fleet.world.stop(db).await;
         fleet.start(db).await;
@@ -184,8 +189,8 @@ fn compromised_control_node_can_change_cluster_within_node_limits_until_removed(
         // The stolen node adds a link to a port that the target's own configuration does not allow.
         let closed = listen(&fleet.world, db, 22);
         let mut link = state(&fleet.world).links[&SQL].spec.clone();
-        (link.consumers, link.target_address) =
-            ([(fleet.id(web), format!("{}:2222", host(web).ip()))].into(), "db:22".into());
+        link.consumers = [(fleet.id(web), format!("{}:2222", host(web).ip()))].into();
+        link.target_address = "db:22".into();
         let service = fleet.node(stolen).service().unwrap();
         service.propose(Action::LinkAdd { name: name("shell"), link }, None).await.unwrap();
         sleep(seconds(3)).await;
@@ -248,7 +253,8 @@ fn stolen_backup_reveals_its_secrets_but_grants_no_access() {
             keys.find_map(|key| key.open(&name("harbour"), &sealed))
         };
         assert_eq!(open(&fleet.world).unwrap().expose(), b"password");
-        let (bytes, identity) = (backup.encode(), fleet.node(AMS).context().stored_identity());
+        let bytes = backup.encode();
+        let identity = fleet.node(AMS).context().stored_identity();
         let issuing = identity.issuing().unwrap();
         for key in [identity.key(), issuing.issuer, issuing.snapshot] {
             assert!(!bytes.windows(32).any(|window| window == key.seed().as_slice()), "it holds a private key");
@@ -258,9 +264,11 @@ fn stolen_backup_reveals_its_secrets_but_grants_no_access() {
         assert_eq!(open(&fleet.world), None);
 
         // Nodes reject anything that another authority signs, and an ordinary restore rejects that authority.
-        let (wall, entropy) = (fleet.node(AMS).context().wall(), SimEntropy::new(1));
+        let wall = fleet.node(AMS).context().wall();
+        let entropy = SimEntropy::new(1);
         let foreign = Authority::create(&name("harbour"), &entropy, wall).unwrap();
-        let (node, public) = (backup.state.restoring_node(wall), SigningKey::generate(&entropy).public());
+        let node = backup.state.restoring_node(wall);
+        let public = SigningKey::generate(&entropy).public();
         let issuer = foreign.certify(&ControlKeys { node, issuer: public, snapshot: public }, wall, &entropy).unwrap();
         assert!(
             fleet.node(fleet.web).context().credentials.trust.current().verify_issuer(node, &issuer, wall).is_err()

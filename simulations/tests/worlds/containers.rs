@@ -126,7 +126,9 @@ async fn runs_only(world: &World, index: usize, version: &str, limit: u64) -> Du
 
 /// Waits until the rollout of `revision` has finished in `state`.
 async fn settles(world: &World, state: RolloutState, revision: u32) {
-    let has_ended = || record(world).history.rollout().is_some_and(|it| (it.state, it.revision) == (state, revision));
+    let has_ended = || {
+        record(world).history.rollout().is_some_and(|rollout| (rollout.state, rollout.revision) == (state, revision))
+    };
     expect(world, &format!("revision {revision} is {state:?}"), 120, has_ended).await;
 }
 
@@ -186,8 +188,10 @@ fn engine_start_delayed_past_lease_expiry_runs_nothing() {
         let first = containers(&world, A)[0].id.clone();
         world.engines.fail(host(A), Some(EngineFault::LateStarts));
         world.engines.exit(&api(), host(A));
-        expect(&world, "the next container is created", 10, || containers(&world, A).iter().any(|it| it.id != first))
-            .await;
+        expect(&world, "the next container is created", 10, || {
+            containers(&world, A).iter().any(|container| container.id != first)
+        })
+        .await;
         sleep(ms(100)).await;
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
         runs_only(&world, B, "v1", 11).await;
@@ -216,7 +220,8 @@ fn lost_engine_responses_cause_no_duplicate_container_or_replica_failure() {
 fn slow_or_missing_image_does_not_stop_running_containers() {
     run(|| async {
         let world = running(29, ContainerKind::Container, Policy::STRICT).await;
-        let (before, unknown) = (world.engines.all(&api()), program("unknown", ContainerKind::Container));
+        let before = world.engines.all(&api());
+        let unknown = program("unknown", ContainerKind::Container);
         world.engines.withdraw(&unknown);
         set(&world, unknown).await;
         settles(&world, RolloutState::RolledBack, 2).await;

@@ -33,7 +33,8 @@ fn existing_and_new_flows_work_without_control_plane() {
         assert!(began.elapsed() <= seconds(10), "{:?}", began.elapsed());
         assert!(matches!(&refused, SetupError::Join(_)) && refused.code() == "SEEDS_UNREACHABLE", "{refused}");
 
-        let (fra, par) = (fleet.relays[1], fleet.relays[2]);
+        let fra = fleet.relays[1];
+        let par = fleet.relays[2];
         fleet.crash(fra);
         within("the flow goes on", seconds(2), flow.echo()).await;
         fleet.start(fra).await;
@@ -121,7 +122,8 @@ fn join_skips_seed_that_is_cut_off_from_quorum() {
             tokio::time::sleep(seconds(5)).await;
             let token = world.token(Role::Node, Duration::from_hours(1)).await.unwrap();
             for other in [1, 2] {
-                let (first, other) = (world.hosts[0].host, world.hosts[other].host);
+                let first = world.hosts[0].host;
+                let other = world.hosts[other].host;
                 world.fabric.set(first, other, PathCondition { cut: true, ..PathCondition::default() });
                 world.fabric.set(other, first, PathCondition { cut: true, ..PathCondition::default() });
             }
@@ -190,7 +192,8 @@ fn policy_lease_expires_after_72_hours() {
         let ends = fleet.status(fra).renewals.lease_ends.expect("the relay has a policy");
         let left = |fleet: &Fleet| ends.since(fleet.world.hosts[fra].clock.wall());
         // The clocks of the relay and the control node may differ by a second.
-        let (min, max) = (Duration::from_hours(71), Duration::from_hours(72) + seconds(2));
+        let min = Duration::from_hours(71);
+        let max = Duration::from_hours(72) + seconds(2);
         assert!(left(&fleet) > min && left(&fleet) < max, "{:?}", left(&fleet));
 
         pass(&fleet, Duration::from_hours(70));

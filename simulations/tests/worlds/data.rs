@@ -163,7 +163,8 @@ impl Shop {
     }
 
     fn describe(&self) -> String {
-        let (place, record) = (self.world.data.place(), owners::record(&self.world));
+        let place = self.world.data.place();
+        let record = owners::record(&self.world);
         let agreed = record.map(|record| (record.ownership, record.lease));
         let age = self.world.age();
         format!(
@@ -221,7 +222,9 @@ impl Shop {
 
     async fn settles(&mut self, owner: usize, standby: usize) {
         let wanted = (self.id(owner), Some(self.id(standby)));
-        let is_agreed = |shop: &Self| owners::ownership(&shop.world).is_some_and(|it| (it.owner, it.standby) == wanted);
+        let is_agreed = |shop: &Self| {
+            owners::ownership(&shop.world).is_some_and(|ownership| (ownership.owner, ownership.standby) == wanted)
+        };
         self.until(&format!("host {owner} owns it, and host {standby} stands by"), 120, is_agreed).await;
         self.settles_anywhere().await;
         assert!(is_agreed(self), "{}", self.describe());
@@ -230,7 +233,8 @@ impl Shop {
     async fn set(&self, edit: impl FnOnce(&mut WorkloadSpec)) {
         let mut known = owners::record(&self.world).unwrap();
         edit(&mut known.spec);
-        let (spec, changed) = (Box::new(known.spec), Some(known.changed));
+        let spec = Box::new(known.spec);
+        let changed = Some(known.changed);
         change(&self.world, WorkloadAction::Put { name: name(), spec, changed }).await;
     }
 

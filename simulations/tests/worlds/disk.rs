@@ -86,8 +86,9 @@ impl Histories {
     /// Opens the disk, checks all databases, and starts new histories from their contents.
     fn check(&mut self, disk: &SimDisk, context: &str) {
         let databases = Databases::open(disk, WriteMode::Inline).unwrap_or_else(|error| panic!("{context}: {error}"));
-        let (log, state, node) =
-            (read_log(&databases.log), databases.state.snapshot().unwrap(), read_node(&databases.node));
+        let log = read_log(&databases.log);
+        let state = databases.state.snapshot().unwrap();
+        let node = read_node(&databases.node);
         self.log.check(&log, context);
         self.state.check(&state, context);
         self.node.check(&node, context);
@@ -150,7 +151,8 @@ fn step_log(log: &LogStore, history: &mut History<Log>, generator: &mut StdRng) 
 }
 
 fn step_state(state: &StateStore, history: &mut History<Snapshot>, generator: &mut StdRng) -> Result<(), StoreError> {
-    let (meta, data) = (bytes(generator, 30), bytes(generator, 40_000));
+    let meta = bytes(generator, 30);
+    let data = bytes(generator, 40_000);
     let done = history.push(Some((meta.clone(), data.clone())));
     let result = state.save_snapshot(meta, data);
     done(result.clone());

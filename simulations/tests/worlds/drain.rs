@@ -19,7 +19,8 @@ use crate::support::{
 async fn fleet(seed: u64, relays: usize) -> (Fleet, usize) {
     let fleet = Fleet::new(seed, PathCondition::default(), relays).await;
     for index in [fleet.web, fleet.db] {
-        let (ams, host) = (fleet.world.hosts[AMS].host, fleet.world.hosts[index].host);
+        let ams = fleet.world.hosts[AMS].host;
+        let host = fleet.world.hosts[index].host;
         let far = PathCondition { delay: ms(20), ..PathCondition::default() };
         fleet.world.fabric.set(ams, host, far);
         fleet.world.fabric.set(host, ams, far);
@@ -38,7 +39,7 @@ impl Fleet {
     /// The leader's view of a relay.
     fn relay(&self, relay: usize) -> Relay {
         let list = self.fleet_status().relays.list;
-        list.into_iter().find(|it| it.id == self.id(relay)).expect("the relay is known")
+        list.into_iter().find(|entry| entry.id == self.id(relay)).expect("the relay is known")
     }
 
     pub(crate) fn phase(&self, relay: usize) -> Option<Phase> {
@@ -50,7 +51,9 @@ impl Fleet {
 /// would carry more data the longer the test runs.
 async fn bulk(flow: &mut Flow, for_: Duration) -> Duration {
     let end = Instant::now() + for_;
-    let (mut sent, mut got, mut gap) = (8, 8, Duration::ZERO);
+    let mut sent = 8;
+    let mut got = 8;
+    let mut gap = Duration::ZERO;
     let sending = async {
         while Instant::now() < end {
             sent += send_some(&mut *flow.near.write, flow.number, sent, 16 << 10).await.unwrap();
@@ -94,7 +97,8 @@ fn drain_without_flows_finishes_immediately() {
 fn non_control_nodes_cannot_drain_resume_or_disconnect_a_relay() {
     run(|| async {
         let fleet = Fleet::new(22, PathCondition::default(), 1).await;
-        let (remote, relay) = (fleet.relays[1], fleet.id(fleet.relays[1]));
+        let remote = fleet.relays[1];
+        let relay = fleet.id(fleet.relays[1]);
         let drain = |draining| Action::RelayDrain { relay, draining };
         for (is_draining, action) in
             [(false, drain(true)), (true, drain(false)), (true, Action::RelayDisconnect { relay })]
@@ -156,7 +160,8 @@ fn drain_moves_idle_flows_and_admits_no_new_ones() {
 fn bulk_flow_moves_without_stalling() {
     run(|| async {
         let (mut fleet, remote) = fleet(17, 1).await;
-        let (mut one, mut other) = (fleet.open().await, fleet.open().await);
+        let mut one = fleet.open().await;
+        let mut other = fleet.open().await;
         let replayed = || fleet.circuits(fleet.web).iter().map(|circuit| circuit.replayed).sum::<u64>();
         let before = replayed();
         let drains = async {

@@ -55,7 +55,8 @@ fn full_windows_in_both_directions_survive_relay_failure() {
     run(|| async {
         let mut fleet = Fleet::new(2, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
-        let (mut up, mut down) = (0, 0);
+        let mut up = 0;
+        let mut down = 0;
         let rounds = crate::support::cases(15, 50);
         for round in 0..rounds {
             let (more_up, more_down) =
@@ -71,7 +72,8 @@ fn full_windows_in_both_directions_survive_relay_failure() {
             })
             .await;
             assert_eq!(moved, (Ok(()), Ok(())), "round {round}");
-            (up, down) = (up + more_up, down + more_down);
+            up = up + more_up;
+            down = down + more_down;
             fleet.start(relay).await;
             fleet.settled().await;
         }

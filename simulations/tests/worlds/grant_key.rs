@@ -66,7 +66,9 @@ fn partitioned_relay_and_target_accept_grants_from_new_control_node() {
     for (is_target_cut_off, see_joins) in [(false, false), (true, false), (true, true)] {
         run(move || async move {
             let mut fleet = Fleet::new(390, PathCondition::default(), 1).await;
-            let (old, web, db) = (fleet.id(AMS), fleet.web, fleet.db);
+            let old = fleet.id(AMS);
+            let web = fleet.web;
+            let db = fleet.db;
             let (cut_off, connected) =
                 if is_target_cut_off { (vec![FRA, db], vec![web]) } else { (vec![FRA], vec![web, db]) };
             let mut flow = fleet.open().await;
@@ -113,7 +115,8 @@ fn signed_by(fleet: &Fleet, control: usize) -> SignedGrant {
 /// The code with which `fra` rejects the consumer's tunnel for this grant, if any.
 async fn refusal(fleet: &Fleet, grant: &SignedGrant) -> Option<Code> {
     let web = fleet.node(fleet.web).relays();
-    let (session, generation) = (web.session(fleet.id(FRA)).unwrap().connection, web.link(SQL).unwrap().generation);
+    let session = web.session(fleet.id(FRA)).unwrap().connection;
+    let generation = web.link(SQL).unwrap().generation;
     let tunnel = TunnelId(fleet.node(fleet.web).context().wall().0);
     let request = NodeRequest::Admit { tunnel, link: SQL, generation, grant: grant.clone() };
     match session.call_at(session.level(), &request, TUNNEL_TIMEOUT + CALL_TIMEOUT).await.unwrap() {
@@ -164,7 +167,8 @@ fn new_key_needs_authority_signature_and_is_valid_until_relay_learns_of_removal(
 fn relay_rejects_padded_and_forged_grants_without_waiting() {
     run(|| async {
         let fleet = Fleet::new(392, PathCondition::default(), 1).await;
-        let (held, began) = (held_grant(&fleet, fleet.web), Instant::now());
+        let held = held_grant(&fleet, fleet.web);
+        let began = Instant::now();
         assert_eq!(refusal(&fleet, &held).await, None);
         for (signer, bytes) in [(held.signer, 2_000), (NodeId(0), 2_000), (NodeId(u64::MAX), 64)] {
             let grant = SignedGrant { signer, key_signature: vec![1; bytes], ..held.clone() };

@@ -46,7 +46,8 @@ async fn one_way(write: &mut dyn TcpWrite, read: &mut dyn TcpRead, piece: usize,
         }
     };
     let receiving = async {
-        let (mut offset, mut longest) = (0, Duration::ZERO);
+        let mut offset = 0;
+        let mut longest = Duration::ZERO;
         while offset < bytes {
             let began = Instant::now();
             offset += within("the flow goes on", seconds(20), receive_some(read, 9, offset)).await.unwrap();
@@ -89,8 +90,10 @@ async fn no_flows(fleet: &Fleet) {
 fn lane_transfer_and_small_messages_survive_reloads_of_either_or_both_ends() {
     run(|| async {
         let mut fleet = Fleet::new(340, PathCondition::default(), 2).await;
-        let (web, db) = (fleet.web, fleet.db);
-        let (mut bulk, mut small) = (fleet.open().await, fleet.open().await);
+        let web = fleet.web;
+        let db = fleet.db;
+        let mut bulk = fleet.open().await;
+        let mut small = fleet.open().await;
         for hosts in [&[web][..], &[db], &[web, db]] {
             let running = [both_ways(bulk, 8 << 10, seconds(1)), both_ways(small, 10, seconds(1))];
             until("the transfer has lanes", seconds(1), || fleet.node(web).relays().flows.has_lanes()).await;
@@ -188,7 +191,8 @@ fn crash_during_peers_dial_does_not_block_new_flows() {
 fn reload_preserves_half_close_and_paused_readers_data() {
     run(|| async {
         let mut fleet = Fleet::new(341, PathCondition::default(), 1).await;
-        let (web, db) = (fleet.web, fleet.db);
+        let web = fleet.web;
+        let db = fleet.db;
         for near_closes in [true, false] {
             let Flow { near, far, .. } = fleet.open().await;
             let (mut closed, mut open) = if near_closes { (near, far) } else { (far, near) };
@@ -212,7 +216,8 @@ fn reload_preserves_half_close_and_paused_readers_data() {
 fn flow_delivers_remaining_data_after_other_end_has_finished() {
     run(|| async {
         let mut fleet = Fleet::new(342, PathCondition::default(), 1).await;
-        let (web, db) = (fleet.web, fleet.db);
+        let web = fleet.web;
+        let db = fleet.db;
         for hosts in [[web, web], [db, web]] {
             let Flow { mut near, mut far, .. } = fleet.open().await;
             shut(&mut *near.write).await;
@@ -234,8 +239,10 @@ fn flow_delivers_remaining_data_after_other_end_has_finished() {
 /// Opens a connection every five milliseconds for `lasts`. Each one sends a request, half-closes, and must receive the
 /// response. Returns the highest latency.
 fn requests(fleet: &Fleet, lasts: Duration) -> JoinHandle<Duration> {
-    let (web, target) = (&fleet.world.hosts[fleet.web], fleet.target());
-    let (network, address) = (web.applications.clone(), (web.host.ip(), NEAR_PORT).into());
+    let web = &fleet.world.hosts[fleet.web];
+    let target = fleet.target();
+    let network = web.applications.clone();
+    let address = (web.host.ip(), NEAR_PORT).into();
     tokio::spawn(async move {
         let mut clients = tokio::task::JoinSet::new();
         for _ in 0..lasts.as_millis() / 5 {
@@ -268,7 +275,8 @@ fn requests(fleet: &Fleet, lasts: Duration) -> JoinHandle<Duration> {
 fn reload_delays_new_connections_without_failing_them() {
     run(|| async {
         let mut fleet = Fleet::new(343, PathCondition::default(), 1).await;
-        let (web, db) = (fleet.web, fleet.db);
+        let web = fleet.web;
+        let db = fleet.db;
         for (round, hosts) in [&[web][..], &[db], &[web, db]].into_iter().cycle().take(9).enumerate() {
             let clients = requests(&fleet, ms(400));
             // Each round hits the connections at different points in their life cycle.
@@ -299,7 +307,8 @@ fn connections_wait_for_restart_of_the_only_relay() {
             let ams = fleet.id(AMS);
             let is_back = |host: &usize| fleet.node(*host).relays().session(ams).is_some();
             until("both nodes are back", ms(900), || [fleet.web, fleet.db].iter().all(is_back)).await;
-            let (slowest, (_flow, pause)) = (clients.await.unwrap(), flow.await.unwrap());
+            let slowest = clients.await.unwrap();
+            let (_flow, pause) = flow.await.unwrap();
             println!("{relays} more relays, away for {away:?}: {slowest:?}, {pause:?}");
             assert!(slowest < seconds(3) && pause < pause_max, "{relays} {away:?}: {slowest:?}, {pause:?}");
         }

@@ -122,7 +122,8 @@ impl Mesh {
 
     /// Cuts the path between two hosts, or restores it.
     fn cut(&self, one: usize, other: usize, cut: bool) {
-        let (one, other) = (self.world.hosts[one].host, self.world.hosts[other].host);
+        let one = self.world.hosts[one].host;
+        let other = self.world.hosts[other].host;
         for (from, to) in [(one, other), (other, one)] {
             self.world.fabric.set(from, to, PathCondition { cut, ..PathCondition::default() });
         }
@@ -173,7 +174,8 @@ impl Mesh {
     }
 
     fn problem(&self, code: &str) -> Option<Problem> {
-        let (node, seen) = (self.world.hosts[0].node.as_ref().expect("the control node runs"), ProblemAges::default());
+        let node = self.world.hosts[0].node.as_ref().expect("the control node runs");
+        let seen = ProblemAges::default();
         let facts = leader_facts(node.control(), &seen);
         let problems = status(node.components(), facts, &node.registry().rows(ROWS_SECONDS), &seen).problems;
         problems.into_iter().find(|problem| problem.code == code)
@@ -374,7 +376,8 @@ fn a_route_without_a_working_server_is_failing_in_the_smallest_cluster() {
         let mut mesh =
             Mesh::new(109, &["de"; 2], |world| (0..2).for_each(|index| world.domain(index).host = Some(name("one"))))
                 .await;
-        let (address, routes) = (Some(format!("ams:{PORT}")), [name("outside")].into());
+        let address = Some(format!("ams:{PORT}"));
+        let routes = [name("outside")].into();
         let spec = Box::new(ServerSpec { address, routes, ..ServerSpec::default() });
         mesh.change(HealthAction::Remove { name: name("ams") }).await;
         mesh.change(HealthAction::Add { name: name("web"), spec }).await;
@@ -382,7 +385,7 @@ fn a_route_without_a_working_server_is_failing_in_the_smallest_cluster() {
         assert_eq!(mesh.problem("ROUTE_DOWN"), None);
         mesh.stop(0).await;
         until("it is named", LONG_ENOUGH, || {
-            mesh.problem("ROUTE_DOWN").is_some_and(|it| it.subject == "route outside")
+            mesh.problem("ROUTE_DOWN").is_some_and(|problem| problem.subject == "route outside")
         })
         .await;
     });
@@ -393,7 +396,8 @@ fn a_route_without_a_working_server_is_failing_in_the_smallest_cluster() {
 fn a_service_that_does_not_come_up_after_a_reboot_is_unavailable() {
     run(|| async {
         let mut mesh = Mesh::new(120, &["de", "de"], |_| {}).await;
-        let (server, record) = (name("ber"), mesh.records().servers[&name("ber")].clone());
+        let server = name("ber");
+        let record = mesh.records().servers[&name("ber")].clone();
         let spec = Box::new(ServerSpec { address: Some(format!("ams:{PORT}")), ..record.spec });
         mesh.change(HealthAction::Set { name: server, spec, changed: record.changed }).await;
         tokio::time::sleep(seconds(20)).await;
@@ -448,7 +452,8 @@ fn server_addresses_are_removed_and_restored_individually() {
         let mut mesh = Mesh::new(122, &["de"; 3], |_| {}).await;
         let addresses = [1, 2].map(|index| mesh.world.hosts[index].host.ip());
         mesh.world.fabric.name_addresses("two", &addresses);
-        let (address, routes) = (Some(format!("two:{PORT}")), [name("web")].into());
+        let address = Some(format!("two:{PORT}"));
+        let routes = [name("web")].into();
         let spec = Box::new(ServerSpec { address, routes, ..ServerSpec::default() });
         mesh.change(HealthAction::Add { name: name("two"), spec }).await;
         let served = |mesh: &Mesh| {
@@ -459,7 +464,8 @@ fn server_addresses_are_removed_and_restored_individually() {
         until("one is bad", BACK_WITHIN, || served(&mesh) == Some((None, vec![addresses[0]]))).await;
         let routes = mesh.world.hosts[1].node.as_ref().unwrap().components().health.all_routes();
         let resolved = Event::Resolved { host: format!("two:{PORT}"), found: Ok(addresses.to_vec()) };
-        let (mut responder, mut effects) = (Responder::default(), Vec::new());
+        let mut responder = Responder::default();
+        let mut effects = Vec::new();
         for event in [Event::Started { routes }, resolved] {
             responder.on(Turn::default(), event, &mut effects);
         }
@@ -532,7 +538,8 @@ fn intermittent_fault_is_marked_lossy_and_only_long_outage_hides_server() {
         let mut mesh = Mesh::new(124, &["de"; 3], |_| {}).await;
         let has_failed: fn(&Sight) -> bool = |sight| sight.error.is_some();
         for (down, up, has_noticed) in [(5, 5, has_failed), (7, 7, |sight| sight.lossy)] {
-            let (began, mut unaware) = (Instant::now(), vec!["ams", "ber"]);
+            let began = Instant::now();
+            let mut unaware = vec!["ams", "ber"];
             while !unaware.is_empty() {
                 assert!(began.elapsed() < Duration::from_mins(20), "{unaware:?}, down for {down} s");
                 mesh.stop(2).await;

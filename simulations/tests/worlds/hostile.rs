@@ -105,7 +105,8 @@ pub(crate) fn header(bytes: &[u8]) -> Option<Header> {
 
 /// Captures the next channel datagram from one host to another.
 async fn overheard(fleet: &Fleet, flow: &mut Flow, from: usize, to: usize) -> Datagram {
-    let (from, to) = (host(fleet, from), host(fleet, to));
+    let from = host(fleet, from);
+    let to = host(fleet, to);
     let heard: Arc<Mutex<Option<Datagram>>> = Arc::default();
     let into = Arc::clone(&heard);
     fleet.world.fabric.tamper(Some(Box::new(move |datagram| {
@@ -132,7 +133,8 @@ fn flooding_node_does_not_affect_other_flows() {
         let mut flow = fleet.open().await;
         let relay = fleet.current_relay();
         let before = switch(&fleet, relay);
-        let (from, to) = (address(&fleet, mole), address(&fleet, relay));
+        let from = address(&fleet, mole);
+        let to = address(&fleet, relay);
         for round in 0..20_u64 {
             for packet in 0..1_000_u64 {
                 let token = round << 32 | packet;
@@ -182,10 +184,12 @@ fn node_cannot_use_routes_of_other_nodes() {
         let (mut fleet, mole) = with_mole(91, 1).await;
         let mut flow = fleet.open().await;
         let relay = fleet.relays[1];
-        let (web, db) = (fleet.id(fleet.web), fleet.id(fleet.db));
+        let web = fleet.id(fleet.web);
+        let db = fleet.id(fleet.db);
         let sql = LinkId(1);
         let view = fleet.node(fleet.web).relays().link(sql).expect("web consumes it");
-        let (stolen, generation) = (view.grants.last().cloned().expect("web has a grant"), view.generation);
+        let stolen = view.grants.last().cloned().expect("web has a grant");
+        let generation = view.generation;
         let endpoint: SignedGrant = {
             let links = fleet.node(fleet.db).relays().link(sql).expect("db serves it");
             links.grants.last().cloned().expect("db has a grant")
@@ -281,7 +285,8 @@ fn packets_with_stolen_token_are_dropped() {
         let mut flow = fleet.open().await;
         let relay = fleet.current_relay();
         let stolen = overheard(&fleet, &mut flow, fleet.web, relay).await;
-        let (before, received) = (switch(&fleet, relay), circuit(&fleet, fleet.db).received_bytes);
+        let before = switch(&fleet, relay);
+        let received = circuit(&fleet, fleet.db).received_bytes;
         let mut resting = received;
         for attempt in 0..1_000_u16 {
             let from = (fleet.world.hosts[mole].host.ip(), 1_024 + attempt).into();
@@ -308,7 +313,8 @@ fn spoofed_move_is_ignored() {
         let carrying = fleet.current_relay();
         let evil = fleet.relays.iter().copied().find(|relay| *relay != carrying).expect("there are three");
         // Packets that the malicious relay forwards to `db` claim that the newest path is through that relay.
-        let (of, to) = (host(&fleet, evil), host(&fleet, fleet.db));
+        let of = host(&fleet, evil);
+        let to = host(&fleet, fleet.db);
         let claimed = Arc::new(AtomicU64::new(0));
         let claims = Arc::clone(&claimed);
         fleet.world.fabric.tamper(Some(Box::new(move |mut datagram| {
@@ -338,11 +344,14 @@ fn replayed_packet_does_not_redirect_channels_to_attacker() {
     run(|| async {
         let mut fleet = Fleet::new(101, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
-        let (web, relay) = (host(&fleet, fleet.web), host(&fleet, fleet.current_relay()));
+        let web = host(&fleet, fleet.web);
+        let relay = host(&fleet, fleet.current_relay());
         // An address outside the cluster.
         let stranger: SocketAddr = "10.0.250.1:4000".parse().unwrap();
-        let (hit, drawn) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let (hits, draws) = (Arc::clone(&hit), Arc::clone(&drawn));
+        let hit = Arc::new(AtomicU64::new(0));
+        let drawn = Arc::new(AtomicU64::new(0));
+        let hits = Arc::clone(&hit);
+        let draws = Arc::clone(&drawn);
         fleet.world.fabric.tamper(Some(Box::new(move |datagram| {
             if datagram.to == stranger {
                 let of_channel = header(&datagram.bytes).is_some();
@@ -401,11 +410,15 @@ fn control_node_rejects_command_tunnel_request_from_plain_node() {
         let (fleet, mole) = with_mole(1, 1).await;
         let (control, connection) = fleet.node(mole).control().connections().pop_first().unwrap();
         for node in [control, fleet.id(fleet.db)] {
-            let (mut tunnel, mut answer) = (connection.open_tunnel().await.unwrap(), Vec::new());
+            let mut tunnel = connection.open_tunnel().await.unwrap();
+            let mut answer = Vec::new();
             tunnel.write_u64(node.0).await.unwrap();
             tunnel.read_to_end(&mut answer).await.unwrap();
             let answer: ControlResponse = codec::decode(&answer[2..]).unwrap();
-            assert!(matches!(&answer, ControlResponse::Refused(it) if it.code.as_str() == "NOT_CONTROL"), "{answer:?}");
+            assert!(
+                matches!(&answer, ControlResponse::Refused(refusal) if refusal.code.as_str() == "NOT_CONTROL"),
+                "{answer:?}"
+            );
         }
     });
 }

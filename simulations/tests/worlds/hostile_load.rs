@@ -59,7 +59,8 @@ fn flood_of_circuit_offers_from_relay_does_not_crash_peer_actor() {
             offering.spawn(async move {
                 for number in (part..count).step_by(4) {
                     let circuit = CircuitId(1 << 40 | number);
-                    let (token_out, token_in) = (ChannelToken(number << 1 | 1 << 50), ChannelToken(number << 1 | 1));
+                    let token_out = ChannelToken(number << 1 | 1 << 50);
+                    let token_in = ChannelToken(number << 1 | 1);
                     let offer = RelayRequest::ChannelOffer { circuit, peer: dials, token_out, token_in };
                     let closed = RelayRequest::ChannelClosed { circuit, peer: dials, reason: String::new() };
                     for request in [offer, closed] {
@@ -116,7 +117,8 @@ async fn ask(control: &Connection, request: ControlRequest) -> ControlResponse {
 fn control_node_limits_resource_use_per_node() {
     run(|| async {
         let (fleet, mole) = with_mole(112, 1).await;
-        let (me, control) = (fleet.id(mole), fleet.id(AMS));
+        let me = fleet.id(mole);
+        let control = fleet.id(AMS);
         let connection = fleet.node(mole).control().connections().remove(&control).expect("it is connected");
 
         let reason = Err("x".repeat(REPORT_BYTES_MAX));

@@ -47,14 +47,16 @@ async fn attacked_flow(fleet: &mut Fleet, attack: Attack) -> AttackOutcome {
     let mut flow = fleet.open().await;
     let relay = fleet.current_relay();
     let evil = host(fleet, relay);
-    let (count, seen) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-    let (attacks, saw) = (Arc::clone(&count), Arc::clone(&seen));
+    let count = Arc::new(AtomicU64::new(0));
+    let seen = Arc::new(AtomicBool::new(false));
+    let attacks = Arc::clone(&count);
+    let saw = Arc::clone(&seen);
     // The content repeats, so that a fragment is recognizable regardless of packet boundaries.
     const PIECE: usize = 16;
     let marker = [0x5a; PIECE];
     fleet.world.fabric.tamper(Some(Box::new(move |datagram| {
         let is_data =
-            |datagram: &Datagram| header(&datagram.bytes).is_some_and(|it| it.packet_type == PacketType::Data);
+            |datagram: &Datagram| header(&datagram.bytes).is_some_and(|header| header.packet_type == PacketType::Data);
         if is_of(datagram.to, evil) || is_of(datagram.from, evil) {
             saw.fetch_or(datagram.bytes.windows(PIECE).any(|window| window == marker), Ordering::Relaxed);
         }
@@ -80,7 +82,8 @@ async fn attacked_flow(fleet: &mut Fleet, attack: Attack) -> AttackOutcome {
     })));
     for round in 0..3_usize {
         let work = async {
-            let (up, down) = (&mut flow.near, &mut flow.far);
+            let up = &mut flow.near;
+            let down = &mut flow.far;
             let marked = vec![0x5a; 64 << 10];
             let (sent, got) = tokio::join!(put(up, &marked), get(down, marked.len()));
             assert_eq!(got, marked);
@@ -159,7 +162,8 @@ fn relay_cannot_forge_probe_responses() {
         let mut flow = fleet.open().await;
         let carrying = fleet.current_relay();
         let other = fleet.relays.iter().copied().find(|relay| *relay != carrying).expect("there are two");
-        let (evil, node) = (host(&fleet, other), host(&fleet, fleet.web));
+        let evil = host(&fleet, other);
+        let node = host(&fleet, fleet.web);
         let invented = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&invented);
         // The token with which the malicious relay reaches `web`. It is known once the relay has forwarded a packet.
@@ -200,11 +204,13 @@ fn target_rejects_forged_admissions_from_relay() {
     run(|| async {
         let (fleet, mole) = with_mole(100, 1).await;
         let evil = fleet.relays[1];
-        let (sql, db) = (LinkId(1), fleet.id(fleet.db));
+        let sql = LinkId(1);
+        let db = fleet.id(fleet.db);
         let (_, own_circuit) = fleet.node(mole).relays().circuit(db).expect("the mole's own circuit");
         let generation = fleet.node(fleet.web).relays().link(sql).expect("web consumes it").generation;
         let grant = fleet.node(mole).relays().link(LinkId(2)).and_then(|link| link.grants.last().cloned());
-        let (open, refused) = (fleet.status(fleet.db).flows.open, fleet.status(fleet.db).flows.refused);
+        let open = fleet.status(fleet.db).flows.open;
+        let refused = fleet.status(fleet.db).flows.refused;
         for (number, consumer) in [fleet.id(fleet.web), fleet.id(mole)].into_iter().enumerate() {
             let tunnel = TunnelId(number as u64 + 500);
             send_admission(&fleet, evil, fleet.db, tunnel, sql, generation, consumer).await;

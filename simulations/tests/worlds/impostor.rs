@@ -35,7 +35,8 @@ where
     let endpoint = Endpoint::new(socket, options).unwrap();
     while let Some(peer) = endpoint.accept().await {
         let InboundPeer::Peer(connection) = peer else { continue };
-        let (answer, from) = (answer.clone(), connection.node());
+        let answer = answer.clone();
+        let from = connection.node();
         tokio::spawn(async move { connection.serve(move |request| answer(from, request)).await });
     }
 }

@@ -26,7 +26,8 @@ struct Flaky {
 
 impl IngressHost for Flaky {
     fn open(&self, _port: Port) -> Result<Task<Infallible>, String> {
-        let (earlier, accepting) = (self.opened.fetch_add(1, Relaxed), Arc::clone(&self.accepting));
+        let earlier = self.opened.fetch_add(1, Relaxed);
+        let accepting = Arc::clone(&self.accepting);
         if earlier == 0 {
             return Err("the port is in use".to_owned());
         }
@@ -55,8 +56,10 @@ impl IngressHost for Flaky {
 #[test]
 fn panicked_listener_is_restarted_and_stops_with_its_actor() {
     run(|| async {
-        let (fleet, host) = (Fleet::new(3_700, PathCondition::default(), 0).await, Arc::new(Flaky::default()));
-        let (node, port) = (fleet.node(fleet.web), Port { address: ([0, 0, 0, 0], 443).into(), has_tls: true });
+        let fleet = Fleet::new(3_700, PathCondition::default(), 0).await;
+        let host = Arc::new(Flaky::default());
+        let node = fleet.node(fleet.web);
+        let port = Port { address: ([0, 0, 0, 0], 443).into(), has_tls: true };
         let routing = &node.components().workload.routing;
         let actor = || node.registry().inspect().into_iter().find(|actor| actor.path == "node/ingress");
         let state = || (host.opened.load(Relaxed), Arc::strong_count(&host.accepting) - 1, host.read.load(Relaxed));

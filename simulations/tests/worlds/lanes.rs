@@ -37,7 +37,8 @@ async fn transfer(flow: &mut Flow, bytes: usize) -> Duration {
         }
     };
     let receiving = async {
-        let (mut offset, mut longest) = (0, Duration::ZERO);
+        let mut offset = 0;
+        let mut longest = Duration::ZERO;
         while offset < bytes {
             let began = Instant::now();
             offset += within("it goes on", seconds(5), receive_some(&mut *flow.far.read, 9, offset)).await.unwrap();
@@ -52,7 +53,8 @@ async fn transfer(flow: &mut Flow, bytes: usize) -> Duration {
 fn large_flow_switches_to_lane_and_back_when_idle() {
     run(|| async {
         let mut fleet = Fleet::new(210, PathCondition::default(), 2).await;
-        let (web, db) = (fleet.web, fleet.db);
+        let web = fleet.web;
+        let db = fleet.db;
         let mut flow = fleet.open().await;
         transfer(&mut flow, MIB / 2).await;
         assert!(!lanes(&fleet, web).are_used(), "a short flow needs none");
@@ -103,7 +105,8 @@ fn lane_loss_causes_brief_stall_and_no_data_loss() {
     for (reason, gap_max) in [("broken", 20), ("unreachable", 250), ("draining", 10)] {
         run(move || async move {
             let mut fleet = Fleet::new(211, PathCondition::default(), 2).await;
-            let (mut flow, web) = (fleet.open().await, fleet.web);
+            let mut flow = fleet.open().await;
+            let web = fleet.web;
             // Wait until the initial fast probes are over.
             sleep(seconds(2)).await;
             let fault = async {
@@ -304,7 +307,9 @@ fn hostile_relay_cannot_alter_lane_data_and_lane_moves_away() {
 fn relay_is_not_blamed_when_application_pauses_or_resets() {
     run(|| async {
         let mut fleet = Fleet::new(215, PathCondition::default(), 1).await;
-        let (mut flow, web, db) = (fleet.open().await, fleet.web, fleet.db);
+        let mut flow = fleet.open().await;
+        let web = fleet.web;
+        let db = fleet.db;
         transfer(&mut flow, 2 * MIB).await;
         let waiting = fill(&mut *flow.near.write, 5, 0).await;
         assert!(waiting < 8 * MIB, "{waiting}");

@@ -54,7 +54,7 @@ async fn grow(fleet: &mut Fleet, relays: usize) {
         accepted.content.relays.values().all(|relay| relay.ready)
     };
     until("all relays are ready", seconds(20), || {
-        [fleet.web, fleet.db].iter().all(|it| has_all(*it) && are_ready(*it))
+        [fleet.web, fleet.db].iter().all(|node| has_all(*node) && are_ready(*node))
     })
     .await;
 }
@@ -114,7 +114,8 @@ fn idle_traffic_with_many_relays_is_as_low_as_with_three() {
     run(|| async {
         let mut fleet = Fleet::new(410, PathCondition::default(), 2).await;
         let web = fleet.world.hosts[fleet.web].host.ip();
-        let (many, mut rates) = (cases(8, 18), Vec::new());
+        let many = cases(8, 18);
+        let mut rates = Vec::new();
         for relays in [3, many] {
             grow(&mut fleet, relays).await;
             sleep(seconds(30)).await;
@@ -146,14 +147,16 @@ fn dead_relay_is_replaced_immediately_and_not_dialled_after_removal() {
             fleet.world.propose(Action::RelayDrain { relay: fleet.id(AMS), draining: true }).await.unwrap();
         }
         sleep(seconds(20)).await;
-        let (relay, id) = (fleet.current_relay(), fleet.id(fleet.current_relay()));
+        let relay = fleet.current_relay();
+        let id = fleet.id(fleet.current_relay());
         fleet.crash(relay);
         let slowest = flow.busy(ms(4_900)).await;
         assert!(slowest < ms(150), "{slowest:?}");
         assert!(!fleet.session_is_up(fleet.web, relay), "the node that has lost a message knows it");
         let is_replaced = |relays: &BTreeSet<usize>| are_few(relays) && !relays.contains(&relay);
         settles(&fleet, "another relay has its channels", seconds(5), is_replaced).await;
-        let state = || fleet.fleet_status().relays.list.into_iter().find(|known| known.id == id).map(|it| it.state);
+        let state =
+            || fleet.fleet_status().relays.list.into_iter().find(|known| known.id == id).map(|known| known.state);
         until_slowly("the fleet knows", seconds(15), || state() == Some(RelayState::Unreachable)).await;
 
         fleet.world.propose(Action::NodeRemove { node: id }).await.unwrap();
@@ -196,7 +199,8 @@ fn channels_prefer_near_relays_leave_draining_ones_and_allow_manual_moves() {
         let near: BTreeSet<usize> = fleet.relays[8..].iter().copied().collect();
         for relay in &fleet.relays[..8] {
             for node in [fleet.web, fleet.db] {
-                let (node, relay) = (fleet.world.hosts[node].host, fleet.world.hosts[*relay].host);
+                let node = fleet.world.hosts[node].host;
+                let relay = fleet.world.hosts[*relay].host;
                 fleet.world.fabric.set(relay, node, PathCondition { delay: ms(30), ..PathCondition::default() });
             }
         }
@@ -227,7 +231,8 @@ fn all_relays_learn_a_new_address_without_waiting_for_their_pings() {
     run(|| async {
         let mut fleet = pool(416, cases(9, 15)).await;
         let mut flow = fleet.open().await;
-        let (web, outside) = (fleet.world.hosts[fleet.web].host.ip(), SocketAddr::from(([10, 0, 250, 1], 4_000)));
+        let web = fleet.world.hosts[fleet.web].host.ip();
+        let outside = SocketAddr::from(([10, 0, 250, 1], 4_000));
         let mut inside = None;
         fleet.world.fabric.tamper(Some(Box::new(move |datagram: Datagram| match inside {
             _ if datagram.from.ip() == web => {
@@ -241,7 +246,12 @@ fn all_relays_learn_a_new_address_without_waiting_for_their_pings() {
         within("the flow goes on from the new address", seconds(3), flow.echo()).await;
         let knows = |relay: &usize| {
             let session = fleet.service(*relay).sessions[&fleet.id(fleet.web)];
-            fleet.node(*relay).context().connections.get(session).is_some_and(|it| it.remote_address() == outside)
+            fleet
+                .node(*relay)
+                .context()
+                .connections
+                .get(session)
+                .is_some_and(|connection| connection.remote_address() == outside)
         };
         until("every relay knows it", seconds(2), || fleet.relays.iter().all(knows)).await;
     });
@@ -252,7 +262,8 @@ fn all_relays_learn_a_new_address_without_waiting_for_their_pings() {
 fn relays_detect_return_to_udp_before_next_ping() {
     run(|| async {
         let fleet = pool(419, cases(9, 15)).await;
-        let (web, relays) = (fleet.web, fleet.relays.len());
+        let web = fleet.web;
+        let relays = fleet.relays.len();
         block_udp(&fleet.world, web, true);
         until_slowly("everything travels over TCP", seconds(40), || over_tcp(&fleet, web) == relays).await;
         sleep(seconds(5)).await;
@@ -262,7 +273,7 @@ fn relays_detect_return_to_udp_before_next_ping() {
         let knows = |relay: &usize| {
             let session = fleet.service(*relay).sessions[&fleet.id(web)];
             let connection = fleet.node(*relay).context().connections.get(session);
-            connection.is_some_and(|it| it.remote_address().ip() == address)
+            connection.is_some_and(|connection| connection.remote_address().ip() == address)
         };
         until("every relay knows it", seconds(2), || fleet.relays.iter().all(knows)).await;
     });
@@ -289,7 +300,7 @@ fn assigned(fleet: &Fleet, nodes: &[usize]) -> BTreeMap<(usize, usize), BTreeSet
     let of_pair = |(one, other): (usize, usize)| {
         let node = fleet.node(one);
         let ratings = node.relays().circuits.pairs.ratings(node.context().now(), fleet.id(other)).into_iter();
-        ((one, other), ratings.filter(|it| it.role <= RelayRole::Backup).map(|it| it.relay).collect())
+        ((one, other), ratings.filter(|rating| rating.role <= RelayRole::Backup).map(|rating| rating.relay).collect())
     };
     pairs.filter(|(one, other)| one < other).map(of_pair).collect()
 }

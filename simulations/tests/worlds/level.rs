@@ -108,7 +108,8 @@ impl Mixed {
     /// Adds a link, and waits until it has reached `web`.
     async fn reaches_web(&self, name: &str, port: u16) {
         let link = self.world.link(name, &[WEB], port, 0, port).await.unwrap();
-        let has_link = || self.node(WEB).context().snapshot().is_some_and(|it| it.content.links.contains_key(&link));
+        let has_link =
+            || self.node(WEB).context().snapshot().is_some_and(|snapshot| snapshot.content.links.contains_key(&link));
         until("web has the link", seconds(10), has_link).await;
     }
 }
@@ -126,7 +127,7 @@ fn level_rises_automatically_after_all_nodes_upgrade_and_delay_passes() {
         for index in 0..WEB {
             let nodes = fleet.status(index).nodes;
             assert!(
-                nodes.iter().all(|it| it.release.as_deref() == Some("0.2.0") && it.level == Some(NEW)),
+                nodes.iter().all(|node| node.release.as_deref() == Some("0.2.0") && node.level == Some(NEW)),
                 "{nodes:?}"
             );
         }
@@ -184,8 +185,9 @@ fn downgrade_is_allowed_only_until_level_rises() {
         until("the level has risen", seconds(2), || fleet.is_at(NEW)).await;
         for index in [1, WEB] {
             fleet.world.kill(index);
-            let files =
-                |world: &World| ["log.redb", "state.redb", "node.redb"].map(|it| world.hosts[index].disk.content(it));
+            let files = |world: &World| {
+                ["log.redb", "state.redb", "node.redb"].map(|file| world.hosts[index].disk.content(file))
+            };
             let before = files(&fleet.world);
             fleet.world.install(index, OLD);
             let error = fleet.world.start(index).await.unwrap_err();
@@ -268,7 +270,8 @@ fn reports_connected_node_that_applies_no_snapshots() {
             secret: [7; 32],
         };
         let endpoint = Endpoint::new(socket, options).unwrap();
-        let (address, expect) = ((host(0).ip(), PORT).into(), ExpectedPeer { node: None, role: Role::Control });
+        let address = (host(0).ip(), PORT).into();
+        let expect = ExpectedPeer { node: None, role: Role::Control };
         let connection = endpoint.connect(address, Protocol::Control, expect, transport::control()).await.unwrap();
         fleet.world.link("missed", &[WEB], 6_000, 0, 6_000).await.unwrap();
         let report = FleetReport { snapshot: web.snapshot().unwrap().header.version, ..FleetReport::default() };
@@ -296,7 +299,8 @@ fn log_entry_with_unknown_level_is_reported_as_unsupported_not_corrupt() {
 
 #[test]
 fn some_seeds_of_the_sweep_have_nodes_of_level_1() {
-    let is_mixed =
-        |seed: &u64| Scenario::draw(*seed, None).faults.iter().any(|it| matches!(it.fault, Fault::Upgrade { .. }));
+    let is_mixed = |seed: &u64| {
+        Scenario::draw(*seed, None).faults.iter().any(|planned| matches!(planned.fault, Fault::Upgrade { .. }))
+    };
     assert!((25..=60).contains(&(0..200).filter(is_mixed).count()));
 }

@@ -37,7 +37,8 @@ async fn add_consumer(fleet: &mut Fleet) -> usize {
 
 /// Connects an application on a host as soon as the link is listening there.
 async fn connect(fleet: &Fleet, index: usize) -> TcpStream {
-    let is_open = || fleet.status(index).links.iter().any(|it| it.id == LINK && it.listener.as_deref() == Some("open"));
+    let is_open =
+        || fleet.status(index).links.iter().any(|link| link.id == LINK && link.listener.as_deref() == Some("open"));
     until("it listens", seconds(10), is_open).await;
     fleet.world.hosts[index].applications.tcp_connect(near(fleet, index)).await.unwrap()
 }
@@ -137,7 +138,9 @@ fn unreachable_target_is_reported_until_failures_are_outdated() {
 fn target_registers_more_links_than_concurrent_request_limit() {
     run(|| async {
         let mut fleet = Fleet::new(314, PathCondition::default(), 0).await;
-        let (web, db, more) = (fleet.web, fleet.db, 4 * CALLS_PER_PEER_MAX as u16);
+        let web = fleet.web;
+        let db = fleet.db;
+        let more = 4 * CALLS_PER_PEER_MAX as u16;
         // Stop the nodes, which would otherwise receive a snapshot with all grants for each new link.
         fleet.world.stop(web).await;
         fleet.world.stop(db).await;

@@ -121,11 +121,12 @@ fn partitioned_balancer_rejects_requests_and_is_reported_as_slowest() {
         assert!(matches!(fleet.place(FIRST), Err(Unplaced::Stale { .. })) && fleet.placing() == 2);
 
         let status = fleet.status(FIRST);
-        let problem = status.problems.iter().find(|it| it.code == "MEDIA_BALANCER_REFUSES").expect("it says so");
+        let problem =
+            status.problems.iter().find(|problem| problem.code == "MEDIA_BALANCER_REFUSES").expect("it says so");
         assert!(problem.message.contains("the limit is 30 s"), "{problem:?}");
-        assert!(status.media.is_some_and(|it| it.version == Some(before) && it.age_ms >= Some(30_000)));
+        assert!(status.media.is_some_and(|media| media.version == Some(before) && media.age_ms >= Some(30_000)));
         let agent = fleet.agent();
-        assert_eq!(agent.balancers.iter().map(|it| it.is_silent).collect::<Vec<_>>(), [true, false, false]);
+        assert_eq!(agent.balancers.iter().map(|balancer| balancer.is_silent).collect::<Vec<_>>(), [true, false, false]);
         assert_eq!((agent.versions[0].used_by.len(), &agent.versions[0].slowest), (2, &None));
         assert!((5_000..20_000).contains(&(agent.versions[0].at.0 - first.at.0)), "{:?}", agent.versions);
 
@@ -174,7 +175,8 @@ fn leader_change_rejects_no_requests_at_lowest_max_age() {
 fn locally_detected_relay_loss_applies_immediately_and_reaches_next_snapshot() {
     run(|| async {
         let mut fleet = MediaFleet::new(6, 3, Table::default()).await;
-        let (relay, other) = (fleet.place(FIRST).unwrap(), FIRST + 2);
+        let relay = fleet.place(FIRST).unwrap();
+        let other = FIRST + 2;
         fleet.lost.insert((FIRST, relay.clone()));
         fleet.pass(ms(50)).await;
         let next = fleet.place(FIRST).unwrap();
@@ -185,7 +187,7 @@ fn locally_detected_relay_loss_applies_immediately_and_reaches_next_snapshot() {
 
         fleet.lost.insert((FIRST + 1, relay));
         fleet.until("the third follows the two", seconds(1), |fleet| fleet.place(other).as_ref() == Ok(&next)).await;
-        assert!(fleet.status(fleet.leader()).problems.iter().any(|it| it.code == "MEDIA_RELAY_DOWN"));
+        assert!(fleet.status(fleet.leader()).problems.iter().any(|problem| problem.code == "MEDIA_RELAY_DOWN"));
         fleet.lost.clear();
         fleet.settle().await;
     });

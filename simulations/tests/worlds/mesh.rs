@@ -8,7 +8,8 @@ use postroad_simulations::mesh::{Plan, Scenario, run, run_all, table};
 const SERVERS: usize = 32;
 
 fn plan(scenario: Scenario, servers: usize, period_s: u64) -> Plan {
-    let (period, lasting) = (Duration::from_secs(period_s), Duration::from_mins(5));
+    let period = Duration::from_secs(period_s);
+    let lasting = Duration::from_mins(5);
     Plan { scenario, servers, period, lasting, seed: 5 }
 }
 
@@ -33,7 +34,8 @@ fn mesh_simulation_is_deterministic() {
 #[test]
 fn three_node_fleet_detects_dead_server_but_ignores_packet_loss_and_overload() {
     let scenarios = [Scenario::Crashes, Scenario::Loss10, Scenario::Loss20, Scenario::Overload, Scenario::OnAndOff];
-    let outcomes = run_all(&scenarios.map(|it| Plan { lasting: Duration::from_hours(6), ..plan(it, 3, 30) }));
+    let outcomes =
+        run_all(&scenarios.map(|scenario| Plan { lasting: Duration::from_hours(6), ..plan(scenario, 3, 30) }));
     assert_eq!(outcomes[0].found.len(), 1);
     assert!(outcomes.iter().all(|outcome| outcome.false_verdicts.is_empty()), "\n{}", table::text(&outcomes));
 }

@@ -25,7 +25,8 @@ fn pair(condition: PathCondition) -> (VirtualNetwork, Arc<dyn UdpSocket>, Arc<dy
     let fabric = VirtualNetwork::new(7, condition);
     tokio::spawn(fabric.clone().run());
     let bind = |host| fabric.boot(host).udp_bind(at(host, 9)).unwrap();
-    let (one, two) = (bind(ONE), bind(TWO));
+    let one = bind(ONE);
+    let two = bind(TWO);
     (fabric, one, two)
 }
 

@@ -156,8 +156,12 @@ fn each_failure_is_explained_and_the_next_order_succeeds() {
             fleet.site.authority.fail(fault, seconds(lasts));
             fleet.renew(SHOP).await;
             fleet.until(words, 100, |fleet| fleet.shop().failures > 0).await;
-            let (shop, failed_at) = (fleet.shop(), fleet.state().certificates.failed_at);
-            assert!(shop.last_error.as_ref().is_some_and(|it| it.0 == cause && it.1.contains(words)), "{shop:?}");
+            let shop = fleet.shop();
+            let failed_at = fleet.state().certificates.failed_at;
+            assert!(
+                shop.last_error.as_ref().is_some_and(|error| error.0 == cause && error.1.contains(words)),
+                "{shop:?}"
+            );
             assert_eq!(shop.retry_at.since(failed_at).as_secs(), pause, "{shop:?}");
             fleet.site.authority.fail(fault, Duration::ZERO);
             fleet.shop_is_renewed().await;

@@ -177,7 +177,8 @@ fn quorum_loss_blocks_changes_but_links_work_until_lease_expires() {
             fleet.crash(control);
         }
         sleep(seconds(10)).await;
-        let (began, link) = (Instant::now(), LinkId(1));
+        let began = Instant::now();
+        let link = LinkId(1);
         let mut refusals = vec![
             fleet.world.link("more", &[fleet.web], NEAR_PORT + 1, fleet.db, FAR_PORT).await.unwrap_err(),
             fleet.world.token(Role::Relay, seconds(600)).await.map(drop).unwrap_err(),
@@ -252,7 +253,8 @@ fn links_fail_when_control_node_with_only_relay_is_lost() {
 fn target_outage_propagates_close_and_reset_and_resets_new_connections() {
     run(|| async {
         let mut fleet = Fleet::new(427, PathCondition::default(), 0).await;
-        let (mut closed, mut reset) = (fleet.open().await, fleet.open().await);
+        let mut closed = fleet.open().await;
+        let mut reset = fleet.open().await;
         fleet.target_stops();
         shut(&mut *closed.far.write).await;
         reset.far.write.reset();
@@ -283,7 +285,8 @@ fn connections_to_a_lost_node_wait_and_are_then_reset() {
 fn a_clean_restart_of_the_target_node_resets_open_connections_and_holds_new_ones() {
     run(|| async {
         let mut fleet = Fleet::new(429, PathCondition::default(), 1).await;
-        let (db, mut flow) = (fleet.db, fleet.open().await);
+        let db = fleet.db;
+        let mut flow = fleet.open().await;
         fleet.world.stop(db).await;
         assert_eq!(reset_after(&mut flow.near).await, 0);
         let mut held = fleet.connect(NEAR_PORT).await;

@@ -80,15 +80,18 @@ struct Aftermath {
 async fn kill_a_relay_of_a_crowded_fleet(after: Duration) -> Aftermath {
     const WINDOW: Duration = seconds(5);
     let size = Size { nodes: 30, relays: 4, links: 53 };
-    let (mut fleet, victim) = (scale::fleet::Fleet::start(size).await.unwrap(), size.relays - 1);
+    let mut fleet = scale::fleet::Fleet::start(size).await.unwrap();
+    let victim = size.relays - 1;
     sleep(seconds(5)).await;
-    let (mut flows, echoes) = (JoinSet::new(), Arc::new(AtomicU64::new(0)));
+    let mut flows = JoinSet::new();
+    let echoes = Arc::new(AtomicU64::new(0));
     for link in 0..size.links - 1 {
         flows.spawn(keep_using(fleet.connect(link).await.unwrap(), Arc::clone(&echoes)));
     }
     sleep(seconds(20)).await;
 
-    let (world, datagrams) = (&mut fleet.world, Arc::new(AtomicU64::new(0)));
+    let world = &mut fleet.world;
+    let datagrams = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&datagrams);
     world.fabric.observe(Box::new(move |_, _, _, _, _| _ = counted.fetch_add(1, Ordering::Relaxed)));
     let count_window = async || {
@@ -109,7 +112,8 @@ async fn kill_a_relay_of_a_crowded_fleet(after: Duration) -> Aftermath {
 
     sleep(after).await;
     world.kill(victim);
-    let (killed, mut at_rest_after) = (Instant::now(), None);
+    let killed = Instant::now();
+    let mut at_rest_after = None;
     while at_rest_after.is_none() && killed.elapsed() < seconds(60) {
         let [echoes, datagrams] = count_window().await;
         let is_as_before = echoes >= usual_echoes * 9 / 10 && datagrams <= usual_datagrams * 5 / 4;
@@ -158,9 +162,11 @@ fn relay_crash_at_other_times_loses_no_flows_and_causes_no_reconnect_storm() {
 #[test]
 fn three_overloaded_hosts_keep_flows_and_strict_replica() {
     run(|| async {
-        let (world, all) = (three_controls(510, ["ams", "fra", "par"]).await, [AMS, FRA, PAR]);
+        let world = three_controls(510, ["ams", "fra", "par"]).await;
+        let all = [AMS, FRA, PAR];
         world.link("sql", &[FRA], NEAR_PORT, PAR, FAR_PORT).await.unwrap();
-        let (spec, target) = (Box::new(spec(&world, &all, "one")), listen(&world, PAR, FAR_PORT));
+        let spec = Box::new(spec(&world, &all, "one"));
+        let target = listen(&world, PAR, FAR_PORT);
         change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
         moved(&world, AMS, seconds(20)).await;
         sleep(seconds(15)).await;
@@ -168,7 +174,8 @@ fn three_overloaded_hosts_keep_flows_and_strict_replica() {
             let near = world.hosts[FRA].applications.tcp_connect((host(FRA).ip(), NEAR_PORT).into()).await.unwrap();
             Flow { near, far: within("a flow opens", seconds(10), target.accept()).await.unwrap(), number: 1 }
         };
-        let (mut flows, sessions) = (vec![open().await], sessions_begun(&world, &all));
+        let mut flows = vec![open().await];
+        let sessions = sessions_begun(&world, &all);
 
         for index in all {
             make_late(&world, index);
@@ -243,7 +250,8 @@ fn slow_relay_does_not_delay_failover_from_dead_relay() {
 #[test]
 fn random_overload_simulations_keep_invariants() {
     let seeds = std::env::var("OVERLOAD_SEEDS").map_or(1, |count| count.parse().unwrap());
-    let has_overload = |it: &Scenario| it.faults.iter().any(|timed| matches!(timed.fault, Fault::Overload { .. }));
+    let has_overload =
+        |scenario: &Scenario| scenario.faults.iter().any(|timed| matches!(timed.fault, Fault::Overload { .. }));
     let scenarios = (1..).map(|seed| Scenario::draw(seed, None)).filter(has_overload).take(seeds);
     let reports = scenarios.map(|scenario| postroad_simulations::run::run(&scenario, false));
     let bad: Vec<String> = reports.filter(|report| !report.is_good()).map(|report| report.to_string()).collect();

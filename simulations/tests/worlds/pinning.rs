@@ -69,9 +69,11 @@ impl Case {
         fleet.world.promote(ber).await.unwrap();
         fleet.node(AMS).control().group().unwrap().demote(fleet.id(ber)).await.unwrap();
         sleep(seconds(3)).await;
-        let (stolen, offers) = (Arc::clone(fleet.node(ber).context()), Offers::default());
+        let stolen = Arc::clone(fleet.node(ber).context());
+        let offers = Offers::default();
         fleet.crash(ber);
-        let (network, shared) = (Arc::new(fleet.world.fabric.boot(host(ber))), Arc::clone(&offers));
+        let network = Arc::new(fleet.world.fabric.boot(host(ber)));
+        let shared = Arc::clone(&offers);
         let handler = move |from, request| answer(Arc::clone(&shared), from, request);
         tokio::spawn(impersonate(Arc::clone(&stolen), network, handler));
         Self { fleet, stolen, offers }
@@ -83,7 +85,8 @@ impl Case {
 
     fn offer(&self, index: usize, ahead: u64, revoked: NodeId) {
         let ActiveSnapshot { header, content, .. } = self.falsified(index, ahead, revoked);
-        let (keys, content) = (self.stolen.stored_identity().issuing().unwrap(), Some(codec::encode(&content)));
+        let keys = self.stolen.stored_identity().issuing().unwrap();
+        let content = Some(codec::encode(&content));
         let signed =
             sign_snapshot(&keys.snapshot, self.stolen.me, keys.snapshot_key_signature.unwrap(), &header, content);
         self.offers.lock().unwrap().insert(self.fleet.id(index), (header.version, signed));
@@ -119,7 +122,8 @@ impl Case {
 fn local_relay_rejects_forged_policy_repins_keys_and_rate_limits_audit() {
     run(|| async {
         let mut case = Case::new(731, 0).await;
-        let (ams, ber) = (case.fleet.id(AMS), case.stolen.me);
+        let ams = case.fleet.id(AMS);
+        let ber = case.stolen.me;
         // Only the leader can disprove the revocation of another control node.
         case.offer(AMS, 1_000, ber);
         until("it is audited", seconds(60), || !case.audited().is_empty()).await;
@@ -157,7 +161,8 @@ fn status_shows_manual_procedure_for_older_local_relay_that_cannot_repin() {
         world.kill(ber);
         world.start(ber).await.unwrap();
 
-        let (leader, seen) = (world.hosts[AMS].node.as_ref().unwrap(), ProblemAges::default());
+        let leader = world.hosts[AMS].node.as_ref().unwrap();
+        let seen = ProblemAges::default();
         let mark = || {
             let problems = status(leader.components(), leader_facts(leader.control(), &seen), &[], &seen).problems;
             problems.into_iter().find(|problem| problem.code == "RELAY_DISTRUSTS_CLUSTER")
@@ -191,7 +196,9 @@ fn updated_local_relay_repins_keys_revoked_by_stored_policy() {
 fn a_remote_relay_that_trusts_no_control_node_is_marked_until_it_is_reenrolled() {
     run(|| async {
         let mut case = Case::new(733, 2).await;
-        let (fra, par, mut flow) = (case.fleet.relays[1], case.fleet.relays[2], case.fleet.open().await);
+        let fra = case.fleet.relays[1];
+        let par = case.fleet.relays[2];
+        let mut flow = case.fleet.open().await;
         for relay in [fra, par] {
             case.offer(relay, 1_000, case.fleet.id(AMS));
         }

@@ -82,7 +82,7 @@ fn av53_replaced_replica_gets_no_connections_and_shows_unfenced_until_node_retur
             let ams = world.hosts[AMS].node.as_ref().unwrap();
             let seen = ProblemAges::default();
             let problems = status(ams.components(), leader_facts(ams.control(), &seen), &[], &seen).problems;
-            problems.into_iter().find(|it| it.code == "WORKLOAD_UNFENCED").map(|it| it.message)
+            problems.into_iter().find(|problem| problem.code == "WORKLOAD_UNFENCED").map(|problem| problem.message)
         };
         cut(&world, WEB, &[AMS], true);
         tokio::time::sleep(seconds(5)).await;
@@ -282,7 +282,11 @@ fn workload_with_failover_disabled_stays_on_its_node() {
             let world = running(seed, &[WEB, DB], policy).await;
             let before = world.replicas.running(&api());
             let survivor = world.hosts[WEB].id.unwrap();
-            set(&world, |spec| (spec.on, spec.policy) = (vec![survivor], Policy::AVAILABLE)).await;
+            set(&world, |spec| {
+                spec.on = vec![survivor];
+                spec.policy = Policy::AVAILABLE;
+            })
+            .await;
             until("it has no lease", seconds(30), || !record(&world).has_lease()).await;
             until("only that one is left", seconds(30), || places(&world) == hosts(&[WEB])).await;
             cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
@@ -349,9 +353,13 @@ fn restart_replaces_replicas_one_at_a_time() {
         assert_eq!(places(&world), []);
         tokio::time::sleep(seconds(60)).await;
         assert_eq!(places(&world), [], "no node starts it by itself");
-        let (ams, seen) = (world.hosts[AMS].node.as_ref().unwrap(), ProblemAges::default());
+        let ams = world.hosts[AMS].node.as_ref().unwrap();
+        let seen = ProblemAges::default();
         let problems = status(ams.components(), leader_facts(ams.control(), &seen), &[], &seen).problems;
-        assert!(!problems.iter().any(|it| it.code.starts_with("WORKLOAD_")), "a stop is no problem: {problems:?}");
+        assert!(
+            !problems.iter().any(|problem| problem.code.starts_with("WORKLOAD_")),
+            "a stop is no problem: {problems:?}"
+        );
         assert_eq!(record(&world).placements.len(), 2, "the placements are kept");
         order(&world, ReplicaOrder::Start).await;
         until("both run", seconds(20), || places(&world) == hosts(&[WEB, DB])).await;

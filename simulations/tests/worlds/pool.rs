@@ -29,7 +29,8 @@ const PAR: usize = 2;
 /// Sets the paths between a relay and both ends of the link.
 fn set_paths(fleet: &Fleet, relay: usize, condition: PathCondition) {
     for node in [fleet.web, fleet.db] {
-        let (node, relay) = (fleet.world.hosts[node].host, fleet.world.hosts[relay].host);
+        let node = fleet.world.hosts[node].host;
+        let relay = fleet.world.hosts[relay].host;
         fleet.world.fabric.set(relay, node, condition);
         fleet.world.fabric.set(node, relay, condition);
     }
@@ -90,7 +91,9 @@ impl Watch {
         let mut fleet = near_and_far(seed, near).await;
         fleet.settled().await;
         let flows = vec![fleet.open().await, fleet.open().await];
-        let (placed, faults, healed) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let placed = BTreeMap::new();
+        let faults = BTreeMap::new();
+        let healed = BTreeMap::new();
         let mut watch = Self { fleet, flows, placed, faults, healed, moves: Vec::new() };
         watch.check_moves();
         watch
@@ -165,7 +168,8 @@ fn flows_do_not_return_to_relay_killed_every_18_s() {
             watch.run(seconds(13)).await;
             assert!(watch.is_on(AMS), "{:?}", watch.moves);
         }
-        let (web, db) = (watch.fleet.node(watch.fleet.web), watch.fleet.id(watch.fleet.db));
+        let web = watch.fleet.node(watch.fleet.web);
+        let db = watch.fleet.id(watch.fleet.db);
         let ratings = web.relays().circuits.pairs.ratings(web.context().now(), db);
         let fra = ratings.iter().find(|rated| rated.relay == watch.fleet.id(FRA)).unwrap();
         let deferred = "deferred by a transient condition, retried by itself";
@@ -258,7 +262,8 @@ fn rebalancing_moves_open_flows_after_30_s_with_two_probes_at_a_time() {
         }
         let mut flow = fleet.open().await;
         sleep(seconds(20)).await;
-        let (fra, pairs) = (fleet.id(FRA), &fleet.node(fleet.web).relays().circuits.pairs);
+        let fra = fleet.id(FRA);
+        let pairs = &fleet.node(fleet.web).relays().circuits.pairs;
         drain(&fleet, FRA, false).await;
         sleep(seconds(29)).await;
         assert!(!carriers(&fleet).contains(&fra));
@@ -354,8 +359,8 @@ fn rebalancing_pauses_during_an_update_while_flows_still_leave_a_drained_relay()
         fleet.world.join(idle).await.unwrap();
         sleep(seconds(6)).await;
         let mut flow = fleet.open().await;
-        let (archives, options) =
-            (vec![fleet.world.upload_release("0.5.1")], Options { batch: 1, observe_seconds: 0, force: false });
+        let archives = vec![fleet.world.upload_release("0.5.1")];
+        let options = Options { batch: 1, observe_seconds: 0, force: false };
         fleet.world.propose(Action::Capability(UpdateAction::Start { archives, options }.into())).await.unwrap();
         for relay in [FRA, PAR] {
             drain(&fleet, relay, true).await;
@@ -399,7 +404,8 @@ fn gracefully_stopped_relay_is_not_treated_as_crashed() {
 fn restarting_dialling_node_does_not_reset_relay_backoff() {
     run(|| async {
         let mut fleet = near_and_far(357, 2).await;
-        let (web, fra) = (fleet.web, fleet.id(FRA));
+        let web = fleet.web;
+        let fra = fleet.id(FRA);
         for _ in 0..2 {
             fleet.crash(FRA);
             sleep(seconds(6)).await;

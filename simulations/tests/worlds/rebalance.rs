@@ -42,7 +42,8 @@ fn flows_on(fleet: &Fleet, relay: NodeId) -> u64 {
 }
 
 fn plan(fleet: &Fleet) -> Vec<CircuitMove> {
-    let (relays, mut topology) = (fleet.fleet_status().relays, RelayTopology::default());
+    let relays = fleet.fleet_status().relays;
+    let mut topology = RelayTopology::default();
     for relay in &relays.list {
         topology.usable.push(relay.id);
         for (node, round_trip_us) in &relay.reachable_from {
@@ -56,7 +57,8 @@ fn plan(fleet: &Fleet) -> Vec<CircuitMove> {
 fn rebalance_spreads_flows_after_drain_and_stays_stable() {
     run(|| async {
         let mut fleet = Fleet::new(371, PathCondition::default(), 1).await;
-        let (ams, fra) = (fleet.id(AMS), fleet.id(1));
+        let ams = fleet.id(AMS);
+        let fra = fleet.id(1);
         let mut flows = Vec::new();
         for _ in 0..12 {
             flows.push(fleet.open().await);

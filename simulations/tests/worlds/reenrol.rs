@@ -34,8 +34,10 @@ fn twice(invitation: &Invitation) -> Invitation {
 fn reinstalled_relay_keeps_its_id_and_address() {
     run(|| async {
         let mut fleet = Fleet::new(711, PathCondition::default(), 1).await;
-        let (fra, mut flow) = (fleet.relays[1], fleet.open().await);
-        let (id, before) = (fleet.id(fra), state(&fleet.world));
+        let fra = fleet.relays[1];
+        let mut flow = fleet.open().await;
+        let id = fleet.id(fra);
+        let before = state(&fleet.world);
         let local = fleet.world.reenrolment(fleet.id(AMS), None).await;
         assert_eq!(local.err().map(|refusal| refusal.code), Some(code::REENROLL_CONTROL));
         fleet.crash(fra);
@@ -53,7 +55,8 @@ fn reinstalled_relay_keeps_its_id_and_address() {
         // Until the other nodes notice that the old relay is gone, their paths through it still look settled.
         sleep(seconds(10)).await;
         fleet.settled().await;
-        let (old, new) = (&before.nodes[&id], &state(&fleet.world).nodes[&id]);
+        let old = &before.nodes[&id];
+        let new = &state(&fleet.world).nodes[&id];
         assert_eq!((fleet.id(fra), &new.advertised, new.ready), (id, &old.advertised, true));
         assert_ne!(new.public, old.public);
         fleet.crash(AMS);
@@ -68,7 +71,9 @@ fn reinstalled_relay_keeps_its_id_and_address() {
 fn a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one() {
     run(|| async {
         let mut fleet = Fleet::new(712, PathCondition::default(), 2).await;
-        let (fra, par, mut flow) = (fleet.relays[1], fleet.relays[2], fleet.open().await);
+        let fra = fleet.relays[1];
+        let par = fleet.relays[2];
+        let mut flow = fleet.open().await;
         let key = |fleet: &Fleet| fleet.node(fra).context().stored_identity().key().public();
         let old = key(&fleet);
         let of_par = fleet.world.reenrolment(fleet.id(par), None).await.unwrap();
@@ -94,12 +99,14 @@ fn a_running_relay_keeps_its_identity_until_the_cluster_accepts_the_new_one() {
 
         let late = fleet.world.reenrolment(fleet.id(fra), Some("fra")).await.unwrap();
         let mut state = (*state(&fleet.world)).clone();
-        let (token, public) = (late.secret.id(), [7; 32]);
+        let token = late.secret.id();
+        let public = [7; 32];
         let domain = state.nodes[&fleet.id(fra)].domain.clone();
         let enrolment = Enrolment { name: late.name, public, advertised: None, domain };
         let mut enrol = |after: Duration| {
             let action = Action::Enrol { token, enrolment: enrolment.clone() };
-            let (at, proposer) = (state.time.after(after), fleet.id(AMS));
+            let at = state.time.after(after);
+            let proposer = fleet.id(AMS);
             let command = Command { at, proposer, expected: None, action };
             state.apply(state.version.0 + 1, command).refusal().map(|refusal| refusal.code)
         };
@@ -127,7 +134,8 @@ async fn offered(fleet: &Fleet, relay: usize) -> (bool, bool) {
 fn reenrolment_is_offered_for_offline_failed_or_expired_relay() {
     run(|| async {
         let mut fleet = Fleet::new(715, PathCondition::default(), 2).await;
-        let (fra, par) = (fleet.relays[1], fleet.relays[2]);
+        let fra = fleet.relays[1];
+        let par = fleet.relays[2];
         fleet.crash(par);
         assert_eq!(offered(&fleet, par).await, (true, false));
         fleet.world.fabric.name("par", fleet.world.hosts[fleet.db].host);
@@ -137,8 +145,10 @@ fn reenrolment_is_offered_for_offline_failed_or_expired_relay() {
         assert_eq!(offered(&fleet, par).await, (true, true), "it runs, and nobody reaches it");
         assert_eq!(offered(&fleet, fra).await, (false, true));
 
-        let (control, relay) = (fleet.node(AMS).context(), fleet.node(fra).context());
-        let (own, issuing) = (relay.stored_identity(), control.stored_identity().issuing().unwrap());
+        let control = fleet.node(AMS).context();
+        let relay = fleet.node(fra).context();
+        let own = relay.stored_identity();
+        let issuing = control.stored_identity().issuing().unwrap();
         let subject = Subject { node: own.node, roles: own.roles.clone(), lifetime: seconds(1) };
         let issuer = issuing.certified_issuer(&own.cluster).unwrap().unwrap();
         let chain = issuer.issue(&subject, own.key().public(), control.wall(), &*control.entropy).unwrap();
@@ -148,7 +158,8 @@ fn reenrolment_is_offered_for_offline_failed_or_expired_relay() {
         sleep(seconds(5)).await;
         fleet.start(fra).await;
         assert_eq!(offered(&fleet, fra).await, (true, false));
-        let is_expired = |fleet: &Fleet| fleet.status(fra).problems.iter().any(|it| it.code == "CERTIFICATE_EXPIRED");
+        let is_expired =
+            |fleet: &Fleet| fleet.status(fra).problems.iter().any(|problem| problem.code == "CERTIFICATE_EXPIRED");
         assert!(is_expired(&fleet));
         fleet.cut_both(fra, AMS, false);
         let invitation = fleet.world.reenrolment(fleet.id(fra), Some("fra")).await.unwrap();
@@ -166,7 +177,8 @@ fn reenrolment_is_offered_for_offline_failed_or_expired_relay() {
 fn wiped_relay_joins_as_new_node_and_open_flow_masks_target_outage() {
     run(|| async {
         let mut fleet = Fleet::new(716, PathCondition::default(), 1).await;
-        let (fra, mut flow) = (fleet.relays[1], fleet.open().await);
+        let fra = fleet.relays[1];
+        let mut flow = fleet.open().await;
         let old = fleet.id(fra);
         fleet.crash(fra);
         fleet.world.hosts[fra].disk.replace();
@@ -189,7 +201,8 @@ fn wiped_relay_joins_as_new_node_and_open_flow_masks_target_outage() {
 fn old_certificate_is_rejected_after_reenrolment() {
     run(|| async {
         let mut fleet = Fleet::new(713, PathCondition::default(), 1).await;
-        let (old, mut flow) = (fleet.db, fleet.open().await);
+        let old = fleet.db;
+        let mut flow = fleet.open().await;
         let invitation = fleet.world.reenrolment(fleet.id(old), None).await.unwrap();
         let new = fleet.world.add(HostPlan { name: "db-again", role: Role::Node });
         fleet.world.reenrol(new, invitation).await.unwrap();

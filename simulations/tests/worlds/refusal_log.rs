@@ -44,7 +44,8 @@ impl ResourceMeter for DescriptorsLeft {
 #[test]
 fn logs_first_relay_rejection_then_a_reminder_each_minute_then_recovery() {
     run(|| async {
-        let (log, left) = (Log::default(), Arc::new(DescriptorsLeft(AtomicU64::new(50))));
+        let log = Log::default();
+        let left = Arc::new(DescriptorsLeft(AtomicU64::new(50)));
         let writer = log.clone();
         let lines = tracing_subscriber::fmt().with_env_filter("postroad_actors::relays::circuits=info");
         let lines = lines.with_ansi(false).without_time().with_target(false).with_writer(move || writer.clone());

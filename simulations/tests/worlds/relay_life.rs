@@ -67,7 +67,7 @@ fn relay_stays_pending_until_nodes_reach_its_advertised_address() {
 fn a_relay_that_most_nodes_cannot_reach_is_unreachable_and_unassigned_until_they_do() {
     run(|| async {
         let fleet = Fleet::new(369, PathCondition::default(), 1).await;
-        let problem = || fleet.fleet_status().problems.into_iter().find(|it| it.code == "RELAY_UNREACHABLE");
+        let problem = || fleet.fleet_status().problems.into_iter().find(|problem| problem.code == "RELAY_UNREACHABLE");
         let is_assigned = || fleet.assigned_relays().contains(&fleet.id(FRA));
         fleet.cut_both(fleet.web, FRA, true);
         sleep(seconds(15)).await;
@@ -88,8 +88,10 @@ fn a_relay_that_most_nodes_cannot_reach_is_unreachable_and_unassigned_until_they
 
 /// The result of the `relay remove` check at a time `later` from now.
 fn removal(fleet: &Fleet, index: usize, later: Duration) -> Result<(), Refusal> {
-    let (ams, id) = (fleet.node(AMS), fleet.id(index));
-    let (facts, now) = (leader_facts(ams.control(), &ProblemAges::default()).unwrap(), ams.context().wall());
+    let ams = fleet.node(AMS);
+    let id = fleet.id(index);
+    let facts = leader_facts(ams.control(), &ProblemAges::default()).unwrap();
+    let now = ams.context().wall();
     let heard = facts.silent_ms.get(&id).map(|silent| now.before(ms(*silent)));
     let reports = facts.reports.clone().into_iter().filter(|(node, _)| facts.hears(*node)).collect();
     ams.control().group().unwrap().state().check_relay_removal(id, &reports, heard, now.after(later))
@@ -108,7 +110,8 @@ fn relay_removal_requires_drain_or_expired_policy_and_another_path() {
         fleet.world.propose(drain(&fleet, PAR, true)).await.unwrap();
         until("the drained relay may go", seconds(8), || removal(&fleet, PAR, Duration::ZERO).is_ok()).await;
 
-        let (died, lease) = (fleet.node(AMS).context().wall(), Duration::from_hours(72));
+        let died = fleet.node(AMS).context().wall();
+        let lease = Duration::from_hours(72);
         let policy_ends = fleet.status(FRA).renewals.lease_ends.unwrap();
         fleet.crash(FRA);
         sleep(seconds(160)).await;
@@ -144,14 +147,18 @@ fn relay_removal_requires_drain_or_expired_policy_and_another_path() {
 fn reconnected_relay_is_audited_and_catches_up_without_breaking_links() {
     run(|| async {
         let mut fleet = Fleet::new(372, PathCondition::default(), 1).await;
-        let (web, db, mut flow) = (fleet.web, fleet.db, fleet.open().await);
+        let web = fleet.web;
+        let db = fleet.db;
+        let mut flow = fleet.open().await;
         let audited = |fleet: &Fleet| -> Vec<String> {
             let audit = fleet.node(AMS).control().group().unwrap().state().audit.clone();
             audit.into_iter().map(|line| line.what).filter(|what| what.contains("policy.stale_period")).collect()
         };
         let moved = fleet.world.link("moved", &[web], NEAR_PORT + 1, db, 7_000).await.unwrap();
         sleep(seconds(1)).await;
-        let registered = |fleet: &Fleet, link| fleet.service(FRA).registrations.get(&link).map(|it| it.generation);
+        let registered = |fleet: &Fleet, link| {
+            fleet.service(FRA).registrations.get(&link).map(|registration| registration.generation)
+        };
         let before = registered(&fleet, LinkId(1));
         for node in [FRA, db] {
             fleet.cut_both(AMS, node, true);
@@ -168,9 +175,9 @@ fn reconnected_relay_is_audited_and_catches_up_without_breaking_links() {
         sleep(seconds(130)).await;
         let lines = audited(&fleet);
         let is_period = |line: &String| {
-            ["4", "5"]
-                .iter()
-                .any(|it| line.starts_with(&format!("relay fra ran on its last policy for {it} min, from 20")))
+            ["4", "5"].iter().any(|seconds| {
+                line.starts_with(&format!("relay fra ran on its last policy for {seconds} min, from 20"))
+            })
         };
         assert!(lines.len() == 1 && is_period(&lines[0]), "{lines:?}");
         // The target node has not learned of any change yet.
@@ -283,7 +290,8 @@ fn protected_relay_forwards_and_votes_but_rejects_access_to_its_host() {
         world.start(FRA).await.unwrap();
         assert!(is_untouched(&world), "what it has stored counts no more");
 
-        let (fra, inside) = (&world.hosts[FRA], listen(&world, FRA, FAR_PORT));
+        let fra = &world.hosts[FRA];
+        let inside = listen(&world, FRA, FAR_PORT);
         serve(&world, Policy::STRICT).await;
         let _near =
             world.hosts[WEB].applications.tcp_connect(SocketAddr::new(host(WEB).ip(), NEAR_PORT)).await.unwrap();
@@ -328,7 +336,7 @@ fn relays_vote_on_a_database_server_unless_they_are_protected() {
             sleep(seconds(80)).await;
             let state = fleet.node(AMS).control().group().unwrap().state();
             let server = state.health.servers.values().next().unwrap();
-            let verdict = server.verdict.as_ref().map(|it| it.verdict);
+            let verdict = server.verdict.as_ref().map(|judged| judged.verdict);
             assert_eq!(verdict, (!is_protected).then_some(Verdict::Unreachable), "{server:#?}");
         });
     }

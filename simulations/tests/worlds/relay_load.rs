@@ -49,7 +49,8 @@ fn descriptors(left: u64) -> Resources {
 
 /// Two relays with a flow on each, and the meter of `fra`.
 async fn metered(seed: u64) -> (Fleet, Arc<Meter>, Vec<Flow>) {
-    let (mut fleet, meter) = (Fleet::new(seed, PathCondition::default(), 1).await, Arc::new(Meter::default()));
+    let mut fleet = Fleet::new(seed, PathCondition::default(), 1).await;
+    let meter = Arc::new(Meter::default());
     fleet.world.meter(FRA, meter.clone());
     fleet.world.stop(FRA).await;
     fleet.start(FRA).await;
@@ -144,7 +145,8 @@ fn reserved_link_is_rejected_last_and_service_resumes_after_overload() {
 #[test]
 fn reserved_workload_is_rejected_last_and_reserving_does_not_restart_it() {
     run(|| async {
-        let (mut world, meter) = (World::new(384, PathCondition::default(), None), Arc::new(Meter::default()));
+        let mut world = World::new(384, PathCondition::default(), None);
+        let meter = Arc::new(Meter::default());
         for (name, role) in [("ams", Role::Control), ("fra", Role::Relay), ("par", Role::Relay)] {
             let index = world.add(HostPlan { name, role });
             world.meter(index, meter.clone());
@@ -195,7 +197,8 @@ fn reserved_workload_is_rejected_last_and_reserving_does_not_restart_it() {
 fn load_test_measures_relay_bandwidth_without_closing_flows() {
     run(|| async {
         let (fleet, meter, mut flows) = metered(382).await;
-        let (web, fra) = (fleet.node(fleet.web).relays(), fleet.id(FRA));
+        let web = fleet.node(fleet.web).relays();
+        let fra = fleet.id(FRA);
         for bytes_per_second in [1_000_000, 4_000_000] {
             let path = PathCondition { bytes_per_second, ..PathCondition::default() };
             fleet.world.fabric.set(fleet.world.hosts[FRA].host, fleet.world.hosts[fleet.web].host, path);

@@ -16,7 +16,9 @@ async fn swallow(fleet: &mut Fleet, to_relay: bool) {
     let web = fleet.id(fleet.web);
     fleet.cut(from, to, true);
     let began = Instant::now();
-    let (mut node_noticed, mut relay_noticed, mut slowest) = (None, None, Duration::ZERO);
+    let mut node_noticed = None;
+    let mut relay_noticed = None;
+    let mut slowest = Duration::ZERO;
     while began.elapsed() < seconds(5) {
         slowest = slowest.max(within("an echo comes back", seconds(5), flow.echo()).await);
         if node_noticed.is_none() && !fleet.session_is_up(fleet.web, relay) {
@@ -122,8 +124,10 @@ async fn rough(seed: u64, duration: Duration) -> Vec<String> {
     let bulk = async {
         let mut sent = 8;
         while Instant::now() < end {
-            let (number, length) = (bulk.number, 200_000);
-            let (write, read) = (&mut *bulk.near.write, &mut *bulk.far.read);
+            let number = bulk.number;
+            let length = 200_000;
+            let write = &mut *bulk.near.write;
+            let read = &mut *bulk.far.read;
             let (out, came) = tokio::join!(send(write, number, sent, length), receive(read, number, sent, length));
             assert_eq!((out.is_ok(), came), (true, Ok(())));
             sent += length;
@@ -193,7 +197,8 @@ fn nodes_reconnect_immediately_to_restarted_relay() {
         fleet.crash(fra);
         tokio::time::sleep(ms(1_000)).await;
         fleet.start(fra).await;
-        let (web, db) = (fleet.id(fleet.web), fleet.id(fleet.db));
+        let web = fleet.id(fleet.web);
+        let db = fleet.id(fleet.db);
         let back = until("both have a session and the endpoint is registered", seconds(3), || {
             let service = fleet.service(fra);
             let sessions = service.sessions.contains_key(&web) && service.sessions.contains_key(&db);
@@ -223,7 +228,8 @@ fn relay_keeps_working_without_control_nodes() {
         let fra = fleet.relays[1];
         // Make the control node's relay distant, so that the other relay carries the flows.
         for index in [fleet.web, fleet.db] {
-            let (ams, host) = (fleet.world.hosts[AMS].host, fleet.world.hosts[index].host);
+            let ams = fleet.world.hosts[AMS].host;
+            let host = fleet.world.hosts[index].host;
             let far = PathCondition { delay: ms(30), ..PathCondition::default() };
             fleet.world.fabric.set(ams, host, far);
             fleet.world.fabric.set(host, ams, far);
@@ -232,7 +238,8 @@ fn relay_keeps_working_without_control_nodes() {
         let mut flows = vec![fleet.open().await];
         // An actor's published state may be up to 100 ms old.
         tokio::time::sleep(ms(200)).await;
-        let (moves, admitted) = (fleet.circuit().map(|circuit| circuit.moves), fleet.service(fra).counters.admitted);
+        let moves = fleet.circuit().map(|circuit| circuit.moves);
+        let admitted = fleet.service(fra).counters.admitted;
         fleet.cut_both(AMS, fra, true);
         for round in 1..=6 {
             for flow in &mut flows {
@@ -256,7 +263,8 @@ fn relay_keeps_working_without_control_nodes() {
 fn link_test_measures_latency_throughput_and_failover_stall() {
     run(|| async {
         let fleet = Fleet::new(71, PathCondition::default(), 2).await;
-        let (web, link) = (fleet.node(fleet.web).relays(), postroad_cluster::id::LinkId(1));
+        let web = fleet.node(fleet.web).relays();
+        let link = postroad_cluster::id::LinkId(1);
         let latency = link_test::latency(web, link, seconds(1)).await.unwrap();
         assert!(latency.exchanges > 50 && latency.p50_us > 1_000 && latency.max_us < 50_000, "{latency:?}");
         let throughput = link_test::throughput(web, link, ms(200)).await.unwrap();

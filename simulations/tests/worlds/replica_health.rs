@@ -114,12 +114,14 @@ fn a_revision_that_turns_unhealthy_after_40_s_is_rolled_back_within_5_s() {
         run(move || async move {
             let world = world(seed, &[WEB, DB], &good("v1"), |spec| {
                 spec.health.take_if(|_| check.is_some());
-                (spec.policy, spec.check) = (policy, check);
+                spec.policy = policy;
+                spec.check = check;
             })
             .await;
             proven(&world).await;
             update(&world, &good("v2").with(defect, seconds(40))).await;
-            until("it turns bad", seconds(60), || world.replicas.all(&api()).iter().any(|it| !it.is_well)).await;
+            until("it turns bad", seconds(60), || world.replicas.all(&api()).iter().any(|replica| !replica.is_well))
+                .await;
             // A hung replica fails its first check only after the timeout.
             let limit = if defect == Defect::Hang { seconds(7) } else { seconds(4) };
             let rollout = || record(&world).history().rollout().unwrap().clone();
@@ -137,11 +139,13 @@ fn unhealthy_replica_gets_no_new_requests() {
     run(|| async {
         let check = CheckSpec { interval_seconds: Some(2), threshold: Some(1), ..CheckSpec::default() };
         let mut world = world(925, &[WEB, DB], &good("v1"), |spec| {
-            (spec.policy, spec.check, spec.prove_after_seconds) = (TWO, Some(check), Some(1));
+            spec.policy = TWO;
+            spec.check = Some(check);
+            spec.prove_after_seconds = Some(1);
         })
         .await;
         proven(&world).await;
-        until("both are healthy", seconds(5), || [WEB, DB].iter().all(|it| heard(&world, *it).is_healthy())).await;
+        until("both are healthy", seconds(5), || [WEB, DB].iter().all(|node| heard(&world, *node).is_healthy())).await;
         world.crash(AMS);
         world.replicas.set_ends_after(seconds(20));
         world.replicas.afflict(&api(), host(WEB), Some(Defect::Unhealthy));
@@ -151,7 +155,7 @@ fn unhealthy_replica_gets_no_new_requests() {
             assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
             sleep(ms(100)).await;
         }
-        assert!(world.replicas.all(&api()).iter().any(|it| !it.is_well), "it was still running");
+        assert!(world.replicas.all(&api()).iter().any(|replica| !replica.is_well), "it was still running");
     });
 }
 
@@ -160,12 +164,16 @@ fn unhealthy_replica_gets_no_new_requests() {
 fn replacing_replica_loses_no_requests() {
     for (seed, policy) in [(926, Policy::STRICT), (927, TWO)] {
         run(move || async move {
-            let edit = |spec: &mut WorkloadSpec| (spec.policy, spec.prove_after_seconds) = (policy, Some(1));
+            let edit = |spec: &mut WorkloadSpec| {
+                spec.policy = policy;
+                spec.prove_after_seconds = Some(1);
+            };
             let world = world(seed, &[WEB, DB], &good("v1"), edit).await;
             proven(&world).await;
             world.replicas.set_ends_after(seconds(3));
             update(&world, &good("v2")).await;
-            let (began, mut last) = (Instant::now(), String::new());
+            let began = Instant::now();
+            let mut last = String::new();
             while began.elapsed() < seconds(30) {
                 for from in [AMS, WEB] {
                     last = request(&world, from).await;
@@ -188,7 +196,8 @@ fn replica_on_trial_gets_requests_soon_after_slow_stop_of_old_replica() {
         proven(&world).await;
         world.replicas.set_ends_after(seconds(28));
         update(&world, &good("v2")).await;
-        let (began, mut started) = (Instant::now(), None);
+        let began = Instant::now();
+        let mut started = None;
         while !request(&world, AMS).await.contains("v2") {
             assert!(began.elapsed() < seconds(60), "the new revision has not started");
             if world.replicas.all(&api()).iter().any(|replica| replica.command[1] == "v2") {
@@ -205,7 +214,11 @@ fn a_crashed_replica_waits_for_its_restart_delay() {
     for (seed, on, policy) in [(928, &[WEB, DB][..], Policy::STRICT), (929, &[WEB], Policy::AVAILABLE)] {
         run(move || async move {
             let restart = RestartBackoff { delay_seconds: Some(3), delay_max_seconds: Some(5) };
-            let world = world(seed, on, &good("v1"), |spec| (spec.policy, spec.restart) = (policy, restart)).await;
+            let world = world(seed, on, &good("v1"), |spec| {
+                spec.policy = policy;
+                spec.restart = restart;
+            })
+            .await;
             moved(&world, WEB, seconds(10)).await;
             for (count, delay) in [(1, 3), (2, 5)] {
                 sleep(seconds(5)).await;
@@ -225,13 +238,16 @@ fn a_reload_reaches_each_replica_once() {
     run(|| async {
         let signal: ProcessSignal = "HUP".parse().unwrap();
         let mut world = world(930, &[WEB, DB], &good("v1"), |spec| {
-            (spec.policy, spec.program.settings.reload_signal, spec.prove_after_seconds) = (TWO, Some(signal), Some(1));
+            spec.policy = TWO;
+            spec.program.settings.reload_signal = Some(signal);
+            spec.prove_after_seconds = Some(1);
         })
         .await;
         proven(&world).await;
         order(&world, ReplicaOrder::Reload).await;
         let entry = record(&world).reloaded;
-        let has_reloaded = |index: &usize| heard(&world, *index).running.is_some_and(|it| it.reloaded == entry);
+        let has_reloaded =
+            |index: &usize| heard(&world, *index).running.is_some_and(|running| running.reloaded == entry);
         until("both report it", seconds(2), || [WEB, DB].iter().all(has_reloaded)).await;
         world.kill(DB);
         world.start(DB).await.unwrap();

@@ -226,13 +226,15 @@ fn idle_circuits_leave_partitioned_relay_within_5_s() {
         run(move || async move {
             let fleet = Fleet::new(404, PathCondition::default(), 2).await;
             sleep(COMES_TO_REST).await;
-            let (node, relay) = (if is_consumer { fleet.web } else { fleet.db }, fleet.current_relay());
+            let node = if is_consumer { fleet.web } else { fleet.db };
+            let relay = fleet.current_relay();
             let (from, to) = if is_outward { (node, relay) } else { (relay, node) };
             fleet.cut(from, to, true);
             let id = fleet.id(relay);
             let has_left = |end: usize| {
                 fleet.circuits(end).iter().all(|circuit| {
-                    circuit.relay != Some(id) && circuit.channels.iter().all(|it| it.relay != id || !it.candidate)
+                    circuit.relay != Some(id)
+                        && circuit.channels.iter().all(|channel| channel.relay != id || !channel.candidate)
                 })
             };
             until("both ends have left it", seconds(5), || has_left(fleet.web) && has_left(fleet.db)).await;
@@ -247,7 +249,8 @@ fn idle_circuits_leave_relay_whose_latency_increases() {
         sleep(COMES_TO_REST).await;
         let relay = fleet.current_relay();
         for node in [fleet.web, fleet.db] {
-            let (node, relay) = (fleet.world.hosts[node].host, fleet.world.hosts[relay].host);
+            let node = fleet.world.hosts[node].host;
+            let relay = fleet.world.hosts[relay].host;
             fleet.world.fabric.set(relay, node, PathCondition { delay: ms(30), ..PathCondition::default() });
         }
         let id = fleet.id(relay);
@@ -291,7 +294,8 @@ fn an_idle_connection_whose_peer_is_gone_waits_and_is_then_reset() {
         let mut flow = fleet.open().await;
         sleep(COMES_TO_REST).await;
         fleet.crash(fleet.db);
-        let (began, wait) = (Instant::now(), seconds(FLOW_WAIT_DEFAULT_SECONDS));
+        let began = Instant::now();
+        let wait = seconds(FLOW_WAIT_DEFAULT_SECONDS);
         assert_eq!(within("it ends", wait + seconds(5), ended(&mut *flow.near.read)).await, End::Reset);
         assert!(began.elapsed() >= wait, "{:?}", began.elapsed());
     });

@@ -59,7 +59,9 @@ pub(crate) async fn all_follow(world: &World, nodes: &[usize], control: usize) {
 fn fleet_finds_restored_control_node_at_new_address_and_reports_lost_changes() {
     run(|| async {
         let mut fleet = Fleet::new(701, PathCondition::default(), 1).await;
-        let (fra, web, db) = (fleet.relays[1], fleet.web, fleet.db);
+        let fra = fleet.relays[1];
+        let web = fleet.web;
+        let db = fleet.db;
         let stolen = fleet.world.add(HostPlan { name: "stolen", role: Role::Node });
         fleet.world.join(stolen).await.unwrap();
         let gone = fleet.world.link("gone", &[web], 5_001, db, FAR_PORT).await.unwrap();
@@ -78,7 +80,8 @@ fn fleet_finds_restored_control_node_at_new_address_and_reports_lost_changes() {
             fleet.world.propose(action).await.unwrap();
         }
         sleep(seconds(2)).await;
-        let (lost, mut flow) = (state(&fleet.world), fleet.open().await);
+        let lost = state(&fleet.world);
+        let mut flow = fleet.open().await;
         let dus = fleet.world.add(HostPlan { name: "dus", role: Role::Control });
         let refused = fleet.world.restore(dus, backup.clone()).await.unwrap_err();
         assert!(refused.contains("ams is not lost: it still responds at"), "{refused}");
@@ -95,7 +98,9 @@ fn fleet_finds_restored_control_node_at_new_address_and_reports_lost_changes() {
         assert!(!follows(&fleet.world, stolen, dus) && !now.links.contains_key(&gone));
         let next: LinkId = fleet.world.link("next", &[late], 5_004, db, FAR_PORT).await.unwrap();
         assert!(next > added, "no number of a link is given twice");
-        let (found, web, db) = (findings(&fleet.world), host(web).ip(), host(db).ip());
+        let found = findings(&fleet.world);
+        let web = host(web).ip();
+        let db = host(db).ip();
         let expected = [
             format!("link added was added: --from web={web}:5003"),
             format!("link added was added: --to db={db}:7001"),
@@ -105,14 +110,16 @@ fn fleet_finds_restored_control_node_at_new_address_and_reports_lost_changes() {
             "node stolen was removed, and stays removed".to_owned(),
         ];
         assert_eq!(found, expected);
-        let is_shown = |fleet: &Fleet| fleet.status(dus).problems.iter().any(|it| it.code == "RESTORE_NOT_ACCEPTED");
+        let is_shown =
+            |fleet: &Fleet| fleet.status(dus).problems.iter().any(|problem| problem.code == "RESTORE_NOT_ACCEPTED");
         fleet.world.propose(Action::RestoreAccept { findings: 5 }).await.unwrap();
         assert!(is_shown(&fleet), "the operator has not seen the last finding");
         fleet.world.propose(Action::RestoreAccept { findings: 6 }).await.unwrap();
         assert!(!is_shown(&fleet));
 
         fleet.start(AMS).await;
-        let is_told = || fleet.status(AMS).problems.iter().any(|it| it.hint.contains("replaced by a restore"));
+        let is_told =
+            || fleet.status(AMS).problems.iter().any(|problem| problem.hint.contains("replaced by a restore"));
         until_slowly("the lost control node knows why it is refused", seconds(30), is_told).await;
     });
 }
@@ -122,7 +129,8 @@ fn fleet_finds_restored_control_node_at_new_address_and_reports_lost_changes() {
 fn without_relay_nodes_find_restored_control_node_at_old_or_given_address() {
     run(|| async {
         let mut fleet = Fleet::new(702, PathCondition::default(), 0).await;
-        let (web, db) = (fleet.web, fleet.db);
+        let web = fleet.web;
+        let db = fleet.db;
         let local = fleet.world.link("local", &[web], 5_001, AMS, 7_000).await.unwrap();
         let backup = fleet.world.backup().await.unwrap();
         fleet.crash(AMS);
@@ -166,7 +174,8 @@ fn replica_survives_restore_and_epochs_keep_increasing() {
         moved(&world, WEB, seconds(20)).await;
         until("any node may take over", seconds(10), || record(&world).lease.wanted == Wanted::Running).await;
         sleep(seconds(2)).await;
-        let (before, lease) = (world.replicas.running(&api()).unwrap(), record(&world).lease);
+        let before = world.replicas.running(&api()).unwrap();
+        let lease = record(&world).lease;
         assert!(lease.voters_version > backup.state.workloads.workloads[&api()].lease.voters_version);
 
         world.crash(AMS);
@@ -187,8 +196,10 @@ fn replica_survives_restore_and_epochs_keep_increasing() {
 fn reenrolling_under_new_authority_keeps_workload_and_never_runs_it_twice() {
     run(|| async {
         let mut world = running(706).await;
-        let (epoch, mut backup) = (world.replicas.running(&api()).unwrap().1, world.backup().await.unwrap());
-        let (entropy, before) = (SimEntropy::new(1), state(&world));
+        let epoch = world.replicas.running(&api()).unwrap().1;
+        let mut backup = world.backup().await.unwrap();
+        let entropy = SimEntropy::new(1);
+        let before = state(&world);
         let authority = Authority::create(before.cluster.as_ref().unwrap(), &entropy, before.time).unwrap();
         backup.replace_authority(&authority, &entropy);
         world.authority = Some(authority);
@@ -252,7 +263,8 @@ fn strict_workload_gets_new_voters_after_losing_voting_control_nodes() {
         let spec = Box::new(spec(&world, &[], "one"));
         change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
         moved(&world, web, seconds(20)).await;
-        let (epoch, backup) = (world.replicas.running(&api()).unwrap().1, world.backup().await.unwrap());
+        let epoch = world.replicas.running(&api()).unwrap().1;
+        let backup = world.backup().await.unwrap();
         for index in controls {
             world.crash(index);
         }

@@ -73,9 +73,11 @@ async fn ask(stream: &mut ReplicaStream) -> Option<usize> {
 impl Site {
     /// `ams` and `web` forward requests, and `web` has a replica.
     async fn new(seed: u64, policy: Policy) -> Self {
-        let (world, seen) = (world_with(seed, &[WEB, DB, PAR]).await, Arc::<Mutex<Seen>>::default());
+        let world = world_with(seed, &[WEB, DB, PAR]).await;
+        let seen = Arc::<Mutex<Seen>>::default();
         for index in [WEB, DB, PAR] {
-            let (listener, seen) = (listen(&world, index, PORT), Arc::clone(&seen));
+            let listener = listen(&world, index, PORT);
+            let seen = Arc::clone(&seen);
             tokio::spawn(async move {
                 while let Ok(tcp) = listener.accept().await {
                     tokio::spawn(serve(tcp, index, Arc::clone(&seen)));
@@ -115,7 +117,8 @@ impl Site {
     /// Uses a connection from another node and a pool on the replica's own node, while the replica is taken out of
     /// service.
     async fn assert_both_end(&self, mut remote: ReplicaStream, local: ReplicaStream) {
-        let (pool, before) = (self.pool(WEB), self.seen().bytes);
+        let pool = self.pool(WEB);
+        let before = self.seen().bytes;
         pool.put(local);
         let mut answered = 0;
         let asking = async {
@@ -155,7 +158,8 @@ fn connection_is_reused_for_requests_and_closed_when_idle() {
             until("it is closed", ms(1_400), || site.seen().open == 0).await;
         }
 
-        let (pool, mut stream) = (site.pool(AMS), site.connect(AMS).await);
+        let pool = site.pool(AMS);
+        let mut stream = site.connect(AMS).await;
         stream.write_all(&[HEAD, b"+"].concat()).await.unwrap();
         // The ingress learns the size from the response headers.
         stream.expect(LARGE as u64);
@@ -180,7 +184,8 @@ fn no_request_on_a_reused_connection_reaches_a_replica_without_its_lease() {
     run(|| async {
         let site = Site::new(3_601, Policy { replicas: 1, ..Policy::default() }).await;
         site.world.replicas.set_ends_after(seconds(20));
-        let (remote, local) = (site.connect(AMS).await, site.connect(WEB).await);
+        let remote = site.connect(AMS).await;
+        let local = site.connect(WEB).await;
         cut(&site.world, WEB, &[FRA, PAR], true);
         site.assert_both_end(remote, local).await;
     });
@@ -190,7 +195,9 @@ fn no_request_on_a_reused_connection_reaches_a_replica_without_its_lease() {
 fn draining_replica_finishes_request_and_gets_no_new_ones() {
     run(|| async {
         let site = Site::new(3_602, Policy { replicas: 2, drain_seconds: 10, ..Policy::STRICT }).await;
-        let (remote, local, mut slow) = (site.connect(AMS).await, site.connect(WEB).await, site.connect(AMS).await);
+        let remote = site.connect(AMS).await;
+        let local = site.connect(WEB).await;
+        let mut slow = site.connect(AMS).await;
         assert_eq!(ask(&mut slow).await, Some(WEB));
         slow.write_all(HEAD).await.unwrap();
         sleep(ms(100)).await;
@@ -219,7 +226,8 @@ impl Site {
 fn link_requests_wait_for_target_and_reuse_only_connections_to_current_target() {
     run(|| async {
         let site = Site::new(3_603, Policy { replicas: 1, ..Policy::default() }).await;
-        let (link, nobody) = (site.link(1).await, BTreeSet::new());
+        let link = site.link(1).await;
+        let nobody = BTreeSet::new();
         let retarget = async |port: u16, after| {
             sleep(after).await;
             let target_address = format!("{}:{port}", host(DB).ip());
@@ -228,8 +236,8 @@ fn link_requests_wait_for_target_and_reuse_only_connections_to_current_target() 
         for index in [AMS, DB] {
             let routing = &site.world.hosts[index].node.as_ref().unwrap().components().workload.routing;
             let connecting = routing.connect_for_requests(link, Tried::Last(&nobody));
-            let (pool, mut stream) =
-                (site.pool(index), tokio::join!(connecting, retarget(PORT, seconds(3))).0.unwrap());
+            let pool = site.pool(index);
+            let mut stream = tokio::join!(connecting, retarget(PORT, seconds(3))).0.unwrap();
             for _ in 0..2 {
                 assert_eq!(ask(&mut stream).await, Some(DB));
                 pool.put(stream);
@@ -253,9 +261,13 @@ fn address_is_checked_on_demand_and_can_fail_despite_running_replica() {
         sleep(seconds(10)).await;
         assert_eq!(site.seen().bytes, 0);
         cut(&site.world, DB, &[AMS, FRA, PAR], true);
-        until("both are checked", seconds(13), || routing.check_addresses().iter().all(|it| it.is_checked)).await;
-        let found: Vec<_> =
-            routing.check_addresses().into_iter().map(|it| (it.failure.unwrap(), it.is_moving)).collect();
+        until("both are checked", seconds(13), || routing.check_addresses().iter().all(|address| address.is_checked))
+            .await;
+        let found: Vec<_> = routing
+            .check_addresses()
+            .into_iter()
+            .map(|address| (address.failure.unwrap(), address.is_moving))
+            .collect();
         assert_eq!(found[0], ("the link's target was not reached within 2 s".to_owned(), false));
         assert_eq!(found[1], ("it did not respond within 10 s".to_owned(), true));
     });

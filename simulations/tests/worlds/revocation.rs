@@ -49,7 +49,8 @@ impl Revoked {
     async fn grant(&mut self) {
         self.made += 1;
         let name = format!("other-{}", self.made);
-        let (web, db) = (self.fleet.web, self.fleet.db);
+        let web = self.fleet.web;
+        let db = self.fleet.db;
         self.link = self.fleet.world.link(&name, &[web], NEAR, db, FAR).await.unwrap();
     }
 
@@ -169,7 +170,8 @@ fn revoking_route_closes_only_its_own_flows() {
 fn revocations_reach_nodes_that_are_cut_off() {
     run(|| async {
         let mut case = Revoked::new(12).await;
-        let (fra, web) = (case.fleet.relays[1], case.fleet.web);
+        let fra = case.fleet.relays[1];
+        let web = case.fleet.web;
         let flow = case.open().await;
         // `web` can only reach the second relay, which cannot reach any control node.
         case.fleet.cut_both(AMS, fra, true);
@@ -205,7 +207,8 @@ fn a_relay_that_restarts_keeps_its_revocations() {
     run(|| async {
         let mut case = Revoked::new(15).await;
         let fra = case.fleet.relays[1];
-        let policy = |fleet: &Fleet| fleet.node(fra).context().snapshot().and_then(|it| it.content.policy.clone());
+        let policy =
+            |fleet: &Fleet| fleet.node(fra).context().snapshot().and_then(|snapshot| snapshot.content.policy.clone());
         let has_link = || policy(&case.fleet).is_some_and(|policy| policy.routes.contains_key(&case.link));
         crate::support::until("the relay has the link", seconds(5), has_link).await;
         tokio::time::sleep(seconds(5)).await;
@@ -237,7 +240,8 @@ fn revocations_by_a_removed_control_node_are_forgotten() {
         fleet.world.promote(thief).await.unwrap();
         let stolen = fleet.node(thief).context().stored_identity();
         let keys = stolen.issuing().unwrap();
-        let (link, at) = (LinkId(1), fleet.node(thief).context().wall());
+        let link = LinkId(1);
+        let at = fleet.node(thief).context().wall();
         let version = Version(u64::MAX);
         let mut revocations = Revocations::default();
         revocations.revoke(link, Revocation { below_generation: Generation(u64::MAX), version, at });
@@ -321,7 +325,8 @@ fn stale_relay_is_not_used_for_revoked_routes() {
             case.fleet.relays.iter().map(owed).sum::<u32>()
         };
         let web = &case.fleet.world.hosts[case.fleet.web];
-        let (applications, address) = (web.applications.clone(), SocketAddr::new(web.host.ip(), NEAR));
+        let applications = web.applications.clone();
+        let address = SocketAddr::new(web.host.ip(), NEAR);
         let early = applications.tcp_connect(address).await.unwrap();
         crate::support::until("relays are asked", seconds(1), || asked(&case) > 0).await;
         tokio::time::sleep(seconds(25)).await;
@@ -350,7 +355,9 @@ async fn admission(case: &Revoked, relay: usize) -> Option<Code> {
     let number = fleet.service(relay).sessions[&fleet.id(fleet.db)];
     let connection = fleet.node(relay).context().connections.get(number).expect("the target's session");
     let generation = fleet.node(fleet.db).relays().link(case.link).expect("the new route").generation;
-    let (tunnel, link, consumer) = (TunnelId(5), case.link, fleet.id(fleet.web));
+    let tunnel = TunnelId(5);
+    let link = case.link;
+    let consumer = fleet.id(fleet.web);
     let request = RelayRequest::Admission { tunnel, link, generation, consumer };
     match connection.call::<RelayRequest, RelayResponse>(&request, CALL_TIMEOUT).await {
         Ok(RelayResponse::Refused(refusal)) => Some(refusal.code),
@@ -363,7 +370,8 @@ async fn admission(case: &Revoked, relay: usize) -> Option<Code> {
 fn a_connection_waits_for_its_new_route() {
     run(|| async {
         let mut case = Revoked::new(33).await;
-        let (web, db) = (case.fleet.web, case.fleet.db);
+        let web = case.fleet.web;
+        let db = case.fleet.db;
         let flow = case.open().await;
         case.fleet.cut_both(AMS, web, true);
         let target_address = SocketAddr::new(case.fleet.world.hosts[db].host.ip(), FAR + 1).to_string();
@@ -386,7 +394,8 @@ fn a_connection_waits_for_its_new_route() {
 fn immediately_reconnecting_client_waits_for_new_route() {
     run(|| async {
         let case = Revoked::new(34).await;
-        let (web, db) = (case.fleet.web, case.fleet.db);
+        let web = case.fleet.web;
+        let db = case.fleet.db;
         let mut flow = case.open().await;
         case.fleet.cut_both(AMS, web, true);
         flow.busy(seconds(2)).await;
@@ -415,7 +424,8 @@ fn immediately_reconnecting_client_waits_for_new_route() {
 fn a_new_route_waits_for_its_target() {
     run(|| async {
         let mut case = Revoked::new(31).await;
-        let (web, db) = (case.fleet.web, case.fleet.db);
+        let web = case.fleet.web;
+        let db = case.fleet.db;
         let flow = case.open().await;
         case.fleet.cut_both(AMS, db, true);
         let target_address = SocketAddr::new(case.fleet.world.hosts[db].host.ip(), FAR + 1).to_string();

@@ -26,7 +26,8 @@ use crate::{
 };
 
 fn new_role(world: &World, index: usize, role: Role) -> Action {
-    let (host, is_plain) = (&world.hosts[index], role == Role::Node);
+    let host = &world.hosts[index];
+    let is_plain = role == Role::Node;
     let advertised = (!is_plain).then(|| format!("{}:9443", host.name));
     Action::NodeRole { node: host.id.unwrap(), role, advertised }
 }
@@ -56,7 +57,8 @@ async fn demote(world: &World, index: usize) {
 
 /// Waits until the node is serving in its role, and the cluster state reflects that.
 async fn settle(world: &World, index: usize, role: Role) {
-    let (node, id) = (world.hosts[index].node.as_ref().unwrap(), world.hosts[index].id.unwrap());
+    let node = world.hosts[index].node.as_ref().unwrap();
+    let id = world.hosts[index].id.unwrap();
     assert_eq!(node.role(), role);
     if role == Role::Control {
         until("it reaches a control node", seconds(20), || !node.control().connections().is_empty()).await;
@@ -65,7 +67,8 @@ async fn settle(world: &World, index: usize, role: Role) {
     until("the leader agrees", seconds(40), || {
         let Some(leader) = world.leader() else { return false };
         let group = world.hosts[leader].node.as_ref().unwrap().control().group().unwrap();
-        let (state, status) = (group.state(), group.status());
+        let state = group.state();
+        let status = group.status();
         invariant::check_state(&state).unwrap();
         state.nodes[&id].ready == (role != Role::Node)
             && status.voters.contains_key(&id) == (role == Role::Control)
@@ -133,7 +136,8 @@ fn new_flows_open_while_grant_signer_is_demoted() {
         change_role(&mut fleet.world, FRA, Role::Control).await;
         let web = &fleet.world.hosts[fleet.web];
         let signer = web.node.as_ref().unwrap().context().snapshot().unwrap().signer.unwrap();
-        let (signer, db) = (fleet.world.index_of(signer).unwrap(), fleet.db);
+        let signer = fleet.world.index_of(signer).unwrap();
+        let db = fleet.db;
         // The consumer learns of the change later than the target.
         fleet.cut(if signer == AMS { FRA } else { AMS }, fleet.web, true);
         demote(&fleet.world, signer).await;

@@ -114,7 +114,8 @@ async fn set(world: &World, next: &SimProgram) {
 pub(crate) async fn ask(network: SimNetwork) -> Option<String> {
     let mut tcp = network.tcp_connect(SocketAddr::new(host(EDGE).ip(), INGRESS)).await.ok()?;
     poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(b"GET / HTTP/1.1\r\n\r\n")])).await.ok()?;
-    let (mut answer, mut bytes) = (String::new(), [0; 256]);
+    let mut answer = String::new();
+    let mut bytes = [0; 256];
     loop {
         poll_fn(|waker| tcp.read.poll_readable(waker)).await.ok()?;
         match tcp.read.try_read(&mut bytes) {
@@ -163,9 +164,13 @@ struct Outcome {
 /// program starts, and the next leader dies when the rollout leaves its first state.
 async fn update(world: &mut World, next: &SimProgram, kills: bool) -> Outcome {
     let network = world.hosts[EDGE].applications.clone();
-    let (mut reached, mut fewest_well, mut proving) = (BTreeSet::new(), usize::MAX, None);
+    let mut reached = BTreeSet::new();
+    let mut fewest_well = usize::MAX;
+    let mut proving = None;
     let watching = async {
-        let (began, started, mut dead) = (Instant::now(), world.replicas.started(), Vec::new());
+        let began = Instant::now();
+        let started = world.replicas.started();
+        let mut dead = Vec::new();
         set(world, next).await;
         until("the update is applied", seconds(5), || rollout(world).revision > 1).await;
         while rollout(world).state.is_under_way() {
@@ -202,7 +207,8 @@ fn is_rolled_back(seed: u64, next: &SimProgram, judge: fn(&Outcome)) {
             let mut world = running(seed, THREE, Level::NEWEST).await;
             let before = replicas(&world);
             let outcome = update(&mut world, &next, kills).await;
-            let (rollout, after) = (&outcome.rollout, replicas(&world));
+            let rollout = &outcome.rollout;
+            let after = replicas(&world);
             assert_eq!((rollout.state, versions(&world)), (RolloutState::RolledBack, vec!["v1".to_owned(); 3]));
             let untouched = before.iter().filter(|replica| after.contains(replica)).count();
             assert_eq!((untouched, outcome.fewest_well), (2, 2), "{outcome:?}");
@@ -291,7 +297,8 @@ fn a_workload_from_level_1_restarts_with_its_first_revision() {
         until("the level has risen", seconds(60), || has_risen(&world)).await;
         set(&world, &second().with(Defect::Unhealthy, seconds(20))).await;
         until("the first replica", seconds(30), || versions(&world).contains(&"v2".to_owned())).await;
-        let (before, started) = (versions(&world), world.replicas.started());
+        let before = versions(&world);
+        let started = world.replicas.started();
         for old in replicas(&world).into_iter().filter(|replica| replica.command[1] == "v1") {
             world.replicas.afflict(&api(), old.host, Some(Defect::Crash));
         }

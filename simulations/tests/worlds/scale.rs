@@ -58,7 +58,8 @@ fn facts(fleet: &Fleet, seen: &ProblemAges) -> LeaderFacts {
 
 /// The requests that a node has sent to control nodes within this time.
 async fn calls(fleet: &Fleet, node: usize, time: Duration) -> u64 {
-    let count = || fleet.node(node).control().connections().values().map(|it| it.counts().calls).sum::<u64>();
+    let count =
+        || fleet.node(node).control().connections().values().map(|connection| connection.counts().calls).sum::<u64>();
     let before = count();
     sleep(time).await;
     count() - before
@@ -67,12 +68,17 @@ async fn calls(fleet: &Fleet, node: usize, time: Duration) -> u64 {
 #[test]
 fn unaffected_node_gets_no_snapshot_and_is_not_reported_behind() {
     run(|| async {
-        let (fleet, seen) = (small_fleet().await, ProblemAges::default());
+        let fleet = small_fleet().await;
+        let seen = ProblemAges::default();
         let before = held(&fleet, 4);
         fleet.world.propose(fleet.link(1).unwrap()).await.unwrap();
         for _ in 0..3 * SNAPSHOT_LAG_MAX.as_secs() {
             let found = status(fleet.node(0).components(), Some(facts(&fleet, &seen)), &[], &seen);
-            assert!(found.problems.iter().all(|it| it.code != "NODE_SNAPSHOT_BEHIND"), "{:#?}", found.problems);
+            assert!(
+                found.problems.iter().all(|problem| problem.code != "NODE_SNAPSHOT_BEHIND"),
+                "{:#?}",
+                found.problems
+            );
             sleep(seconds(1)).await;
         }
         let version = fleet.state().unwrap().version;
@@ -99,7 +105,8 @@ impl SnapshotSigner for Keys {
 fn every_node_snapshot_matches_state_after_each_change() {
     run(|| async {
         let fleet = small_fleet().await;
-        let (link, relay) = (LinkId(1), fleet.id(3).unwrap());
+        let link = LinkId(1);
+        let relay = fleet.id(3).unwrap();
         for action in [
             fleet.link(1).unwrap(),
             Action::LinkSpread { link, spread: 1 },
@@ -130,7 +137,9 @@ fn spare_connection_takes_over_snapshots_and_reports_before_main_one_closes() {
     // Either of its two connections may be the main one.
     for which in 0..2 {
         run(move || async move {
-            let (fleet, seen, node) = (small_fleet().await, ProblemAges::default(), 5);
+            let fleet = small_fleet().await;
+            let seen = ProblemAges::default();
+            let node = 5;
             let control = *fleet.node(node).control().connections().keys().nth(which).unwrap();
             let control = fleet.world.index_of(control).filter(|control| *control < CONTROLS).unwrap();
             let hosts = [node, control].map(|index| fleet.world.hosts[index].host);
@@ -157,7 +166,8 @@ fn node_reports_over_one_connection_even_while_relay_is_drained() {
     run(|| async {
         let fleet = small_fleet().await;
         // Expect eight reports and two polls on each connection. One more of each may fall on the window's boundary.
-        let (time, most) = (seconds(40), 9 + 2 * 3);
+        let time = seconds(40);
+        let most = 9 + 2 * 3;
         assert!((8..=most).contains(&calls(&fleet, 4, time).await));
         fleet.world.propose(Action::RelayDrain { relay: fleet.id(3).unwrap(), draining: true }).await.unwrap();
         sleep(seconds(20)).await;

@@ -61,7 +61,9 @@ fn user(world: &World, on: &[usize]) -> Box<WorkloadSpec> {
 async fn runs_with(world: &World, index: usize, value: &str) {
     let runs = || {
         let all = world.replicas.all(&api());
-        all.iter().any(|it| it.host == host(index) && it.secrets.iter().any(|secret| secret.value == value.as_bytes()))
+        all.iter().any(|replica| {
+            replica.host == host(index) && replica.secrets.iter().any(|secret| secret.value == value.as_bytes())
+        })
     };
     until(&format!("a replica runs on host {index} with {value:?}"), seconds(40), runs).await;
 }
@@ -140,7 +142,7 @@ fn failing_secret_is_rolled_back_and_unchanged_secret_restarts_nothing() {
         world.replicas.afflict(&api(), host(WEB), Some(Defect::Crash));
         rollout_ends(&world, RolloutState::RolledBack).await;
         let running = world.replicas.all(&api());
-        assert_eq!(running.iter().map(|it| it.secrets[0].value.as_slice()).collect::<Vec<_>>(), [b"first"]);
+        assert_eq!(running.iter().map(|replica| replica.secrets[0].value.as_slice()).collect::<Vec<_>>(), [b"first"]);
     });
 }
 
@@ -208,7 +210,8 @@ fn missing_key_is_reported_until_secret_is_set_again() {
         let sealed = Sealed { key: SecretKeyId(1), ciphertext };
         let action = SecretAction::Set { name: password(), sealed, is_text: true };
         change(&world, WorkloadAction::Secret(action)).await;
-        let (node, seen) = (world.hosts[AMS].node.as_ref().unwrap(), ProblemAges::default());
+        let node = world.hosts[AMS].node.as_ref().unwrap();
+        let seen = ProblemAges::default();
         let is_problem = || {
             let status = status(node.components(), None, &node.registry().rows(ROWS_SECONDS), &seen);
             status.problems.iter().any(|problem| problem.code == "SECRET_KEY_MISSING")

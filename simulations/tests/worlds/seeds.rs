@@ -58,7 +58,8 @@ fn random_container_rollouts_keep_invariants() {
 fn run_rollouts(with: Kind) {
     let seeds = std::env::var("ROLLOUT_SEEDS").map_or(1, |count| count.parse().unwrap());
     let drawn = (1..).map(|seed| Scenario { flows: 0, ..Scenario::draw(seed, None) });
-    let reports = drawn.filter(|scenario| scenario.workloads().contains(&with)).take(seeds).map(|it| run(&it, false));
+    let reports =
+        drawn.filter(|scenario| scenario.workloads().contains(&with)).take(seeds).map(|scenario| run(&scenario, false));
     let bad: Vec<String> = reports.filter(|report| !report.is_good()).map(|report| report.to_string()).collect();
     assert!(bad.is_empty(), "{}", bad.join("\n"));
 }

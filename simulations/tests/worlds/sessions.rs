@@ -30,7 +30,8 @@ async fn another(fleet: &Fleet, node: usize, relay: usize) -> Connection {
 fn late_goodbye_from_old_session_does_not_close_new_one() {
     run(|| async {
         let mut fleet = Fleet::new(55, PathCondition::default(), 1).await;
-        let (fra, db) = (fleet.relays[1], fleet.db);
+        let fra = fleet.relays[1];
+        let db = fleet.db;
         let frozen = fleet.session(db, fra).generation;
         fleet.cut_both(db, fra, true);
         until("the session is given up", seconds(6), || !fleet.session_is_up(db, fra)).await;
@@ -66,9 +67,11 @@ fn late_goodbye_from_old_session_does_not_close_new_one() {
 fn a_node_that_dies_100_times_uses_one_slot() {
     run(|| async {
         let mut fleet = Fleet::new(17, PathCondition::default(), 1).await;
-        let (web, fra) = (fleet.web, fleet.relays[1]);
+        let web = fleet.web;
+        let fra = fleet.relays[1];
         let id = fleet.id(web);
-        let (sessions, began) = (fleet.service(fra).sessions.len(), Instant::now());
+        let sessions = fleet.service(fra).sessions.len();
+        let began = Instant::now();
         for round in 1..=100_u32 {
             let boots = u64::from(fleet.node(web).relays().boots);
             fleet.crash(web);
@@ -100,7 +103,8 @@ fn a_node_that_dies_100_times_uses_one_slot() {
 fn relay_drops_dead_host_but_keeps_briefly_frozen_one() {
     run(|| async {
         let mut fleet = Fleet::new(33, PathCondition::default(), 1).await;
-        let (db, fra) = (fleet.db, fleet.relays[1]);
+        let db = fleet.db;
+        let fra = fleet.relays[1];
         let id = fleet.id(db);
         let flow = fleet.open().await;
         let before = fleet.session(db, fra).generation;

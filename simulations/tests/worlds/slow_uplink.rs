@@ -13,7 +13,8 @@ fn saturating_slow_uplink_loses_no_sessions() {
     {
         run(move || async move {
             let mut fleet = Fleet::new(seed, PathCondition::default(), 1).await;
-            let (mut transfer, mut messages) = (fleet.open().await, fleet.open().await);
+            let mut transfer = fleet.open().await;
+            let mut messages = fleet.open().await;
             for relay in &fleet.relays {
                 let slow = PathCondition {
                     bytes_per_second,
@@ -27,7 +28,8 @@ fn saturating_slow_uplink_loses_no_sessions() {
             let generations = || fleet.relays.iter().map(|relay| fleet.session(fleet.web, *relay).generation);
             let before: Vec<_> = generations().collect();
 
-            let (began, bytes) = (Instant::now(), 30 * bytes_per_second as usize);
+            let began = Instant::now();
+            let bytes = 30 * bytes_per_second as usize;
             let sending = send(&mut *transfer.near.write, 9, 0, bytes);
             let receiving = async {
                 assert_eq!(receive(&mut *transfer.far.read, 9, 0, bytes).await, Ok(()));

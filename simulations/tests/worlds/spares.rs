@@ -85,7 +85,8 @@ async fn set(world: &World, edit: impl FnOnce(&mut WorkloadSpec)) {
 }
 
 pub(crate) fn shown(world: &World) -> WorkloadStatus {
-    let (ams, seen) = (world.hosts[AMS].node.as_ref().unwrap(), ProblemAges::default());
+    let ams = world.hosts[AMS].node.as_ref().unwrap();
+    let seen = ProblemAges::default();
     status(ams.components(), leader_facts(ams.control(), &seen), &[], &seen).workloads.remove(0)
 }
 
@@ -102,7 +103,8 @@ async fn runs_on(world: &World, hosts: &[usize], limit: u64) -> u64 {
 
 /// The hosts that respond to the consumer, once it has had time to query the voters.
 async fn answering(world: &World) -> Vec<usize> {
-    let (mut open, mut hosts) = (Vec::new(), BTreeSet::new());
+    let mut open = Vec::new();
+    let mut hosts = BTreeSet::new();
     for _ in 0..6 {
         let (tcp, by) = within("an answer", seconds(4), connect(world, PAR)).await.expect("it is served");
         open.push(tcp);
@@ -251,9 +253,13 @@ fn drained_node_is_not_used_as_spare_and_spare_starts_proven_revision() {
     run(|| async {
         let mut world = running(7, PAIR).await;
         drain(&world, ONE, true).await;
-        set(&world, |spec| (spec.program.command[1], spec.prove_after_seconds) = ("two".to_owned(), Some(600))).await;
+        set(&world, |spec| {
+            spec.program.command[1] = "two".to_owned();
+            spec.prove_after_seconds = Some(600);
+        })
+        .await;
         sleep(seconds(12)).await;
-        let on_trial = world.replicas.all(&api()).into_iter().find(|it| it.command[1] == "two").unwrap().host;
+        let on_trial = world.replicas.all(&api()).into_iter().find(|replica| replica.command[1] == "two").unwrap().host;
         let (lost, left) = if on_trial == world.hosts[WEB].host { (WEB, DB) } else { (DB, WEB) };
         world.crash(AMS);
         world.crash(lost);
@@ -310,7 +316,8 @@ fn idle_spare_sends_no_more_traffic_than_replica_node() {
     run(|| async {
         let world = running(10, PAIR).await;
         sleep(seconds(40)).await;
-        let (addresses, sent) = ([WEB, ONE].map(|index| world.hosts[index].host.ip()), Arc::new(Mutex::new([0; 2])));
+        let addresses = [WEB, ONE].map(|index| world.hosts[index].host.ip());
+        let sent = Arc::new(Mutex::new([0; 2]));
         let counting = Arc::clone(&sent);
         world.fabric.observe(Box::new(move |_, from, _, bytes, _| {
             if let Some(place) = addresses.iter().position(|address| *address == from.ip()) {

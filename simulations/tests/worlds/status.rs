@@ -171,8 +171,10 @@ fn pool_is_at_risk_until_it_has_two_independent_relays_outside_control_nodes() {
 fn relay_reports_failed_renewal_and_renews_automatically_without_closing_flows() {
     run(|| async {
         let mut fleet = Fleet::new(96, PathCondition::default(), 1).await;
-        let (fra, mut flow) = (fleet.relays[1], fleet.open().await);
-        let warning = |fleet: &Fleet| fleet.status(fra).problems.into_iter().find(|it| it.subject == "certificate");
+        let fra = fleet.relays[1];
+        let mut flow = fleet.open().await;
+        let warning =
+            |fleet: &Fleet| fleet.status(fra).problems.into_iter().find(|problem| problem.subject == "certificate");
         let before = fleet.status(fra);
         assert!(before.renewals.certificate_renews < before.renewals.certificate_expires && warning(&fleet).is_none());
         fleet.crash(AMS);
@@ -201,7 +203,7 @@ fn relay_reports_expiring_and_then_expired_certificate() {
             let status = fleet.status(fra);
             pass(&fleet, status.renewals.certificate_expires.before(seconds(hours_left * 3_600)).since(status.now));
             tokio::time::sleep(seconds(1)).await;
-            let has = |code| fleet.status(fra).problems.iter().any(|it| it.code == code);
+            let has = |code| fleet.status(fra).problems.iter().any(|problem| problem.code == code);
             assert_eq!(["CERTIFICATE_ENDING", "CERTIFICATE_EXPIRED"].map(has), expected, "{hours_left} h");
         }
     });

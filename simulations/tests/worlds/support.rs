@@ -174,7 +174,8 @@ impl Fleet {
 
     /// The circuit that carries the newest flow, or else the first circuit, as one of the two nodes sees it.
     pub(crate) fn circuit_at(&self, index: usize) -> Option<Circuit> {
-        let (web, db) = (self.node(self.web).relays(), self.id(self.db));
+        let web = self.node(self.web).relays();
+        let db = self.id(self.db);
         let newest = web.flows.views().into_iter().rev().filter(|flow| flow.peer == db).find_map(|flow| flow.circuit);
         let circuits = self.circuits(index);
         let carries = |circuit: &&Circuit| newest.is_some_and(|newest| newest.circuit.0 == circuit.circuit);
@@ -188,7 +189,8 @@ impl Fleet {
 
     /// The state of the link's node pair at the end that dials.
     pub(crate) fn pair(&self) -> Option<Arc<Peer>> {
-        let (web, db) = (self.id(self.web), self.id(self.db));
+        let web = self.id(self.web);
+        let db = self.id(self.db);
         let dials = if web < db { self.web } else { self.db };
         let path = format!("node/peers/peer-{}", web.max(db).0);
         Some(self.node(dials).registry().find::<Peer, ()>(&path)?.published()?.0)
@@ -271,7 +273,8 @@ impl Fleet {
 
     /// Cuts one direction between two hosts, or restores it.
     pub(crate) fn cut(&self, from: usize, to: usize, cut: bool) {
-        let (from, to) = (self.world.hosts[from].host, self.world.hosts[to].host);
+        let from = self.world.hosts[from].host;
+        let to = self.world.hosts[to].host;
         let condition = self.world.fabric.condition(from, to);
         self.world.fabric.set(from, to, PathCondition { cut, ..condition });
     }

@@ -56,7 +56,8 @@ fn losing_leader_with_replica_does_not_slow_failover() {
         for with_leader in [false, true] {
             let mut world = three_controls(84, ["ams", "fra", "par"]).await;
             let leader = world.leader().unwrap();
-            let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
+            let other = (leader + 1) % 3;
+            let third = (leader + 2) % 3;
             let on = if with_leader { [leader, third] } else { [other, third] };
             let holder = add(&world, spec(&world, &on, "one")).await;
             world.crash(holder);

@@ -60,7 +60,8 @@ fn flows_fall_back_to_tcp_while_udp_is_blocked() {
 fn status_reports_which_side_blocks_udp() {
     run(|| async {
         let fleet = Fleet::new(209, PathCondition::default(), 2).await;
-        let (fra, web) = (fleet.relays[1], fleet.web);
+        let fra = fleet.relays[1];
+        let web = fleet.web;
         let hints = async |index: usize| {
             let look = || if index == AMS { fleet.fleet_status() } else { fleet.status(index) };
             for _ in 0..6 {
@@ -171,7 +172,8 @@ fn a_host_without_udp_joins() {
 fn frozen_relay_is_not_mistaken_for_firewall() {
     run(|| async {
         let mut fleet = Fleet::new(207, PathCondition::default(), 2).await;
-        let (web, relay) = (fleet.web, fleet.relays[1]);
+        let web = fleet.web;
+        let relay = fleet.relays[1];
         for frozen in [2, 5, 8, 3, 6] {
             fleet.world.pause(relay, seconds(frozen));
             for _ in 0..(frozen + 10) * 10 {

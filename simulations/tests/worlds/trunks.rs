@@ -58,7 +58,8 @@ async fn serve(listener: Arc<dyn TcpListener>) {
 
 /// Sends a request on a new connection, verifies the response up to the end of file, and returns the latency.
 async fn fetch(network: &SimNetwork, link: SocketAddr, request: u8) -> Duration {
-    let (began, (offset, bytes)) = (Instant::now(), answer_to(request));
+    let began = Instant::now();
+    let (offset, bytes) = answer_to(request);
     let TcpStream { mut read, mut write, .. } = network.tcp_connect(link).await.unwrap();
     poll_fn(|context| write.poll_write(context, &[IoSlice::new(&[request])])).await.unwrap();
     assert_eq!(within("the answer", seconds(10), receive(&mut *read, 7, offset, bytes)).await, Ok(()));
@@ -83,9 +84,12 @@ impl Clients {
         tokio::spawn(serve(fleet.target()));
         let is_stopping = Arc::new(AtomicBool::new(false));
         let client = |number: u8| {
-            let ((network, link), is_stopping) = (consumer(fleet), Arc::clone(&is_stopping));
+            let (network, link) = consumer(fleet);
+            let is_stopping = Arc::clone(&is_stopping);
             async move {
-                let (mut request, mut slowest, mut bytes) = (number, Duration::ZERO, 0);
+                let mut request = number;
+                let mut slowest = Duration::ZERO;
+                let mut bytes = 0;
                 sleep(ms(3) * number.into()).await;
                 while !is_stopping.load(Ordering::Relaxed) {
                     slowest = slowest.max(fetch(&network, link, request).await);
@@ -126,7 +130,8 @@ async fn busy_trunk(fleet: &Fleet) -> usize {
 async fn cost_at_rest(fleet: &Fleet) -> [u64; 2] {
     sleep(seconds(130)).await;
     let ends = [fleet.web, fleet.db].map(|end| &fleet.world.hosts[end]);
-    let (addresses, datagrams) = (ends.map(|end| end.host.ip()), Arc::new(AtomicU64::new(0)));
+    let addresses = ends.map(|end| end.host.ip());
+    let datagrams = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&datagrams);
     fleet.world.fabric.observe(Box::new(move |_, from, _, _, _| {
         counted.fetch_add(addresses.contains(&from.ip()).into(), Ordering::Relaxed);
@@ -164,9 +169,11 @@ fn multi_window_uploads_do_not_wait_for_ack_timer() {
     const BYTES: usize = 3 * TRUNK_FLOW_WINDOW_BYTES as usize;
     run(|| async {
         let near = PathCondition { delay: ms(1), jitter: ms(0), ..PathCondition::default() };
-        let (mut fleet, mut times) = (Fleet::new(528, near, 0).await, Vec::new());
+        let mut fleet = Fleet::new(528, near, 0).await;
+        let mut times = Vec::new();
         for _ in 0..8 {
-            let (Flow { mut near, mut far, number }, began) = (fleet.open().await, Instant::now());
+            let Flow { mut near, mut far, number } = fleet.open().await;
+            let began = Instant::now();
             let sent = send(&mut *near.write, number, 0, BYTES);
             assert_eq!(tokio::join!(sent, receive(&mut *far.read, number, 0, BYTES)).1, Ok(()));
             times.push(began.elapsed());
@@ -205,7 +212,8 @@ fn trunk_relay_loss_stalls_briefly_and_loses_no_data() {
 #[test]
 fn busy_keepalive_connections_share_replacement_trunk() {
     run(|| async {
-        let (mut fleet, mut flows) = (Fleet::new(527, PathCondition::default(), 2).await, Vec::new());
+        let mut fleet = Fleet::new(527, PathCondition::default(), 2).await;
+        let mut flows = Vec::new();
         for _ in 0..8 {
             flows.push(fleet.open().await);
         }
@@ -240,7 +248,9 @@ fn busy_keepalive_connections_share_replacement_trunk() {
 fn responses_on_trunk_survive_reload_of_either_or_both_ends() {
     run(|| async {
         let mut fleet = Fleet::new(522, PathCondition::default(), 1).await;
-        let (clients, web, db) = (Clients::start(&fleet), fleet.web, fleet.db);
+        let clients = Clients::start(&fleet);
+        let web = fleet.web;
+        let db = fleet.db;
         for hosts in [&[web][..], &[db], &[web, db]] {
             busy_trunk(&fleet).await;
             for detached in fleet.world.hand_over(hosts, Stragglers::Defer).await {
@@ -337,7 +347,8 @@ fn a_megabyte_on_a_lossy_circuit_takes_a_few_round_trips() {
         let far = PathCondition { delay: ROUND_TRIP / 4, jitter: ms(0), loss: 0.0025, ..PathCondition::default() };
         let fleet = Fleet::new(526, far, 0).await;
         tokio::spawn(serve(fleet.target()));
-        let ((network, link), mut times) = (consumer(&fleet), Vec::new());
+        let (network, link) = consumer(&fleet);
+        let mut times = Vec::new();
         for _ in 0..8 {
             sleep(seconds(2)).await;
             times.push(fetch(&network, link, 0).await);

@@ -69,7 +69,8 @@ fn rejects_relay_of_another_cluster() {
     run(|| async {
         let mut fleet = Fleet::new(51, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
-        let (fra, own) = (fleet.relays[1], fleet.world.authority.take());
+        let fra = fleet.relays[1];
+        let own = fleet.world.authority.take();
         let mole = fleet.world.add(HostPlan { name: "mole", role: Role::Control });
         fleet.world.init_cluster(mole).await.unwrap();
         fleet.world.authority = own;
@@ -105,7 +106,8 @@ fn a_control_node_has_no_rights_before_its_promotion() {
         let mole = fleet.world.add(HostPlan { name: "mole", role: Role::Control });
         fleet.world.join(mole).await.unwrap();
         tokio::time::sleep(seconds(20)).await;
-        let (node, me) = (fleet.node(mole), fleet.id(mole));
+        let node = fleet.node(mole);
+        let me = fleet.id(mole);
         assert!(node.control().group().is_none(), "it has received the log");
         let expect = ExpectedPeer { node: Some(fleet.id(AMS)), role: Role::Control };
         let address = (fleet.world.hosts[AMS].host.ip(), PORT).into();
@@ -154,7 +156,8 @@ fn mint(fleet: &Fleet, node: usize, roles: &[Role]) -> Identity {
 fn nodes_reject_relay_whose_key_differs_from_known_key() {
     run(|| async {
         let mut fleet = Fleet::new(55, PathCondition::default(), 2).await;
-        let (fra, par) = (fleet.relays[1], fleet.relays[2]);
+        let fra = fleet.relays[1];
+        let par = fleet.relays[2];
         let minted = mint(&fleet, fra, &[Role::Relay, Role::Node]);
         fleet.node(fra).context().credentials.identity.replace(minted);
         fleet.crash(par);
@@ -249,9 +252,11 @@ fn a_relay_sends_nothing_to_a_node_that_has_not_dialled_it() {
             fleet.crash(index);
         }
         let [relay, web, db] = [fra, fleet.web, fleet.db].map(|index| fleet.world.hosts[index].host.ip());
-        let (mut dialled, (sender, unasked)) = (BTreeSet::new(), std::sync::mpsc::channel());
+        let mut dialled = BTreeSet::new();
+        let (sender, unasked) = std::sync::mpsc::channel();
         fleet.world.fabric.tamper(Some(Box::new(move |datagram: Datagram| {
-            let (from, to) = (datagram.from, datagram.to);
+            let from = datagram.from;
+            let to = datagram.to;
             dialled.insert((from, to));
             if from.ip() == relay && [web, db].contains(&to.ip()) && !dialled.contains(&(to, from)) {
                 let _ = sender.send(to);

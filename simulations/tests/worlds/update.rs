@@ -75,7 +75,8 @@ impl Updated {
     }
 
     async fn open(&self) -> Flow {
-        let (target, web) = (listen(&self.world, self.db, FAR_PORT), &self.world.hosts[self.web]);
+        let target = listen(&self.world, self.db, FAR_PORT);
+        let web = &self.world.hosts[self.web];
         let near = web.applications.tcp_connect((web.host.ip(), NEAR_PORT).into()).await.unwrap();
         let far = within("the flow opens", seconds(2), target.accept()).await.unwrap();
         Flow { near, far, number: 1 }
@@ -104,8 +105,8 @@ impl Updated {
     }
 
     fn problems(&self) -> Vec<String> {
-        let (leader, seen) =
-            (self.world.hosts[self.world.leader().unwrap()].node.as_ref().unwrap(), ProblemAges::default());
+        let leader = self.world.hosts[self.world.leader().unwrap()].node.as_ref().unwrap();
+        let seen = ProblemAges::default();
         let problems = status(leader.components(), leader_facts(leader.control(), &seen), &[], &seen).problems;
         problems.into_iter().map(|problem| problem.code).filter(|code| code.starts_with("UPDATE")).collect()
     }
@@ -151,13 +152,15 @@ fn fleets_of_every_shape_are_updated_in_order_and_keep_their_flows() {
         run(move || async move {
             let shape = format!("{controls} control nodes and {relays} relays");
             let mut fleet = Updated::new(controls as u64, controls, relays).await;
-            let (mut flow, leader) = (fleet.open().await, fleet.world.leader().unwrap());
+            let mut flow = fleet.open().await;
+            let leader = fleet.world.leader().unwrap();
             flow.echo().await;
             fleet.start().await;
             let mut drained = Vec::new();
             while fleet.run().is_active() {
                 assert!(fleet.world.age() < seconds(150), "{shape}: {:#?}", fleet.run());
-                let (state, leads) = (fleet.state(), fleet.world.leader());
+                let state = fleet.state();
+                let leads = fleet.world.leader();
                 for index in fleet.world.supervise().await {
                     assert!(controls == 1 || leads != Some(index), "{shape}: host {index} was replaced while it led");
                     drained.extend(state.nodes[&fleet.world.hosts[index].id.unwrap()].drain.map(|_| index));
@@ -188,7 +191,9 @@ fn fleets_of_every_shape_are_updated_in_order_and_keep_their_flows() {
 #[test]
 fn an_update_waits_for_a_missing_vote_and_restarts_no_replica() {
     run(|| async {
-        let (mut fleet, fra, par) = (Updated::new(7, 1, 2).await, 1, 2);
+        let mut fleet = Updated::new(7, 1, 2).await;
+        let fra = 1;
+        let par = 2;
         let spec = Box::new(spec(&fleet.world, &[fleet.web, fleet.db], "one"));
         change(&fleet.world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
         moved(&fleet.world, fleet.web, seconds(10)).await;
@@ -213,7 +218,8 @@ fn an_update_waits_for_a_missing_vote_and_restarts_no_replica() {
 #[test]
 fn a_release_that_fails_on_the_first_node_touches_no_other() {
     run(|| async {
-        let (mut fleet, fra) = (Updated::new(8, 1, 1).await, 1);
+        let mut fleet = Updated::new(8, 1, 1).await;
+        let fra = 1;
         let mut flow = fleet.open().await;
         let failed = |fleet: &Updated, code: &str| {
             let (phase, note) = fleet.step(fra);
@@ -253,7 +259,8 @@ fn a_release_that_fails_on_the_first_node_touches_no_other() {
 #[test]
 fn restart_during_observation_fails_update_but_reload_does_not() {
     run(|| async {
-        let (mut fleet, fra) = (Updated::new(11, 1, 1).await, 1);
+        let mut fleet = Updated::new(11, 1, 1).await;
+        let fra = 1;
         fleet.start_with(1_000, 30).await;
         // The second attempt replaces nothing, and the worker hangs before it is killed.
         for (lives, hangs) in [(20, 0), (22, 10)] {
@@ -278,7 +285,8 @@ fn restart_during_observation_fails_update_but_reload_does_not() {
 #[test]
 fn crash_after_observation_fails_update_still_in_progress() {
     run(|| async {
-        let (mut fleet, fra) = (Updated::new(12, 1, 1).await, 1);
+        let mut fleet = Updated::new(12, 1, 1).await;
+        let fra = 1;
         fleet.start_with(1_000, 5).await;
         fleet.drive("fra is done", seconds(40), |fleet| fleet.step(fra).0 == Phase::Done).await;
         sleep(seconds(3)).await;
@@ -315,7 +323,8 @@ fn an_absent_node_is_skipped_and_offered_the_update_when_it_is_back() {
             rows.filter(|row| ["node/coordinator", "node/installer"].contains(&&*row.path)).map(|row| row.handled).sum()
         };
         sleep(seconds(2)).await;
-        let (before, version) = (turns(&fleet), fleet.state().version);
+        let before = turns(&fleet);
+        let version = fleet.state().version;
         sleep(seconds(15)).await;
         // The coordinator is notified of each log entry.
         assert!(before > 0 && turns(&fleet) - before <= fleet.state().version.0 - version.0, "something ticks");
@@ -327,7 +336,9 @@ fn an_absent_node_is_skipped_and_offered_the_update_when_it_is_back() {
 #[test]
 fn archive_download_from_draining_control_node_resumes_after_its_restart() {
     run(|| async {
-        let (mut fleet, fra, bytes) = (Updated::new(10, 1, 1).await, 1, 4 * ARCHIVE_PART_BYTES);
+        let mut fleet = Updated::new(10, 1, 1).await;
+        let fra = 1;
+        let bytes = 4 * ARCHIVE_PART_BYTES;
         let ams = fleet.world.hosts[0].id.unwrap();
         fleet.world.propose(Action::RelayDrain { relay: ams, draining: true }).await.unwrap();
         fleet.start_with(bytes, 0).await;
@@ -349,7 +360,8 @@ fn archive_download_from_draining_control_node_resumes_after_its_restart() {
 fn update_survives_leader_crash_in_every_phase() {
     for phase in [Phase::Preparing, Phase::Draining, Phase::Replacing, Phase::Rejoining] {
         run(move || async move {
-            let (mut fleet, fra) = (Updated::new(phase as u64, 3, 1).await, 3);
+            let mut fleet = Updated::new(phase as u64, 3, 1).await;
+            let fra = 3;
             fleet.start().await;
             fleet.drive("fra is in the phase", seconds(20), |fleet| fleet.step(fra).0 == phase).await;
             let leader = fleet.world.leader().unwrap();

@@ -253,7 +253,8 @@ fn a_restarted_node_keeps_its_replica() {
         assert_eq!(world.replicas.started(), 1);
 
         world.kill(WEB);
-        let (changed, spec) = (record(&world).changed, Box::new(spec(&world, &[WEB, DB], "two")));
+        let changed = record(&world).changed;
+        let spec = Box::new(spec(&world, &[WEB, DB], "two"));
         change(&world, WorkloadAction::Put { name: api(), spec, changed: Some(changed) }).await;
         world.start(WEB).await.unwrap();
         let runs_new = || world.replicas.running(&api()).is_some_and(|(_, _, command)| command[1] == "two");
@@ -323,7 +324,8 @@ fn repeatedly_failing_program_moves_to_another_node() {
 fn a_drained_relay_is_replaced_as_a_voter() {
     run(|| async {
         let mut world = running(62).await;
-        let (more, fra) = (world.add(HostPlan { name: "ber", role: Role::Relay }), world.hosts[FRA].id.unwrap());
+        let more = world.add(HostPlan { name: "ber", role: Role::Relay });
+        let fra = world.hosts[FRA].id.unwrap();
         world.join(more).await.unwrap();
         let refusal = world.propose(Action::NodeRemove { node: fra }).await.unwrap_err();
         assert_eq!(refusal.code, code::NODE_VOTES, "{refusal}");
@@ -412,7 +414,8 @@ fn connections_reach_the_replica_wherever_it_runs() {
 
 /// Injects a random fault or operator change.
 async fn trouble(world: &mut World, rng: &mut StdRng) {
-    let (index, relays) = (rng.random_range(0..5), [AMS, FRA, PAR]);
+    let index = rng.random_range(0..5);
+    let relays = [AMS, FRA, PAR];
     let is_up = world.hosts[index].node.is_some();
     match rng.random_range(0..9) {
         0 | 1 if is_up => world.crash(index),
@@ -451,7 +454,8 @@ async fn trouble(world: &mut World, rng: &mut StdRng) {
 fn two_replicas_never_run() {
     for seed in 0..5 {
         run(move || async move {
-            let (mut world, mut rng) = (running(seed).await, StdRng::seed_from_u64(seed));
+            let mut world = running(seed).await;
+            let mut rng = StdRng::seed_from_u64(seed);
             for _ in 0..60 {
                 trouble(&mut world, &mut rng).await;
                 assert_eq!(world.replicas.doubles(), Vec::<String>::new(), "seed {seed}");

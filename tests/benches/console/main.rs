@@ -93,8 +93,10 @@ async fn few(instruments: bool, size: u64) -> (ActorTree, Vec<Handle<Sum>>, Arc<
 
 /// Sends and handles the messages on this thread only, and returns the nanoseconds per message.
 async fn handle(handles: &[Handle<Sum>], handled: &AtomicU64) -> f64 {
-    let (began, done) = (processor_time(), handled.load(Ordering::Relaxed));
-    let (mut sent, each) = (0, FEW as u64 * WAITING);
+    let began = processor_time();
+    let done = handled.load(Ordering::Relaxed);
+    let mut sent = 0;
+    let each = FEW as u64 * WAITING;
     while sent < MESSAGES {
         for number in 0..WAITING {
             for handle in handles {
@@ -113,7 +115,8 @@ async fn handle(handles: &[Handle<Sum>], handled: &AtomicU64) -> f64 {
 async fn a_message(size: u64) -> (f64, f64) {
     let (_dear_root, dear_handles, dear_handled) = few(true, size).await;
     let (_cheap_root, cheap_handles, cheap_handled) = few(false, size).await;
-    let (mut dear, mut cheap) = (Vec::new(), Vec::new());
+    let mut dear = Vec::new();
+    let mut cheap = Vec::new();
     // The first round of each is a warm-up that fills the buffers, and is discarded.
     for _ in 0..=ROUNDS {
         cheap.push(handle(&cheap_handles, &cheap_handled).await);
@@ -125,7 +128,8 @@ async fn a_message(size: u64) -> (f64, f64) {
 /// Sends messages to these actors indefinitely, as fast as they handle them, and keeps a few queued for each. There is
 /// one such sender per node thread.
 async fn load(handles: Vec<Handle<Sum>>, handled: Arc<AtomicU64>) {
-    let (before, mut sent) = (handled.load(Ordering::Relaxed), 0);
+    let before = handled.load(Ordering::Relaxed);
+    let mut sent = 0;
     let waiting = 8 * handles.len() as u64;
     for number in 0.. {
         for part in handles.chunks(64) {
@@ -145,7 +149,8 @@ async fn load(handles: Vec<Handle<Sum>>, handled: Arc<AtomicU64>) {
 
 /// The messages handled per second during one watch period.
 fn throughput(handled: &AtomicU64) -> f64 {
-    let (began, before) = (Instant::now(), handled.load(Ordering::Relaxed));
+    let began = Instant::now();
+    let before = handled.load(Ordering::Relaxed);
     std::thread::sleep(WATCH);
     (handled.load(Ordering::Relaxed) - before) as f64 / began.elapsed().as_secs_f64()
 }
@@ -160,7 +165,8 @@ fn pages(name: &str, addresses: &[&'static str], time: impl Fn(&str) -> Duration
             took.push(time(address));
         }
         took.sort_unstable();
-        let (middle, last) = (took[PAGES / 2], took[PAGES - 1]);
+        let middle = took[PAGES / 2];
+        let last = took[PAGES - 1];
         println!("{name}: {address} in {middle:.1?}, at most {last:.1?}");
         slowest.push((address, last));
     }

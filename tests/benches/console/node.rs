@@ -150,7 +150,8 @@ impl Browsers {
             let mut stream = node.connect(&format!("/live{address}"), "Accept: text/event-stream\r\n");
             let over = Arc::clone(&over);
             std::thread::spawn(move || {
-                let (mut answers, mut buffer) = (0, vec![0; 1 << 16]);
+                let mut answers = 0;
+                let mut buffer = vec![0; 1 << 16];
                 while !over.load(Ordering::Relaxed) {
                     match stream.read(&mut buffer) {
                         Ok(0) | Err(_) => break,

@@ -67,10 +67,17 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
                 Change::Announced => nodes[old].set(|says| says.primary = false),
                 Change::Lost | Change::LostSilently => nodes[old].set(|says| says.silent = true),
             }
-            nodes[new].set(|says| (says.primary, says.epoch) = (true, epoch));
+            nodes[new].set(|says| {
+                says.primary = true;
+                says.epoch = epoch;
+            });
             wait(to, &format!("n{}", new + 1))?;
             took.push(began.elapsed().as_secs_f64() * 1e3);
-            nodes[old].set(|says| (says.primary, says.silent, says.epoch) = (false, false, epoch));
+            nodes[old].set(|says| {
+                says.primary = false;
+                says.silent = false;
+                says.epoch = epoch;
+            });
             old = new;
         }
         let name = change.name();

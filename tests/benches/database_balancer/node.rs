@@ -45,7 +45,8 @@ impl Node {
         let address = listener.local_addr()?;
         let says = Says { id: id.to_owned(), epoch: 1, primary, replicas: String::new(), silent: false };
         let node = Self { address, says: Arc::new(Mutex::new(says)), closed: Arc::default() };
-        let (says, closed) = (Arc::clone(&node.says), Arc::clone(&node.closed));
+        let says = Arc::clone(&node.says);
+        let closed = Arc::clone(&node.closed);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 if closed.load(Ordering::Relaxed) {

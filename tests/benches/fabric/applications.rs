@@ -70,9 +70,11 @@ pub(crate) struct Applications {
 impl Applications {
     /// Opens `count` flows, including the transfer and the paused reader.
     pub(crate) async fn start(to: SocketAddr, count: usize) -> io::Result<Self> {
-        let (shared, mut flows) = (Arc::new(Shared::default()), JoinSet::new());
+        let shared = Arc::new(Shared::default());
+        let mut flows = JoinSet::new();
         let small = load::idle(to, count - 2).await?;
-        let (began, period) = (tokio::time::Instant::now(), MESSAGE_EVERY * small.len() as u32);
+        let began = tokio::time::Instant::now();
+        let period = MESSAGE_EVERY * small.len() as u32;
         for (number, stream) in small.into_iter().enumerate() {
             let turns = tokio::time::interval_at(began + MESSAGE_EVERY * number as u32, period);
             flows.spawn(exchange(stream, turns, Arc::clone(&shared)));
@@ -91,7 +93,8 @@ impl Applications {
     /// Checks once more that every flow is still open, and stops the load.
     pub(crate) async fn end(self) -> io::Result<Noticed> {
         self.shared.is_over.store(true, Relaxed);
-        let (connections, flows) = (self.connections.await?, self.flows.join_all().await);
+        let connections = self.connections.await?;
+        let flows = self.flows.join_all().await;
         let failed = |all: &[io::Result<()>]| all.iter().filter(|ended| ended.is_err()).count();
         Ok(Noticed {
             flows: flows.len(),
@@ -138,7 +141,8 @@ async fn exchange(mut stream: TcpStream, mut turns: tokio::time::Interval, share
 }
 
 async fn transfer(mut stream: TcpStream, shared: Arc<Shared>) -> io::Result<()> {
-    let (mut block, mut number) = (vec![0; BLOCK_BYTES], 0);
+    let mut block = vec![0; BLOCK_BYTES];
+    let mut number = 0;
     while !shared.is_over.load(Relaxed) {
         timed(&shared.pause_us, read_numbered(&mut stream, &mut block, number)).await?;
         number += 1;
@@ -160,7 +164,8 @@ async fn read_late(mut stream: TcpStream, shared: Arc<Shared>) -> io::Result<()>
 
 /// Each connection has its own task, so that a stalled connection does not delay the next.
 async fn connect_often(to: SocketAddr, shared: Arc<Shared>) -> Vec<io::Result<()>> {
-    let (mut all, mut ticks) = (JoinSet::new(), tokio::time::interval(CONNECTION_EVERY));
+    let mut all = JoinSet::new();
+    let mut ticks = tokio::time::interval(CONNECTION_EVERY);
     while !shared.is_over.load(Relaxed) {
         ticks.tick().await;
         let shared = Arc::clone(&shared);

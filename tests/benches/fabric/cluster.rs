@@ -83,7 +83,8 @@ impl GrowingCluster {
     pub(crate) fn link(&self, from: Node, to: Node, target: SocketAddr) -> Result<SocketAddr, String> {
         let number = self.links.fetch_add(1, Ordering::Relaxed) + 1;
         let listen = SocketAddr::from((from.address(), LINK_PORT + number));
-        let (from, to) = (format!("{}={listen}", from.name()), format!("{}={target}", to.name()));
+        let from = format!("{}={listen}", from.name());
+        let to = format!("{}={target}", to.name());
         let name = format!("l{number}");
         answer(self.command(Node::LEADER).args(["link", "add", &name, "--from", &from, "--to", &to]))?;
         Ok(listen)
@@ -144,7 +145,8 @@ impl GrowingCluster {
     }
 
     fn configure(&self, node: Node, is_relay: bool) -> Result<(), String> {
-        let (name, relay) = (node.name(), self.relay_address(node));
+        let name = node.name();
+        let relay = self.relay_address(node);
         let outbound = format!("listen.outbound = \"{}:0\"", self.address(node));
         let mut lines = vec![format!("node.name = \"{name}\""), outbound];
         lines.push(format!("console.listen = \"{}:9440\"", node.address()));

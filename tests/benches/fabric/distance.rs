@@ -56,7 +56,9 @@ pub(crate) fn measure(size: Size, report: &mut Report) -> Result<(), String> {
             return Ok(taken);
         };
         let runtime = crate::runtime()?;
-        until("the link carries connections", || runtime.block_on(load::probe(link)).map_err(|it| it.to_string()))?;
+        until("the link carries connections", || {
+            runtime.block_on(load::probe(link)).map_err(|error| error.to_string())
+        })?;
         let distance = Distance { runtime, tools: [ssh.address, link], size };
         for loss in LOSSES {
             wan.lose(loss / 2.0);

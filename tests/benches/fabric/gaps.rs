@@ -22,7 +22,8 @@ pub(crate) fn tell(report: &mut Report, packets: Packets, step: &str, title: &st
         Packets::OverUdp => (step.to_owned(), ""),
         Packets::OverTcp => (format!("{step}_over_tcp"), ", with UDP blocked"),
     };
-    let (mut table, mut json) = (Table::new(["", "count", "p50 ms", "p99 ms", "max ms"]), Map::new());
+    let mut table = Table::new(["", "count", "p50 ms", "p99 ms", "max ms"]);
+    let mut json = Map::new();
     for Row(name, all, _) in rows.iter().filter(|Row(_, all, _)| !all.is_empty()) {
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|share| quantile(all, share));
         let ms = |value: f64| format!("{value:.1}");

@@ -129,7 +129,8 @@ pub(crate) async fn receive(stream: &mut TcpStream, bytes: u64, buffer: &mut [u8
 
 /// Downloads `bytes` bytes over a new connection, and returns the time until the last byte.
 pub(crate) async fn download(to: SocketAddr, bytes: u64) -> io::Result<Duration> {
-    let (mut buffer, began) = (vec![0; 4 * BLOCK_BYTES], Instant::now());
+    let mut buffer = vec![0; 4 * BLOCK_BYTES];
+    let began = Instant::now();
     receive(&mut connect_with(to, DOWNLOAD, bytes).await?, bytes, &mut buffer).await?;
     Ok(began.elapsed())
 }
@@ -158,7 +159,8 @@ pub(crate) async fn bulk(to: SocketAddr, bytes: u64) -> io::Result<()> {
 
 /// Runs `at_a_time` concurrent transfers of `bytes`, each split into `count` sequential flows. Returns the total time.
 pub(crate) async fn transfers(to: SocketAddr, bytes: u64, (count, at_a_time): (u64, u64)) -> io::Result<Duration> {
-    let (began, mut tasks) = (Instant::now(), JoinSet::new());
+    let began = Instant::now();
+    let mut tasks = JoinSet::new();
     for _ in 0..at_a_time {
         tasks.spawn(async move {
             for _ in 0..count {
@@ -215,10 +217,12 @@ pub(crate) fn restless(to: SocketAddr, flows: usize) -> (JoinSet<io::Result<()>>
 
 /// Downloads until it is dropped, and records the longest wait for a block as [`restless`] does for a message.
 pub(crate) fn endless(to: SocketAddr) -> (JoinSet<io::Result<()>>, Arc<AtomicU64>) {
-    let (mut tasks, longest_us) = (JoinSet::new(), Arc::new(AtomicU64::new(0)));
+    let mut tasks = JoinSet::new();
+    let longest_us = Arc::new(AtomicU64::new(0));
     let longest = Arc::clone(&longest_us);
     tasks.spawn(async move {
-        let (mut stream, mut block) = (connect(to, ENDLESS).await?, vec![0; BLOCK_BYTES]);
+        let mut stream = connect(to, ENDLESS).await?;
+        let mut block = vec![0; BLOCK_BYTES];
         for number in 0..u64::MAX {
             let began = Instant::now();
             stream.read_exact(&mut block).await?;
@@ -244,7 +248,8 @@ pub(crate) async fn connections(to: SocketAddr, at_a_time: usize, duration: Dura
     let mut tasks = JoinSet::new();
     for _ in 0..at_a_time {
         tasks.spawn(async move {
-            let (began, mut count) = (Instant::now(), 0);
+            let began = Instant::now();
+            let mut count = 0;
             while began.elapsed() < duration {
                 probe(to).await?;
                 count += 1;

@@ -53,7 +53,8 @@ pub(crate) fn measure(
 async fn samples(tool: &mut Tool, moves: u32) -> Result<(Gaps, Gaps), String> {
     let (mut flows, longest_us) = load::restless(tool.address, FLOWS);
     let fleet = tool.fleet().ok_or("nothing that could be drained")?;
-    let (mut usual, mut gaps) = (Gaps::default(), Gaps::default());
+    let mut usual = Gaps::default();
+    let mut gaps = Gaps::default();
     let meter = Meter::new(longest_us, moves as usize);
     while gaps.kept.len() < moves as usize {
         let what = "a relay carries the flows, and another one could";

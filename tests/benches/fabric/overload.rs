@@ -47,13 +47,15 @@ pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String
     let relays = (1..relay_count).map(|_| cluster.add_relay()).collect::<Result<Vec<Node>, String>>()?;
     eprintln!("{count} nodes join …");
     let began = Instant::now();
-    let (mut open, mut seconds) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut seconds = Vec::new();
     for (process, flow, took) in join_all(rest, &cluster, count)? {
         cluster.adopt(process);
         open.extend(flow);
         seconds.push(took.as_secs_f64());
     }
-    let (all_joined, slowest) = (began.elapsed().as_secs_f64(), quantile(&seconds, 1.0));
+    let all_joined = began.elapsed().as_secs_f64();
+    let slowest = quantile(&seconds, 1.0);
     eprintln!("all have joined after {all_joined:.0} s, the slowest within {slowest:.1} s");
     let after_joins = until_rest(&cluster, Instant::now())?;
     let closed_by_joins = sessions_closed(&cluster);
@@ -91,10 +93,12 @@ fn join_all(
     cluster: &GrowingCluster,
     count: usize,
 ) -> Result<Vec<(Process, Vec<TcpStream>, Duration)>, String> {
-    let (began, first) = (Instant::now(), cluster.next().0);
+    let began = Instant::now();
+    let first = cluster.next().0;
     let joined: Vec<OnceLock<()>> = (0..count).map(|_| OnceLock::new()).collect();
     let join = |place: usize| {
-        let (node, began) = (Node(first + place), Instant::now());
+        let node = Node(first + place);
+        let began = Instant::now();
         let process = cluster.join(node, "node");
         joined[place].get_or_init(|| ());
         let link = |before: usize| {

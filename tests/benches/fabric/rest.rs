@@ -50,7 +50,10 @@ impl Rest<'_> {
         let mut cluster = GrowingCluster::found(None)?;
         let relays = [cluster.add_relay()?, cluster.add_relay()?];
         let [alone, consumer, target, hub] = [(); 4].map(|()| cluster.add_node());
-        let (alone, consumer, target, hub) = (alone?, consumer?, target?, hub?);
+        let alone = alone?;
+        let consumer = consumer?;
+        let target = target?;
+        let hub = hub?;
         drop(self.connect(cluster.link(consumer, target, self.target)?, 1)?);
         let mut open = Vec::new();
         for _ in 0..PEERS {
@@ -78,7 +81,8 @@ impl Rest<'_> {
             .block_on(load::use_each(&mut open))
             .map_err(|error| format!("an idle connection broke: {error}"))?;
 
-        let (mut table, mut json) = (Table::new(HEADINGS), Vec::new());
+        let mut table = Table::new(HEADINGS);
+        let mut json = Vec::new();
         for ((name, _), usage) in named.iter().zip(&usages) {
             table.row(usage.cells(name.clone()));
             json.push(usage.json(name));
@@ -99,14 +103,17 @@ impl Rest<'_> {
     pub(crate) fn fleets(&self, report: &mut Report) -> Result<(), String> {
         connections_max();
         let mut cluster = GrowingCluster::found(None)?;
-        let (mut relays, mut nodes) = (Vec::<Node>::new(), Vec::<Node>::new());
-        let (mut open, mut json) = (Vec::new(), Vec::new());
+        let mut relays = Vec::<Node>::new();
+        let mut nodes = Vec::<Node>::new();
+        let mut open = Vec::new();
+        let mut json = Vec::new();
         for &(node_count, relay_count) in self.size.fleets {
             eprintln!("{node_count} nodes …");
             while relays.len() + 1 < relay_count {
                 relays.push(cluster.add_relay()?);
             }
-            let (first_new, mut added_ms) = (nodes.len().max(1), Vec::new());
+            let first_new = nodes.len().max(1);
+            let mut added_ms = Vec::new();
             while nodes.len() < node_count {
                 nodes.push(cluster.add_node()?);
             }
@@ -119,7 +126,8 @@ impl Rest<'_> {
             let link_add_ms = median(&added_ms[added_ms.len().saturating_sub(TIMED_LINKS)..]);
 
             let mut names = vec!["a node", "a relay", "the leader, with its relay"];
-            let mut groups = Vec::from([&nodes[..], &relays, &[Node::LEADER]].map(|it| Group::of_nodes(&cluster, it)));
+            let mut groups =
+                Vec::from([&nodes[..], &relays, &[Node::LEADER]].map(|members| Group::of_nodes(&cluster, members)));
             let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
             let tunnels = self.tunnels(directory.path(), if node_count < GOAL_NODES { open.len() } else { 0 })?;
             if !tunnels.is_empty() {

@@ -89,7 +89,8 @@ impl OpenSsh {
 pub(crate) fn forward(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
     let Some(ssh) = OpenSsh::prepare(directory)? else { return Ok(None) };
     let found = ports(2)?;
-    let (door, near) = (loopback(found[0]), loopback(found[1]));
+    let door = loopback(found[0]);
+    let near = loopback(found[1]);
     let far_end = ssh.serve(Command::new(&ssh.server), door)?;
     let mut command = ssh.client(near, target);
     let near_end = ssh.connect(&mut command, door, near)?;
@@ -107,7 +108,9 @@ pub(crate) fn through_jump_host(
     let Some(ssh) = OpenSsh::prepare(directory)? else { return Ok(None) };
     let door = |host| SocketAddr::from((wan::address(host), 22));
     let serve = |host| ssh.serve(networks.command(host, &ssh.server.to_string_lossy()), door(host));
-    let (jump, far_end, near) = (serve(jump_host)?, serve(target_host)?, loopback(ports(1)?[0]));
+    let jump = serve(jump_host)?;
+    let far_end = serve(target_host)?;
+    let near = loopback(ports(1)?[0]);
     let mut command = ssh.client(near, target);
     let near_end = ssh.connect(command.args(["-J", &door(jump_host).to_string()]), door(target_host), near)?;
     Ok(Some(started(SSH, VERIFIES, near, vec![("consumer", near_end), ("relay", jump), ("target", far_end)])))

@@ -27,7 +27,8 @@ pub(crate) fn measure(kills: u32, packets: Packets, report: &mut Report) -> Resu
 fn stalls(kills: u32, round_trip_ms: u32) -> Result<Vec<f64>, String> {
     eprintln!("{kills} kills with {round_trip_ms} ms of round trip …");
     let program = paths::program();
-    let (kills, round_trip_ms) = (kills.to_string(), round_trip_ms.to_string());
+    let kills = kills.to_string();
+    let round_trip_ms = round_trip_ms.to_string();
     let output = Command::new(program)
         .args([
             "demo",

@@ -92,7 +92,7 @@ impl Comparison<'_> {
     /// Measures and reports the chosen steps.
     pub(crate) fn run(&self, chosen: &[&str], report: &mut Report) -> Result<(), String> {
         self.warm_up()?;
-        let checks: Vec<String> = self.tools.iter().map(|it| format!("{}: {}", it.name, it.verifies)).collect();
+        let checks: Vec<String> = self.tools.iter().map(|tool| format!("{}: {}", tool.name, tool.verifies)).collect();
         println!("What the ends verify of each other: {}\n", checks.join("; "));
         // Measure memory first, because the heap retains memory from other steps.
         for step in ["idle", "bulk", "exchange", "connections"].into_iter().filter(|step| chosen.contains(step)) {
@@ -152,7 +152,9 @@ impl Comparison<'_> {
         let mut table = Table::new(["", "MB/s", "CPU s/GB", "of which"]);
         let mut json = Vec::new();
         for series in &all {
-            let (rate, cpu, parts) = (series.figure(0), series.cpu(), series.cpu_by_part());
+            let rate = series.figure(0);
+            let cpu = series.cpu();
+            let parts = series.cpu_by_part();
             table.row([series.name.clone(), format!("{rate:.0}"), format!("{:.2}", median(&cpu)), parts.text(2)]);
             json.push(json!({
                 "tool": series.name,
@@ -195,11 +197,15 @@ impl Comparison<'_> {
                 Ok(Work { units: round_trips.len().max(1) as f64 / 1e6, figures })
             })
         };
-        let (one, many) = (measure(1)?, measure(64)?);
+        let one = measure(1)?;
+        let many = measure(64)?;
         let mut table = Table::new(["100-byte messages", "flows", "p50 µs", "p99 µs", "CPU µs", "of which"]);
         let mut json = Vec::new();
-        for (flows, series) in one.iter().map(|it| (1, it)).chain(many.iter().map(|it| (64, it))) {
-            let (p50, p99, cpu, parts) = (series.figure(0), series.figure(1), series.cpu(), series.cpu_by_part());
+        for (flows, series) in one.iter().map(|series| (1, series)).chain(many.iter().map(|series| (64, series))) {
+            let p50 = series.figure(0);
+            let p99 = series.figure(1);
+            let cpu = series.cpu();
+            let parts = series.cpu_by_part();
             table.row([
                 series.name.clone(),
                 flows.to_string(),
@@ -231,7 +237,9 @@ impl Comparison<'_> {
         let mut table = Table::new(["new connections", "a second", "CPU µs", "of which"]);
         let mut json = Vec::new();
         for series in &all {
-            let (rate, cpu, parts) = (series.figure(0), series.cpu(), series.cpu_by_part());
+            let rate = series.figure(0);
+            let cpu = series.cpu();
+            let parts = series.cpu_by_part();
             table.row([series.name.clone(), format!("{rate:.0}"), format!("{:.0}", median(&cpu)), parts.text(0)]);
             json.push(json!({ "tool": series.name, "per_second": rate, "cpu_us": cpu, "parts": parts.json() }));
         }
@@ -242,7 +250,8 @@ impl Comparison<'_> {
 
     fn idle(&self, report: &mut Report) -> Result<(), String> {
         let mut table = Table::new(["idle connections", "count", "KiB each", "of which"]);
-        let (mut json, mut ours) = (Vec::new(), Vec::new());
+        let mut json = Vec::new();
+        let mut ours = Vec::new();
         for tool in self.tools.iter().filter(|tool| !tool.parts.is_empty() && tool.name != BETWEEN_RELAYS) {
             // Other tools get fewer connections, because they use a thread for each or have their own limit.
             let wanted = if tool.name == POSTROAD { self.size.idle } else { self.size.idle * 2 / 5 };
@@ -265,7 +274,8 @@ impl Comparison<'_> {
     /// The memory that each additional idle connection uses.
     fn idle_kib(&self, tool: &Tool, count: usize) -> std::io::Result<ByPart> {
         let batch = count / IDLE_BATCHES;
-        let (mut open, mut resident) = (Vec::new(), Vec::<Vec<u64>>::new());
+        let mut open = Vec::new();
+        let mut resident = Vec::<Vec<u64>>::new();
         for _ in 0..IDLE_BATCHES {
             open.extend(self.runtime.block_on(load::idle(tool.address, batch))?);
             std::thread::sleep(Duration::from_secs(1));

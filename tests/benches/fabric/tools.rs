@@ -104,7 +104,8 @@ impl Tool {
             }
             Replacement::Reload => {
                 let loaded = |said: &str| said.matches(HAPROXY_LOADED).count();
-                let (before, pid) = (loaded(&process.said()), Pid::from_raw(process.pid().cast_signed()));
+                let before = loaded(&process.said());
+                let pid = Pid::from_raw(process.pid().cast_signed());
                 kill_process(pid.ok_or("a process has no id")?, Signal::USR2).map_err(|error| error.to_string())?;
                 process.says(START_WITHIN, |said| (loaded(said) > before).then_some(()))?;
             }
@@ -143,7 +144,8 @@ pub(crate) fn loopback(port: u16) -> SocketAddr {
 
 /// A direct connection between the applications.
 pub(crate) fn raw(target: SocketAddr) -> Tool {
-    let (name, verifies) = ("raw loopback", "nothing");
+    let name = "raw loopback";
+    let verifies = "nothing";
     Tool { name, verifies, address: target, parts: Vec::new(), processes: Vec::new(), fleet: None, replacement: None }
 }
 
@@ -255,7 +257,8 @@ fn start_haproxy(directory: &Path, target: SocketAddr, flags: &[&str]) -> Result
 pub(crate) fn stunnel(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
     let Some(program) = program("stunnel")? else { return Ok(None) };
     let found = ports(2)?;
-    let (near, far) = (loopback(found[0]), loopback(found[1]));
+    let near = loopback(found[0]);
+    let far = loopback(found[1]);
     let secrets = directory.join("stunnel.psk");
     write(&secrets, "bench:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef\n")?;
     let side = |name: &'static str, client: &str, accept: SocketAddr, connect: SocketAddr| {
@@ -285,7 +288,8 @@ pub(crate) fn stunnel(directory: &Path, target: SocketAddr) -> Result<Option<Too
 pub(crate) fn rathole(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
     let Some(program) = program("rathole")? else { return Ok(None) };
     let found = ports(2)?;
-    let (control, near) = (loopback(found[0]), loopback(found[1]));
+    let control = loopback(found[0]);
+    let near = loopback(found[1]);
     let (name, verifies, server, client) = if let Some((pfx, root)) = identity(directory) {
         (
             RATHOLE,
@@ -316,7 +320,8 @@ pub(crate) fn rathole(directory: &Path, target: SocketAddr) -> Result<Option<Too
         "[client]\nremote_addr = \"{control}\"\ndefault_token = \"bench\"\n[client.transport]\n{client}\
          [client.services.bench]\nlocal_addr = \"{target}\"\nnodelay = true\n"
     );
-    let (near_file, far_file) = (directory.join("rathole-server.toml"), directory.join("rathole-client.toml"));
+    let near_file = directory.join("rathole-server.toml");
+    let far_file = directory.join("rathole-client.toml");
     write(&near_file, &server)?;
     write(&far_file, &client)?;
     let start = |file: &Path, flag: &str, log: &str| {
@@ -351,7 +356,9 @@ pub(crate) fn iroh(directory: &Path, target: SocketAddr) -> Result<Option<Tool>,
 /// Creates a localhost certificate for rathole, or returns `None` without openssl.
 fn identity(directory: &Path) -> Option<(PathBuf, PathBuf)> {
     let file = |name: &str| directory.join(name);
-    let (key, certificate, pfx) = (file("bench.key"), file("bench.crt"), file("bench.pfx"));
+    let key = file("bench.key");
+    let certificate = file("bench.crt");
+    let pfx = file("bench.pfx");
     let openssl = |arguments: &[&str], files: &[(&str, &Path)]| {
         let mut command = Command::new("openssl");
         command.args(arguments);

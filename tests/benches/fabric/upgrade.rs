@@ -82,7 +82,8 @@ pub(crate) fn measure(runtime: &Runtime, size: Size, report: &mut Report) -> Res
         [("ssh -L, restarted", crate::ssh::forward), ("haproxy, reloaded", tools::haproxy_master)];
     for (name, start) in others {
         let Some(mut tool) = start(directory.path(), target)? else { continue };
-        let (address, old) = (tool.address, tool.workers());
+        let address = tool.address;
+        let old = tool.workers();
         rows.push(runtime.block_on(under_load(name, (address, usual), &old, async { tool.replace() }))?);
     }
     tell(&rows, report);
@@ -151,7 +152,8 @@ async fn replace_twice(fleet: &Fleet, archive: &Path, usual: usize, many: usize)
     };
     let address = SocketAddr::from(([127, 0, 0, 1], fleet.link_port));
 
-    let (all, before) = (workers(&NODES.map(|(name, ..)| name)), count_starts());
+    let all = workers(&NODES.map(|(name, ..)| name));
+    let before = count_starts();
     let updated = under_load("postroad, 8 nodes updated", (address, usual), &all, update(fleet, archive)).await?;
     let between = count_starts();
     let reload = async {
@@ -176,7 +178,9 @@ fn next_version() -> Result<String, String> {
 
 /// Runs a strict workload on one of two relays. Returns the file that gets a line at each start of a replica.
 async fn add_workload(fleet: &Fleet) -> Result<PathBuf, String> {
-    let (program, starts, port) = (fleet.directory.join("api"), fleet.directory.join("starts"), ports(1)?[0]);
+    let program = fleet.directory.join("api");
+    let starts = fleet.directory.join("starts");
+    let port = ports(1)?[0];
     let postroad = paths::program();
     let script = format!("#!/bin/sh\necho $$ >>'{}'\nexec '{postroad}' demo --web-server {port}\n", starts.display());
     fs::write(&program, script).map_err(text)?;

@@ -38,12 +38,16 @@ impl Wan {
     /// Connects `hosts` hosts, with a one-way delay of `delay`.
     pub(crate) fn connect(networks: Networks, hosts: usize, delay: Duration) -> Result<Self, String> {
         let devices: Result<Vec<File>, String> = (0..hosts).map(|host| device(networks, host)).collect();
-        let (devices, lost_of_million) = (Arc::new(devices?), Arc::new(AtomicU32::new(0)));
+        let devices = Arc::new(devices?);
+        let lost_of_million = Arc::new(AtomicU32::new(0));
         for host in 0..hosts {
             let (send, under_way) = mpsc::sync_channel::<(Instant, Vec<u8>)>(PACKETS_UNDER_WAY_MAX);
-            let (from, to, lost) = (Arc::clone(&devices), Arc::clone(&devices), Arc::clone(&lost_of_million));
+            let from = Arc::clone(&devices);
+            let to = Arc::clone(&devices);
+            let lost = Arc::clone(&lost_of_million);
             thread::spawn(move || {
-                let (mut buffer, mut random) = ([0; PACKET_BYTES], StdRng::seed_from_u64(host as u64));
+                let mut buffer = [0; PACKET_BYTES];
+                let mut random = StdRng::seed_from_u64(host as u64);
                 while let Ok(length) = (&from[host]).read(&mut buffer) {
                     if random.random_range(0..1_000_000) >= lost.load(Ordering::Relaxed) {
                         let _ = send.send((Instant::now() + delay, buffer[..length].to_vec()));

@@ -54,7 +54,8 @@ pub(crate) fn measure(runtime: &Runtime, echo: SocketAddr, size: Size, report: &
     let Some(ssh) = ssh::forward(directory.path(), target)? else { return Ok(()) };
     let mut cluster = GrowingCluster::found(None)?;
     let relays = [Node::LEADER, cluster.add_relay()?, cluster.add_relay()?].map(|relay| cluster.pid(relay));
-    let (consumer, server) = (cluster.add_node()?, cluster.add_node()?);
+    let consumer = cluster.add_node()?;
+    let server = cluster.add_node()?;
     let parts = vec![
         ("consumer", vec![cluster.pid(consumer)]),
         ("relay", relays.into()),
@@ -71,7 +72,8 @@ pub(crate) fn measure(runtime: &Runtime, echo: SocketAddr, size: Size, report: &
     std::thread::sleep(REST);
 
     let mut table = Table::new(["from nginx, 8 at a time", "", "a second", "CPU µs", "of which"]);
-    let (mut json, mut goals) = (Vec::new(), Vec::new());
+    let mut json = Vec::new();
+    let mut goals = Vec::new();
     for requests in LOADS {
         let cases = compared.map(|tool| {
             let load = move || {
@@ -83,8 +85,11 @@ pub(crate) fn measure(runtime: &Runtime, echo: SocketAddr, size: Size, report: &
         });
         let all = in_turn(&cases, size.rounds.max(3))?;
         for series in &all {
-            let (rate, cpu, parts) = (series.figure(0), series.cpu(), series.cpu_by_part());
-            let (load, tool) = (requests.name.to_owned(), series.name.clone());
+            let rate = series.figure(0);
+            let cpu = series.cpu();
+            let parts = series.cpu_by_part();
+            let load = requests.name.to_owned();
+            let tool = series.name.clone();
             json.push(json!({ "load": load, "tool": tool, "per_second": rate, "cpu_us": cpu, "parts": parts.json() }));
             table.row([load, tool, format!("{rate:.0}"), format!("{:.0}", median(&cpu)), parts.text(0)]);
         }
@@ -109,7 +114,9 @@ fn nginx(directory: &Path) -> Result<Option<(Process, SocketAddr)>, String> {
     for Requests { bytes, .. } in LOADS {
         write(&directory.join(bytes.to_string()), &"x".repeat(bytes))?;
     }
-    let (address, root, config) = (loopback(ports(1)?[0]), directory.display(), directory.join("nginx.conf"));
+    let address = loopback(ports(1)?[0]);
+    let root = directory.display();
+    let config = directory.join("nginx.conf");
     let text = format!(
         "daemon off; pid {root}/nginx.pid; events {{ }}\nhttp {{ access_log off; sendfile on; tcp_nopush on;\n\
          server {{ listen {address}; root {root}; }} }}\n"
@@ -125,7 +132,9 @@ impl Requests {
     /// Sends requests for `duration`, and returns their number.
     async fn send(self, to: SocketAddr, duration: Duration) -> io::Result<u64> {
         let client = || async move {
-            let (began, mut count, mut kept) = (Instant::now(), 0, None);
+            let began = Instant::now();
+            let mut count = 0;
+            let mut kept = None;
             let mut buffer = vec![0; 4 * load::BLOCK_BYTES];
             while began.elapsed() < duration {
                 let mut stream = match kept.take() {

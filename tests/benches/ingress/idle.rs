@@ -59,7 +59,8 @@ fn connect(tool: &Tool, tls: Option<&Arc<ClientConfig>>, request: &[u8]) -> io::
         }
     };
     connection.write_all(request)?;
-    let (mut answer, mut buffer) = (Vec::new(), [0; 1 << 10]);
+    let mut answer = Vec::new();
+    let mut buffer = [0; 1 << 10];
     while !answer.windows(PAGE.len()).any(|part| part == PAGE.as_bytes()) {
         match connection.read(&mut buffer)? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -82,13 +83,16 @@ fn tls_config(site: &ComparedSite, protocol: &str) -> Arc<ClientConfig> {
 pub(crate) fn measure(site: &ComparedSite, report: &mut Report) -> Result<(), String> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(|error| error.to_string())?;
-    let (mut table, mut figures) = (Table::new(["KiB a connection", "HTTP/1.1", "with TLS", "HTTP/2"]), Map::new());
+    let mut table = Table::new(["KiB a connection", "HTTP/1.1", "with TLS", "HTTP/2"]);
+    let mut figures = Map::new();
     let mut own = [0.0; 3];
     for tool in site.tools.iter().filter(|tool| tool.name != FAR) {
         // All connections stay open, so that no kind reuses memory that another has freed.
-        let (mut open, mut kib) = (Vec::new(), [0.0; 3]);
+        let mut open = Vec::new();
+        let mut kib = [0.0; 3];
         for ((kind, protocol), kib) in KINDS.into_iter().zip(&mut kib) {
-            let (tls, before) = (protocol.map(|protocol| tls_config(site, protocol)), own_bytes(&tool.pids));
+            let tls = protocol.map(|protocol| tls_config(site, protocol));
+            let before = own_bytes(&tool.pids);
             for number in 1..=CONNECTIONS {
                 let made = connect(tool, tls.as_ref(), if kind == "h2" { HTTP2_REQUEST } else { HTTP1_REQUEST });
                 open.push(made.map_err(|error| format!("{kind} through {}: {error}", tool.name))?);

@@ -34,7 +34,8 @@ fn plan(step: &str, Tool { path, ports, .. }: &Tool) -> (&'static str, String, &
 }
 
 fn round(site: &ComparedSite, tool: &Tool, step: &str, seconds: u32) -> Result<Round, String> {
-    let ((_, url, flags), log) = (plan(step, tool), site.hosts.path("h2load.log"));
+    let (_, url, flags) = plan(step, tool);
+    let log = site.hosts.path("h2load.log");
     // Truncate the log, because `h2load` appends to it.
     fs::write(&log, "").map_err(|error| error.to_string())?;
     let mut command = Command::new(&site.h2load);
@@ -72,7 +73,9 @@ pub(crate) fn measure(site: &ComparedSite, step: &str, is_quick: bool, report: &
     let mut table = Table::new(["", "CPU µs a request", "× nginx", "requests a second", "p99 ms"]);
     let mut figures = Map::new();
     for Tool { name, .. } in &site.tools {
-        let (cpu, rate, p99) = (of(name, |it| it.cpu_us), of(name, |it| it.per_second), of(name, |it| it.p99_ms));
+        let cpu = of(name, |sample| sample.cpu_us);
+        let rate = of(name, |sample| sample.per_second);
+        let p99 = of(name, |sample| sample.p99_ms);
         let times = format!("{:.2}", ratio(name));
         table.row([(*name).to_owned(), format!("{cpu:.1}"), times, format!("{rate:.0}"), format!("{p99:.2}")]);
         figures.insert((*name).to_owned(), json!({ "cpu_us": cpu, "per_second": rate, "p99_ms": p99 }));

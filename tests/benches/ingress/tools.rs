@@ -116,7 +116,8 @@ impl ComparedSite {
     /// `options` are the `listen` options for both the web server and the nginx proxy.
     pub(crate) fn listening_with(options: &str) -> Result<Self, String> {
         let h2load = program("h2load")?.ok_or("this bench needs h2load, of nghttp2-client")?;
-        let (mut hosts, [near, far]) = (Hosts::new(3), [free_port(), free_port()]);
+        let mut hosts = Hosts::new(3);
+        let [near, far] = [free_port(), free_port()];
         let directory = hosts.path("").display().to_string();
         // The nginx workers run as another user.
         fs::set_permissions(&directory, fs::Permissions::from_mode(0o755)).map_err(|error| error.to_string())?;
@@ -139,7 +140,8 @@ impl ComparedSite {
             processes.push(process);
         }
 
-        let (plain, tls) = (free_port(), free_port());
+        let plain = free_port();
+        let tls = free_port();
         let edge = format!(
             "[workload]\nrun = 'on'\n[http]\nlisten = '127.0.0.1:{plain}'\nlisten_tls = '127.0.0.1:{tls}'\n\
              certificate = '{directory}site.pem'\nkey = '{directory}site.pem.key'\nclient_requests_max = 10000\naccess_log = "
@@ -197,7 +199,8 @@ impl Drop for ComparedSite {
 
 /// Starts nginx with the headers that most configurations add. The ingress adds four more.
 fn nginx(hosts: &Hosts, server: u16, options: &str) -> Result<(&'static str, Ports, Process), String> {
-    let (ports @ Ports { plain, tls, logged }, directory) = (Ports::free(), hosts.path("").display().to_string());
+    let ports @ Ports { plain, tls, logged } = Ports::free();
+    let directory = hosts.path("").display().to_string();
     let http = format!(
         "upstream replica {{ server 127.0.0.1:{server}; keepalive 1024; keepalive_requests 1000000000; }}
          proxy_http_version 1.1; proxy_set_header Connection ''; proxy_set_header Host $host;

@@ -58,17 +58,20 @@ impl Audience {
     /// Returns when every viewer has the first object.
     pub(crate) fn join(server: &RelaySpec, load: Load) -> Result<Self, String> {
         let runtime =
-            Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(|it| it.to_string())?;
+            Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(|error| error.to_string())?;
         let mut all =
             Self { load, track: Arc::default(), published: 0, viewers: Vec::new(), clients: JoinSet::new(), runtime };
         all.publish(1);
-        let (track, to) = (Arc::clone(&all.track), server.clone());
+        let track = Arc::clone(&all.track);
+        let to = server.clone();
         all.spawn("the publisher", async move { client::publish(&Dialer::default(), &to, &track).await });
         while all.viewers.len() < load.viewers {
             let dialer = Arc::new(Dialer::default());
             // The first viewer joins alone, because it may have to wait for the publisher.
             for _ in 0..all.viewers.len().clamp(1, BATCH).min(load.viewers - all.viewers.len()) {
-                let (viewer, dialer, server) = (Arc::new(Viewer::default()), Arc::clone(&dialer), server.clone());
+                let viewer = Arc::new(Viewer::default());
+                let dialer = Arc::clone(&dialer);
+                let server = server.clone();
                 all.viewers.push(Arc::clone(&viewer));
                 all.spawn("a viewer", async move { viewer.watch(&dialer, &server).await });
             }

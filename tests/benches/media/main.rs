@@ -61,7 +61,8 @@ fn measure(python: &Path, name: &str, load: Load, rounds: usize, report: &mut Re
             vec![f64::INFINITY]
         }
     };
-    let (p50, max) = (median(&silences), quantile(&silences, 1.0));
+    let p50 = median(&silences);
+    let max = quantile(&silences, 1.0);
     let mut table = Table::new(["", "p50", "max"]);
     table.row(["silence, s".to_owned(), format!("{p50:.2}"), format!("{max:.2}")]);
     let title = format!("\nTheir relay is killed; objects are {} ms apart anyway", load.interval().as_millis());

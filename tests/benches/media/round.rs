@@ -31,10 +31,10 @@ impl Cost {
     pub(crate) fn median(all: &[Self]) -> Self {
         let of = |field: fn(&Self) -> f64| median(&all.iter().map(field).collect::<Vec<_>>());
         Self {
-            cpu_seconds_per_gb: of(|it| it.cpu_seconds_per_gb),
-            cpu_ms_per_subscription_second: of(|it| it.cpu_ms_per_subscription_second),
-            cpu_ms_per_join: of(|it| it.cpu_ms_per_join),
-            kib_per_subscription: of(|it| it.kib_per_subscription),
+            cpu_seconds_per_gb: of(|round| round.cpu_seconds_per_gb),
+            cpu_ms_per_subscription_second: of(|round| round.cpu_ms_per_subscription_second),
+            cpu_ms_per_join: of(|round| round.cpu_ms_per_join),
+            kib_per_subscription: of(|round| round.kib_per_subscription),
         }
     }
 }
@@ -56,7 +56,8 @@ pub(crate) fn run(python: &Path, load: Load) -> Result<Round, String> {
     let (_, [relay_alone]) = costs(&client::server(alone, &fingerprint), load, [&relay(python, directory, alone)?])
         .map_err(|reason| format!("at the relay alone: {reason}"))?;
 
-    let (mut in_use, _spare) = (relay(python, directory, first)?, relay(python, directory, second)?);
+    let mut in_use = relay(python, directory, first)?;
+    let _spare = relay(python, directory, second)?;
     let process = balancer(directory, &table(&[("first", first), ("second", second)], &fingerprint), listen, admin)?;
     let failed = |when: &str, reason| format!("{when}: {reason}\n{}", process.said());
     let measured = costs(&client::server(listen, &fingerprint), load, [&in_use, &process]);
@@ -77,13 +78,16 @@ fn costs<const N: usize>(
 ) -> Result<(Audience, [Cost; N]), String> {
     let cpu = || processes.map(|process| exact_cpu_seconds(&[process.pid()]));
     let memory = || processes.map(|process| resident_bytes(&[process.pid()]) as f64);
-    let (idle, empty) = (cpu(), memory());
+    let idle = cpu();
+    let empty = memory();
     let mut audience = Audience::join(server, load)?;
     // The balancer opens its standby sessions during this time, which counts towards the cost of joining.
     std::thread::sleep(Duration::from_secs(3));
     let joined = cpu();
     audience.play()?;
-    let (played, full, viewers) = (cpu(), memory(), load.viewers as f64);
+    let played = cpu();
+    let full = memory();
+    let viewers = load.viewers as f64;
     let costs = array::from_fn(|at| {
         let per_viewer = (played[at] - joined[at]) / viewers;
         Cost {
@@ -97,7 +101,8 @@ fn costs<const N: usize>(
 }
 
 fn relay(python: &Path, directory: &Path, port: u16) -> Result<Process, String> {
-    let (mut command, files) = (Command::new(python), certificate::files(directory));
+    let mut command = Command::new(python);
+    let files = certificate::files(directory);
     command.args([concat!(env!("CARGO_MANIFEST_DIR"), "/tests/media/moq_net.py"), "relay", &port.to_string()]);
     command.args([files.certificate, files.key]);
     let mut process = Process::start("the relay", &mut command, &directory.join(format!("relay-{port}.log")))?;
@@ -106,7 +111,8 @@ fn relay(python: &Path, directory: &Path, port: u16) -> Result<Process, String> 
 }
 
 fn balancer(directory: &Path, table: &str, listen: u16, admin: u16) -> Result<Process, String> {
-    let (file, files) = (directory.join("table.toml"), certificate::files(directory));
+    let file = directory.join("table.toml");
+    let files = certificate::files(directory);
     fs::write(&file, table).map_err(|error| error.to_string())?;
     let mut command = Command::new(paths::program());
     command.args(["balancer", "media", "--table"]).arg(file);

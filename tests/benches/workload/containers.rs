@@ -45,17 +45,22 @@ fn accidents(bed: &mut EngineBed, site: ContainerSite, rounds: usize) {
         bed.eventually("the next replica answers", || site.epoch(bed) > before);
         began.elapsed()
     };
-    let (mut by_container, mut by_host) = (Vec::new(), Vec::new());
+    let mut by_container = Vec::new();
+    let mut by_host = Vec::new();
     for _ in 0..rounds {
         // A replica that fails soon after its start is restarted with a delay.
         sleep(Duration::from_secs(12));
-        let (engine, before) = (bed.engine(site.settled(bed)), site.epoch(bed));
-        let container = site.containers(engine).into_iter().find(|it| it["State"] == "running").expect("it runs");
+        let engine = bed.engine(site.settled(bed));
+        let before = site.epoch(bed);
+        let container =
+            site.containers(engine).into_iter().find(|container| container["State"] == "running").expect("it runs");
         let pid = engine.inspect(container["Id"].as_str().unwrap())["State"]["Pid"].as_i64().unwrap();
         kill_process(Pid::from_raw(pid as i32).unwrap(), Signal::KILL).expect("it is ours");
         by_container.push(until_next(bed, before, Instant::now()));
 
-        let (host, before, began) = (site.settled(bed), site.epoch(bed), Instant::now());
+        let host = site.settled(bed);
+        let before = site.epoch(bed);
+        let began = Instant::now();
         bed.power_off(host);
         by_host.push(until_next(bed, before, began));
         bed.power_on(host);

@@ -77,7 +77,8 @@ impl Pair {
     fn start() -> Self {
         let fleet = DataHosts::start().expect("the benchmark of data needs root and Docker's programs");
         fleet.create_data(OWNER);
-        let (keys, address) = (fleet.hosts().path("ssh"), Networks::address(STANDBY));
+        let keys = fleet.hosts().path("ssh");
+        let address = Networks::address(STANDBY);
         fleet.bed.engine(STANDBY).run(&format!(
             "mkdir {keys} /run/sshd; cd {keys}; for key in host user; do ssh-keygen -q -t ed25519 -N '' -f $key; done
              echo {address} $(cat host.pub) >known
@@ -102,7 +103,8 @@ impl Pair {
     /// Runs `work`, waits for the next copy, and returns that copy's status.
     fn copy_after(&self, work: impl FnOnce()) -> Value {
         let data = || self.fleet.hosts().say(0, "workload show app").json["data"]["status"]["data"].take();
-        let (before, began) = (data()["copy"]["counter"].as_u64(), Instant::now());
+        let before = data()["copy"]["counter"].as_u64();
+        let began = Instant::now();
         work();
         loop {
             let mut now = data();
@@ -116,7 +118,8 @@ impl Pair {
 
     /// Brings `/srv/rsync` on the standby up to date. The cipher is OpenSSH's fastest.
     fn rsync(&self) -> Rsync {
-        let (keys, address) = (self.fleet.hosts().path("ssh"), Networks::address(STANDBY));
+        let keys = self.fleet.hosts().path("ssh");
+        let address = Networks::address(STANDBY);
         let ssh = format!(
             "ssh -F none -c aes128-gcm@openssh.com -i {0}/user -o UserKnownHostsFile={0}/known",
             keys.display()

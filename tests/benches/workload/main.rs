@@ -108,7 +108,7 @@ fn updates() {
     for deploy in &deploys {
         let [noticed, begun, recovered] = [0, 1, 2].map(|at| seconds(deploy.seconds_of_rollback().map(|all| all[at])));
         let [requests, by_new, lost] =
-            [deploy.requests, deploy.answered_by_new, deploy.lost.len()].map(|it| it.to_string());
+            [deploy.requests, deploy.answered_by_new, deploy.lost.len()].map(|count| count.to_string());
         row([
             &deploy.case.to_string(),
             &requests,
@@ -154,20 +154,23 @@ fn main() {
 fn accidents(kills: usize) {
     let mut hosts = cluster(SERVER);
     join_relays(&mut hosts);
-    let ([port, ingress], program) = ([free_port(), free_port()], hosts.path("api").display().to_string());
+    let [port, ingress] = [free_port(), free_port()];
+    let program = hosts.path("api").display().to_string();
     let add = format!(
         "workload add api --run {program} --env PORT={port} --port {port} --from ams-1=127.0.0.1:{ingress} --on fra-1 --on \
          par-1"
     );
     hosts.say(0, &add).done();
-    let (mut by_program, mut by_node) = (Vec::new(), Vec::new());
+    let mut by_program = Vec::new();
+    let mut by_node = Vec::new();
     for _ in 0..kills {
         settled(&hosts);
         let before = ask(ingress).expect("it is served");
         kill_process(server_pid(&program).expect("it runs"), Signal::KILL).expect("it is ours");
         by_program.push(until_next(ingress, before));
 
-        let (host, before) = (settled(&hosts), ask(ingress).expect("it is served"));
+        let host = settled(&hosts);
+        let before = ask(ingress).expect("it is served");
         hosts.signal(host, Signal::KILL);
         by_node.push(until_next(ingress, before));
         hosts.start(host);

@@ -51,8 +51,11 @@ fn row(argument: &Arg) -> [String; 3] {
     if argument.get_action().takes_values() {
         default.extend(argument.get_default_values().iter().map(|value| format!("`{}`", value.display())));
         let choices = argument.get_possible_values();
-        let choices: Vec<_> =
-            choices.iter().filter(|it| !it.is_hide_set()).map(|it| format!("`{}`", it.get_name())).collect();
+        let choices: Vec<_> = choices
+            .iter()
+            .filter(|choice| !choice.is_hide_set())
+            .map(|choice| format!("`{}`", choice.get_name()))
+            .collect();
         meaning.extend((!choices.is_empty()).then(|| format!("Values: {}.", choices.join(", "))));
     }
     meaning.extend(argument.get_env().map(|name| format!("Environment variable: `{}`.", name.display())));
@@ -61,7 +64,9 @@ fn row(argument: &Arg) -> [String; 3] {
 }
 
 fn arguments(page: &mut Page, command: &Command, is_global: bool) {
-    let is_shown = |it: &&Arg| !it.is_hide_set() && it.is_global_set() == is_global && it.get_id() != "help";
+    let is_shown = |argument: &&Arg| {
+        !argument.is_hide_set() && argument.is_global_set() == is_global && argument.get_id() != "help"
+    };
     let mut shown: Vec<&Arg> = command.get_arguments().filter(is_shown).collect();
     shown.sort_by_key(|argument| !argument.is_positional());
     page.table(["Argument", "Meaning", "Default"], shown.into_iter().map(row));

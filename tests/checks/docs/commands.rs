@@ -28,8 +28,10 @@ const KEYWORDS: [&str; 8] = ["$", "!", "if", "then", "else", "while", "until", "
 /// Splits a shell line into simple commands and their words, without comments and redirections.
 fn simple_commands(line: &str) -> Vec<Vec<String>> {
     // `open` is a stack with the current command on top of those that it is substituted into.
-    let (mut found, mut open) = (Vec::new(), vec![String::new()]);
-    let (mut quote, mut previous) = (None, ' ');
+    let mut found = Vec::new();
+    let mut open = vec![String::new()];
+    let mut quote = None;
+    let mut previous = ' ';
     for letter in line.chars() {
         let is_nested = open.len() > 1;
         let text = open.last_mut().expect("the outermost one stays");
@@ -75,7 +77,7 @@ fn arguments(words: &[String]) -> Option<Vec<String>> {
     let at = match words[first].as_str() {
         "cargo"
             if words.get(first + 1)? == "run"
-                && !words.iter().any(|it| matches!(it.as_str(), "-p" | "--example" | "--bin")) =>
+                && !words.iter().any(|word| matches!(word.as_str(), "-p" | "--example" | "--bin")) =>
         {
             words.iter().position(|word| word == "--")?
         }
@@ -96,9 +98,9 @@ fn arguments(words: &[String]) -> Option<Vec<String>> {
         command = command.find_subcommand(word).unwrap_or(command);
     }
     for (name, value) in words[..first].iter().filter_map(|word| word.split_once('=')) {
-        let flag = command.get_arguments().find(|it| it.get_env().is_some_and(|variable| variable == name));
+        let flag = command.get_arguments().find(|argument| argument.get_env().is_some_and(|variable| variable == name));
         arguments.extend(
-            flag.and_then(clap::Arg::get_long).into_iter().flat_map(|it| [format!("--{it}"), value.to_owned()]),
+            flag.and_then(clap::Arg::get_long).into_iter().flat_map(|long| [format!("--{long}"), value.to_owned()]),
         );
     }
     Some(arguments)
@@ -109,7 +111,8 @@ fn is_ellipsis(word: &str) -> bool {
 }
 
 fn is_placeholder(word: &str) -> bool {
-    let is_capitals = |part: &str| !part.is_empty() && part.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
+    let is_capitals =
+        |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
     word.contains(['$', '…']) || word.contains("...") || word.split([':', '=', '-', '/', ',']).any(is_capitals)
 }
 
@@ -160,7 +163,8 @@ fn verdicts(line: &str, may_be_partial: bool) -> Vec<Option<String>> {
 
 #[test]
 fn every_command_in_the_manual_parses() {
-    let (mut checked, mut bad) = (0, Vec::new());
+    let mut checked = 0;
+    let mut bad = Vec::new();
     for page in manual() {
         for (lines, may_be_partial) in [(&page.shell, false), (&page.spans, true)] {
             for (number, line) in

@@ -83,9 +83,9 @@ fn sections(page: &mut Page, schema: &Schema, has_variables: bool) {
 }
 
 fn settings(page: &mut Page) {
-    let row = |it: &setting::SettingInfo| {
-        let name = format!("`{}`", setting::shown_name(it.name));
-        [name, range(it.min, it.max), format!("`{}`", it.default), sentence(&prose(it.why))]
+    let row = |info: &setting::SettingInfo| {
+        let name = format!("`{}`", setting::shown_name(info.name));
+        [name, range(info.min, info.max), format!("`{}`", info.default), sentence(&prose(info.why))]
     };
     page.table(["Setting", "Values", "Default", "Meaning"], setting::ALL.iter().map(row));
 }

@@ -49,7 +49,11 @@ fn listed() -> Vec<Section> {
 
 /// The problem codes that `status` and `diagnose` report.
 pub(super) fn problem_codes() -> BTreeSet<String> {
-    listed().into_iter().filter(|section| section.title == PROBLEMS).flat_map(|it| it.codes.into_keys()).collect()
+    listed()
+        .into_iter()
+        .filter(|section| section.title == PROBLEMS)
+        .flat_map(|section| section.codes.into_keys())
+        .collect()
 }
 
 /// The doc comment of a `Refusal` code.
@@ -92,7 +96,7 @@ fn every_error_code_in_the_source_is_documented() {
     let sections = listed();
     let mut bad = BTreeSet::new();
     for (code, kind) in codes::literals(root()) {
-        let is_refusal = Code::ALL.iter().any(|it| it.as_str() == code);
+        let is_refusal = Code::ALL.iter().any(|known| known.as_str() == code);
         if is_refusal || code.starts_with("POSTROAD_") || NO_CODES.contains(&code.as_str()) {
             continue;
         }

@@ -52,7 +52,9 @@ struct Constants(Vec<Constant>);
 impl Constants {
     fn of(sources: &[Source]) -> Self {
         let mut found = Vec::new();
-        for source in sources.iter().filter(|it| it.path.ends_with("/limits.rs") || it.path.contains("src/limits/")) {
+        for source in
+            sources.iter().filter(|source| source.path.ends_with("/limits.rs") || source.path.contains("src/limits/"))
+        {
             let family = FAMILIES.into_iter().find(|(_, start)| source.path.starts_with(start));
             let Some((family, _)) = family else {
                 assert!(source.path.starts_with("tests/"), "add {} to FAMILIES", source.path);
@@ -68,7 +70,8 @@ impl Constants {
                 let item = lines[at..=end].join(" ");
                 let expression =
                     item.split_once(" = ").expect("a constant has a value").1.trim_end_matches(';').to_owned();
-                let mut comment: Vec<&str> = lines[..at].iter().rev().map_while(|it| it.strip_prefix("/// ")).collect();
+                let mut comment: Vec<&str> =
+                    lines[..at].iter().rev().map_while(|line| line.strip_prefix("/// ")).collect();
                 comment.reverse();
                 found.push(Constant { family, name: name.to_owned(), expression, comment: comment.join(" ") });
             }
@@ -80,7 +83,7 @@ impl Constants {
     fn named(&self, family: &str, name: &str) -> Option<&Constant> {
         [family, "cluster", "core"]
             .into_iter()
-            .find_map(|it| self.0.iter().find(|own| own.family == it && own.name == name))
+            .find_map(|prefix| self.0.iter().find(|own| own.family == prefix && own.name == name))
     }
 
     /// Evaluates an expression, or returns `None` if its form is not supported here.
@@ -99,11 +102,13 @@ impl Constants {
         // Try the operators with the lowest precedence first. With parentheses, one side is invalid and evaluation
         // fails.
         for operators in [&[" << "][..], &[" + "], &[" * ", " / "]] {
-            let Some((at, operator)) = operators.iter().filter_map(|it| Some((expression.rfind(it)?, *it))).max()
+            let Some((at, operator)) =
+                operators.iter().filter_map(|operator| Some((expression.rfind(operator)?, *operator))).max()
             else {
                 continue;
             };
-            let (left, right) = (number(&expression[..at])?, number(&expression[at + operator.len()..])?);
+            let left = number(&expression[..at])?;
+            let right = number(&expression[at + operator.len()..])?;
             let result = match operator {
                 " << " => left.checked_shl(right.try_into().ok()?),
                 " + " => left.checked_add(right),
@@ -192,7 +197,8 @@ fn listed() -> Vec<Section> {
 
 #[test]
 fn limits_reference_is_up_to_date() {
-    let (constants, list) = (Constants::of(sources()), listed());
+    let constants = Constants::of(sources());
+    let list = listed();
     let mut page = Page::new("Limits and timings", "the constants in the `limits` modules of the source code");
     page.paragraph(
         "These values are compiled into the binary. This page lists every limit that can cause the cluster to reject \
@@ -209,8 +215,11 @@ fn limits_reference_is_up_to_date() {
     page.contents(shown().map(|section| section.title.as_str()));
     for section in shown() {
         let row = |(id, label): &(String, String)| {
-            let constant =
-                constants.0.iter().find(|it| it.id() == *id).unwrap_or_else(|| panic!("{LIST}: {id} is gone"));
+            let constant = constants
+                .0
+                .iter()
+                .find(|constant| constant.id() == *id)
+                .unwrap_or_else(|| panic!("{LIST}: {id} is gone"));
             [label.clone(), constants.shown(constant), constants.reason(constant, &list)]
         };
         page.heading(2, &section.title);
@@ -222,7 +231,8 @@ fn limits_reference_is_up_to_date() {
 /// Operators run into the limits for which the cluster rejects a change, so all of those must be listed.
 #[test]
 fn every_limit_enforced_by_the_cluster_is_documented() {
-    let (sources, list) = (sources(), listed());
+    let sources = sources();
+    let list = listed();
     let constants = Constants::of(sources);
     let mut missing = BTreeSet::new();
     for source in sources {
@@ -231,9 +241,11 @@ fn every_limit_enforced_by_the_cluster_is_documented() {
             continue;
         }
         let family = path.split('/').next().unwrap_or_default();
-        let words = source.lines.iter().filter(|line| !line.test).flat_map(|line| line.code.split(|it| !in_word(it)));
+        let words =
+            source.lines.iter().filter(|line| !line.test).flat_map(|line| line.code.split(|letter| !in_word(letter)));
         let used = words.filter_map(|word| constants.named(family, word)).map(Constant::id);
-        missing.extend(used.filter(|id| !list.iter().flat_map(|it| &it.rows).any(|(listed, _)| listed == id)));
+        missing
+            .extend(used.filter(|id| !list.iter().flat_map(|section| &section.rows).any(|(listed, _)| listed == id)));
     }
     assert!(missing.is_empty(), "add these to {LIST}, or to its [{LEFT_OUT}] with a reason: {missing:?}");
 }

@@ -67,7 +67,8 @@ fn exists(directory: &Path, path: &str) -> bool {
 
 #[test]
 fn every_link_resolves() {
-    let (mut checked, mut bad) = (0, Vec::new());
+    let mut checked = 0;
+    let mut bad = Vec::new();
     for page in manual() {
         for (number, target) in &page.links {
             checked += 1;
@@ -81,7 +82,8 @@ fn every_link_resolves() {
 #[test]
 fn every_page_is_reachable_from_the_readme() {
     let pages = manual();
-    let (mut reached, mut next) = (BTreeSet::new(), vec!["README.md".to_owned()]);
+    let mut reached = BTreeSet::new();
+    let mut next = vec!["README.md".to_owned()];
     while let Some(path) = next.pop() {
         if let Some(page) = pages.iter().find(|page| page.path == path).filter(|_| reached.insert(path.clone())) {
             next.extend(page.links.iter().filter_map(|(_, target)| Some(resolve(&path, target)?.0)));
@@ -93,7 +95,8 @@ fn every_page_is_reachable_from_the_readme() {
 
 #[test]
 fn every_repository_path_in_the_docs_exists() {
-    let (mut checked, mut bad) = (0, Vec::new());
+    let mut checked = 0;
+    let mut bad = Vec::new();
     for page in manual() {
         for (number, span) in &page.spans {
             // The path may be followed by arguments, a line number or an item name.

@@ -34,7 +34,8 @@ pub(super) fn manual() -> Vec<Document> {
 impl Document {
     pub(super) fn parse(path: &str, text: &str) -> Self {
         let mut document = Self { path: path.to_owned(), ..Self::default() };
-        let (mut fence, mut paragraph): (Option<&str>, Located) = (None, (0, String::new()));
+        let mut fence: Option<&str> = None;
+        let mut paragraph: Located = (0, String::new());
         for (number, line) in (1..).zip(text.lines().chain([""])) {
             let mark = line.trim_start().strip_prefix("```");
             let is_indented = line.starts_with("    ") && paragraph.1.is_empty();
@@ -52,7 +53,7 @@ impl Document {
                 (None, None) if line.trim().is_empty() => {}
                 (None, None) => {
                     if let Some(title) =
-                        line.strip_prefix('#').and_then(|it| it.trim_start_matches('#').strip_prefix(' '))
+                        line.strip_prefix('#').and_then(|rest| rest.trim_start_matches('#').strip_prefix(' '))
                     {
                         document.add_anchor(title);
                     }
@@ -75,7 +76,7 @@ impl Document {
     fn add_anchor(&mut self, title: &str) {
         let first = anchor(title);
         let numbered = (1..=self.anchors.len()).map(|count| format!("{first}-{count}"));
-        let free = [first.clone()].into_iter().chain(numbered).find(|it| !self.anchors.contains(it));
+        let free = [first.clone()].into_iter().chain(numbered).find(|anchor| !self.anchors.contains(anchor));
         self.anchors.extend(free);
     }
 

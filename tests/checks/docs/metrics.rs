@@ -135,7 +135,8 @@ fn name() -> Name {
 }
 
 fn prober() -> Prober {
-    let (mut prober, changed) = (Prober::new(1), Version(1));
+    let mut prober = Prober::new(1);
+    let changed = Version(1);
     let target = Target {
         changed,
         address: "192.0.2.1:443".to_owned(),
@@ -170,7 +171,8 @@ fn of_node() -> String {
         "path": "x", "kind": "x", "status": "starting", "supervisor": null, "children": 0, "depth": 0, "wait_p99_us": 0,
         "rate": 0.0, "busy_share": 0.0, "restarts": 0, "refused": 0, "handled": 0,
     }));
-    let (prober, requests) = (prober(), HttpRequests::default());
+    let prober = prober();
+    let requests = HttpRequests::default();
     requests.count(&name(), "x", 200, Duration::ZERO);
     let usage = ReplicaUsage { memory_bytes: Some(1), cpu_ms: Some(1), cpu_percent: None, starts: 1 };
     let servers = Servers { verdicts: [(name(), None)].into(), probes: Some(&prober) };
@@ -209,7 +211,8 @@ fn parse(text: &str) -> Vec<Family> {
     let mut families: Vec<Family> = Vec::new();
     for line in text.lines() {
         if let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
-            let (name, help) = (name.to_owned(), help.to_owned());
+            let name = name.to_owned();
+            let help = help.to_owned();
             families.push(Family { name, kind: String::new(), labels: Vec::new(), help, has_series: false });
             continue;
         }
@@ -219,7 +222,8 @@ fn parse(text: &str) -> Vec<Family> {
         } else {
             let before_values = line.split('"').step_by(2).filter_map(|part| part.strip_suffix('='));
             let labels = before_values.filter_map(|part| part.rsplit(['{', ',']).next()).filter(|label| *label != "le");
-            (family.labels, family.has_series) = (labels.map(str::to_owned).collect(), true);
+            family.labels = labels.map(str::to_owned).collect();
+            family.has_series = true;
         }
     }
     families
@@ -262,7 +266,7 @@ fn metrics_reference_is_up_to_date() {
         page.paragraph(introduction);
         page.table(
             ["Metric", "Type", "Labels", "Meaning"],
-            families.iter().filter(|it| section_of(it) == title).map(row),
+            families.iter().filter(|family| section_of(family) == title).map(row),
         );
     }
     let used: BTreeSet<&str> = families.iter().flat_map(|family| &family.labels).map(String::as_str).collect();
@@ -279,7 +283,8 @@ fn metrics_reference_is_up_to_date() {
 #[test]
 fn the_example_node_has_every_metric_with_its_labels() {
     let families = families();
-    let mut missing: Vec<&str> = families.iter().filter(|it| !it.has_series).map(|it| it.name.as_str()).collect();
+    let mut missing: Vec<&str> =
+        families.iter().filter(|family| !family.has_series).map(|family| family.name.as_str()).collect();
     let names_metrics = |path: &str| path.starts_with("src/") || path.starts_with("cluster/api/");
     let files = sources().iter().filter(|file| file.is_rust() && names_metrics(&file.path));
     let lines = files.flat_map(|file| &file.lines);

@@ -52,7 +52,8 @@ fn dashboard_queries() -> Vec<Query> {
     let dashboard = dashboard();
     let text = |value: &Value| value.as_str().unwrap_or_default().replace("$__rate_interval", "1m");
     let targets = items(&dashboard["panels"]).flat_map(|panel| items(&panel["targets"]));
-    let of_panels = targets.map(|it| Query { expression: text(&it["expr"]), template: text(&it["legendFormat"]) });
+    let of_panels =
+        targets.map(|target| Query { expression: text(&target["expr"]), template: text(&target["legendFormat"]) });
     let of_variables = items(&dashboard["templating"]["list"]).filter_map(|variable| {
         let call = variable["query"].as_str()?.strip_prefix("label_values(")?.strip_suffix(')')?;
         let (expression, label) = call.rsplit_once(", ")?;
@@ -84,11 +85,13 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 fn unknown_names(query: &Query, families: &[Family]) -> Vec<String> {
     let Query { expression, template } = query;
     let bare = expression.split('"').step_by(2).collect::<String>();
-    let (mut unknown, mut available, mut used) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let mut unknown = Vec::new();
+    let mut available = BTreeSet::new();
+    let mut used = Vec::new();
     for word in words(&bare) {
         let after = bare[word.as_ptr().addr() - bare.as_ptr().addr() + word.len()..].trim_start();
         let within = |open, close| {
-            words(after.strip_prefix(open).and_then(|it: &str| it.split(close).next()).unwrap_or_default())
+            words(after.strip_prefix(open).and_then(|rest: &str| rest.split(close).next()).unwrap_or_default())
         };
         if GROUPINGS.contains(&word) {
             used.extend(within('(', ')'));
@@ -97,8 +100,9 @@ fn unknown_names(query: &Query, families: &[Family]) -> Vec<String> {
                 unknown.push(word.to_owned());
                 continue;
             };
-            unknown
-                .extend(within('{', '}').filter(|it| !labels.contains(it)).map(|label| format!("{word}{{{label}}}")));
+            unknown.extend(
+                within('{', '}').filter(|label| !labels.contains(label)).map(|label| format!("{word}{{{label}}}")),
+            );
             available.extend(labels);
         }
     }
@@ -106,14 +110,17 @@ fn unknown_names(query: &Query, families: &[Family]) -> Vec<String> {
     used.extend(fields.filter(|field| !field.starts_with("$value")).map(|field| field.trim_start_matches("$labels.")));
     unknown.extend(used.into_iter().filter(|label| !available.contains(label)).map(|label| format!("{{{label}}}")));
     let values = expression.split('"').skip(1).step_by(2).flat_map(words);
-    let (codes, known) = (values.filter(|word| word.starts_with(char::is_uppercase)), problem_codes());
+    let codes = values.filter(|word| word.starts_with(char::is_uppercase));
+    let known = problem_codes();
     unknown.extend(codes.filter(|code| !known.contains(*code)).map(str::to_owned));
     unknown
 }
 
 #[test]
 fn rules_and_dashboard_use_only_exported_metrics() {
-    let (families, rules, panels) = (families(), rules(), dashboard_queries());
+    let families = families();
+    let rules = rules();
+    let panels = dashboard_queries();
     assert!(rules.len() > 10 && panels.len() > 20, "only {} rules and {} panels were found", rules.len(), panels.len());
     for query in rules.iter().chain(&panels) {
         assert_eq!(unknown_names(query, &families), [""; 0], "in {}", query.expression);
@@ -160,7 +167,8 @@ fn promtool_accepts_the_rules_their_tests_and_the_dashboard() {
 #[test]
 fn panels_use_dashboard_variables_and_do_not_overlap() {
     let dashboard = dashboard();
-    let (mut ids, mut cells) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut cells = BTreeSet::new();
     for panel in items(&dashboard["panels"]) {
         let title = &panel["title"];
         assert!(ids.insert(panel["id"].as_u64().unwrap()), "{title} has the id of another panel");

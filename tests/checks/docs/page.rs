@@ -46,7 +46,8 @@ impl Page {
         let mut lines: Vec<String> = Vec::new();
         for word in text.split_whitespace() {
             // At the start of a line, such a word would begin a list, a heading or a block quote.
-            let is_markup = matches!(word.trim_start_matches(|it: char| it.is_ascii_digit()), "." | "-" | "+" | "#");
+            let is_markup =
+                matches!(word.trim_start_matches(|letter: char| letter.is_ascii_digit()), "." | "-" | "+" | "#");
             match lines.last_mut().filter(|line| is_markup || line.len() + 1 + word.len() <= COLUMNS) {
                 Some(line) => line.extend([" ", word]),
                 None => lines.push(word.to_owned()),
@@ -82,7 +83,8 @@ impl Page {
 
     /// Fails if `docs/reference/NAME` differs from this page, or rewrites the file if that was requested.
     pub(super) fn hold(&self, name: &str) {
-        let (path, text) = (root().join("docs/reference").join(name), self.0.join("\n\n") + "\n");
+        let path = root().join("docs/reference").join(name);
+        let text = self.0.join("\n\n") + "\n";
         let stored = fs::read_to_string(&path).unwrap_or_default();
         if stored == text {
             return;

@@ -79,7 +79,8 @@ pub(crate) fn altered_databases_open_or_say_why(count: usize) {
     let good = good();
     let names: Vec<&String> = good.keys().collect();
     let mut numbers = Numbers(88);
-    let (mut opened, mut refused) = (0, 0);
+    let mut opened = 0;
+    let mut refused = 0;
     // Silence the panics that the store catches, which would flood the output.
     let said = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));

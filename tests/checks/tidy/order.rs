@@ -121,7 +121,8 @@ impl<'a> Tree<'a> {
 
     /// The files that each file imports, with the line of the first import.
     fn imports(self) -> (Vec<File<'a>>, Vec<BTreeMap<usize, usize>>) {
-        let (mut names, mut wanted) = (vec![Names::new(); self.files.len()], Vec::new());
+        let mut names = vec![Names::new(); self.files.len()];
+        let mut wanted = Vec::new();
         for (number, file) in self.files.iter().enumerate() {
             let token = |at: usize| file.tokens.get(at).map_or("", |(_, token)| *token);
             let mut at = 0;
@@ -133,7 +134,8 @@ impl<'a> Tree<'a> {
                     at += 1;
                     continue;
                 }
-                let (line, mut found) = (file.tokens[at].0, Vec::new());
+                let line = file.tokens[at].0;
+                let mut found = Vec::new();
                 let exported = before == "use" && at > 1 && matches!(token(at - 2), "pub" | ")");
                 at = paths(&file.tokens, at, &[], &mut found).max(at + 1);
                 for path in found.iter().filter_map(|path| self.resolve_from_root(file, path)) {
@@ -223,7 +225,8 @@ fn foreign_decisions(files: &[File<'_>]) -> Vec<Breach> {
 
 /// Every file that `from` imports, directly or transitively.
 fn reach(from: usize, imports: &[BTreeMap<usize, usize>]) -> BTreeSet<usize> {
-    let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
+    let mut seen = BTreeSet::new();
+    let mut next = vec![from];
     while let Some(file) = next.pop() {
         next.extend(imports[file].keys().filter(|target| seen.insert(**target)));
     }

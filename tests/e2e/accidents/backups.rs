@@ -39,9 +39,11 @@ fn restore_report_lists_the_correct_nodes() {
     hosts.start(3);
     hosts.until(3, "status", |status| status["renewals"]["snapshot"].is_u64());
     hosts.signal(3, Signal::TERM);
-    let (listen, target) = (free_address(), free_address());
+    let listen = free_address();
+    let target = free_address();
     hosts.say(0, &format!("link add db --from web-1={listen} --to db-1={target}")).done();
-    let (one, other) = (free_address(), free_address());
+    let one = free_address();
+    let other = free_address();
     hosts.say(0, &format!("link add mail --from web-1={one} --from db-1={other} --to ams-1={target}")).done();
     let [file, passphrase, authority] =
         ["backup", "passphrase", "authority"].map(|name| hosts.path(name).display().to_string());

@@ -99,13 +99,16 @@ impl Traffic {
                     .is_some_and(|why| why.starts_with("db cannot reach the target: ") && why.contains(&self.target))
             });
             assert_eq!((&broken["state"], &broken["from"][0]["address"]), (&json!("failing"), &json!(self.broken)));
-            row_until(&console, "addresses", "site", |it| it["state"] == "failing" && it["url"] == "http://a.test/<b>");
+            row_until(&console, "addresses", "site", |row| {
+                row["state"] == "failing" && row["url"] == "http://a.test/<b>"
+            });
             let expected = json!([["n3", null, "failing"], ["n1", "primary", "ok"], ["n2", "secondary", "ok"]]);
-            let orders = row_until(&console, "balancers", "orders", |it| {
-                let quotes = it["backends"][0]["why"].as_str().is_some_and(|why| why.contains(MARKUP));
-                let backends = it["backends"].as_array().into_iter().flatten();
-                let backends: Value = backends.map(|it| json!([it["name"], it["role"], it["state"]])).collect();
-                it["writes_to"] == "n1" && it["reads_to"] == json!(["n2"]) && quotes && backends == expected
+            let orders = row_until(&console, "balancers", "orders", |row| {
+                let quotes = row["backends"][0]["why"].as_str().is_some_and(|why| why.contains(MARKUP));
+                let backends = row["backends"].as_array().into_iter().flatten();
+                let backends: Value =
+                    backends.map(|backend| json!([backend["name"], backend["role"], backend["state"]])).collect();
+                row["writes_to"] == "n1" && row["reads_to"] == json!(["n2"]) && quotes && backends == expected
             });
             assert_eq!((&orders["node"], &orders["state"]), (&json!("ams"), &json!("degraded")), "{orders}");
         }

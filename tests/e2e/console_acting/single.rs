@@ -180,7 +180,8 @@ fn other_machines_need_a_token_and_tls_to_read() {
     open.env("POSTROAD_CONSOLE_LISTEN", format!("0.0.0.0:{port}")).arg("node");
     let (good, text) = run(&mut open);
     assert!(!good && text.contains("CONSOLE_NO_TLS") && text.contains("console.certificate"), "{text}");
-    let (certificate, key) = (single.path("console.pem"), single.path("console.key"));
+    let certificate = single.path("console.pem");
+    let key = single.path("console.key");
     let made = run(Command::new("openssl").args([
         "req",
         "-x509",
@@ -218,7 +219,8 @@ fn other_machines_need_a_token_and_tls_to_read() {
         let made = single.run("127.0.0.1:0", &["console", "--make-token", name, "--role", role]);
         made["data"]["token"].as_str().unwrap_or_else(|| panic!("{made}")).to_owned()
     };
-    let (reads, acts) = (token("ann", "read"), token("bob", "act"));
+    let reads = token("ann", "read");
+    let acts = token("bob", "act");
     let mut command = single.command("127.0.0.1:0");
     tls(&mut command);
     command.env("POSTROAD_CONSOLE_ACT", "on").stderr(Stdio::null()).arg("node");

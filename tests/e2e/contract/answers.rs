@@ -36,9 +36,10 @@ fn run(line: &str, exchanges: &[Exchange]) -> (Output, Vec<String>) {
                 let Ok(request) = Message::read(&mut BufReader::new(&client)) else { break };
                 // Earlier releases ignore unknown query parameters.
                 let asked = format!("{} {}", request.word(0), request.word(1).trim_end_matches("?reports=settled"));
-                let known = exchanges.iter().find(|it| format!("{} {}", it.method, it.path) == asked);
+                let known = exchanges.iter().find(|exchange| format!("{} {}", exchange.method, exchange.path) == asked);
                 let unknown = json!({ "error": { "code": "USAGE", "message": format!("the API has no {asked}") } });
-                let (status, body) = known.map_or((400, unknown.to_string()), |it| (it.status, it.answer.to_string()));
+                let (status, body) =
+                    known.map_or((400, unknown.to_string()), |exchange| (exchange.status, exchange.answer.to_string()));
                 write!(client, "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
                 requests.push(asked);
             }
@@ -57,7 +58,8 @@ fn printed(output: &Output) -> Value {
 
 #[test]
 fn commands_parse_responses_from_every_earlier_release() {
-    let (mut releases, mut too_old) = (0, 0);
+    let mut releases = 0;
+    let mut too_old = 0;
     for file in fs::read_dir(script::path("answers")).unwrap() {
         let release = file.unwrap().file_name().into_string().unwrap();
         for Recorded { line, exit, error, exchanges } in recorded(&release) {
@@ -106,7 +108,7 @@ fn commands_ignore_unknown_fields() {
 
 /// Returns the recorded responses for a command, after applying `change` to the data of the first one.
 fn changed(line: &str, change: impl FnOnce(&mut Value)) -> Vec<Exchange> {
-    let mut exchanges = recorded("ce361c7.jsonl").into_iter().find(|it| it.line == line).unwrap().exchanges;
+    let mut exchanges = recorded("ce361c7.jsonl").into_iter().find(|exchange| exchange.line == line).unwrap().exchanges;
     change(&mut exchanges[0].answer["data"]);
     exchanges
 }

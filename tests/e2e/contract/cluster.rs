@@ -64,7 +64,8 @@ fn merge(into: &mut Found, more: &Found) {
 }
 
 fn take_all(tour: &mut Tour, section: &str) -> Found {
-    let (shapes, mut found) = (Shapes::new(), nothing());
+    let shapes = Shapes::new();
+    let mut found = nothing();
     for (step, mut outcome) in tour.take_all(section) {
         // Responses that are read while the cluster is changing differ from run to run.
         outcome.exchanges.retain(|exchange| section == "read" || exchange.method != "GET");
@@ -129,7 +130,7 @@ fn pattern(path: &str) -> String {
         match parts.last().copied() {
             Some("actor" | "actors" | "recording" | "restart") => return format!("{}/{{*}}", parts.join("/")),
             Some("settings" | "trace" | "tokens") => parts.push("{}"),
-            _ if part.starts_with('{') || part.contains(|it: char| it.is_ascii_digit()) => parts.push("{}"),
+            _ if part.starts_with('{') || part.contains(|letter: char| letter.is_ascii_digit()) => parts.push("{}"),
             _ => parts.push(part),
         }
     }

@@ -12,7 +12,10 @@ fn of_parser(name: &str, command: &clap::Command, found: &mut Lines) {
     // The demo's hidden flags only exist for its tests.
     let is_promised = |argument: &&clap::Arg| !(argument.is_hide_set() && name.starts_with("postroad demo"));
     let is_inherited = |argument: &&clap::Arg| argument.is_global_set() && name != "postroad";
-    for argument in command.get_arguments().filter(is_promised).filter(|it| !is_inherited(it) && it.get_id() != "help")
+    for argument in command
+        .get_arguments()
+        .filter(is_promised)
+        .filter(|argument| !is_inherited(argument) && argument.get_id() != "help")
     {
         let longs = argument.get_long().into_iter().chain(argument.get_all_aliases().unwrap_or_default());
         let shorts = argument.get_short().into_iter().chain(argument.get_all_short_aliases().unwrap_or_default());

@@ -20,7 +20,8 @@ const LISTS: [&str; 8] =
     ["balancers", "nodes", "environment", "from", "pins", "prefix_pins", "secret_files", "secret_env"];
 
 fn of_example(file: &str, example: &str, found: &mut Lines) {
-    let (mut section, mut choices) = (String::new(), "");
+    let mut section = String::new();
+    let mut choices = "";
     for line in example.lines() {
         if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             section = name.split_once('.').map_or_else(|| format!("{name}."), |(list, _)| format!("{list}.*."));
@@ -66,7 +67,8 @@ fn is_read(program: &Program, name: &str, kind: &str) -> bool {
 
 #[test]
 fn configuration_keys_are_backward_compatible() {
-    let (program, mut found) = (super::program(), Lines::default());
+    let program = super::program();
+    let mut found = Lines::default();
     for (file, example, _) in FILES {
         of_example(file, &String::from_utf8(program.command(example).output().unwrap().stdout).unwrap(), &mut found);
     }

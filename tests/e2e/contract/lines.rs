@@ -67,7 +67,8 @@ impl Lines {
 
     /// Returns these lines without the ones that `outside.txt` excludes.
     pub(super) fn promised(&self) -> Self {
-        let (mut lines, left_out) = (self.clone(), script::lines_under("outside.txt", "left out"));
+        let mut lines = self.clone();
+        let left_out = script::lines_under("outside.txt", "left out");
         lines.0.retain(|(name, kind)| !left_out.iter().any(|part| format!("{name} = {kind}").contains(part)));
         lines
     }
@@ -120,7 +121,8 @@ pub(super) fn hold_all(file: &str, found: &Lines) {
 /// Checks the binary against contract files. The binary of another release only appends its lines, because it cannot
 /// satisfy the lines of later releases.
 pub(super) fn hold(files: &[Findings]) {
-    let (mut broken, mut unlisted) = (String::new(), String::new());
+    let mut broken = String::new();
+    let mut unlisted = String::new();
     for Findings { file, all, steady, lacking } in files {
         let recorded = Lines::recorded(file);
         if is_appending() {

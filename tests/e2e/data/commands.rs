@@ -26,7 +26,8 @@ pub(super) fn prints(hosts: &Hosts, line: &str, parts: &[&str]) {
 #[test]
 fn suggested_commands_add_standby_and_move_workload() {
     let Some(fleet) = DataHosts::start() else { return };
-    let (hosts, run) = (fleet.hosts(), fleet.program("app", WRITER));
+    let hosts = fleet.hosts();
+    let run = fleet.program("app", WRITER);
     fleet.create_data(1);
     let add = format!("workload add app --run {run} --prove-after 0 --data-in");
     hosts.say(0, &format!("{add} srv/data")).failed(2, "USAGE");

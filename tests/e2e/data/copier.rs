@@ -112,7 +112,9 @@ async fn incremental_copy_sends_changed_blocks_once_and_no_data_for_renames() {
     (0..300).for_each(|number| bed.owner.write(&format!("data/many/{number}"), "x"));
     bed.copy().await;
 
-    let (large, pauses, mut seed) = (bed.owner.path("data/old/large"), bed.pauses.clone(), 1);
+    let large = bed.owner.path("data/old/large");
+    let pauses = bed.pauses.clone();
+    let mut seed = 1;
     overwrite(&large, 0, b"changed");
     bed.owner.watched.hook(move |_, place| {
         if place.root != Root::Own && !pauses.is_frozen.load(Relaxed) {
@@ -136,7 +138,8 @@ async fn incremental_copy_sends_changed_blocks_once_and_no_data_for_renames() {
 async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
     let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let first = bed.copy().await;
-    let (freezes, calls) = (bed.pauses.count.load(Relaxed), [calls(&bed.owner), calls(&bed.standby)]);
+    let freezes = bed.pauses.count.load(Relaxed);
+    let calls = [calls(&bed.owner), calls(&bed.standby)];
     let began = std::time::Instant::now();
     let second = bed.copy().await;
     assert!(second.generation > first.generation && second.taken > first.taken && second.sent < 200);
@@ -144,7 +147,7 @@ async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
     for calls in calls {
         let mut calls = calls.lock().unwrap().clone();
         calls.retain(|call| {
-            !["about", "open own", "write own/next", "write own/record"].iter().any(|it| call.starts_with(it))
+            !["about", "open own", "write own/next", "write own/record"].iter().any(|prefix| call.starts_with(prefix))
         });
         // An owner that waited a long time for the standby walks the tree again.
         if began.elapsed() > Duration::from_secs(2) {
@@ -204,7 +207,8 @@ async fn copy_never_fills_disk_and_owner_with_full_disk_can_still_move() {
     assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::NoRoom(_))));
     assert!(!bed.standby.path("data/file").exists());
     bed.standby.watched.free.store(8_000_000, Relaxed);
-    let (first, before) = (bed.copy().await, bed.standby.picture());
+    let first = bed.copy().await;
+    let before = bed.standby.picture();
 
     // The journal would fit, but not together with the data that it adds.
     bed.owner.write("data/more", noise(2, 30));
@@ -214,7 +218,8 @@ async fn copy_never_fills_disk_and_owner_with_full_disk_can_still_move() {
     bed.standby.watched.free.store(100_000_000, Relaxed);
 
     bed.owner.watched.free.store(0, Relaxed);
-    let (file, mut seed) = (bed.owner.path("data/more"), 2);
+    let file = bed.owner.path("data/more");
+    let mut seed = 2;
     *bed.pauses.on_freeze.lock().unwrap() = Some(Box::new(move || {
         seed += 1;
         fs::write(&file, noise(seed, 270)).unwrap();
@@ -387,7 +392,8 @@ async fn a_replaced_owner_keeps_its_files_until_they_are_discarded() {
     bed.term = 2;
     bed.standby.stand_by(3).await.unwrap();
     assert_eq!(bed.try_copy(bed.sending()).await.0, Err(Error::Superseded(3)));
-    let (old, new) = (&mut bed.owner, &mut bed.standby);
+    let old = &mut bed.owner;
+    let new = &mut bed.standby;
     let other = Generation { counter: 9, ..generation };
     assert!(matches!(new.site.take_over(&new.files, other, 3).await, Err(Error::Lost(_))));
     new.site.take_over(&new.files, generation, 3).await.unwrap();
@@ -434,7 +440,8 @@ async fn an_estimate_counts_the_files_and_finds_the_busy_ones() {
 #[tokio::test]
 async fn rejects_unsupported_metadata_before_modifying_standby_copy() {
     let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
-    let (first, before) = (bed.copy().await, bed.standby.picture());
+    let first = bed.copy().await;
+    let before = bed.standby.picture();
     bed.owner.write("data/file", "2");
     // No file system has this namespace.
     bed.owner.watched.attributes.lock().unwrap().push((b"unknown.name".to_vec(), vec![1]));

@@ -82,8 +82,10 @@ impl Host {
 
     /// Returns a script that continuously writes to this file from a second process.
     fn writer(&self, file: &str) -> String {
-        let (file, last) = (self.path(file), self.path("last-words"));
-        let (file, last) = (file.display(), last.display());
+        let file = self.path(file);
+        let last = self.path("last-words");
+        let file = file.display();
+        let last = last.display();
         format!("trap 'echo bye >{last}; exit' TERM; while :; do echo >>{file}; sleep 0.01; done & wait")
     }
 
@@ -287,6 +289,7 @@ fn freeze_without_cgroup_or_with_old_keeper_fails_with_hint() {
         writeln!(stream, "{}", json!({ "Running": record })).unwrap();
         stream
     });
-    let (found, _connection) = (node.block_on(replicas.find()).unwrap(), keeper.join().unwrap());
+    let found = node.block_on(replicas.find()).unwrap();
+    let _connection = keeper.join().unwrap();
     assert!(node.block_on(found[0].freeze(LONG)).unwrap_err().ends_with("postroad workload restart db"));
 }

@@ -92,7 +92,8 @@ fn move_keeps_every_write_and_cancelled_move_leaves_workload_in_place() {
     await_writes(&fleet, FRA);
     // A lost write, or two concurrent replicas, would have used a number twice.
     let mut written = [numbers(&fleet, FRA, "written"), numbers(&fleet, PAR, "written")].concat();
-    let (count, kept) = (written.len(), numbers(&fleet, FRA, "data"));
+    let count = written.len();
+    let kept = numbers(&fleet, FRA, "data");
     written.sort_unstable();
     written.dedup();
     assert_eq!(written.len(), count);
@@ -100,7 +101,8 @@ fn move_keeps_every_write_and_cancelled_move_leaves_workload_in_place() {
 
     // If the directory is replaced while the node is running, no replica starts on it and it is never copied.
     fleet.hosts().say(0, "workload stop app").done();
-    let (live, aside) = (fleet.data(FRA), fleet.data(FRA).with_file_name("aside"));
+    let live = fleet.data(FRA);
+    let aside = fleet.data(FRA).with_file_name("aside");
     fs::rename(&live, &aside).unwrap();
     fleet.create_data(FRA);
     let starting = fleet.hosts().begin(0, "workload start app");

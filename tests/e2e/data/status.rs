@@ -19,7 +19,8 @@ const NOW: WallTime = WallTime(1_000_000);
 #[test]
 fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
     let Some(mut fleet) = DataHosts::start() else { return };
-    let (notify, alerts) = (fleet.hosts().path("notify"), fleet.hosts().path("alerts"));
+    let notify = fleet.hosts().path("notify");
+    let alerts = fleet.hosts().path("alerts");
     fs::write(&notify, format!("#!/bin/sh\n/bin/cat >>{}\n", alerts.display())).unwrap();
     fs::set_permissions(&notify, fs::Permissions::from_mode(0o700)).unwrap();
     let console = format!("[console]\nserve = \"on\"\nlisten = \"{CONSOLE}\"\n");
@@ -33,9 +34,10 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
     fleet.hosts().say(0, &format!("workload add app --run {run} {flags}")).done();
 
     // The standby responds although it is not a control node.
-    let has_copy = |it: &Value| it["status"]["state"] == "running" && it["status"]["data"]["copy"].is_object();
+    let has_copy = |data: &Value| data["status"]["state"] == "running" && data["status"]["data"]["copy"].is_object();
     let shown = fleet.hosts().until(2, "workload show app", has_copy);
-    let (status, data) = (&shown["status"], &shown["status"]["data"]);
+    let status = &shown["status"];
+    let data = &shown["status"]["data"];
     assert_eq!(shown["spec"]["data"]["directories"], json!([DATA]));
     let facts = json!([data["owner"], data["standby"], data["copy"]["bytes"], data["copy_every_seconds"]]);
     assert_eq!(facts, json!(["fra-1", "par-1", 3_000, 2]), "{data}");
@@ -48,7 +50,7 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
         let metrics = page("/metrics");
         let has_metric =
             |name| metrics.contains(&format!("postroad_workload_copy_{name}_seconds{{workload=\"app\"}} "));
-        ["copy age", "par-1, if promoted", "until you promote par-1"].iter().all(|it| workloads.contains(it))
+        ["copy age", "par-1, if promoted", "until you promote par-1"].iter().all(|part| workloads.contains(part))
             && has_metric("age")
             && has_metric("pause")
     });
@@ -56,9 +58,9 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
 
     // The owner knows the copy's age even while the standby is unreachable.
     fleet.kill(2);
-    let is_stale = |it: &Value| {
-        it["code"] == "WORKLOAD_COPY_STALE"
-            && it["message"].as_str().unwrap().contains("the copy on par-1, which is unreachable, is ")
+    let is_stale = |problem: &Value| {
+        problem["code"] == "WORKLOAD_COPY_STALE"
+            && problem["message"].as_str().unwrap().contains("the copy on par-1, which is unreachable, is ")
     };
     fleet.hosts().until(0, "status", |status| status["problems"].as_array().unwrap().iter().any(is_stale));
     fleet.bed.eventually("the alert is sent", || {

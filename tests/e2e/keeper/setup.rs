@@ -61,7 +61,8 @@ async fn end(host: &Host, replica: &RunningReplica) {
 #[tokio::test]
 async fn replica_and_checks_run_with_configured_user_directory_and_variables() {
     for kind in kinds().await {
-        let (host, place) = (Host::new(), open_directory());
+        let host = Host::new();
+        let place = open_directory();
         let text = "\u{feff}# comment\r\nexport A='from file'\r\nPOSTROAD_EPOCH=0\r\nhush\r\n";
         let file = write(&place.path().join("api.env"), 0o644, text);
         let workdir = place.path().canonicalize().unwrap().display().to_string();
@@ -94,7 +95,8 @@ async fn replica_and_checks_run_with_configured_user_directory_and_variables() {
 #[tokio::test]
 async fn missing_or_forbidden_host_resources_are_reported_and_nothing_runs() {
     let Some(&kind) = kinds().await.first() else { return };
-    let (host, place) = (Host::new(), open_directory());
+    let host = Host::new();
+    let place = open_directory();
     // Only root can read this file.
     let closed = write(&place.path().join("closed.env"), 0o000, "A=hush\n");
     let some = |text: &str| Some(text.to_owned());

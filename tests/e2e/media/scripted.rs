@@ -77,8 +77,10 @@ struct Scene {
 
 /// Opens a client session with the balancer.
 async fn connect(site: &MediaSite) -> Result<Arc<Session>, String> {
-    let (address, fingerprint) = (format!("127.0.0.1:{}", site.port), Some(site.fingerprint.clone()));
-    let (relay, ping_interval) = (&RelaySpec { address, fingerprint, ..RelaySpec::default() }, Duration::from_secs(1));
+    let address = format!("127.0.0.1:{}", site.port);
+    let fingerprint = Some(site.fingerprint.clone());
+    let relay = &RelaySpec { address, fingerprint, ..RelaySpec::default() };
+    let ping_interval = Duration::from_secs(1);
     let setup = &Setup { path: b"/room?jwt=secret".to_vec(), tokens: vec![b"token".to_vec()], solicits: false };
     Dialer::default().dial(Dial { relay, known_address: None, draft: DRAFT, setup, ping_interval }).await
 }
@@ -146,7 +148,8 @@ async fn begin(session: &Session, bytes: Vec<u8>) -> Sender {
 }
 
 async fn read_all(mut stream: Receiver) -> Result<Vec<u8>, StreamError> {
-    let (mut all, mut chunk) = (Vec::new(), [Bytes::new()]);
+    let mut all = Vec::new();
+    let mut chunk = [Bytes::new()];
     while stream.chunks(&mut chunk).await?.is_some() {
         all.extend_from_slice(&chunk[0]);
     }
@@ -297,9 +300,9 @@ fn limits_moves_when_relay_repeatedly_sends_goaway() {
         }
         asked.session.send_control(&go_away).await.unwrap();
         assert!(timeout(Duration::from_secs(1), scene.asked(0)).await.is_err());
-        scene
-            .site
-            .until(|report| report.totals.moves == 6 && report.relays.values().all(|it| it.state == RelayState::Up));
+        scene.site.until(|report| {
+            report.totals.moves == 6 && report.relays.values().all(|relay| relay.state == RelayState::Up)
+        });
     });
 }
 
@@ -347,8 +350,9 @@ fn the_namespaces_of_all_relays_are_merged() {
         let name = |name, kind| Writer::default().integer(1).bytes(name).message(kind);
         let mut viewer = scene.request(Writer::default().raw(&[0, 0, 0]).message(kind::SUBSCRIBE_NAMESPACE)).await;
         let mut relays = [scene.asked(0).await, scene.asked(1).await];
-        let (added, removed) = (name("both", kind::NAMESPACE), name("both", kind::NAMESPACE_DONE));
-        let [first, second] = ["first", "second"].map(|it| name(it, kind::NAMESPACE));
+        let added = name("both", kind::NAMESPACE);
+        let removed = name("both", kind::NAMESPACE_DONE);
+        let [first, second] = ["first", "second"].map(|label| name(label, kind::NAMESPACE));
         let ok = Message::ok();
         let steps = [
             (0, vec![&ok, &added], vec![&ok, &added]),
@@ -412,13 +416,17 @@ fn incomplete_messages_are_not_buffered_indefinitely() {
 
 #[test]
 fn reload_sends_goaway_and_new_worker_serves_client() {
-    let (runtime, mut site) = (tokio::runtime::Runtime::new().unwrap(), MediaSite::new());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut site = MediaSite::new();
     let mut relays = runtime.block_on(async { site.relay_ports.map(|port| relay(&site, port)) });
-    let (port, certificate, key) = (site.port, site.file("certificate"), site.file("key"));
+    let port = site.port;
+    let certificate = site.file("certificate");
+    let key = site.file("key");
     site.hosts
         .configure(0, &format!("[media]\nlisten = '127.0.0.1:{port}'\ncertificate = '{certificate}'\nkey = '{key}'\n"));
     site.hosts.init_cluster();
-    let (address, fingerprint) = (format!("127.0.0.1:{}", site.relay_ports[0]), &site.fingerprint);
+    let address = format!("127.0.0.1:{}", site.relay_ports[0]);
+    let fingerprint = &site.fingerprint;
     let table = format!(
         "balancers = ['ams-1']\ndrafts = [18]\n[relays.ams]\naddress = '{address}'\nfingerprint = '{fingerprint}'\n"
     );

@@ -108,7 +108,8 @@ pub(crate) struct MediaSite {
 
 impl MediaSite {
     pub(crate) fn new() -> Self {
-        let (hosts, made) = (Hosts::new(2), rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap());
+        let hosts = Hosts::new(2);
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         for (file, of, bytes) in [
             ("certificate", "CERTIFICATE", made.cert.der().to_vec()),
             ("key", "PRIVATE KEY", made.signing_key.serialize_der()),

@@ -61,7 +61,7 @@ fn example_matches_defaults_and_table_round_trips() {
     assert_eq!(read(&text).unwrap(), table);
     // Every field that is added to the table needs its key here.
     let fields = serde_json::json!(table);
-    for field in [&fields, &fields["relays"]["ams"]].into_iter().flat_map(|it| it.as_object().unwrap().keys()) {
+    for field in [&fields, &fields["relays"]["ams"]].into_iter().flat_map(|object| object.as_object().unwrap().keys()) {
         assert!(text.contains(field) && EXAMPLE.contains(field), "{field}");
     }
 }

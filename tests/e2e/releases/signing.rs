@@ -42,7 +42,9 @@ fn minisign(hosts: &Hosts, line: &str, typed: &str) -> String {
 fn minisign_verifies_our_signature_and_signs_with_our_key() {
     let Some(_) = programs::find(&["minisign"]) else { return };
     let hosts = Hosts::new(1);
-    let (archive, key, passphrase) = (archive_on(&hosts), hosts.path("release.key"), hosts.path("passphrase"));
+    let archive = archive_on(&hosts);
+    let key = hosts.path("release.key");
+    let passphrase = hosts.path("passphrase");
     let keygen = format!("update keygen {} --passphrase-file {}", key.display(), passphrase.display());
     let made = hosts.say(0, &keygen).done();
     let secret = fs::read(&key).unwrap();
@@ -64,7 +66,8 @@ fn minisign_verifies_our_signature_and_signs_with_our_key() {
 fn accepts_minisign_keys_and_signatures_in_both_formats() {
     let Some(_) = programs::find(&["minisign"]) else { return };
     let hosts = Hosts::new(1);
-    let (archive, other) = (archive_on(&hosts), Key::generate(&hosts.path("")));
+    let archive = archive_on(&hosts);
+    let other = Key::generate(&hosts.path(""));
     minisign(&hosts, "-G -W -s theirs.key -p theirs.pub", "");
     let public_file = fs::read_to_string(hosts.path("theirs.pub")).unwrap();
     let (comment, public) = public_file.trim().split_once('\n').unwrap();
@@ -91,8 +94,11 @@ fn accepts_minisign_keys_and_signatures_in_both_formats() {
 #[test]
 fn each_archive_or_signature_defect_has_distinct_error() {
     let hosts = Hosts::new(1);
-    let (archive, key, other) = (archive_on(&hosts), Key::generate(&hosts.path("")), Key::generate(&hosts.path("")));
-    let (beside, trusted) = (archive.with_added_extension("minisig"), [key.public.as_str()]);
+    let archive = archive_on(&hosts);
+    let key = Key::generate(&hosts.path(""));
+    let other = Key::generate(&hosts.path(""));
+    let beside = archive.with_added_extension("minisig");
+    let trusted = [key.public.as_str()];
     let refused = |code| verify(&hosts, &trusted, &archive).failed(3, code);
     assert!(refused("RELEASE_SIGNATURE_INVALID").contains(".minisig is missing"));
     other.sign(&archive);

@@ -165,14 +165,16 @@ fn node_limits_stored_archives_and_prunes_old_unneeded_ones() {
 #[test]
 fn control_node_cannot_make_node_run_unverified_binary() {
     let node = Node::new();
-    let (stranger, ran) = (Key::generate(node.data()), node.data().join("ran"));
+    let stranger = Key::generate(node.data());
+    let ran = node.data().join("ran");
     let telling = format!(": >{}; echo postroad 0.4.0", ran.display());
     let refused = |archive: Archive, expected| {
         node.refused(node.store.prepare(archive.clone()), expected);
         node.refused(node.store.install(archive.id, attempt(1)), code::RELEASE_UNAVAILABLE);
     };
     let claim = |archive: &Archive, version: &str| {
-        let (version, architecture) = (version.to_owned(), ARCH.to_owned());
+        let version = version.to_owned();
+        let architecture = ARCH.to_owned();
         Archive { description: Description { version, architecture, ..archive.description.clone() }, ..archive.clone() }
     };
 

@@ -48,14 +48,17 @@ impl Laptop {
     /// The hosts must already be configured. Returns `None` if OpenSSH is not installed.
     pub(super) fn beside(hosts: &Hosts) -> Option<Self> {
         let [ssh, sshd, keygen] = programs::find(&["ssh", "sshd", "ssh-keygen"])?.try_into().unwrap();
-        let (home, port) = (tempfile::tempdir().unwrap(), free_port());
-        let (path, at) = (|name: &str| home.path().join(name), home.path().display());
+        let home = tempfile::tempdir().unwrap();
+        let port = free_port();
+        let path = |name: &str| home.path().join(name);
+        let at = home.path().display();
         let key = |name: &str| {
             let made = Command::new(&keygen).args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path(name)).status();
             assert!(made.unwrap().success());
             fs::read_to_string(path(&format!("{name}.pub"))).unwrap()
         };
-        let (mut config, mut keys) = (String::new(), String::new());
+        let mut config = String::new();
+        let mut keys = String::new();
         let logins = NAMES.iter().take(hosts.ports.len()).enumerate();
         let logins = logins.map(|(host, name)| (*name, host, "exec sh -c \"$SSH_ORIGINAL_COMMAND\""));
         for (alias, host, command) in logins.chain(FORCED.map(|(alias, command)| (alias, 0, command))) {

@@ -37,7 +37,8 @@ fn sighup_replaces_the_worker_only_for_keys_that_need_it() {
     );
     hosts.configure(0, &format!("{config}[log]\nlevel = \"warn\"\n"));
     hosts.init_cluster();
-    let (node, first) = (hosts.supervisor(0), hosts.worker(0));
+    let node = hosts.supervisor(0);
+    let first = hosts.worker(0);
     let reload = |more: &str, expected: &str, patience: Duration| {
         hosts.configure(0, &format!("{config}{more}"));
         kill_process(node, Signal::HUP).unwrap();

@@ -140,7 +140,8 @@ fn health_check_fails_if_another_program_holds_port() {
         is_late || replicas(workload).iter().any(|replica| replica["failed_check"].is_string())
     };
     let shown = server.hosts.until(0, "workload show app", is_judged);
-    let (reason, pid) = (shown["status"]["reason"].to_string(), std::process::id());
+    let reason = shown["status"]["reason"].to_string();
+    let pid = std::process::id();
     assert!(reason.contains("another program") && reason.contains(&format!("process {pid}")), "{shown}");
     assert_eq!(shown["status"]["state"], "down");
 
@@ -231,7 +232,7 @@ fn a_restart_halts_at_the_first_replica_that_fails() {
     let halted = hosts.say(0, "workload restart api");
     assert!(halted.exit == 5 && halted.text.contains("its restart was halted"), "{}", halted.text);
     let start = |replica: &Value| (replica["node"].clone(), replica["since"].clone());
-    let is_kept = |old: &&Value| replicas(&halted.json["data"]).iter().any(|it| start(it) == start(old));
+    let is_kept = |old: &&Value| replicas(&halted.json["data"]).iter().any(|replica| start(replica) == start(old));
     assert_eq!(replicas(&before).iter().filter(is_kept).count(), 2, "{}", halted.text);
     hosts.until(0, "status", |status| status["problems"].to_string().contains("WORKLOAD_ROLLOUT_FAILED"));
 
@@ -249,13 +250,14 @@ fn sole_replica_moves_off_host_where_it_cannot_start() {
     fs::write(hosts.path("broken-2"), "").unwrap();
     hosts.say(0, "workload stop api").done();
     hosts.say(0, "workload start api");
-    hosts.until(0, "workload show api", |it| it["status"]["state"] == "running" && node_of(it) == "par-1");
+    hosts.until(0, "workload show api", |shown| shown["status"]["state"] == "running" && node_of(shown) == "par-1");
 }
 
 #[test]
 fn unrelated_listener_gets_no_connections_meant_for_strict_replica() {
     let Some(three) = Three::start("--on fra-1 --on par-1 --from ams-1=127.0.0.1:9000") else { return };
-    let (hosts, networks) = (&three.0, three.0.networks());
+    let hosts = &three.0;
+    let networks = three.0.networks();
     let stranger = networks.on(1, || TcpListener::bind("127.0.0.1:8081").unwrap());
     stranger.set_nonblocking(true).unwrap();
     // With a TCP health check, a strict replica receives connections as soon as it starts.

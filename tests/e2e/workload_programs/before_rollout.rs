@@ -68,7 +68,7 @@ fn migration_runs_once_per_revision_and_failure_keeps_old_revision_running() {
     eventually("it runs", || history(&server).ends_with("migrates to 3\n"));
     server.hosts.signal(0, Signal::KILL);
     server.hosts.start(0);
-    server.hosts.until(0, "workload show app", |it| it["status"]["rollout"]["state"] == "rolled-back");
+    server.hosts.until(0, "workload show app", |shown| shown["status"]["rollout"]["state"] == "rolled-back");
     let unknown = server.hosts.say(0, "workload wait app");
     assert!(unknown.exit == 1 && unknown.text.contains("its node has restarted"), "{}", unknown.text);
     eventually("only the replica is left", || server.keepers() == replica);

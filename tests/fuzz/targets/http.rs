@@ -11,7 +11,9 @@ use super::decode::{self, ENDED, Head};
 type Read = (Option<u16>, Vec<u8>, Option<usize>);
 
 fn read_answer(bytes: &[u8], size: usize, method: &Method) -> Result<Read, decode::Invalid> {
-    let (mut unread, mut known, mut body) = (Bytes::new(), None, Vec::new());
+    let mut unread = Bytes::new();
+    let mut known = None;
+    let mut body = Vec::new();
     for piece in bytes.chunks(size) {
         unread = [&unread[..], piece].concat().into();
         if known.is_none() {

@@ -10,7 +10,8 @@ pub fn run(data: &[u8]) {
         Ok(kept) => {
             let again = codec::encode(&kept);
             assert!(codec::decode::<NodeIdentity>(&again).is_ok_and(|read| read == kept));
-            let (cluster, node) = (&kept.cluster, kept.node);
+            let cluster = &kept.cluster;
+            let node = kept.node;
             assert_eq!(format!("{kept:?}"), format!("NodeIdentity {{ cluster: {cluster:?}, node: {node:?}, .. }}"));
         }
         Err(error) => assert!(!error.to_string().is_empty()),

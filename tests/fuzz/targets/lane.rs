@@ -51,7 +51,8 @@ fn greeting(bytes: &[u8], piece: usize) {
 
 /// Uses the input to flip bits in three records.
 fn records(flips: &[u8], piece: usize) {
-    let (mut key, mut wire) = (LaneKey::of_secret(&[7; 32]), Vec::new());
+    let mut key = LaneKey::of_secret(&[7; 32]);
+    let mut wire = Vec::new();
     for number in 0..3 {
         let mut record = [number; HEADER_BYTES + 10];
         key.seal(u64::from(number) * 10, &mut record);
@@ -59,7 +60,9 @@ fn records(flips: &[u8], piece: usize) {
     }
     wire.iter_mut().zip(flips).for_each(|(byte, flip)| *byte ^= flip);
     let intact = flips.iter().position(|flip| *flip != 0).map_or(3, |at| (at / (HEADER_BYTES + 10)).min(3));
-    let (mut read, mut reader, mut opened) = (Pieces(Cursor::new(wire), piece), RecordReader::default(), 0);
+    let mut read = Pieces(Cursor::new(wire), piece);
+    let mut reader = RecordReader::default();
+    let mut opened = 0;
     while let Ok(length) = reader.open(&mut key, u64::from(opened) * 10) {
         if let Some(length) = length {
             assert_eq!(reader.content(), [opened; 10]);

@@ -71,7 +71,8 @@ fn update(message: &Message, draft: u8) {
 
 fn objects(data: &[u8]) {
     let passed = with_owner(data, 300).unwrap_or_default();
-    let (mut came, mut goes) = (Reader(data), Reader(&passed));
+    let mut came = Reader(data);
+    let mut goes = Reader(&passed);
     if let Some(StreamHeader::Objects { subgroup, priority, .. }) = StreamHeader::read(&mut came) {
         let owner = if subgroup.is_some() { Owner::Track(300) } else { Owner::Fetch(300) };
         assert_eq!(StreamHeader::read(&mut goes), Some(StreamHeader::Objects { owner, subgroup, priority }));

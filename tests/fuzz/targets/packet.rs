@@ -90,7 +90,9 @@ impl UdpSocket for Kernel {
             let len = bytes.len().min(buffer.len());
             buffer[..len].copy_from_slice(&bytes[..len]);
             *meta = RecvMeta::default();
-            (meta.addr, meta.len, meta.stride) = (from, len, stride);
+            meta.addr = from;
+            meta.len = len;
+            meta.stride = stride;
             count += 1;
         }
         if count == 0 { Poll::Pending } else { Poll::Ready(Ok(count)) }
@@ -152,12 +154,13 @@ fn headers(data: &[u8]) {
 
 /// Reads everything that an endpoint receives from a socket, and returns the number of packets and bytes.
 async fn drain(socket: &dyn AsyncUdpSocket, known: &BTreeSet<SocketAddr>) -> (usize, usize) {
-    let (mut packets, mut bytes) = (0, 0);
+    let mut packets = 0;
+    let mut bytes = 0;
     for _ in 0..1_000 {
         let mut data = vec![vec![0; 65_536]; 2];
         let mut meta = [RecvMeta::default(); 2];
         let received = poll_fn(|context| {
-            let mut slices: Vec<IoSliceMut<'_>> = data.iter_mut().map(|it| IoSliceMut::new(it)).collect();
+            let mut slices: Vec<IoSliceMut<'_>> = data.iter_mut().map(|buffer| IoSliceMut::new(buffer)).collect();
             Poll::Ready(match socket.poll_recv(context, &mut slices, &mut meta) {
                 Poll::Ready(received) => received.expect("a socket returns no error"),
                 Poll::Pending => 0,
@@ -199,7 +202,8 @@ async fn at_a_relay(data: &[u8]) {
     }
     let known = (0..4).map(address).collect();
     let (quic_packets, quic_bytes) = drain(&*quic, &known).await;
-    let (mut sent_packets, mut sent_bytes) = (0, 0);
+    let mut sent_packets = 0;
+    let mut sent_bytes = 0;
     for (to, stride, contents) in &*kernel.sent.lock().unwrap() {
         for segment in contents.chunks(*stride) {
             let token = packet::token(segment).expect("only whole headers are forwarded");
@@ -240,9 +244,9 @@ async fn at_a_node(data: &[u8]) {
     let (got_packets, got_bytes) = drain(&*socket, &known).await;
     // Responses to probes go back to their sender, and have the same length as the probe.
     let sent = kernel.sent.lock().unwrap();
-    let (answers, answer_bytes) = sent.iter().fold((0, 0), |(count, sum), (to, _, it)| {
+    let (answers, answer_bytes) = sent.iter().fold((0, 0), |(count, sum), (to, _, payload)| {
         assert!(*to == address(1) || *to == address(2));
-        (count + 1, sum + it.len())
+        (count + 1, sum + payload.len())
     });
     assert!(got_packets + answers <= packets && got_bytes + answer_bytes <= bytes);
 }

@@ -17,7 +17,8 @@ pub fn run(data: &[u8]) {
             }
         }
     }
-    let (exporter, public) = ([3; 32], PublicKey([4; 32]));
+    let exporter = [3; 32];
+    let public = PublicKey([4; 32]);
     let proof = good.proof(&exporter, &public);
     let tried = edited(&proof, data);
     assert_eq!(good.verifier().check(&exporter, &public, &tried).is_ok(), tried == proof);

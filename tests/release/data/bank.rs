@@ -127,7 +127,8 @@ impl Bank {
         bed.start_fleet();
         bed.load(&image());
         bed.load(&image().renamed("redis:1").set("Volumes", json!({ "/data/redis": {} })));
-        let (log, file) = (bed.hosts.path("bank"), bed.hosts.path("compose.yaml"));
+        let log = bed.hosts.path("bank");
+        let file = bed.hosts.path("compose.yaml");
         fs::create_dir(&log).unwrap();
         fs::write(&file, PROJECT.replace("LOG", log.to_str().unwrap())).unwrap();
         let engine = bed.engine(FIRST);
@@ -202,11 +203,14 @@ impl Bank {
 
     /// Returns the writer's starts. Between two starts, no second writer may have acknowledged anything.
     pub(super) fn starts(&self) -> Vec<Start> {
-        let (mut starts, mut acknowledged, mut is_new) = (Vec::new(), 0, true);
+        let mut starts = Vec::new();
+        let mut acknowledged = 0;
+        let mut is_new = true;
         for line in self.log() {
             if let Some(round) = line.as_u64() {
                 assert!(is_new || round == acknowledged + 1, "round {round} follows {acknowledged}");
-                (acknowledged, is_new) = (round, false);
+                acknowledged = round;
+                is_new = false;
             } else if line.is_object() {
                 starts.push(Start { acknowledged, found: Found(line) });
                 is_new = true;
@@ -218,7 +222,8 @@ impl Bank {
     /// Waits until more rounds are acknowledged.
     #[track_caller]
     pub(super) fn goes_on(&self) {
-        let (before, began) = (self.log().len(), Instant::now());
+        let before = self.log().len();
+        let began = Instant::now();
         while self.log().iter().skip(before).filter(|line| line.is_u64()).count() < 5 {
             assert!(began.elapsed() < 4 * PATIENCE, "nothing is written: {:#}\n{}", self.status(), self.bed.logs());
             sleep(Duration::from_millis(100));

@@ -34,10 +34,11 @@ fn each_copy_of_five_data_stores_is_intact_and_consistent() {
     let Some(bank) = Bank::adopt(FLAGS) else { return };
     bank.until("there is a copy", |data| {
         let mut troubles = data["troubles"].as_array().unwrap().iter();
-        assert!(troubles.all(|it| it["kind"] != "unsound"), "the original is taken for a stranger: {data}");
+        assert!(troubles.all(|problem| problem["kind"] != "unsound"), "the original is taken for a stranger: {data}");
         data["copy"].is_object()
     });
-    let (mut last, mut checked) = (0, 0);
+    let mut last = 0;
+    let mut checked = 0;
     while checked < rounds() {
         let copy = bank.next_copy()["copy"].take();
         let round = bank.check_standby(SECOND).whole();
@@ -105,7 +106,8 @@ async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Erro
         fs::create_dir(place.path().join(name)).unwrap();
         place.path().join(name)
     };
-    let (live, copy) = (live_directories(bank), directory("copy"));
+    let live = live_directories(bank);
+    let copy = directory("copy");
     let site = |own: PathBuf, roots: Vec<(String, PathBuf)>, threads: Arc<dyn Threads>| {
         let files: Arc<dyn Files> = Arc::new(SystemFiles::new(Some(own), roots).unwrap());
         (Site::new(threads, Arc::new(BootClock::start().unwrap())), files)
@@ -137,7 +139,8 @@ async fn copies_without_a_freeze_fail_the_same_checks() {
     let Some(bank) = Bank::adopt_on(setup, "--copy-every 3600 --max-pause 10") else { return };
     // Otherwise the copier would abort when a file vanishes during its last pass.
     plant(Some(CopyFault::NoFreeze));
-    let (mut damaged, mut torn) = (BTreeSet::new(), 0);
+    let mut damaged = BTreeSet::new();
+    let mut torn = 0;
     for _ in 0..rounds() {
         match copy_without_freeze(&bank).await {
             Ok(found) => {

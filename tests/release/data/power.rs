@@ -51,7 +51,8 @@ fn is_frozen(group: &Path) -> bool {
 
 /// Waits until these steps have occurred in order. Returns false if the owner changed first.
 fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], begin: impl FnOnce()) -> bool {
-    let (before, starts) = (generation(&bank.status()["data"]), bank.starts().len());
+    let before = generation(&bank.status()["data"]);
+    let starts = bank.starts().len();
     let groups = bank.bed.engine(owner).inside("/sys/fs/cgroup");
     let [blocks, journal, record] = ["blocks", JOURNAL, "record"].map(|name| bank.copier(standby).join(name));
     let log = bank.bed.hosts.path("bank/writes");
@@ -72,7 +73,8 @@ fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], be
         Step::Started => bank.starts().len() > starts,
     };
     begin();
-    let (began, mut looked) = (Instant::now(), Instant::now());
+    let began = Instant::now();
+    let mut looked = Instant::now();
     for step in steps {
         while !holds(*step) {
             assert!(began.elapsed() < 4 * PATIENCE, "{step:?} does not come: {:#}\n{}", bank.status(), bank.bed.logs());

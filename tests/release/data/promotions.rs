@@ -16,12 +16,13 @@ const FLAGS: &str = "--copy-every 3 --max-pause 10 --failover normal";
 const WATCHED: Duration = Duration::from_secs(8);
 
 fn names(list: &Value, host: usize) -> bool {
-    list.as_array().unwrap().iter().any(|it| it["node"] == node_name(host) || *it == node_name(host))
+    list.as_array().unwrap().iter().any(|entry| entry["node"] == node_name(host) || *entry == node_name(host))
 }
 
 /// Promotes the standby of an owner that is off or lost. The writer must start on exactly the standby's copy.
 fn promote(bank: &Bank, standby: usize) {
-    let (copied, starts) = (bank.check_standby(standby).whole(), bank.starts().len());
+    let copied = bank.check_standby(standby).whole();
+    let starts = bank.starts().len();
     bank.say("promote bank").failed(3, "NOT_CONFIRMED");
     bank.say("promote bank --yes").done();
     bank.goes_on();
@@ -97,10 +98,11 @@ fn an_owner_that_returns_empty_neither_starts_nor_overwrites_the_standby() {
     bank.next_copy();
     cut(&mut bank, FIRST);
     let copied = bank.check_standby(SECOND).whole();
-    let (stamps, starts) = (bank.stamps(SECOND), bank.starts().len());
+    let stamps = bank.stamps(SECOND);
+    let starts = bank.starts().len();
     disk::replace(&bank.bed, FIRST);
     bring_back(&mut bank, FIRST);
-    let is_lost = |data: &Value| data["troubles"].as_array().unwrap().iter().any(|it| it["kind"] == "lost");
+    let is_lost = |data: &Value| data["troubles"].as_array().unwrap().iter().any(|problem| problem["kind"] == "lost");
     bank.until("the data is known to be lost", is_lost);
     stays_stopped(&bank, FIRST);
 

@@ -139,7 +139,8 @@ fn expect_lost_keeper(node: &Node) {
 }
 
 fn containers_end_with_their_keeper(bed: &EngineBed) {
-    let (node, start) = (Node::start(bed.engine(0)), gated());
+    let node = Node::start(bed.engine(0));
+    let start = gated();
     let keeper = node.open(&start);
     let running = node.run(&keeper, STUBBORN);
     let waiting = node.create(Some(&keeper), IDLE);
@@ -152,7 +153,8 @@ fn containers_end_with_their_keeper(bed: &EngineBed) {
 }
 
 fn the_next_node_kills_what_is_not_tied(bed: &EngineBed) {
-    let (node, start) = (Node::start(bed.engine(0)), FenceStart { is_tied: false, ..gated() });
+    let node = Node::start(bed.engine(0));
+    let start = FenceStart { is_tied: false, ..gated() };
     let keeper = node.open(&start);
     let running = node.run(&keeper, STUBBORN);
     assert!(node.gap(&keeper).unwrap().contains("the workload has --tie off"));
@@ -243,7 +245,8 @@ fn nothing_runs_after_a_proof_in_the_middle_of_a_start(bed: &EngineBed) {
 fn unenforced_limit_is_reported() {
     let Some(bed) = EngineBed::with(&[Setup { cgroups: Cgroups::Machine, ..Setup::default() }]) else { return };
     bed.load(&Image::busybox(IMAGE));
-    let (node, limits) = (Node::start(bed.engine(0)), Limits { tasks: Some(20), ..Limits::default() });
+    let node = Node::start(bed.engine(0));
+    let limits = Limits { tasks: Some(20), ..Limits::default() };
     let subject = FenceSubject::Gated { cgroup_driver: CgroupDriver::Cgroupfs, limits, secrets: Vec::new() };
     let keeper = node.open(&replica(subject));
     let process = node.run(&keeper, IDLE);
@@ -264,10 +267,11 @@ fn unenforced_limit_is_reported() {
 #[test]
 fn keeper_holds_releases_kills_and_seals_original_container() {
     let Some(mut bed) = bed(Product::Docker) else { return };
-    let (node, workload) = (Node::start(bed.engine(0)), WORKLOAD.parse::<Name>().unwrap());
+    let node = Node::start(bed.engine(0));
+    let workload = WORKLOAD.parse::<Name>().unwrap();
     let both = [node.launch(None, STUBBORN), node.launch(None, STUBBORN)];
     let original = |processes: &[FirstProcess]| replica(FenceSubject::Original(processes.to_vec()));
-    let are_untouched = || both.iter().all(|it| is_alive(it.pid) && status(it.pid, "TracerPid") == "0");
+    let are_untouched = || both.iter().all(|process| is_alive(process.pid) && status(process.pid, "TracerPid") == "0");
 
     let [first, second] = both.clone();
     let mut too_late = original(&both);

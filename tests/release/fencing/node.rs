@@ -131,7 +131,8 @@ impl<'a> Node<'a> {
         mounts.extend(gate.iter().map(
             |gate| json!({ "Type": "bind", "Source": gate.directory, "Target": "/run/postroad", "ReadOnly": true }),
         ));
-        let host = json!({ "Mounts": mounts, "NetworkMode": "none", "CgroupParent": gate.map(|it| it.cgroup_parent) });
+        let host =
+            json!({ "Mounts": mounts, "NetworkMode": "none", "CgroupParent": gate.map(|gate| gate.cgroup_parent) });
         let request = json!({ "Image": IMAGE, "Cmd": ["sh", "-c", script], "HostConfig": host });
         let (status, answer) = self.engine.api("POST", "/containers/create", &request);
         assert_eq!(status, 201, "{answer}");

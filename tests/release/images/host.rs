@@ -59,7 +59,8 @@ impl<'a> Host<'a> {
     }
 
     pub(super) fn pin(&self, reference: &str, id: Option<&str>) -> Result<PinnedImage, EngineError> {
-        let (reference, id) = (reference.to_owned(), id.map(str::to_owned));
+        let reference = reference.to_owned();
+        let id = id.map(str::to_owned);
         self.run(async move |images| images.pin(&reference, id.as_deref()).await)
     }
 
@@ -75,7 +76,8 @@ impl<'a> Host<'a> {
 
     /// Without sources, this only checks for the image. Returns how many bytes the sources sent.
     pub(super) fn ensure(&self, image: &PinnedImage, sources: Option<Vec<Source>>) -> Result<usize, EngineError> {
-        let (wanted, sent) = (BTreeMap::from([(String::new(), image.clone())]), Arc::new(AtomicUsize::new(0)));
+        let wanted = BTreeMap::from([(String::new(), image.clone())]);
+        let sent = Arc::new(AtomicUsize::new(0));
         let peers = sources.map(|sources| Peers { sources, sent: sent.clone() });
         self.run(async move |images| {
             images.ensure(&wanted, peers.as_ref().map(|peers| peers as &dyn ImagePeers)).await
@@ -154,7 +156,8 @@ impl ImagePeers for Peers {
 
     fn open(&self, node: NodeId) -> Pending<Box<dyn PeerStream>> {
         let Source { images, allowed, altered_byte } = self.sources[node.0 as usize].clone();
-        let ((receiver, near), (far, sender)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
+        let (receiver, near) = duplex(BUFFER_BYTES);
+        let (far, sender) = duplex(BUFFER_BYTES);
         tokio::spawn(async move { images.serve(Box::new(sender), &allowed).await });
         tokio::spawn(carry(near, far, self.sent.clone(), altered_byte));
         Box::pin(ready(Ok(Box::new(receiver) as Box<dyn PeerStream>)))
@@ -162,9 +165,11 @@ impl ImagePeers for Peers {
 }
 
 async fn carry(near: DuplexStream, far: DuplexStream, sent: Arc<AtomicUsize>, altered_byte: Option<usize>) {
-    let ((mut requests, mut to_receiver), (mut answers, mut to_sender)) = (split(near), split(far));
+    let (mut requests, mut to_receiver) = split(near);
+    let (mut answers, mut to_sender) = split(far);
     tokio::spawn(async move { copy(&mut requests, &mut to_sender).await.and(to_sender.shutdown().await) });
-    let (mut buffer, mut position) = (vec![0; BUFFER_BYTES], 0);
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut position = 0;
     while let Ok(length @ 1..) = answers.read(&mut buffer).await {
         if let Some(altered) = altered_byte.filter(|altered| (position..position + length).contains(altered)) {
             buffer[altered - position] ^= 1;

@@ -70,7 +70,9 @@ fn a_projects_pull_policy_is_followed_at_each_update() {
     let tools = programs::find(&["docker-registry"]).and_then(|_| compose_tool());
     let Some(mut bed) = tools.and_then(|_| EngineBed::with(&[setup])) else { return };
     bed.start_fleet();
-    let (builder, name, _registry) = (Host::new(&bed, 0), format!("{REGISTRY}/web:stable"), Registry::start(&bed));
+    let builder = Host::new(&bed, 0);
+    let name = format!("{REGISTRY}/web:stable");
+    let _registry = Registry::start(&bed);
     log_in(&builder);
     let deploy = |verb: &str, policy: &str| {
         let file = builder.engine.path("compose.yaml");
@@ -98,7 +100,9 @@ fn an_unchanged_service_with_data_keeps_its_image_when_its_tag_moves() {
     let tools = programs::find(&["docker-registry"]).and_then(|_| compose_tool());
     let Some(mut bed) = tools.and_then(|_| EngineBed::with(&[setup])) else { return };
     bed.start_fleet();
-    let (builder, database, registry) = (Host::new(&bed, 0), format!("{REGISTRY}/db:16"), Registry::start(&bed));
+    let builder = Host::new(&bed, 0);
+    let database = format!("{REGISTRY}/db:16");
+    let registry = Registry::start(&bed);
     let engine = builder.engine;
     log_in(&builder);
     let deploy = |verb: &str, color: &str, policy: &str, more: &str| {
@@ -153,7 +157,8 @@ fn images_come_from_a_private_registry_by_digest() {
     let Some(bed) = programs::find(&["docker-registry"]).and_then(|_| EngineBed::with(&setups)) else { return };
     let hosts: Vec<Host<'_>> = (0..setups.len()).map(|number| Host::new(&bed, number)).collect();
     let (builder, standbys) = hosts.split_first().unwrap();
-    let (name, registry) = (format!("{REGISTRY}/shop/web:stable"), Registry::start(&bed));
+    let name = format!("{REGISTRY}/shop/web:stable");
+    let registry = Registry::start(&bed);
     log_in(builder);
     push(builder, &Image::web(&name, "one"));
 

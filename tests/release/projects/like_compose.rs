@@ -103,34 +103,35 @@ impl Scenario<'_> {
 }
 
 fn journal(bed: &EngineBed, owner: Owner, name: &str) -> Vec<Vec<String>> {
-    let mut it = Scenario { bed, owner, directory: bed.hosts.path(name), taken: 0 };
-    bed.engine(0).run(&format!("mkdir -p -m 777 {0}/journal; umask 0; touch {0}/journal/all", it.directory.display()));
-    it.write("app:1");
-    it.compose("up --detach --pull never");
-    let mut steps = vec![it.lines(4)];
-    it.order("", &format!("adopt {name} --service web --prove-after 1 --yes"));
-    steps.push(it.lines(0));
+    let mut scenario = Scenario { bed, owner, directory: bed.hosts.path(name), taken: 0 };
+    bed.engine(0)
+        .run(&format!("mkdir -p -m 777 {0}/journal; umask 0; touch {0}/journal/all", scenario.directory.display()));
+    scenario.write("app:1");
+    scenario.compose("up --detach --pull never");
+    let mut steps = vec![scenario.lines(4)];
+    scenario.order("", &format!("adopt {name} --service web --prove-after 1 --yes"));
+    steps.push(scenario.lines(0));
     for (service, status, count) in [("worker", 1, 2), ("web", 0, 2), ("web", 7, 2)] {
-        it.exit(service, status);
-        steps.push(it.lines(count));
+        scenario.exit(service, status);
+        steps.push(scenario.lines(count));
     }
-    it.write("app:2");
-    let file = it.directory.join("compose.yaml");
+    scenario.write("app:2");
+    let file = scenario.directory.join("compose.yaml");
     // A plain `up` would also run the migration again.
-    it.order("up --detach --pull never --no-deps web", &format!("set {name} --compose {}", file.display()));
-    steps.push(it.lines(2));
-    it.order("stop", &format!("stop {name}"));
-    steps.push(it.lines(3));
-    it.order("up --wait --pull never --no-deps db", &format!("start {name}"));
+    scenario.order("up --detach --pull never --no-deps web", &format!("set {name} --compose {}", file.display()));
+    steps.push(scenario.lines(2));
+    scenario.order("stop", &format!("stop {name}"));
+    steps.push(scenario.lines(3));
+    scenario.order("up --wait --pull never --no-deps db", &format!("start {name}"));
     if owner == Owner::Compose {
-        it.compose("up --wait --pull never --no-deps web");
-        it.compose("up --wait --pull never --no-deps worker");
+        scenario.compose("up --wait --pull never --no-deps web");
+        scenario.compose("up --wait --pull never --no-deps worker");
     }
-    steps.push(it.lines(3));
-    it.exit("worker", 0);
-    steps.push(it.lines(1));
-    it.order("stop", &format!("stop {name}"));
-    steps.push(it.lines(2));
+    steps.push(scenario.lines(3));
+    scenario.exit("worker", 0);
+    steps.push(scenario.lines(1));
+    scenario.order("stop", &format!("stop {name}"));
+    steps.push(scenario.lines(2));
     steps
 }
 

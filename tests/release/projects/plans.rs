@@ -100,7 +100,8 @@ impl Wanted {
     fn write(&self, bed: &EngineBed) -> String {
         let mut text = "services:\n".to_owned();
         for (index, (name, followed)) in SERVICES.iter().enumerate() {
-            let (tag, variable) = (self.tags[index], self.variables[index]);
+            let tag = self.tags[index];
+            let variable = self.variables[index];
             writeln!(text, "  {name}:\n    image: {name}:{tag}\n    environment: {{ OWN: '{variable}' }}").unwrap();
             if let Some(other) = followed {
                 writeln!(text, "    depends_on: {{ {other}: {{ condition: service_started, restart: true }} }}")

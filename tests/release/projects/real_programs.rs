@@ -122,8 +122,11 @@ fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_writ
     let process = |bed: &EngineBed| -> Value { bed.engine(0).inspect("shop-db-1")["State"]["Pid"].clone() };
     let postgres = process(&bed);
 
-    let (writes, is_over) = (Arc::new(Mutex::new(Writes::default())), Arc::new(AtomicBool::new(false)));
-    let (networks, seen, stops) = (bed.hosts.networks(), Arc::clone(&writes), Arc::clone(&is_over));
+    let writes = Arc::new(Mutex::new(Writes::default()));
+    let is_over = Arc::new(AtomicBool::new(false));
+    let networks = bed.hosts.networks();
+    let seen = Arc::clone(&writes);
+    let stops = Arc::clone(&is_over);
     let writer = thread::spawn(move || {
         networks.on(0, move || {
             for number in (0..100_000).take_while(|_| !stops.load(Ordering::Relaxed)) {
@@ -163,7 +166,7 @@ fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_writ
     let before = host_name(&bed);
     bed.reboot(0);
     goes_on(&bed);
-    bed.hosts.until(0, "workload show shop", |it| it["status"]["state"] == "running");
+    bed.hosts.until(0, "workload show shop", |shown| shown["status"]["state"] == "running");
     assert_eq!(host_name(&bed), before, "some programs find their data by this name");
     say(&bed, "workload disable shop --on ams-1 --yes").done();
     goes_on(&bed);

@@ -71,7 +71,8 @@ fn hints_recover_workload_after_host_reinstall_and_quorum_loss() {
         hosts.join_control(host, NAMES[host]);
         hosts.promote(host, NAMES[host]).done();
     }
-    let (listen, target) = (free_address(), echo_server());
+    let listen = free_address();
+    let target = echo_server();
     hosts.say(0, &format!("link add db --from ams-1={listen} --to ams-2={target}")).done();
     let mut add = hosts.command(0, &["workload", "add", "api", "--run", "/bin/sleep 600", "--prove-after", "1"]);
     let added = add.args(["--on", "ams-1", "--on", "ams-2"]).output().unwrap();

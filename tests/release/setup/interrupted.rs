@@ -28,7 +28,8 @@ fn next_step(screen: &str, cut_at: &BTreeSet<String>) -> Option<String> {
 /// before.
 fn goes_on_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
     let Some(datacenter) = Datacenter::start(3) else { return };
-    let (mut cut_at, mut failed) = (BTreeSet::new(), 0);
+    let mut cut_at = BTreeSet::new();
+    let mut failed = 0;
     loop {
         let mut terminal = datacenter.terminal(&format!("{SETUP} {UNATTENDED}"));
         let before = cut_at.len();

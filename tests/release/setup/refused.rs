@@ -65,7 +65,7 @@ fn assert_refused(datacenter: &Datacenter, command: &str, untouched: &[&str], wo
     assert!(refused.exit == Some(3) && words.iter().all(|word| said.contains(word)), "{:?}: {words:?}", refused.exit);
     let after = written();
     let changed: Vec<&String> =
-        after.iter().chain(&before).filter(|it| before.contains(it) != after.contains(it)).collect();
+        after.iter().chain(&before).filter(|entry| before.contains(entry) != after.contains(entry)).collect();
     assert!(changed.is_empty(), "{changed:?}");
 }
 

@@ -53,7 +53,7 @@ fn tutorial_covers_deploy_rollback_and_server_loss() {
     let Some(datacenter) = Datacenter::start(3) else { return };
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/getting-started.md")).unwrap();
     let blocks: Vec<(&str, &str)> =
-        page.split("```").skip(1).step_by(2).map(|it| it.split_once('\n').unwrap()).collect();
+        page.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap()).collect();
     let mut done = Vec::new();
     for (at, (language, text)) in blocks.iter().enumerate().filter(|(_, (language, _))| *language != "text") {
         if *language != "sh" {
@@ -64,8 +64,9 @@ fn tutorial_covers_deploy_rollback_and_server_loss() {
         }
         let shown = blocks.get(at + 1).filter(|(language, _)| *language == "text").map_or("", |(_, text)| text);
         let mut commands = text.trim().to_owned();
-        let step =
-            ["workload add", "workload set", "workload rollback", "poweroff"].into_iter().find(|it| text.contains(it));
+        let step = ["workload add", "workload set", "workload rollback", "poweroff"]
+            .into_iter()
+            .find(|command| text.contains(command));
         // The reader powers off the server that has the replica, regardless of which server the page names.
         if step == Some("poweroff") {
             let server = datacenter.server_of("shop");
@@ -75,7 +76,8 @@ fn tutorial_covers_deploy_rollback_and_server_loss() {
         if step == Some("poweroff") {
             let server = datacenter.servers().iter().find(|server| commands.contains(**server)).unwrap();
             datacenter.until(LAPTOP, &format!("! ssh -o ConnectTimeout=5 root@{server} true"), |_| true);
-            datacenter.until_json(LAPTOP, "workload show shop", |it| it["status"]["copies"][0]["node"] != *server);
+            datacenter
+                .until_json(LAPTOP, "workload show shop", |shown| shown["status"]["copies"][0]["node"] != *server);
         }
         if let Some(step) = step {
             until_served(&datacenter, None, if step == "workload set" { "version 2" } else { "version 1" });

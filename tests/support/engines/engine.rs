@@ -115,7 +115,8 @@ fn quote(word: &OsStr) -> String {
 impl Engine {
     /// Creates the files on the host's disk.
     pub(super) fn new(hosts: &Hosts, host: usize, setup: Setup) -> Self {
-        let (directory, networks) = (hosts.path(&format!("engine-{host}")), hosts.networks());
+        let directory = hosts.path(&format!("engine-{host}"));
+        let networks = hosts.networks();
         let engine = Self { directory, networks, host, setup, processes: Mutex::default() };
         fs::create_dir_all(engine.path("bin")).unwrap();
         fs::create_dir_all(engine.path("client/cli-plugins")).unwrap();
@@ -195,7 +196,8 @@ impl Engine {
         let limit = (2 * PATIENCE).as_secs().to_string();
         let output = self.command("timeout").args([&limit, "bash", "-ec", script]).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let (said, errors) = (text(&output.stdout), text(&output.stderr));
+        let said = text(&output.stdout);
+        let errors = text(&output.stderr);
         if output.status.success() { Ok(said) } else { Err(format!("{}\n{said}\n{errors}", output.status)) }
     }
 

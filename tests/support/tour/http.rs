@@ -74,7 +74,8 @@ impl Message {
 
     fn with(&self, status: u16, answer: &str) -> Exchange {
         let json = |text| serde_json::from_str(text).unwrap_or_default();
-        let (method, path) = (self.word(0).to_owned(), self.word(1).to_owned());
+        let method = self.word(0).to_owned();
+        let path = self.word(1).to_owned();
         Exchange { method, path, request: json(&self.body), status, answer: json(answer) }
     }
 }

@@ -12,7 +12,8 @@ pub fn path(name: &str) -> PathBuf {
 
 /// The lines under `[name]` in a file of the contract, without comments.
 pub fn lines_under(file: &str, name: &str) -> Vec<String> {
-    let (text, heading) = (fs::read_to_string(path(file)).unwrap(), format!("[{name}]"));
+    let text = fs::read_to_string(path(file)).unwrap();
+    let heading = format!("[{name}]");
     let lines = text.lines().skip_while(|line| *line != heading).skip(1).take_while(|line| !line.starts_with('['));
     let lines: Vec<String> =
         lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned).collect();

@@ -95,7 +95,8 @@ fn restore_never_lowers_epoch_and_old_primary_gets_no_writes() {
             let version = Version(restored.restore.as_ref().unwrap().backup.0 + later);
             Evidence { node: id(&places, index), version, database_epochs, ..Evidence::default() }
         };
-        let (old, new) = ((APP, 1, "7", 9), (WEB, 2, "8", 3));
+        let old = (APP, 1, "7", 9);
+        let new = (WEB, 2, "8", 3);
         for order in [[old, new], [new, old]] {
             let mut state = ClusterState::clone(&restored);
             for evidence in order.map(shown) {
@@ -112,10 +113,12 @@ fn restore_never_lowers_epoch_and_old_primary_gets_no_writes() {
 fn forced_removal_drops_node_from_balancers_and_routes_without_affecting_others() {
     run(|| async {
         let places = on_two_nodes(742).await;
-        let (world, stolen) = (&places.world, id(&places, WEB));
+        let world = &places.world;
+        let stolen = id(&places, WEB);
         world.propose(Action::BalancerAdd { name: name("solo"), spec: places.spec(1) }).await.unwrap();
         for (server, index) in [("web", WEB), ("app", APP)] {
-            let (node, address) = (Some(id(&places, index)), Some(format!("{server}:443")));
+            let node = Some(id(&places, index));
+            let address = Some(format!("{server}:443"));
             let spec = Box::new(ServerSpec { node, address, routes: [name("shop")].into(), ..ServerSpec::default() });
             world.propose(Action::Capability(HealthAction::Add { name: name(server), spec }.into())).await.unwrap();
         }
@@ -134,7 +137,10 @@ fn forced_removal_drops_node_from_balancers_and_routes_without_affecting_others(
         assert_eq!(after.balancers[&orders()].spec.on, [id(&places, APP)].into());
         let app = world.hosts[APP].node.as_ref().unwrap().context();
         let routed = || -> Vec<Name> {
-            app.snapshot().unwrap().content.health.routes[&name("shop")].iter().map(|it| it.name.clone()).collect()
+            app.snapshot().unwrap().content.health.routes[&name("shop")]
+                .iter()
+                .map(|server| server.name.clone())
+                .collect()
         };
         until("the route has lost the server", seconds(5), || routed() == [name("app")]).await;
         sleep(seconds(5)).await;

@@ -40,7 +40,8 @@ fn original_is_adopted_and_released_without_restart() {
             settles(&world, RolloutState::Done, 1).await;
             sleep(seconds(3)).await;
             assert_eq!(lost_during(&world, sleep(seconds(1))).await, []);
-            let disarmed = before.iter().map(|it| Container { restart_policy: "no".to_owned(), ..it.clone() });
+            let disarmed =
+                before.iter().map(|container| Container { restart_policy: "no".to_owned(), ..container.clone() });
             assert_eq!(containers(&world, B), disarmed.collect::<Vec<_>>(), "{kind:?}");
             give_back(&world).await;
             sleep(seconds(20)).await;
@@ -142,7 +143,8 @@ fn av60_stopped_original_stays_stopped_across_reboot_until_released() {
         assert!(containers(&world, B)[..2].iter().all(|original| original.pid().is_none()), "a clone runs");
 
         give_back(&world).await;
-        let seen = |it: &Container| (it.id.clone(), it.restart_policy.clone(), it.pid().is_some());
+        let seen =
+            |container: &Container| (container.id.clone(), container.restart_policy.clone(), container.pid().is_some());
         assert_eq!(
             containers(&world, B).iter().map(seen).collect::<Vec<_>>(),
             before.iter().map(seen).collect::<Vec<_>>()
@@ -168,7 +170,8 @@ fn clones_replace_originals_stopped_or_removed_before_adoption() {
             assert_eq!(lost_during(&world, sleep(seconds(1))).await, []);
             let mut kept = containers(&world, B);
             kept.retain(|container| before.iter().any(|original| original.id == container.id));
-            let kept: Vec<_> = kept.iter().map(|it| (it.pid(), it.restart_policy.as_str())).collect();
+            let kept: Vec<_> =
+                kept.iter().map(|container| (container.pid(), container.restart_policy.as_str())).collect();
             assert_eq!(kept, [(before[0].pid(), "no"), (None, "no")][..2 - removed], "what ran still runs");
             assert_sound(&world);
         });
@@ -197,7 +200,8 @@ fn restart_policy_is_restored_if_workload_is_removed_before_adoption() {
 
 /// Whether the control node reports that another node could take over the running workload.
 fn names_a_spare(world: &World) -> bool {
-    let (node, seen) = (world.control().unwrap(), ProblemAges::default());
+    let node = world.control().unwrap();
+    let seen = ProblemAges::default();
     let shown = status(node.components(), leader_facts(node.control(), &seen), &[], &seen);
     shown.workloads.iter().any(|workload| !workload.replicas.is_empty() && workload.spares().next().is_some())
 }

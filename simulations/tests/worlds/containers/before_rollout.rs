@@ -7,7 +7,8 @@ fn command(takes: u64) -> Vec<String> {
 }
 
 async fn deploy(world: &World, version: &str, kind: ContainerKind, before_rollout: Vec<String>) {
-    let (known, mut program) = (record(world), program(version, kind));
+    let known = record(world);
+    let mut program = program(version, kind);
     program.containers.as_mut().unwrap().definition = known.spec.program.definition();
     let spec = Box::new(WorkloadSpec { program, before_rollout, ..known.spec });
     change(world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
@@ -19,7 +20,9 @@ fn runs(world: &World, version: &str) -> bool {
 
 /// One-off containers are excluded by their empty settings digest.
 fn runs_web(world: &World) -> bool {
-    containers(world, A).iter().any(|it| it.service == "web" && !it.settings.is_empty() && it.pid().is_some())
+    containers(world, A)
+        .iter()
+        .any(|container| container.service == "web" && !container.settings.is_empty() && container.pid().is_some())
 }
 
 #[test]
@@ -73,7 +76,8 @@ fn new_container_and_new_projects_main_service_start_after_the_command() {
 fn a_second_deploy_does_not_start_the_first_revision_without_its_migration() {
     for policy in [Policy::STRICT, Policy::AVAILABLE] {
         run(move || async move {
-            let (world, kind) = (world(472).await, ContainerKind::Compose);
+            let world = world(472).await;
+            let kind = ContainerKind::Compose;
             add(&world, WorkloadSpec { before_rollout: command(600), ..spec(&world, kind, policy) }, None).await;
             expect(&world, "the command runs", 60, || runs(&world, "v1 once")).await;
             deploy(&world, "v2", kind, command(20)).await;

@@ -33,7 +33,8 @@ fn containers_serve_through_a_reload_while_their_engine_hangs() {
 fn both_deployment_slots_keep_their_roles_across_reload() {
     run(|| async {
         let mut world = running(71, ContainerKind::Deployment, Policy::AVAILABLE).await;
-        let (known, next) = (record(&world), SimProgram::good("v2", Some(PORT + 1)).with(Defect::Hang, Duration::ZERO));
+        let known = record(&world);
+        let next = SimProgram::good("v2", Some(PORT + 1)).with(Defect::Hang, Duration::ZERO);
         let mut program = next.contained(ContainerKind::Deployment);
         program.containers.as_mut().unwrap().definition = known.spec.program.definition();
         let spec = Box::new(WorkloadSpec { program, port: Some(PORT + 1), ..known.spec });
@@ -60,8 +61,10 @@ fn a_reload_waits_for_containers_that_are_being_started() {
         world.engines.fail(host(A), None);
         world.reload(A).await.expect("the start ends while the reload waits");
         settles(&world, RolloutState::Done, 2).await;
-        expect(&world, "only that container is left", 30, || containers(&world, A).iter().map(|it| &it.id).eq([&new]))
-            .await;
+        expect(&world, "only that container is left", 30, || {
+            containers(&world, A).iter().map(|container| &container.id).eq([&new])
+        })
+        .await;
         assert_eq!(record(&world).history.rollout().unwrap().failures, []);
     });
 }

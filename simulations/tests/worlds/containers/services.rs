@@ -20,12 +20,13 @@ async fn project(seed: u64, policy: Policy, is_adopted: bool) -> World {
 }
 
 pub(super) fn pid(world: &World, service: &str) -> Option<u32> {
-    containers(world, A).iter().filter(|it| it.service == service).find_map(Container::pid)
+    containers(world, A).iter().filter(|container| container.service == service).find_map(Container::pid)
 }
 
 /// The first version, with a different image for its worker.
 fn with_worker(version: &str) -> ProgramSpec {
-    let (mut first, other) = (program("v1", ContainerKind::Compose), program(version, ContainerKind::Compose));
+    let mut first = program("v1", ContainerKind::Compose);
+    let other = program(version, ContainerKind::Compose);
     let image = other.containers.unwrap().images.remove("worker").unwrap();
     first.containers.as_mut().unwrap().images.insert("worker".to_owned(), image);
     first
@@ -38,7 +39,7 @@ fn a_worker_restarts_and_is_updated_while_the_site_loses_no_request() {
             let world = project(80, policy, is_adopted).await;
             let web = pid(&world, "web");
             let changes = async {
-                let first = containers(&world, A).into_iter().find(|it| it.service == "worker").unwrap();
+                let first = containers(&world, A).into_iter().find(|container| container.service == "worker").unwrap();
                 world.engines.crash_container(host(A), &first.id);
                 expect(&world, "the worker runs again", 5, || pid(&world, "worker").is_some()).await;
                 let second = pid(&world, "worker");
@@ -60,7 +61,8 @@ fn service_update_resumes_after_node_is_killed_at_any_point() {
     for moment in 0..6 {
         run(move || async move {
             let mut world = project(81, POLICIES[moment % 2], true).await;
-            let (web, worker) = (pid(&world, "web"), pid(&world, "worker"));
+            let web = pid(&world, "web");
+            let worker = pid(&world, "worker");
             set(&world, with_worker("v2")).await;
             expect(&world, "the worker stops", 30, || pid(&world, "worker") != worker).await;
             sleep(ms(100 * moment as u64)).await;
@@ -109,8 +111,8 @@ fn original_is_not_stopped_for_health_check_it_never_passed() {
             let world = world(84).await;
             let spec = WorkloadSpec { port: Some(PORT + 1), ..spec(&world, kind, Policy::STRICT) };
             let containers = world.engines.run_original(host(A), &api(), &spec.program);
-            let (original, before) =
-                (Original { node: spec.on[0], name: api().to_string(), containers }, pid(&world, "web"));
+            let original = Original { node: spec.on[0], name: api().to_string(), containers };
+            let before = pid(&world, "web");
             add(&world, spec, Some(original)).await;
             sleep(seconds(150)).await;
             assert_eq!((replicas(&world), pid(&world, "web")), (vec![(host(A), "v1".to_owned())], before), "{kind:?}");
@@ -126,8 +128,10 @@ fn release_keeps_originals_that_are_still_running() {
         set(&world, with_worker("v2")).await;
         settles(&world, RolloutState::Done, 2).await;
         adoption::give_back(&world).await;
-        let left: Vec<_> =
-            containers(&world, A).into_iter().map(|it| (it.pid().is_some(), it.restart_policy)).collect();
+        let left: Vec<_> = containers(&world, A)
+            .into_iter()
+            .map(|container| (container.pid().is_some(), container.restart_policy))
+            .collect();
         assert_eq!((pid(&world, "web"), left), (web, vec![(true, "always".to_owned()); 2]));
         assert_sound(&world);
     });

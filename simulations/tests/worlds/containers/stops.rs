@@ -74,7 +74,8 @@ fn takeover_right_after_prune_pulls_image_immediately() {
 fn no_replica_starts_while_a_container_is_outside_its_keepers_control() {
     run(|| async {
         let mut world = running(53, ContainerKind::Container, Policy::STRICT).await;
-        let epochs = |world: &World| world.engines.all(&api()).iter().map(|it| it.epoch).collect::<Vec<_>>();
+        let epochs =
+            |world: &World| world.engines.all(&api()).iter().map(|container| container.epoch).collect::<Vec<_>>();
         let first = epochs(&world);
         world.engines.set_escapes(host(A), true);
         world.engines.exit(&api(), host(A));
@@ -92,7 +93,8 @@ fn no_replica_starts_while_a_container_is_outside_its_keepers_control() {
             let (planner, _) = planner.published()?;
             planner.reports.get(&world.hosts[A].id?)?.report.conditions.get(&api())?.failure.clone()
         };
-        let is_reported = || failure().is_some_and(|it| it.reason.starts_with("the keeper cannot hold its container"));
+        let is_reported =
+            || failure().is_some_and(|failure| failure.reason.starts_with("the keeper cannot hold its container"));
         expect(&world, "the leader hears why", 10, is_reported).await;
         assert_sound(&world);
     });

@@ -230,7 +230,8 @@ impl Pair {
             }
             _ => pending().await,
         };
-        let (Self { owner, standby, term, busy_bytes, .. }, (mut near, mut far)) = (&mut *self, duplex(16 << 10));
+        let Self { owner, standby, term, busy_bytes, .. } = &mut *self;
+        let (mut near, mut far) = duplex(16 << 10);
         let sending = Sending {
             term: *term,
             platform: PLATFORM.to_owned(),
@@ -278,8 +279,11 @@ impl Pair {
 
     /// Runs one copy or move, the checks, and the cluster's next action. Returns whether power or a call failed.
     async fn attempt(&mut self, is_move: bool, mishap: Mishap) -> Result<bool, Finding> {
-        let (data, from, began) = (self.data.clone(), host(self.owner.index), Instant::now());
-        let (expired, own) = (data.expired_freezes(), data.clone());
+        let data = self.data.clone();
+        let from = host(self.owner.index);
+        let began = Instant::now();
+        let expired = data.expired_freezes();
+        let own = data.clone();
         let stopped = Box::pin(async move {
             sleep(ms(300)).await;
             own.stop(from, &name());
@@ -394,13 +398,15 @@ fn draw_mishap(rng: &mut StdRng) -> Mishap {
 }
 
 async fn random_world(seed: u64, keeps_earlier: bool) -> Result<(), Finding> {
-    let (mut pair, mut rng) = (Pair::new(seed).await?, StdRng::seed_from_u64(seed));
+    let mut pair = Pair::new(seed).await?;
+    let mut rng = StdRng::seed_from_u64(seed);
     if keeps_earlier {
         pair.ages = vec![seconds(10)];
     }
     for round in 0..10 {
         sleep(ms(rng.random_range(0..6_000))).await;
-        let (is_move, mishap) = (rng.random_ratio(1, 6), draw_mishap(&mut rng));
+        let is_move = rng.random_ratio(1, 6);
+        let mishap = draw_mishap(&mut rng);
         let place = |(check, what): Finding| (check, format!("round {round}, {mishap:?}, move: {is_move}: {what}"));
         pair.attempt(is_move, mishap).await.map_err(place)?;
     }

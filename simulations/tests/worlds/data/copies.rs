@@ -121,6 +121,7 @@ fn random_worlds(mutation: Option<Mutation>) -> impl Iterator<Item = Scenario> {
 fn random_runs_have_no_silent_data_loss() {
     let seeds = std::env::var("DATA_SEEDS").map_or_else(|_| cases(3, 60), |text| text.parse().unwrap());
     let reports = random_worlds(None).take(seeds).map(|scenario| run::run(&scenario, false));
-    let failed: Vec<_> = reports.filter(|it| !it.is_good()).map(|it| (it.scenario.seed, it.findings)).collect();
+    let failed: Vec<_> =
+        reports.filter(|report| !report.is_good()).map(|report| (report.scenario.seed, report.findings)).collect();
     assert!(failed.is_empty(), "{failed:#?}");
 }

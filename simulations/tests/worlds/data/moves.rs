@@ -193,10 +193,14 @@ fn false_reports_from_third_node_do_not_change_owner() {
         shop.begin_move(B).await;
         shop.reach(Moment::Closed).await;
         shop.cut_off(B, true);
-        let (ownership, added) = (shop.ownership(), shop.report(A).added);
+        let ownership = shop.ownership();
+        let added = shop.report(A).added;
         let generation = Generation { term: ownership.term, counter: 1_000 };
-        let copy =
-            Some(CopyReport { generation, ends_move: ownership.change.map(|it| it.id), ..CopyReport::default() });
+        let copy = Some(CopyReport {
+            generation,
+            ends_move: ownership.change.map(|change| change.id),
+            ..CopyReport::default()
+        });
         let later = ownership.term + 1_000;
         for (term, role) in [(ownership.term, DataRole::Standby), (later, DataRole::Owner { since: later })] {
             for _ in 0..20 {

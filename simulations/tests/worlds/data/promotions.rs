@@ -37,7 +37,8 @@ fn returning_old_owner_keeps_its_data_until_discarded() {
             shop.begin_outage(A, outage);
             shop.promote(B).await;
             shop.settles(B, C).await;
-            let (kept, starts) = (shop.world.data.image(host(A)), shop.starts());
+            let kept = shop.world.data.image(host(A));
+            let starts = shop.starts();
             shop.end_outage(A, outage).await;
             shop.steps_down(A).await;
             shop.stays("its data is untouched", 15, |shop| shop.world.data.image(host(A)) == kept).await;

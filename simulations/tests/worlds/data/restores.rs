@@ -62,7 +62,8 @@ fn old_owner_does_not_start_after_restore_from_before_standby_was_added() {
         let spec = owners::spec(&shop.world, &[A], false);
         owners::add(&shop.world, spec).await.unwrap();
         shop.until("it runs", 20, |shop| shop.runs_on(A)).await;
-        let (backup, on) = (shop.world.backup().await.unwrap(), vec![shop.id(A), shop.id(B)]);
+        let backup = shop.world.backup().await.unwrap();
+        let on = vec![shop.id(A), shop.id(B)];
         shop.set(|spec| spec.on = on).await;
         shop.settles(A, B).await;
         shop.begin_move(B).await;

@@ -12,7 +12,8 @@ use crate::support::{End, Fleet, NEAR_PORT, fill, ms, receive, run, seconds, sen
 fn unresponsive_peer_defers_reload_unless_forced() {
     run(|| async {
         let mut fleet = Fleet::new(350, PathCondition::default(), 1).await;
-        let (web, db) = (fleet.web, fleet.db);
+        let web = fleet.web;
+        let db = fleet.db;
         let mut flow = fleet.open().await;
         fleet.world.pause(db, seconds(2));
         let deferred = fleet.world.reload(web).await.unwrap_err();
@@ -56,7 +57,8 @@ fn slow_in_flight_data_defers_reload_and_all_flows_continue() {
     run(|| async {
         let slow = PathCondition { bytes_per_second: 100_000, ..PathCondition::default() };
         let mut fleet = Fleet::new(352, slow, 0).await;
-        let (mut bulk, mut small) = (fleet.open().await, fleet.open().await);
+        let mut bulk = fleet.open().await;
+        let mut small = fleet.open().await;
         send(&mut *bulk.near.write, 5, 0, 900_000).await.unwrap();
         for _ in 0..2 {
             let deferred = fleet.world.reload(fleet.web).await.unwrap_err();
@@ -76,7 +78,8 @@ fn flow_survives_relay_failure_at_any_point_of_handover() {
         let mut fleet = Fleet::new(353, PathCondition::default(), 2).await;
         let mut flow = fleet.open().await;
         for after in [0, 4, 8, 12, 16, 20] {
-            let (relay, host) = (fleet.current_relay(), if after % 8 == 0 { fleet.web } else { fleet.db });
+            let relay = fleet.current_relay();
+            let host = if after % 8 == 0 { fleet.web } else { fleet.db };
             let running = both_ways(flow, 1_000, ms(400));
             sleep(ms(50)).await;
             let departure = fleet.world.begin_handover(host, Stragglers::Defer).unwrap();

@@ -85,7 +85,8 @@ fn open_and_waiting_connections_to_replica_survive_reloads() {
 fn in_process_stream_survives_reloads_of_the_other_end() {
     run(|| async {
         let (mut world, replica) = served(371).await;
-        let (mut stream, mut far) = (own_stream(&world).await, accept(&*replica).await);
+        let mut stream = own_stream(&world).await;
+        let mut far = accept(&*replica).await;
         send(&mut *far.write, 5, 0, 1).await.unwrap();
         let mut echoed = vec![stream.read_u8().await.unwrap()];
         // The stream is not read in the meantime, so its window is full.
@@ -111,7 +112,8 @@ fn in_process_stream_survives_reloads_of_the_other_end() {
 fn in_process_request_survives_peer_reload_and_is_reset_by_own_reload() {
     run(|| async {
         let (mut world, replica) = served(372).await;
-        let (mut stream, mut far) = (own_stream(&world).await, accept(&*replica).await);
+        let mut stream = own_stream(&world).await;
+        let mut far = accept(&*replica).await;
         let waiting = tokio::spawn(async move { (stream.read_u8().await, stream) });
         sleep(ms(100)).await;
         world.reload(WEB).await.unwrap();

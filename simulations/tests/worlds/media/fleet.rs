@@ -120,7 +120,8 @@ impl MediaFleet {
     }
 
     pub(super) fn status(&self, index: usize) -> Status {
-        let (node, seen) = (self.node(index), ProblemAges::default());
+        let node = self.node(index);
+        let seen = ProblemAges::default();
         status(node.components(), leader_facts(node.control(), &seen), &[], &seen)
     }
 
@@ -191,7 +192,7 @@ impl MediaFleet {
             let Some((newest, (_, _, findings))) = fleet.published.last_key_value() else { return false };
             let mut reports = fleet.balancers().map(|index| fleet.balancer(index).report());
             *findings == Findings::default()
-                && reports.all(|it| it.version == Some(*newest) && it.unavailable.is_none())
+                && reports.all(|report| report.version == Some(*newest) && report.unavailable.is_none())
         };
         self.until("all balancers place by the newest version", seconds(40), is_settled).await;
     }
@@ -201,9 +202,9 @@ impl MediaFleet {
         tokio::time::sleep(STEP).await;
         for consensus in self.world.hosts.iter().filter_map(|host| host.node.as_ref()?.control().consensus.as_ref()) {
             let state = consensus.state();
-            for it in &state.media.history {
-                let first = || (Instant::now(), state.media.tables[&it.table].clone(), it.findings.clone());
-                self.published.entry(it.version).or_insert_with(first);
+            for entry in &state.media.history {
+                let first = || (Instant::now(), state.media.tables[&entry.table].clone(), entry.findings.clone());
+                self.published.entry(entry.version).or_insert_with(first);
             }
         }
         let powerless = self.powerless;
@@ -220,7 +221,8 @@ impl MediaFleet {
     }
 
     fn check(&mut self, index: usize) {
-        let (routing, at) = (self.balancer(index).routing(), (self.world.seed, index, self.world.age()));
+        let routing = self.balancer(index).routing();
+        let at = (self.world.seed, index, self.world.age());
         let version = routing.view().map(|view| view.version);
         assert!(self.highest.insert(index, version).flatten() <= version, "{at:?}: it went back to {version:?}");
         let (Some(view), Ok(relay)) = (routing.view(), self.place(index)) else { return };

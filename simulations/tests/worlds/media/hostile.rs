@@ -48,7 +48,7 @@ async fn answer(exchange: Arc<Mutex<Exchange>>, request: ControlRequest) -> Cont
         ControlRequest::ReportUpdate { report, .. } => {
             exchange.report = report.apply(&exchange.report, usize::MAX).expect("it follows the last report");
             let report: FleetReport = codec::decode(&exchange.report).unwrap();
-            exchange.reported = report.media.balancer.and_then(|it| it.refused_snapshot);
+            exchange.reported = report.media.balancer.and_then(|balancer| balancer.refused_snapshot);
         }
         _ => {}
     }
@@ -66,7 +66,8 @@ struct Case {
 impl Case {
     async fn new() -> Self {
         let mut fleet = MediaFleet::new(7, 1, Table::default()).await;
-        let (stolen, exchange) = (Arc::clone(fleet.node(THIEF).context()), Arc::default());
+        let stolen = Arc::clone(fleet.node(THIEF).context());
+        let exchange = Arc::default();
         fleet.world.crash(THIEF);
         for index in [FIRST, THIEF] {
             fleet.cut(index, (0..CONTROLS).filter(|control| *control != THIEF));
@@ -89,7 +90,8 @@ impl Case {
 
     fn sign_bytes(&self, version: u64, content: Vec<u8>) -> SignedSnapshot {
         let mut header = self.good.header.clone();
-        (header.version, header.content_hash) = (Version(version), content_hash(&content));
+        header.version = Version(version);
+        header.content_hash = content_hash(&content);
         self.sign_header(&header, content)
     }
 
@@ -139,7 +141,8 @@ fn rejects_invalid_snapshots_without_raising_version_floor() {
         assert!(is_untrusted(&case.refused(forged).await));
         let content = codec::encode(&case.good.content);
         let mut next = case.good.header.clone();
-        (next.version, next.content_hash) = (Version(floor + 2_000), content_hash(&content));
+        next.version = Version(floor + 2_000);
+        next.content_hash = content_hash(&content);
         let signature = case.sign_header(&next, content.clone()).signature;
         let foreign = SnapshotHeader { cluster: "another".parse().unwrap(), ..next.clone() };
         for header in [

@@ -32,7 +32,8 @@ async fn start_behind(world: &mut World, behind: &[usize]) {
 
 /// Whether a node's time follows its host's clock, and its snapshot was issued at about that time.
 fn is_in_time(world: &World, index: usize) -> bool {
-    let (host, node) = (&world.hosts[index], world.hosts[index].node.as_ref().unwrap().context());
+    let host = &world.hosts[index];
+    let node = world.hosts[index].node.as_ref().unwrap().context();
     let issued = node.snapshot().unwrap().header.issued;
     host.clock.wall().since(node.wall().min(issued)) < TIME_JUMP_MAX
 }

@@ -31,7 +31,8 @@ async fn world(seed: u64) -> World {
 
 /// The status of a host, after its problems have persisted long enough to be reported.
 async fn settled_status(world: &World, index: usize) -> Status {
-    let (node, seen) = (world.hosts[index].node.as_ref().unwrap(), ProblemAges::default());
+    let node = world.hosts[index].node.as_ref().unwrap();
+    let seen = ProblemAges::default();
     let look = || status(node.components(), leader_facts(node.control(), &seen), &[], &seen);
     look();
     sleep(seconds(12)).await;
@@ -67,7 +68,8 @@ fn a_reinstalled_control_node_returns_with_its_name_links_and_workloads() {
         moved(&world, CPH, seconds(20)).await;
         reinstall(&mut world, BER).await;
 
-        let (new, now) = (world.hosts[BER].id.unwrap(), state(&world));
+        let new = world.hosts[BER].id.unwrap();
+        let now = state(&world);
         assert!(now.revoked_nodes.contains(&old) && now.issuers.contains_key(&new));
         assert_eq!(now.links.values().map(|link| link.spec.target).collect::<Vec<_>>(), [new]);
         assert!(record(&world).spec.on.contains(&new));
@@ -125,7 +127,11 @@ fn status_without_quorum_excludes_lost_relays_and_its_hints_recover_workload() {
         world.start(CPH).await.unwrap();
         sleep(seconds(5)).await;
         let recovered = settled_status(&world, CPH).await;
-        assert!(recovered.problems.iter().all(|it| !it.hint.contains("promote")), "{:#?}", recovered.problems);
+        assert!(
+            recovered.problems.iter().all(|problem| !problem.hint.contains("promote")),
+            "{:#?}",
+            recovered.problems
+        );
         assert!(hint(&recovered, "WORKLOAD_VOTERS_LOST").contains("postroad node re-enroll ams"));
         assert_eq!(place(&world), None);
         for index in [AMS, BER] {

@@ -107,7 +107,10 @@ fn lease_survives_slow_handover_and_rollback_but_expires_without_worker() {
 #[test]
 fn connections_to_multiple_replicas_survive_slow_handover() {
     run(|| async {
-        let edit = |spec: &mut WorkloadSpec| (spec.policy, spec.prove_after_seconds) = (TWO, Some(1));
+        let edit = |spec: &mut WorkloadSpec| {
+            spec.policy = TWO;
+            spec.prove_after_seconds = Some(1);
+        };
         let mut world = world(942, &[DB, WEB], &good("v1"), edit).await;
         proven(&world).await;
         // The second connection goes to the replica that has none.
@@ -181,7 +184,9 @@ fn stopping_replica_gets_no_requests_after_reload() {
     run(|| async {
         let check = CheckSpec { interval_seconds: Some(2), threshold: Some(1), ..CheckSpec::default() };
         let mut world = world(946, &[WEB, DB], &good("v1"), |spec| {
-            (spec.policy, spec.check, spec.prove_after_seconds) = (TWO, Some(check), Some(1));
+            spec.policy = TWO;
+            spec.check = Some(check);
+            spec.prove_after_seconds = Some(1);
         })
         .await;
         proven(&world).await;
@@ -201,7 +206,8 @@ fn stopping_node_waits_for_in_flight_requests_until_timeout() {
     for (request_takes, is_kept) in [(seconds(3), true), (seconds(8), false)] {
         run(move || async move {
             let mut world = strict(947).await;
-            let (tcp, began) = (open(&world).await, Instant::now());
+            let tcp = open(&world).await;
+            let began = Instant::now();
             let asking = async {
                 sleep(request_takes).await;
                 is_answered(tcp).await
@@ -241,7 +247,8 @@ fn two_replicas_never_run_during_random_worker_restarts() {
     // `.ci/run release` runs more seeds.
     for seed in 0..std::env::var("RELOAD_SEEDS").map_or(1, |count| count.parse().unwrap()) {
         run(move || async move {
-            let (mut world, mut rng) = (strict(seed).await, StdRng::seed_from_u64(seed));
+            let mut world = strict(seed).await;
+            let mut rng = StdRng::seed_from_u64(seed);
             for step in (0..40).rev() {
                 trouble(&mut world, &mut rng).await;
                 for index in [AMS, FRA, PAR, DB] {

@@ -85,7 +85,8 @@ fn command_runs_once_across_leader_changes_and_not_on_restart_or_rollback() {
 
             let updated = replicas(&world);
             order(&world, ReplicaOrder::Restart).await;
-            expect(&world, "it restarts", 90, || replicas(&world).iter().all(|it| !updated.contains(it))).await;
+            expect(&world, "it restarts", 90, || replicas(&world).iter().all(|replica| !updated.contains(replica)))
+                .await;
             change(&world, WorkloadAction::Rollback { name: api(), revision: 1 }).await;
             ends_as(&world, RolloutState::RolledBack).await;
             assert_eq!(runs(&world), [ran("v2", Some(0))]);

@@ -229,7 +229,8 @@ fn a_control_node_starts_from_the_snapshot_of_its_state() {
 #[test]
 fn stored_authority_and_tokens_admit_new_nodes() {
     for_each_release(|release| async move {
-        let (mut fleet, facts) = (Fleet::new(release, seconds(60)), release.facts());
+        let mut fleet = Fleet::new(release, seconds(60));
+        let facts = release.facts();
         // New nodes use the addresses in the control nodes' plans as their seed addresses.
         for (name, role) in &HOSTS[..2] {
             let index = fleet.add(name, *role);
@@ -258,7 +259,10 @@ fn stored_authority_and_tokens_admit_new_nodes() {
 fn every_stored_database_row_is_readable() {
     for_each_release(|release| async move {
         let fleet = Fleet::stored(release);
-        let (mut entries, mut revocations, mut votes, mut memories) = (0, 0, 0, Vec::new());
+        let mut entries = 0;
+        let mut revocations = 0;
+        let mut votes = 0;
+        let mut memories = Vec::new();
         for (index, (name, _)) in HOSTS.into_iter().enumerate() {
             let Databases { log, node, .. } = fleet.open(index);
             assert_eq!(NodeIdentity::load(&node).unwrap().name.as_str(), name);

@@ -42,7 +42,8 @@ fn every_recording_loads_and_replays_with_same_effects() {
     for release in RELEASES.iter().copied() {
         let files = files(release);
         assert_eq!(files.len(), release.facts().recordings);
-        let (mut played, mut differing) = (BTreeSet::new(), BTreeSet::new());
+        let mut played = BTreeSet::new();
+        let mut differing = BTreeSet::new();
         let changed = CHANGED.iter().filter(|(commit, ..)| *commit == release.commit);
         let changed: BTreeSet<&str> = changed.map(|(_, behavior, _)| *behavior).collect();
         for file in &files {

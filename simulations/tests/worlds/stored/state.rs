@@ -107,7 +107,8 @@ fn assert_data_and_spares(state: &ClusterState) {
 fn assert_servers(state: &ClusterState) {
     let servers = &state.health.servers;
     assert_eq!(names(servers.keys()), ["dead", "shop"]);
-    let (dead, shop) = (&servers[&name("dead")].spec, &servers[&name("shop")].spec);
+    let dead = &servers[&name("dead")].spec;
+    let shop = &servers[&name("shop")].spec;
     assert_eq!((dead.probe.protocol.as_str(), dead.probe.path.as_deref()), ("https", Some("/up")));
     assert_eq!((dead.probe.status, &dead.domain.zone), (Some(204), &Some(name("fra"))));
     assert_eq!((shop.node, names(&shop.routes)), (Some(DB), vec!["shop", "web"]));

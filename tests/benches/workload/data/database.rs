@@ -109,10 +109,11 @@ fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
     let lines = pair.shell(0, "cat latencies.*");
     let latencies = lines.lines().filter_map(|line| line.split(' ').nth(2)?.parse::<f64>().ok());
     let slowest = latencies.fold(0.0, f64::max) / 1e6;
-    let (rate, longest) = (number_after(&said, "tps ="), quantile(&pauses, 1.0));
+    let rate = number_after(&said, "tps =");
+    let longest = quantile(&pauses, 1.0);
     let mut table =
         Table::new(["copies", "median pause", "longest pause", "transactions a second", "slowest", "failed"]);
-    let [median, most, latency] = [median(&pauses), longest, slowest].map(|it| format!("{it:.2} s"));
+    let [median, most, latency] = [median(&pauses), longest, slowest].map(|seconds| format!("{seconds:.2} s"));
     table.row([pauses.len().to_string(), median, most, format!("{rate:.0}"), latency, failed.to_string()]);
     let json = json!({ "pause_seconds": pauses, "tps": rate, "slowest_seconds": slowest, "failed": failed });
     report.part("pause", &format!("\nCopies under {CLIENTS} clients of pgbench"), &table, json);
@@ -137,7 +138,8 @@ fn gap(report: &mut Report, pair: &Pair) {
     clients.wait().unwrap();
     pair.say("start app");
 
-    let (engine, times) = (pair.fleet.bed.engine(0), pair.fleet.hosts().path("probes"));
+    let engine = pair.fleet.bed.engine(0);
+    let times = pair.fleet.hosts().path("probes");
     let mut command = engine.command("/usr/bin/python3");
     let mut probe = command.args(["-c", PROBE]).stdout(fs::File::create(&times).unwrap()).spawn().unwrap();
     let written = || -> Vec<f64> { fs::read_to_string(&times).unwrap().lines().flat_map(str::parse).collect() };
@@ -164,7 +166,7 @@ fn gap(report: &mut Report, pair: &Pair) {
     let start = between(pair, "starting PostgreSQL", "ready to accept connections");
     let added = gap - stop - start;
     let mut table = Table::new(["gap", "its own stop", "its own start", "Postroad's part", "rsync after the stop"]);
-    table.row([gap, stop, start, added, rest].map(|it| format!("{it:.2} s")));
+    table.row([gap, stop, start, added, rest].map(|seconds| format!("{seconds:.2} s")));
     let json = json!({ "gap_seconds": gap, "stop_seconds": stop, "start_seconds": start, "rsync_seconds": rest });
     report.part("gap", "\nA move under pgbench: the longest time without an acknowledged write", &table, json);
     report.goal("the gap without the database's own stop and start", added, 10.0, " s");

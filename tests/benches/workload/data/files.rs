@@ -63,7 +63,8 @@ fn first(pair: &Pair) -> First {
     let program = pair.fleet.program("app", "#!/bin/sh\nexec sleep infinity\n");
     pair.say(&format!("add app --run {program} --data-in {DATA} --on fra-1 {SETTINGS}"));
     pair.shell(OWNER, "sync -f /srv");
-    let (rsync, idle_memory) = (pair.rsync(), pair.peak_memory());
+    let rsync = pair.rsync();
+    let idle_memory = pair.peak_memory();
     let began = Instant::now();
     let copy = pair.copy_after(|| pair.say("set app --on par-1 --detach"));
     let seconds = began.elapsed().as_secs_f64();
@@ -77,8 +78,8 @@ impl First {
 
     fn row(&self, files: usize) -> [String; 7] {
         let [seconds, pause, synced, written] =
-            [self.seconds, self.pause, self.rsync.synced, self.rsync.written].map(|it| format!("{it:.2} s"));
-        let [memory, idle] = [self.memory, self.idle_memory].map(|it| format!("{it:.0} MB"));
+            [self.seconds, self.pause, self.rsync.synced, self.rsync.written].map(|seconds| format!("{seconds:.2} s"));
+        let [memory, idle] = [self.memory, self.idle_memory].map(|megabytes| format!("{megabytes:.0} MB"));
         [files.to_string(), seconds, pause, memory, idle, synced, written]
     }
 
@@ -92,8 +93,10 @@ impl First {
 
 /// Measures the first copy, and a later copy after scattered changes.
 pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
-    let (pair, mut random) = (Pair::start(), StdRng::seed_from_u64(1));
-    let (small, large) = ((SMALL.0 / divisor, SMALL.1), (LARGE.0, LARGE.1 / divisor));
+    let pair = Pair::start();
+    let mut random = StdRng::seed_from_u64(1);
+    let small = (SMALL.0 / divisor, SMALL.1);
+    let large = (LARGE.0, LARGE.1 / divisor);
     let files =
         [("small", small), ("large", large)].map(|(name, kind)| (write(&pair, name, kind, &mut random), kind.1));
     let found = first(&pair);
@@ -107,7 +110,8 @@ pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
         return;
     }
 
-    let (mut blocks, mut page) = (BTreeSet::new(), [0; PAGE]);
+    let mut blocks = BTreeSet::new();
+    let mut page = [0; PAGE];
     for (paths, bytes) in &files {
         for _ in 0..CHANGES / divisor {
             let path = &paths[random.random_range(0..paths.len())];
@@ -122,10 +126,11 @@ pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
     pair.rsync();
     let between = pair.received();
     pair.copy_after(|| pair.say(&format!("set app --copy-every {OFTEN} --detach")));
-    let (by_rsync, by_postroad) = ((between - before) / MB, (pair.received() - between) / MB);
+    let by_rsync = (between - before) / MB;
+    let by_postroad = (pair.received() - between) / MB;
     compare(&pair);
     let mut table = Table::new(["changed blocks", "Postroad", "rsync"]);
-    table.row([changed, by_postroad, by_rsync].map(|it| format!("{it:.1} MB")));
+    table.row([changed, by_postroad, by_rsync].map(|megabytes| format!("{megabytes:.1} MB")));
     let json = json!({ "changed_mb": changed, "sent_mb": by_postroad, "rsync_sent_mb": by_rsync });
     report.part("later", "\nA later copy: all bytes on the standby's cable", &table, json);
     report.goal("the bytes against the changed blocks", by_postroad / changed, 2.0, " times");

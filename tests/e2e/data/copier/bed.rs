@@ -228,7 +228,8 @@ pub(super) type Picture = BTreeMap<PathBuf, String>;
 
 pub(super) fn picture(directory: &Path, roots: &[String]) -> Picture {
     let mut left: Vec<_> = roots.iter().map(PathBuf::from).collect();
-    let (mut picture, mut first_names) = (Picture::new(), BTreeMap::new());
+    let mut picture = Picture::new();
+    let mut first_names = BTreeMap::new();
     while let Some(name) = left.pop() {
         let path = directory.join(&name);
         let Ok(about) = fs::symlink_metadata(&path) else { continue };
@@ -256,7 +257,8 @@ pub(super) fn picture(directory: &Path, roots: &[String]) -> Picture {
             let length = rustix::fs::lgetxattr(&path, name, &mut value[..]).unwrap();
             attributes.insert(name.escape_ascii().to_string(), value[..length].to_vec());
         }
-        let (owner, time) = ((about.uid(), about.gid()), (about.mtime(), about.mtime_nsec()));
+        let owner = (about.uid(), about.gid());
+        let time = (about.mtime(), about.mtime_nsec());
         picture.insert(name, format!("{:o} {owner:?} {time:?} {attributes:?} {content}", about.mode()));
     }
     picture
@@ -312,7 +314,8 @@ pub(super) struct CopierBed {
 impl CopierBed {
     /// The owner has a directory `data` with these files.
     pub(super) async fn new(files: &[(&str, &[u8])]) -> Self {
-        let (mut owner, mut standby) = (Host::new(&["data"]), Host::new(&["data"]));
+        let mut owner = Host::new(&["data"]);
+        let mut standby = Host::new(&["data"]);
         fs::create_dir(owner.path("data")).unwrap();
         for (path, bytes) in files {
             owner.write(path, bytes);
@@ -344,8 +347,10 @@ impl CopierBed {
     /// Passes every frame through `forward`, along with whether the owner sent it. Returning `false` closes the
     /// connection.
     pub(super) async fn through(&mut self, sending: Sending, forward: impl Fn(bool, &mut Vec<u8>) -> bool) -> Outcomes {
-        let ((mut owner, near), (far, mut standby)) = (duplex(1 << 16), duplex(1 << 16));
-        let ((from_owner, to_owner), (from_standby, to_standby)) = (split(near), split(far));
+        let (mut owner, near) = duplex(1 << 16);
+        let (far, mut standby) = duplex(1 << 16);
+        let (from_owner, to_owner) = split(near);
+        let (from_standby, to_standby) = split(far);
         let carry = async |is_owners, mut from: tokio::io::ReadHalf<_>, mut to: tokio::io::WriteHalf<_>| {
             let mut frame = vec![0; 8];
             while from.read_exact(&mut frame).await.is_ok() {
@@ -389,7 +394,8 @@ impl CopierBed {
 
     pub(super) async fn copy_as(&mut self, sending: Sending) -> postroad_copier::Finished {
         let (sent, received) = self.try_copy(sending).await;
-        let (sent, received) = (sent.unwrap().copy.unwrap(), received.unwrap().copy.unwrap());
+        let sent = sent.unwrap().copy.unwrap();
+        let received = received.unwrap().copy.unwrap();
         assert_eq!(sent.generation, received.generation);
         assert_eq!(self.owner.picture(), self.standby.picture());
         received

@@ -26,7 +26,8 @@ fn file_operations_stay_inside_root_and_open_only_regular_files() {
     let at = |path: &'static str| Place { root: Root::Data(0), path: path.as_bytes() };
     files.make(at("fifo"), New::Fifo).unwrap();
     let outside = || picture(host.directory.path(), &["outside".into()]);
-    let (before, file) = (outside(), files.about(at("file")).unwrap().unwrap());
+    let before = outside();
+    let file = files.about(at("file")).unwrap().unwrap();
     let attributes = vec![(b"user.mark".to_vec(), vec![1])];
 
     for path in ["directory/secret", "directory/new", "../outside/secret", "../outside/new"] {
@@ -42,7 +43,8 @@ fn file_operations_stay_inside_root_and_open_only_regular_files() {
         assert!(files.list(place).is_err() && files.describe(place, &file, &attributes).is_err(), "{place:?}");
     }
     let mut link = files.about(at("link")).unwrap().unwrap();
-    (link.mode, link.stamp.modified) = (0o777, 5);
+    link.mode = 0o777;
+    link.stamp.modified = 5;
     files.describe(at("link"), &link, &Vec::new()).unwrap();
     let link = files.about(at("link")).unwrap().unwrap();
     assert_eq!((link.kind, link.stamp.modified), (Kind::Symlink, 5));
@@ -79,7 +81,9 @@ async fn corrupted_frame_leaves_generation_intact() {
         let before = bed.standby.picture();
         bed.owner.write("data/directory/file", vec![round; usize::from(round % 7)]);
         bed.owner.write(&format!("data/{}", round % 3), [round]);
-        let (left, at, byte) = (Cell::new(random.random_range(0..7)), random.random_range(0..300), random.random());
+        let left = Cell::new(random.random_range(0..7));
+        let at = random.random_range(0..300);
+        let byte = random.random();
         let spoil = |_, frame: &mut Vec<u8>| {
             // Leave the commit alone. Its numbers are taken on trust, and a corrupted counter could exceed all later
             // counters.
@@ -89,7 +93,8 @@ async fn corrupted_frame_leaves_generation_intact() {
             }
             true
         };
-        let (owners, (_, received)) = (bed.owner.picture(), Box::pin(bed.through(bed.sending(), spoil)).await);
+        let owners = bed.owner.picture();
+        let (_, received) = Box::pin(bed.through(bed.sending(), spoil)).await;
         assert_eq!(&bed.standby.picture(), if received.is_ok() { &owners } else { &before }, "{round}: {received:?}");
         assert_eq!(bed.owner.picture(), owners);
     }

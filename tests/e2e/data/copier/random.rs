@@ -18,7 +18,8 @@ pub(super) fn change(random: &mut StdRng, data: &Path) -> io::Result<()> {
         let depth = [1, 1, 1, 2, 2, 3][random.random_range(0..6)];
         (0..depth).fold(data.to_owned(), |path, _| path.join(["a", "a.", "b", "c"][random.random_range(0..4)]))
     };
-    let (path, other) = (name(), name());
+    let path = name();
+    let other = name();
     let place = [0, 1, 4096, 65_535, 65_536, 70_000, 131_072, 200_000, 2_200_000][random.random_range(0..9)];
     let open = || fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path);
     match random.random_range(0..16) {
@@ -36,13 +37,17 @@ pub(super) fn change(random: &mut StdRng, data: &Path) -> io::Result<()> {
 async fn world(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut bed = CopierBed::new(&[]).await;
-    let (mut last, mut last_picture) = (None, Picture::new());
+    let mut last = None;
+    let mut last_picture = Picture::new();
     for round in 0..8 {
-        let (directory, data) = (bed.owner.directory.path().to_owned(), bed.owner.path("data"));
+        let directory = bed.owner.directory.path().to_owned();
+        let data = bed.owner.path("data");
         for _ in 0..random.random_range(1..25) {
             drop(change(&mut random, &data));
         }
-        let (mut writer, pauses, mut left) = (StdRng::seed_from_u64(random.random()), bed.pauses.clone(), 12);
+        let mut writer = StdRng::seed_from_u64(random.random());
+        let pauses = bed.pauses.clone();
+        let mut left = 12;
         bed.owner.watched.hook(move |call, place| {
             assert!(call != "write" || place.root == Root::Own, "the owner's data is only read");
             if left > 0 && !pauses.is_frozen.load(Relaxed) && writer.random_ratio(1, 4) {
@@ -61,7 +66,8 @@ async fn world(seed: u64) {
             writes = writes.checked_sub((call == "write").into()).ok_or_else(|| io::Error::other("it has failed"))?;
             Ok(())
         });
-        let (is_move, pauses) = (random.random_ratio(1, 4), bed.pauses.clone());
+        let is_move = random.random_ratio(1, 4);
+        let pauses = bed.pauses.clone();
         let stopped = Box::pin(async move {
             pauses.is_frozen.store(true, Relaxed);
             take_picture();
@@ -78,7 +84,8 @@ async fn world(seed: u64) {
         let copy = bed.standby.stand_by(bed.term).await.unwrap().copy.map(|copy| copy.generation);
         assert!(copy >= last && (sent.is_err() || copy > last), "{context}");
         if copy > last {
-            (last, last_picture) = (copy, moment.lock().unwrap().clone());
+            last = copy;
+            last_picture = moment.lock().unwrap().clone();
         }
         if let Some(generation) = copy {
             assert_eq!(bed.standby.picture(), last_picture, "{context}");

@@ -129,8 +129,10 @@ impl Shop {
     /// The names of the containers of `db` that Compose created, including originals.
     fn foreign(&self) -> Vec<String> {
         let mut all = self.engine().containers();
-        all.retain(|it| it["Labels"]["com.docker.compose.service"] == "db" && it["Labels"]["postroad.owner"].is_null());
-        all.iter().map(|it| it["Names"][0].as_str().unwrap().trim_start_matches('/').to_owned()).collect()
+        all.retain(|container| {
+            container["Labels"]["com.docker.compose.service"] == "db" && container["Labels"]["postroad.owner"].is_null()
+        });
+        all.iter().map(|container| container["Names"][0].as_str().unwrap().trim_start_matches('/').to_owned()).collect()
     }
 
     /// Waits until the workload runs under Compose's names, and checks that the data never had two writers.
