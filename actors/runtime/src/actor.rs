@@ -115,7 +115,7 @@ struct Delivery {
 }
 
 impl Delivery {
-    const fn at_once(envelope: Envelope) -> Self {
+    const fn immediate(envelope: Envelope) -> Self {
         Self { envelope: Some(envelope), waited: None, wall: None }
     }
 }
@@ -135,16 +135,16 @@ pub(crate) struct Running {
     finished: Option<FinishedTurn>,
     unreported: bool,
     /// The earliest time at which the state may be published again.
-    publishes_from: MonotonicTime,
+    next_publish_at: MonotonicTime,
     /// Whether the behavior has handled events since its state was last published.
     unpublished: bool,
-    publish_set: bool,
+    is_publish_scheduled: bool,
 }
 
 impl Running {
     /// Handles events until the mailbox is empty or the batch is full. Returns true if more events may be waiting.
     fn batch(&mut self, myself: &ActorRef<Message>) -> Result<bool, String> {
-        let _during = self.during(None);
+        let _context = self.enter_context(None);
         for _ in 0..MAILBOX_BATCH {
             let finished = self.finished.filter(|_| std::mem::take(&mut self.unreported));
             let Some((DequeuedEvent { queued, at }, wall)) = self.entry.next(self.incarnation, finished)? else {
@@ -159,7 +159,7 @@ impl Running {
     }
 
     /// Makes this actor the sender of everything that this thread sends, until the guard is dropped.
-    fn during(&self, trace: Option<TraceId>) -> Option<ContextGuard> {
+    fn enter_context(&self, trace: Option<TraceId>) -> Option<ContextGuard> {
         (!self.entry.uninstrumented)
             .then(|| ContextGuard::new(TraceContext { trace, by: Some(self.entry.path.clone()) }))
     }
@@ -176,19 +176,19 @@ impl Running {
     /// Tells the behavior which children have exited. These events bypass the mailbox, because the number of children
     /// already bounds them.
     fn handle_ended_children(&mut self, myself: &ActorRef<Message>) -> Result<(), String> {
-        let _during = self.during(None);
+        let _context = self.enter_context(None);
         for event in self.parts.children_ended() {
             if !self.entry.may_act(self.incarnation) {
                 break;
             }
-            self.turn(event, Delivery::at_once(Envelope { sender: "child".into(), trace: None }))?;
+            self.turn(event, Delivery::immediate(Envelope { sender: "child".into(), trace: None }))?;
             self.report_finished();
         }
         self.publish_later(myself);
         Ok(())
     }
 
-    /// Handles one event. The caller must first set the context with [`Running::during`], and afterwards report the end
+    /// Handles one event. The caller must first set the context with [`Running::enter_context`], and afterwards report the end
     /// of the turn.
     ///
     /// Instrumentation must add less than 100 ns per message here, so every lock, clock read and allocation matters.
@@ -227,7 +227,7 @@ impl Running {
             let number = entry.last_event();
             entry.record_failure(kind, before, number.checked_sub(1));
             if let Some(sampled) = sampled {
-                self.keep(JournalEntryView { number, failure: Some(error.clone()), ..sampled });
+                self.keep_sampled(JournalEntryView { number, failure: Some(error.clone()), ..sampled });
             }
             return Err(format!("on {kind}: {error}"));
         }
@@ -241,7 +241,7 @@ impl Running {
         self.finished = Some(finished);
         self.unreported = true;
         if let Some(sampled) = sampled {
-            self.keep(JournalEntryView { number, took_ns: Some(finished.took.as_nanos() as u64), ..sampled });
+            self.keep_sampled(JournalEntryView { number, took_ns: Some(finished.took.as_nanos() as u64), ..sampled });
         }
         self.unpublished = true;
         self.publish_if_due(checkpoint, at);
@@ -249,7 +249,7 @@ impl Running {
     }
 
     /// Stores a turn of a sampled trace in the registry, which keeps it longer than the journal does.
-    fn keep(&self, turn: JournalEntryView) {
+    fn keep_sampled(&self, turn: JournalEntryView) {
         if let Some(registry) = ActorRegistry::upgrade(&self.entry.registry) {
             registry.keep_sampled(&self.entry.path, turn);
         }
@@ -269,7 +269,7 @@ impl Running {
     /// Publishes the state if the rate limit allows it. If the state was already cloned (`copy`), it is always
     /// published.
     fn publish_if_due(&mut self, copy: Option<Arc<dyn AnyState>>, now: MonotonicTime) {
-        if self.publishes_from <= now || copy.is_some() {
+        if self.next_publish_at <= now || copy.is_some() {
             self.publish(copy, now);
         }
     }
@@ -283,27 +283,27 @@ impl Running {
             finished.at = at;
         }
         let earliest = MonotonicTime(now.0.saturating_sub((PUBLISH_EVERY * (PUBLISH_BURST - 1)).as_nanos() as u64));
-        self.publishes_from = self.publishes_from.clamp(earliest, now).saturating_add(PUBLISH_EVERY);
+        self.next_publish_at = self.next_publish_at.clamp(earliest, now).saturating_add(PUBLISH_EVERY);
         self.unpublished = false;
     }
 
     /// Schedules one more publication if the actor goes idle with unpublished state.
     fn publish_later(&mut self, myself: &ActorRef<Message>) {
-        if !self.unpublished || self.publish_set {
+        if !self.unpublished || self.is_publish_scheduled {
             return;
         }
-        let sleep = self.entry.clock.sleep_until(self.publishes_from);
+        let sleep = self.entry.clock.sleep_until(self.next_publish_at);
         let myself = myself.clone();
         self.entry.publish_later(Box::pin(async move {
             sleep.await;
             // This fails only if the actor is exiting, and then it publishes its state anyway.
             let _ = myself.send_message(Message::Publish);
         }));
-        self.publish_set = true;
+        self.is_publish_scheduled = true;
     }
 
     fn publish_now(&mut self) {
-        self.publish_set = false;
+        self.is_publish_scheduled = false;
         if self.unpublished {
             let now = self.entry.clock.now();
             self.publish(None, now);
@@ -311,7 +311,7 @@ impl Running {
     }
 
     /// Converts `result` to ractor's error type. An error ends the incarnation.
-    fn conclude(&mut self, result: Result<(), String>) -> Result<(), ActorProcessingErr> {
+    fn finish(&mut self, result: Result<(), String>) -> Result<(), ActorProcessingErr> {
         result.map_err(|error| {
             if !self.entry.is_halted() {
                 tracing::error!(node = %self.entry.node, path = %self.entry.path, error, "actor failed");
@@ -366,9 +366,9 @@ impl Actor for ActorLoop {
             start: trace,
             finished: None,
             unreported: false,
-            publishes_from: MonotonicTime::ZERO,
+            next_publish_at: MonotonicTime::ZERO,
             unpublished: true,
-            publish_set: false,
+            is_publish_scheduled: false,
         })
     }
 
@@ -378,10 +378,10 @@ impl Actor for ActorLoop {
         }
         let trace = running.start.take();
         let path = running.entry.path.clone();
-        let _during = running.during(trace);
+        let _context = running.enter_context(trace);
         let first = catch_unwind(AssertUnwindSafe(|| running.parts.on_start()));
         let result = match first {
-            Ok(Some(event)) => running.turn(event, Delivery::at_once(Envelope { sender: path, trace })),
+            Ok(Some(event)) => running.turn(event, Delivery::immediate(Envelope { sender: path, trace })),
             Ok(None) => Ok(()),
             Err(panic) => Err(format!("on its first event: {}", panic_text(&*panic))),
         };
@@ -391,7 +391,7 @@ impl Actor for ActorLoop {
             running.publish_if_due(None, now);
             running.publish_later(&myself);
         }
-        running.conclude(result)
+        running.finish(result)
     }
 
     async fn handle(
@@ -408,7 +408,7 @@ impl Actor for ActorLoop {
                     tokio::task::yield_now().await;
                     running.entry.wake_again();
                 }
-                running.conclude(more.map(|_| ()))
+                running.finish(more.map(|_| ()))
             }
             Message::Publish => {
                 running.publish_now();
@@ -416,7 +416,7 @@ impl Actor for ActorLoop {
             }
             Message::Children => {
                 let result = running.handle_ended_children(&myself);
-                running.conclude(result)
+                running.finish(result)
             }
         }
     }
@@ -430,7 +430,7 @@ impl Actor for ActorLoop {
         // Dropping the event drops the state of a killed child, which closes that child's incarnation.
         drop(event);
         let result = running.handle_ended_children(&myself);
-        running.conclude(result)
+        running.finish(result)
     }
 
     async fn post_stop(&self, _: ActorRef<Message>, running: &mut Running) -> Result<(), ActorProcessingErr> {

@@ -68,7 +68,7 @@ pub(crate) trait AnyEntry {
 
 impl<B: Behavior> AnyEntry for Entry<B> {
     fn view(&self) -> JournalEntryView {
-        JournalEntryView::of(self)
+        JournalEntryView::from_entry(self)
     }
 }
 
@@ -102,7 +102,7 @@ pub(crate) trait AnyJournal: Any + Send {
     fn begin_incarnation(&mut self, last: Option<FinishedTurn>, state: Arc<dyn AnyState>);
     fn last_event(&self) -> u64;
     /// The first and last event whose state can be replayed.
-    fn known(&self) -> Option<(u64, u64)>;
+    fn replayable_range(&self) -> Option<(u64, u64)>;
     /// At most `max` entries, newest first.
     fn newest(&self, max: usize, last: Option<FinishedTurn>) -> Vec<Box<dyn AnyEntry>>;
     /// Returns at most `max` entries of a trace, oldest first. The clock readings of all entries are added to `times`.
@@ -126,7 +126,7 @@ impl<B: Behavior> AnyJournal for Journal<B> {
         self.last()
     }
 
-    fn known(&self) -> Option<(u64, u64)> {
+    fn replayable_range(&self) -> Option<(u64, u64)> {
         self.replayable()
     }
 

@@ -182,7 +182,7 @@ impl ActorRegistry {
     /// actor, or if its behavior or reply type differs.
     #[must_use]
     pub fn find<B: Behavior, R: Send + 'static>(&self, path: &str) -> Option<Handle<B, R>> {
-        self.entry(path, TypeId::of::<(B, R)>()).map(Handle::to)
+        self.entry(path, TypeId::of::<(B, R)>()).map(Handle::from_entry)
     }
 
     fn entry(&self, path: &str, actor_type: TypeId) -> Option<Arc<ActorEntry>> {
@@ -191,7 +191,7 @@ impl ActorRegistry {
 }
 
 impl<B: Behavior, R: Send + 'static> Handle<B, R> {
-    pub(crate) const fn to(entry: Arc<ActorEntry>) -> Self {
+    pub(crate) const fn from_entry(entry: Arc<ActorEntry>) -> Self {
         Self { address: Address { entry, incarnation: None }, types: PhantomData }
     }
 
@@ -206,7 +206,7 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
     /// Returns a handle that stays valid across restarts.
     #[must_use]
     pub fn address(&self) -> Self {
-        Self::to(self.address.entry.clone())
+        Self::from_entry(self.address.entry.clone())
     }
 
     /// The actor's path.

@@ -230,7 +230,7 @@ impl JournalEntryView {
         }
     }
 
-    pub(crate) fn of<B: Behavior>(entry: &Entry<B>) -> Self {
+    pub(crate) fn from_entry<B: Behavior>(entry: &Entry<B>) -> Self {
         Self {
             number: entry.number,
             now_ns: entry.turn.now.0,

@@ -69,7 +69,7 @@ impl EventMetadata {
 
 /// The stored form of an entry.
 #[derive(Debug)]
-struct Kept<B: Behavior> {
+struct EntryRecord<B: Behavior> {
     number: u64,
     turn: Turn,
     metadata: EventMetadata,
@@ -87,8 +87,8 @@ struct Segment<B: Behavior> {
     /// The number of the event before the first entry.
     after: u64,
     /// Whether this segment starts an incarnation, in which case `base` does not follow from the previous segment.
-    begins: bool,
-    entries: Vec<Kept<B>>,
+    starts_incarnation: bool,
+    entries: Vec<EntryRecord<B>>,
     /// The effects of all entries. They share one list, because a list per entry would cost an allocation per message.
     effects: Vec<B::Effect>,
     bytes: usize,
@@ -108,7 +108,7 @@ impl<B: Behavior> Segment<B> {
 
 /// A borrowed view of a stored entry.
 pub(crate) struct StoredEntry<'a, B: Behavior> {
-    kept: &'a Kept<B>,
+    kept: &'a EntryRecord<B>,
     effects: &'a [B::Effect],
 }
 
@@ -125,7 +125,7 @@ impl<B: Behavior> StoredEntry<'_, B> {
     /// Returns a copy of the entry. `last` is the most recently finished turn, whose duration is not written to the
     /// journal until the next turn.
     pub(crate) fn entry(&self, last: Option<FinishedTurn>) -> Entry<B> {
-        let Kept { number, turn, metadata, took, event, failure, .. } = self.kept;
+        let EntryRecord { number, turn, metadata, took, event, failure, .. } = self.kept;
         let ended = last.filter(|last| last.number == *number && failure.is_none());
         Entry {
             number: *number,
@@ -216,7 +216,7 @@ impl<B: Behavior> Journal<B> {
         self.open(state, true);
     }
 
-    fn open(&mut self, base: Arc<B>, begins: bool) {
+    fn open(&mut self, base: Arc<B>, starts_incarnation: bool) {
         let after = self.number;
         let mut entries = Vec::new();
         let mut effects = Vec::new();
@@ -229,8 +229,8 @@ impl<B: Behavior> Journal<B> {
                 effects.clear();
             }
         }
-        self.segments.push_back(Segment { base, after, begins, entries, effects, bytes: 0 });
-        self.drop_what_is_too_much();
+        self.segments.push_back(Segment { base, after, starts_incarnation, entries, effects, bytes: 0 });
+        self.enforce_byte_limit();
     }
 
     /// Records an event that led to `state`. Returns a checkpoint if one was due.
@@ -248,7 +248,7 @@ impl<B: Behavior> Journal<B> {
             .segments
             .back()
             .is_none_or(|segment| segment.entries.len() >= JOURNAL_CHECKPOINT_EVERY || segment.bytes >= SEGMENT_BYTES);
-        let crowded = self.drop_what_is_too_much();
+        let crowded = self.enforce_byte_limit();
         (full || crowded).then(|| {
             let checkpoint = Arc::new(state.clone());
             self.open(checkpoint.clone(), false);
@@ -283,7 +283,7 @@ impl<B: Behavior> Journal<B> {
             segment.bytes += ENTRY_BYTES + size::bytes_of(&event) + size::bytes_of(&effects);
             segment.effects.extend_from_slice(effects);
             let effects_end = segment.effects.len();
-            segment.entries.push(Kept { number, turn, metadata, took: None, event, effects_end, failure });
+            segment.entries.push(EntryRecord { number, turn, metadata, took: None, event, effects_end, failure });
         }
     }
 
@@ -300,7 +300,7 @@ impl<B: Behavior> Journal<B> {
 
     /// Drops the oldest segments until the journal fits its byte limit. Returns true if the last segment alone is too
     /// large.
-    fn drop_what_is_too_much(&mut self) -> bool {
+    fn enforce_byte_limit(&mut self) -> bool {
         while self.bytes() > JOURNAL_BYTES_MAX {
             if self.segments.len() == 1 {
                 return true;
@@ -336,7 +336,7 @@ impl<B: Behavior> Journal<B> {
     pub fn recording(&self, to: u64) -> Result<Recording<B>, ReplayError> {
         // For the latest event, use the current incarnation's state, even if that has handled no event yet. Skip a
         // checkpoint that has no entries, because a recording from it would not show what led to the state.
-        let starts = |segment: &&Segment<B>| segment.begins || !segment.entries.is_empty();
+        let starts = |segment: &&Segment<B>| segment.starts_incarnation || !segment.entries.is_empty();
         let found = if to == self.number {
             self.segments.iter().rev().find(starts).or_else(|| self.segments.back())
         } else {

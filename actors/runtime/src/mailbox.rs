@@ -388,11 +388,11 @@ impl Histogram {
     /// Returns the given percentile in microseconds, rounded up to a power of two, or 0 if it is below 1 µs.
     fn quantile_us(&self, percent: u64) -> u64 {
         let total: u64 = self.0.iter().map(|count| u64::from(*count)).sum();
-        let wanted = (total * percent).div_ceil(100);
-        let mut seen = 0;
+        let rank = (total * percent).div_ceil(100);
+        let mut cumulative = 0;
         for (bucket, count) in self.0.iter().enumerate() {
-            seen += u64::from(*count);
-            if seen >= wanted {
+            cumulative += u64::from(*count);
+            if cumulative >= rank {
                 return if bucket == 0 { 0 } else { 1 << bucket };
             }
         }

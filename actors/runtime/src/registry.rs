@@ -61,7 +61,7 @@ pub(crate) trait AnyActor: Send + Sync {
     /// Returns the journal entries of a trace, oldest first. The clock readings of all entries are added to `times`.
     fn traced(&self, trace: TraceId, max: usize, times: &mut ClockOffset) -> Vec<JournalEntryView>;
     /// The first and last event whose state can be replayed.
-    fn known(&self) -> Option<(u64, u64)>;
+    fn replayable_range(&self) -> Option<(u64, u64)>;
     fn recording(&self, to: u64) -> Result<RecordingFile, ReplayError>;
     /// Adds the actor's turn count of each recent second to `sums`.
     fn add_turns(&self, sums: &mut [u32]);
@@ -201,7 +201,7 @@ impl ActorRegistry {
     /// Returns the first and last event whose state can be replayed for the actor at `path`.
     #[must_use]
     pub fn replayable(&self, path: &str) -> Option<(u64, u64)> {
-        self.actor(path)?.known()
+        self.actor(path)?.replayable_range()
     }
 
     /// Exports a recording of the actor at `path` up to event `to`, which can be replayed elsewhere.
@@ -288,7 +288,7 @@ impl ActorRegistry {
 
     /// Registers an actor at `path`, and returns its entry. An earlier actor's entry is reused if `fits` accepts it,
     /// and otherwise `new` makes one.
-    pub(crate) fn settle<A: AnyActor + 'static>(
+    pub(crate) fn register<A: AnyActor + 'static>(
         &self,
         path: &Arc<str>,
         supervisor: Option<Arc<str>>,
@@ -334,7 +334,7 @@ impl ActorRegistry {
     }
 
     /// Removes the actor at `path` and its descendants. A failed actor remains available for inspection for a while.
-    pub(crate) fn leave(&self, path: &str, failed: bool) {
+    pub(crate) fn unregister(&self, path: &str, failed: bool) {
         let mut gone = Vec::new();
         let mut table = lock(&self.0.table);
         let under = format!("{path}/");

@@ -145,7 +145,7 @@ impl ChildTable {
         }
         let order = entries.next;
         entries.next += 1;
-        let child = spec.place(context, &path, Some(supervisor.clone()), order);
+        let child = spec.register(context, &path, Some(supervisor.clone()), order);
         let entry = Entry { spec: Arc::new(spec), child, added_at_run_time };
         entries.orders.insert(entry.spec.id.clone(), order);
         entries.by_order.insert(order, entry.clone());
@@ -179,7 +179,7 @@ impl fmt::Debug for SupervisorHandle {
 }
 
 impl SupervisorHandle {
-    fn to(handle: Handle<Supervision>, registry: &ActorRegistry) -> Option<Self> {
+    fn from_handle(handle: Handle<Supervision>, registry: &ActorRegistry) -> Option<Self> {
         let table = registry.supervisor_data(handle.path(), Arc::<ChildTable>::default)?;
         Some(Self { handle, table })
     }
@@ -187,7 +187,7 @@ impl SupervisorHandle {
     /// The supervisor at `path`.
     #[must_use]
     pub fn find(registry: &ActorRegistry, path: &str) -> Option<Self> {
-        Self::to(registry.find(path)?, registry)
+        Self::from_handle(registry.find(path)?, registry)
     }
 
     #[must_use]
@@ -220,7 +220,7 @@ impl SupervisorHandle {
         let rule = entry.spec.rule;
         handle.send(Event::Add { id: id.clone(), rule }).map_err(|error| {
             self.table.remove(&id);
-            context.registry.leave(entry.child.entry().path(), false);
+            context.registry.unregister(entry.child.entry().path(), false);
             AddError::Refused(error)
         })
     }
@@ -275,7 +275,7 @@ impl ChildrenHandler {
             }
         }
         for gone in last.into_values().filter(|entry| table.get(&entry.spec.id).is_none()) {
-            context.registry.leave(gone.child.entry().path(), false);
+            context.registry.unregister(gone.child.entry().path(), false);
         }
         let handler = Self { context: context.clone(), table, running: BTreeMap::new(), ended: Arc::default() };
         Ok((Supervision::new(children), handler))
@@ -311,7 +311,7 @@ impl ChildrenHandler {
     fn forget(&mut self, id: &str, exit: &Exit) {
         if let Some(entry) = self.table.remove(id) {
             let failed = !matches!(exit, Exit::Normal);
-            self.context.registry.leave(entry.child.entry().path(), failed);
+            self.context.registry.unregister(entry.child.entry().path(), failed);
         }
     }
 

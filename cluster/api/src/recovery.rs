@@ -15,7 +15,7 @@ use postroad_cluster::limits::REPORT_STALE;
 use postroad_core::{level::Level, time::WallTime};
 
 pub use self::plan::describe;
-use self::steps::{Situation, Step};
+use self::steps::{Step, StepInputs};
 use crate::{
     restore_points::RestorePoints,
     status::workload::{WorkloadStatus, restore::Moment},
@@ -137,7 +137,7 @@ impl WorkloadRecovery {
         if let Some(failure) = self.failure.clone().or_else(|| self.failed_order(status, lost)) {
             return Action::Failed(failure);
         }
-        let situation = Situation {
+        let inputs = StepInputs {
             status,
             lost,
             backups: self.backups.as_ref(),
@@ -145,7 +145,7 @@ impl WorkloadRecovery {
             have_all_reported: now.elapsed > REPORT_STALE,
             now: now.wall,
         };
-        let step = situation.next_step();
+        let step = inputs.next_step();
         if phase == Phase::BeforeNewHosts && !step.precedes_new_hosts() {
             return Action::Done;
         }

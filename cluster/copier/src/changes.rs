@@ -7,8 +7,8 @@ use crate::{
     files::{File, Root},
     index::remove_tree,
     limits::BLOCK,
-    operation::{Batch, Batches, Block, Item, Key, Operation, Seen, Shape, hash},
-    room::Room,
+    operation::{Batch, Batches, Block, Item, Key, ObservedStamp, Operation, Shape, hash},
+    room::SpaceBudget,
     stored::BLOCKS,
     work::Disk,
     write_behind::WriteBehind,
@@ -20,7 +20,7 @@ pub(crate) struct Store {
     memory: Vec<u8>,
     memory_max: u64,
     file: Option<Box<dyn File>>,
-    room: Room,
+    space_budget: SpaceBudget,
     write_behind: WriteBehind,
     pub(crate) end: u64,
 }
@@ -38,7 +38,7 @@ impl Store {
         } else {
             if self.end + length > self.memory_max {
                 self.end = self.end.max(self.memory_max);
-                self.room.take(disk, Root::Own, length)?;
+                self.space_budget.take(disk, Root::Own, length)?;
             } else {
                 // Reserve everything up front, because untouched pages are free and growing the buffer would copy it.
                 self.memory.reserve_exact(self.memory_max as usize - self.memory.len());
@@ -203,7 +203,7 @@ impl Changes {
                 None => {}
             }
             if let Some(item) = change.item {
-                batches.push(Operation::Put(key.clone(), item, Seen::default()));
+                batches.push(Operation::Put(key.clone(), item, ObservedStamp::default()));
             }
             for block in change.blocks.into_values() {
                 batches.push_block(&key, block, &[]);

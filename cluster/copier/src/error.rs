@@ -23,21 +23,21 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn of_io(doing: &str, what: &str, error: &io::Error) -> Self {
-        let sentence = format!("cannot {doing} {what}: {error}");
+    pub(crate) fn from_io(doing: &str, what: &str, error: &io::Error) -> Self {
+        let message = format!("cannot {doing} {what}: {error}");
         match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NoRoom(sentence),
-            io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied => Self::Unsound(sentence),
-            _ => Self::Failed(sentence),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NoRoom(message),
+            io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied => Self::Unsound(message),
+            _ => Self::Failed(message),
         }
     }
 
     /// The error for a protocol violation by the peer.
-    pub(crate) fn of_peer(what: &str) -> Self {
+    pub(crate) fn protocol_violation(what: &str) -> Self {
         Self::Failed(format!("the other host sent {what}"))
     }
 
-    pub(crate) fn reworded(mut self, reword: impl FnOnce(&str) -> String) -> Self {
+    pub(crate) fn map_message(mut self, map: impl FnOnce(&str) -> String) -> Self {
         match &mut self {
             Self::Superseded(_) => {}
             Self::Lost(text)
@@ -45,7 +45,7 @@ impl Error {
             | Self::Unsound(text)
             | Self::NoRoom(text)
             | Self::PauseTooShort(text)
-            | Self::Failed(text) => *text = reword(text),
+            | Self::Failed(text) => *text = map(text),
         }
         self
     }

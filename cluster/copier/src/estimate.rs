@@ -13,8 +13,8 @@ use crate::{
     links::{OutwardLink, OutwardLinks},
     passes::TimedWalk,
     ports::Threads,
-    scan::{Rules, Scan, Survey, Task},
-    walk::{Found, Motion},
+    scan::{Scan, ScanPlan, StampRules, Task},
+    walk::{Activity, WalkEntry},
     work::{Shared, Work},
 };
 
@@ -42,22 +42,26 @@ pub struct Estimate {
 pub async fn estimate(files: &Arc<dyn Files>, threads: &dyn Threads, clock: &dyn Clock) -> Result<Estimate, Error> {
     let work = Work::new(files, threads, clock, Arc::default());
     let count = work.roots().len();
-    let before = TimedWalk::of(&work, 0..count, Motion::Running).await?.walk;
+    let before = TimedWalk::scan_roots(&work, 0..count, Activity::Running).await?.walk;
     let written_back = work.run(move |disk| {
-        let is_recent = |one: &&Found| one.size().is_some() && one.about.stamp.changed > before.now - WRITE_BACK;
+        let is_recent = |one: &&WalkEntry| one.size().is_some() && one.about.stamp.changed > before.now - WRITE_BACK;
         let mut recent: Vec<_> = before.found.iter().map(Arc::as_ref).filter(is_recent).collect();
         recent.stable_sort_by_key(|one| std::cmp::Reverse(one.size()));
         for one in recent.into_iter().take(SINGLE_SYNCS_MAX) {
-            one.unless_gone(disk, Motion::Running, disk.files.open(one.key.place()).and_then(|file| file.sync_data()))?;
+            one.unless_vanished(
+                disk,
+                Activity::Running,
+                disk.files.open(one.key.place()).and_then(|file| file.sync_data()),
+            )?;
         }
         Ok(before)
     });
     let before = written_back.await?;
     clock.sleep_until(clock.now().saturating_add(WATCH)).await;
 
-    let TimedWalk { mut walk, took, .. } = TimedWalk::of(&work, 0..count, Motion::Running).await?;
+    let TimedWalk { mut walk, took, .. } = TimedWalk::scan_roots(&work, 0..count, Activity::Running).await?;
     let index = Shared::<Index>::default();
-    let surveyed = work.on(&index, move |index, disk| {
+    let planned = work.on(&index, move |index, disk| {
         let mut roots = vec![(0_u64, 0_u64); count];
         for one in walk.found.iter().filter(|one| one.about.kind != Kind::Directory) {
             let (files, bytes) = &mut roots[one.key.root];
@@ -66,23 +70,25 @@ pub async fn estimate(files: &Arc<dyn Files>, threads: &dyn Threads, clock: &dyn
         }
         let mut links = OutwardLinks::default();
         for one in walk.found.iter().filter(|one| one.about.kind == Kind::Symlink) {
-            if let Some(target) = one.unless_gone(disk, Motion::Running, disk.files.link_target(one.key.place()))? {
-                links.look_at(&one.key, &target);
+            if let Some(target) =
+                one.unless_vanished(disk, Activity::Running, disk.files.link_target(one.key.place()))?
+            {
+                links.check_link(&one.key, &target);
             }
         }
         walk.found.retain(|one| {
             let at = before.found.binary_search_by(|earlier| earlier.key.cmp(&one.key));
             !at.is_ok_and(|at| before.found[at].about.stamp == one.about.stamp)
         });
-        let rules = Rules { motion: Motion::Running, doubts_from: i64::MIN, trusts: |_, _| None };
-        Ok((roots, links.0, Survey::new(disk, index, walk, rules)?))
+        let rules = StampRules { activity: Activity::Running, reread_since: i64::MIN, trusts: |_, _| None };
+        Ok((roots, links.0, ScanPlan::new(disk, index, walk, rules)?))
     });
-    let (roots, outward_links, survey) = surveyed.await?;
-    let busy_bytes = survey.tasks.iter().map(Task::bytes).sum();
-    let cost = survey.cost();
-    let mut scan = Scan::new(&work, &index, survey, Arc::default());
-    let began = clock.now();
-    while scan.next().await?.is_some() && clock.now().duration_since(began) < SAMPLE {}
-    let reading = clock.now().duration_since(began).mul_f64(cost as f64 / scan.cost_done.max(1) as f64);
+    let (roots, outward_links, plan) = planned.await?;
+    let busy_bytes = plan.tasks.iter().map(Task::bytes).sum();
+    let cost = plan.cost();
+    let mut scan = Scan::new(&work, &index, plan, Arc::default());
+    let started_at = clock.now();
+    while scan.next().await?.is_some() && clock.now().duration_since(started_at) < SAMPLE {}
+    let reading = clock.now().duration_since(started_at).mul_f64(cost as f64 / scan.cost_done.max(1) as f64);
     Ok(Estimate { roots, busy_bytes, pause: took + reading, outward_links })
 }

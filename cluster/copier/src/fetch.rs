@@ -15,7 +15,7 @@ use crate::{
     send::receive_listing,
     sources::Sources,
     standby::inspect,
-    wire::{Fetch, Frame, Stream, Wire, converse, out_of_turn},
+    wire::{Fetch, Frame, Stream, Wire, drive, unexpected_frame},
     work::{Disk, Shared, Work},
 };
 
@@ -30,16 +30,21 @@ pub(crate) async fn fetch(
     request: Fetch,
     vault: &Shared<Vault>,
 ) -> Result<Index, Error> {
-    let (mut wire, pumps) = Wire::open(stream, work.clock);
-    let talk = async {
-        let fetched = ask(work, &mut wire, request, vault).await;
+    let (mut wire, io_loop) = Wire::open(stream, work.clock);
+    let exchange = async {
+        let fetched = request_blocks(work, &mut wire, request, vault).await;
         wire.close("the owner", fetched.as_ref().err()).await;
         fetched
     };
-    converse(pumps, Box::pin(talk)).await
+    drive(io_loop, Box::pin(exchange)).await
 }
 
-async fn ask(work: &Work<'_>, wire: &mut Wire<'_>, request: Fetch, vault: &Shared<Vault>) -> Result<Index, Error> {
+async fn request_blocks(
+    work: &Work<'_>,
+    wire: &mut Wire<'_>,
+    request: Fetch,
+    vault: &Shared<Vault>,
+) -> Result<Index, Error> {
     wire.send(Frame::Fetch(request)).await?;
     let index = receive_listing(work, wire, 2 * INDEX_WEIGHT_MAX).await?;
     let listed = work.on(vault, move |vault, disk| {
@@ -62,11 +67,11 @@ async fn ask(work: &Work<'_>, wire: &mut Wire<'_>, request: Fetch, vault: &Share
         let batch = match wire.receive().await? {
             (Frame::Operations(operations), bytes) if !operations.is_empty() => Batch { operations, bytes },
             (Frame::Done, _) => return Ok(index),
-            _ => return Err(out_of_turn()),
+            _ => return Err(unexpected_frame()),
         };
-        let [Operation::Blocks(_, blocks)] = &batch.operations[..] else { return Err(out_of_turn()) };
+        let [Operation::Blocks(_, blocks)] = &batch.operations[..] else { return Err(unexpected_frame()) };
         if blocks.is_empty() || !blocks.iter().all(|block| expected.next() == Some(block.hash)) {
-            return Err(Error::of_peer("a block that was not requested"));
+            return Err(Error::protocol_violation("a block that was not requested"));
         }
         let blocks = blocks.clone();
         let bytes_before = bytes_left;
@@ -75,7 +80,7 @@ async fn ask(work: &Work<'_>, wire: &mut Wire<'_>, request: Fetch, vault: &Share
             for block in blocks {
                 let is_sound = |bytes: &&[u8]| bytes.len() as u64 <= BLOCK && hash(bytes) == block.hash;
                 let bytes = block.within(&batch.bytes).filter(is_sound);
-                match vault.add(disk, block.hash, bytes.ok_or_else(|| Error::of_peer("a damaged block"))?) {
+                match vault.add(disk, block.hash, bytes.ok_or_else(|| Error::protocol_violation("a damaged block"))?) {
                     Err(Error::NoRoom(_)) => {
                         return Err(vault.shortage(disk, bytes_before, "to store the copy (less if it compresses)"));
                     }
@@ -89,12 +94,12 @@ async fn ask(work: &Work<'_>, wire: &mut Wire<'_>, request: Fetch, vault: &Share
 }
 
 /// The places from which the standby reads a copy's blocks.
-struct Shelves {
+struct BlockSources {
     vault: Vault,
     sources: Sources,
 }
 
-impl Shelves {
+impl BlockSources {
     fn batch(&mut self, disk: &Disk, hashes: &[Hash]) -> Result<Vec<Batch>, Error> {
         let mut batches = Batches::default();
         for hash in hashes {
@@ -107,7 +112,7 @@ impl Shelves {
                     ));
                 }
             };
-            batches.push_block(&Key::top(0), Block::bare(0, *hash), &bytes);
+            batches.push_block(&Key::top(0), Block::without_data(0, *hash), &bytes);
         }
         Ok(batches.finish())
     }
@@ -133,7 +138,7 @@ pub(crate) async fn serve(work: &Work<'_>, wire: &mut Wire<'_>, state: &mut Stat
             listing.push(batch);
             Ok(())
         })?;
-        Ok((Shelves { vault, sources }, listing, index.block_count()))
+        Ok((BlockSources { vault, sources }, listing, index.block_count()))
     });
     let (shelves, listing, block_count) = opened.await?;
     for batch in listing {
@@ -148,7 +153,7 @@ pub(crate) async fn serve(work: &Work<'_>, wire: &mut Wire<'_>, state: &mut Stat
                 wanted.extend(hashes);
             }
             Frame::Listed => break,
-            _ => return Err(out_of_turn()),
+            _ => return Err(unexpected_frame()),
         }
     }
     let shelves = Shared::new(shelves);

@@ -11,7 +11,9 @@ use crate::{
     error::Error,
     files::{Place, Root},
     limits::{BLOCK, BLOCK_WEIGHT, CLOCK_STEP_MAX, ENTRY_WEIGHT},
-    operation::{Batch, Batches, Block, HOLE, Hash, Item, Key, Operation, Seen, Shape, UNKNOWN, is_plain, shortened},
+    operation::{
+        Batch, Batches, Block, HOLE, Hash, Item, Key, ObservedStamp, Operation, Shape, UNKNOWN, is_contained, shortened,
+    },
     room,
     stored::{self, INDEX, Output, Part},
     work::Disk,
@@ -62,7 +64,7 @@ impl Hashes {
 pub(crate) struct Entry {
     pub(crate) item: Item,
     pub(crate) hashes: Hashes,
-    pub(crate) seen: Seen,
+    pub(crate) seen: ObservedStamp,
 }
 
 impl Entry {
@@ -135,7 +137,7 @@ impl Index {
 
     /// Stores the index if it has changed, unless the disk is nearly full. A full disk is not an error, because an
     /// owner must still be able to move its data. The next copy just has to read more.
-    pub(crate) fn store_if_room(&mut self, disk: &Disk) -> Result<(), Error> {
+    pub(crate) fn store_if_space(&mut self, disk: &Disk) -> Result<(), Error> {
         if self.is_changed && room::available(disk, Root::Own)? >= self.weight() { self.store(disk) } else { Ok(()) }
     }
 
@@ -153,10 +155,10 @@ impl Index {
     ) -> Result<(), Error> {
         let mut batches = Batches::default();
         for (key, entry) in &self.entries {
-            let seen = if with_stamps { entry.seen } else { Seen::default() };
+            let seen = if with_stamps { entry.seen } else { ObservedStamp::default() };
             batches.push(Operation::Put(key.clone(), Box::new(entry.item.clone()), seen));
             for (number, hash) in entry.hashes.all() {
-                batches.push_block(key, Block::bare(number, hash), &[]);
+                batches.push_block(key, Block::without_data(number, hash), &[]);
             }
             batches.full.drain(..).try_for_each(&mut *each)?;
         }
@@ -190,10 +192,10 @@ impl Index {
     }
 
     /// Validates an operation from a peer. An entry can only be created under a directory that is in the index.
-    pub(crate) fn admit(&self, operation: &Operation, roots: usize) -> Result<(), Error> {
+    pub(crate) fn validate(&self, operation: &Operation, roots: usize) -> Result<(), Error> {
         let key = operation.key();
-        if key.root >= roots || !is_plain(&key.path) {
-            return Err(Error::of_peer("a path outside the data"));
+        if key.root >= roots || !is_contained(&key.path) {
+            return Err(Error::protocol_violation("a path outside the data"));
         }
         let present = self.item(key);
         let is_admitted = match operation {
@@ -204,8 +206,8 @@ impl Index {
                     Some(parent) => self.item(&parent).is_some_and(|parent| parent.shape == Shape::Directory),
                     None => matches!(item.shape, Shape::Directory | Shape::File { .. }),
                 };
-                let follows = |old: &Item| old.shape.is_like(&item.shape) && old.size() <= item.size();
-                has_place && item.is_valid() && *seen == Seen::default() && present.is_none_or(follows)
+                let follows = |old: &Item| old.shape.is_compatible_with(&item.shape) && old.size() <= item.size();
+                has_place && item.is_valid() && *seen == ObservedStamp::default() && present.is_none_or(follows)
             }
             Operation::Blocks(_, blocks) => present.and_then(Item::size).is_some_and(|size| {
                 let fits = |block: &Block| {
@@ -215,14 +217,14 @@ impl Index {
                 !blocks.is_empty() && blocks.iter().all(fits)
             }),
         };
-        if is_admitted { Ok(()) } else { Err(Error::of_peer("a change that does not match the files")) }
+        if is_admitted { Ok(()) } else { Err(Error::protocol_violation("a change that does not match the files")) }
     }
 
     pub(crate) fn item(&self, key: &Key) -> Option<&Item> {
         self.entries.get(key).map(|entry| &entry.item)
     }
 
-    pub(crate) fn see(&mut self, key: &Key, seen: Seen) {
+    pub(crate) fn set_observed_stamp(&mut self, key: &Key, seen: ObservedStamp) {
         if let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.seen != seen) {
             entry.seen = seen;
             self.is_changed = true;
@@ -231,7 +233,7 @@ impl Index {
 
     /// Limits the trust in each stamp to the time that `until` returns, or revokes it for `None`. Records the new
     /// epoch.
-    pub(crate) fn trust_only(&mut self, epoch: i64, until: impl Fn(&Seen) -> Option<i64>) {
+    pub(crate) fn trust_only(&mut self, epoch: i64, until: impl Fn(&ObservedStamp) -> Option<i64>) {
         for entry in self.entries.values_mut() {
             entry.seen.until = entry.seen.until.min(until(&entry.seen));
         }
@@ -328,7 +330,7 @@ impl Index {
 
     /// Extends `keys` with the paths that change along with them: other hard links to the same files, and all their
     /// parent directories.
-    pub(crate) fn widen(&self, keys: &mut BTreeSet<Key>) {
+    pub(crate) fn add_affected_keys(&self, keys: &mut BTreeSet<Key>) {
         for (key, entry) in &self.entries {
             if let Shape::Link { first } = &entry.item.shape {
                 let first = key.with(first);

@@ -8,24 +8,24 @@ use crate::{
     changes::Changes,
     earlier::{
         Keeping,
-        keeping::{self, Succession},
+        keeping::{self, PendingCommit},
         takeover,
     },
     error::Error,
     files::{Attributes, Root},
     index::{Index, Totals},
     journal,
-    limits::{BLOCK, ENTRY_ROOM, INDEX_WEIGHT_MAX},
-    operation::{Batch, Block, HOLE, Hash, Item, Key, Operation, Rename, Seen, Shape, hash},
+    limits::{BLOCK, ENTRY_DISK_BYTES, INDEX_WEIGHT_MAX},
+    operation::{Batch, Block, HOLE, Hash, Item, Key, ObservedStamp, Operation, Rename, Shape, hash},
     record::State,
     reserve::reserve,
-    room::{self, Room},
+    room::{self, SpaceBudget},
     roots,
     sources::Sources,
-    walk::{Motion, Walk, too_large},
+    walk::{Activity, Walk, too_large},
     wire::Commit,
     work::Disk,
-    writer::{Writer, described},
+    writer::{Writer, expected_metadata},
 };
 
 pub(crate) struct Intake {
@@ -38,7 +38,7 @@ pub(crate) struct Intake {
     old_totals: Vec<Totals>,
     /// The locations of the blocks in the current files. Computed before the first operation, except for a first copy.
     sources: Option<Sources>,
-    room: Room,
+    space_budget: SpaceBudget,
     /// How many bytes applying the journal may add to each root.
     growth: Vec<u64>,
     /// How many bytes the journal overwrites in each root.
@@ -46,7 +46,7 @@ pub(crate) struct Intake {
     /// The estimated memory usage of the index and of the operations received so far.
     weight: u64,
     /// The combinations of root, user, group, bit length of the size, and attributes that are known to be storable.
-    tried: BTreeSet<(usize, u32, u32, u32, Attributes)>,
+    known_storable: BTreeSet<(usize, u32, u32, u32, Attributes)>,
 }
 
 impl Intake {
@@ -57,11 +57,11 @@ impl Intake {
             writer: is_first.then(Writer::default),
             journal: Changes::default(),
             sources: None,
-            room: Room::default(),
+            space_budget: SpaceBudget::default(),
             growth: vec![0; roots],
             overwritten: vec![0; roots],
             weight: 0,
-            tried: BTreeSet::new(),
+            known_storable: BTreeSet::new(),
         }
     }
 
@@ -71,14 +71,14 @@ impl Intake {
         if self.writer.is_some() {
             // After a power failure, the stamps would not show which of the following writes reached the disk.
             self.index.forget_stored(disk)?;
-            for key in Walk::all(disk, Motion::Still)?.shared() {
+            for key in Walk::all(disk, Activity::Quiescent)?.shared() {
                 self.apply(disk, &Operation::Remove(key), &[], 0)?;
                 lists = true;
             }
         } else {
             // The journal will be applied to the stored index.
             if self.index.is_changed {
-                keeping::make_room(disk, &[(Root::Own, self.weight)])?;
+                keeping::ensure_space(disk, &[(Root::Own, self.weight)])?;
                 self.index.store(disk)?;
             }
         }
@@ -95,7 +95,7 @@ impl Intake {
     pub(crate) fn expect(&self, disk: &Disk, sizes: &[u64]) -> Result<(), Error> {
         let sizes = sizes.iter().take(self.growth.len()).enumerate();
         let needs = sizes.map(|(root, size)| (Root::Data(root), size.saturating_sub(self.index.stored_bytes(root))));
-        keeping::make_room(disk, &needs.collect::<Vec<_>>())
+        keeping::ensure_space(disk, &needs.collect::<Vec<_>>())
     }
 
     pub(crate) fn take(&mut self, disk: &Disk, batch: &Batch) -> Result<(), Error> {
@@ -103,10 +103,10 @@ impl Intake {
             self.sources = Some(Sources::new(&self.index));
         }
         if self.writer.is_none() {
-            keeping::make_room(disk, &[(Root::Own, batch.bytes.len() as u64)])?;
+            keeping::ensure_space(disk, &[(Root::Own, batch.bytes.len() as u64)])?;
         }
         for operation in &batch.operations {
-            self.index.admit(operation, self.growth.len())?;
+            self.index.validate(operation, self.growth.len())?;
             self.weight += operation.weight();
             if self.weight > 2 * INDEX_WEIGHT_MAX {
                 return Err(too_large());
@@ -117,7 +117,7 @@ impl Intake {
                 }
                 Operation::Put(key, item, _) => {
                     self.try_item(disk, key, item)?;
-                    let entry = if self.index.item(key).is_none() { ENTRY_ROOM } else { 0 };
+                    let entry = if self.index.item(key).is_none() { ENTRY_DISK_BYTES } else { 0 };
                     self.apply(disk, operation, &[], entry + item.bytes() as u64)?;
                 }
                 Operation::Remove(key) => {
@@ -141,12 +141,12 @@ impl Intake {
         if is_new {
             self.check_creatable(disk, key, item)?;
         }
-        let Some(about) = described(item) else { return Ok(()) };
+        let Some(about) = expected_metadata(item) else { return Ok(()) };
         if !is_new {
             disk.at("store", key.place(), |files| files.check_allowed(key.place(), &about, &item.attributes))?;
         }
         let bits = u64::BITS - about.stamp.size.leading_zeros();
-        if !self.tried.insert((key.root, item.user, item.group, bits, item.attributes.clone())) {
+        if !self.known_storable.insert((key.root, item.user, item.group, bits, item.attributes.clone())) {
             return Ok(());
         }
         disk.files.try_describe(Root::Data(key.root), &about, &item.attributes).map_err(|error| {
@@ -162,7 +162,7 @@ impl Intake {
             _ => Some(item),
         };
         let Some(file) = file else { return Ok(()) };
-        let Some(about) = described(file) else { return Ok(()) };
+        let Some(about) = expected_metadata(file) else { return Ok(()) };
         disk.at("make", key.place(), |files| files.check_creatable(key.place(), &about, &file.attributes))
     }
 
@@ -178,23 +178,23 @@ impl Intake {
         let item = Box::new(entry.item.clone());
         let blocks: Vec<_> = entry.hashes.all().collect();
         self.growth[key.root] += self.journal.block_count(key) * BLOCK;
-        self.journal.add(disk, &Operation::Put(key.clone(), item, Seen::default()), &[])?;
+        self.journal.add(disk, &Operation::Put(key.clone(), item, ObservedStamp::default()), &[])?;
         for (number, hash) in blocks {
             if !self.journal.has_block(key, number) {
-                disk.go_on()?;
-                self.take_block(disk, key, &Block::bare(number, hash), &[])?;
+                disk.check_cancelled()?;
+                self.take_block(disk, key, &Block::without_data(number, hash), &[])?;
             }
         }
         Ok(())
     }
 
     fn take_block(&mut self, disk: &Disk, key: &Key, block: &Block, bytes: &[u8]) -> Result<(), Error> {
-        let damaged = || Error::of_peer("a damaged block");
+        let damaged = || Error::protocol_violation("a damaged block");
         let bytes = block.within(bytes).ok_or_else(damaged)?;
         if block.is_borrowed() {
             // The contents are read later, unless the whole file turns out to have been renamed.
             if !self.sources.as_ref().is_some_and(|sources| sources.has(block.hash)) {
-                return Err(Error::of_peer("a block without its contents"));
+                return Err(Error::protocol_violation("a block without its contents"));
             }
         } else if !bytes.is_empty() && (hash(bytes) != block.hash || bytes.last() == Some(&0)) {
             return Err(damaged());
@@ -208,7 +208,7 @@ impl Intake {
 
     fn add_block(&mut self, disk: &Disk, key: &Key, block: &Block, bytes: &[u8], growth: u64) -> Result<(), Error> {
         let operation = Operation::Blocks(key.clone(), vec![Block { offset: 0, length: bytes.len() as u32, ..*block }]);
-        self.index.admit(&operation, self.growth.len())?;
+        self.index.validate(&operation, self.growth.len())?;
         self.apply(disk, &operation, bytes, growth)
     }
 
@@ -220,9 +220,9 @@ impl Intake {
         let renamed = renames.iter().map(|rename| &rename.to).collect_set();
         for (key, blocks) in self.journal.borrowed_blocks(&renamed) {
             for block in blocks {
-                disk.go_on()?;
+                disk.check_cancelled()?;
                 let bytes = sources.read(disk, block.hash)?;
-                keeping::make_room(disk, &[(Root::Own, bytes.len() as u64)])?;
+                keeping::ensure_space(disk, &[(Root::Own, bytes.len() as u64)])?;
                 self.add_block(disk, &key, &block, &bytes, bytes.len() as u64)?;
             }
         }
@@ -237,51 +237,51 @@ impl Intake {
             self.growth[root] += growth;
             return self.journal.add(disk, operation, bytes);
         };
-        self.room.take(disk, Root::Data(root), growth)?;
+        self.space_budget.take(disk, Root::Data(root), growth)?;
         writer.apply(disk, operation, bytes)
     }
 
     /// Does as much work as possible in advance, to shorten the time that the workload is stopped for a move.
     pub(crate) fn flush(&mut self, disk: &Disk) -> Result<(), Error> {
         if self.writer.is_some() {
-            return self.settle_first_copy(disk);
+            return self.finalize_first_copy(disk);
         }
         self.fill_journal(disk)?;
         self.journal.store.sync(disk)?;
-        self.check_room(disk)?;
+        self.check_space(disk)?;
         let sources = self.sources.get_or_insert_with(|| Sources::new(&self.index));
         // Ignore errors, because earlier copies must never block a move.
         drop(takeover::complete(disk, sources, |_| true));
         Ok(())
     }
 
-    fn settle_first_copy(&mut self, disk: &Disk) -> Result<(), Error> {
+    fn finalize_first_copy(&mut self, disk: &Disk) -> Result<(), Error> {
         if let Some(writer) = &mut self.writer {
-            writer.settle(disk, &mut self.index, Some(i64::MAX))?;
+            writer.finalize(disk, &mut self.index, Some(i64::MAX))?;
         }
         disk.sync_all()
     }
 
-    fn check_room(&self, disk: &Disk) -> Result<(), Error> {
+    fn check_space(&self, disk: &Disk) -> Result<(), Error> {
         let mut needs = room::Needs::new();
         for (root, (growth, overwritten)) in self.growth.iter().zip(&self.overwritten).enumerate() {
             let is_copied = *overwritten > 0 && room::copies_on_write(disk, root)?;
             needs.push((Root::Data(root), if is_copied { growth + overwritten } else { *growth }));
         }
         needs.push((Root::Own, self.weight));
-        keeping::make_room(disk, &needs)
+        keeping::ensure_space(disk, &needs)
     }
 
     /// Writes the journal, and reserves the disk space needed to apply it.
     fn prepare_journal(&mut self, disk: &Disk, fingerprint: Hash) -> Result<(), Error> {
-        let walk = Walk::all(disk, Motion::Still)?;
+        let walk = Walk::all(disk, Activity::Quiescent)?;
         if walk.fingerprint() != fingerprint {
             return Err(Error::Failed("another process is writing to the files".into()));
         }
         walk.shared().iter().try_for_each(|key| self.unshare(disk, key))?;
         drop(walk);
         let renames = self.fill_journal(disk)?;
-        self.check_room(disk)?;
+        self.check_space(disk)?;
         journal::write(disk, mem::take(&mut self.journal), &renames)?;
         reserve(disk)?;
         // The target directory of each rename must still exist after a power failure.
@@ -304,14 +304,14 @@ impl Intake {
             return Err(Error::Failed("the copy differs from the owner's files".into()));
         }
         if self.writer.is_some() {
-            self.settle_first_copy(disk)?;
-            self.check_room(disk)?;
+            self.finalize_first_copy(disk)?;
+            self.check_space(disk)?;
             self.index.store(disk)?;
         } else if !self.journal.is_empty() || commit.finished.ends_move.is_some() {
             self.prepare_journal(disk, fingerprint)?;
             state.is_applying = true;
         }
-        let succession = Succession {
+        let succession = PendingCommit {
             keeping,
             old: &old,
             new: &state,

@@ -72,7 +72,7 @@ pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<()
         })?;
         is_whole &= read.is_some();
         if is_whole {
-            writer.settle(disk, &mut index, is_fresh.then_some(i64::MAX))?;
+            writer.finalize(disk, &mut index, is_fresh.then_some(i64::MAX))?;
             for (root, _) in names.iter().enumerate().filter(|(_, name)| state.digests.contains_key(*name)) {
                 disk.sync(root)?;
             }
@@ -104,7 +104,7 @@ fn is_intact(disk: &Disk) -> Result<bool, Error> {
 fn rename_files(disk: &Disk) -> Result<(), Error> {
     let renames = stored::read_renames(disk)?;
     for Rename { to, from } in &renames {
-        disk.go_on()?;
+        disk.check_cancelled()?;
         let old = to.with(from);
         if disk.about(old.place())?.is_some_and(|about| about.kind == Kind::File) {
             disk.at("rename", old.place(), |files| files.rename(Root::Data(to.root), from, &to.path))?;

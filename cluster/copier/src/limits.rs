@@ -7,9 +7,9 @@ pub(crate) const BLOCK: u64 = 64 << 10;
 pub(crate) const SECOND: i64 = 1_000_000_000;
 /// How long after a change a file can change again without getting a new stamp, either within one tick of the file
 /// system's clock or through an asynchronous write.
-pub(crate) const YOUNG: i64 = 2 * SECOND;
+pub(crate) const RACY_STAMP_WINDOW: i64 = 2 * SECOND;
 /// A move rereads files that changed within this time, because there is no later copy to pick up a missed write.
-pub(crate) const MOVE_DOUBT: i64 = 3600 * SECOND;
+pub(crate) const MOVE_REREAD_WINDOW: i64 = 3600 * SECOND;
 /// Largest backward clock step that is tolerated. A smaller step cannot repeat a stamp that was already too old to
 /// count as young.
 pub(crate) const CLOCK_STEP_MAX: i64 = SECOND;
@@ -62,9 +62,9 @@ pub(crate) const SPOOL_BYTES_MAX: u64 = 8 << 30;
 pub(crate) const RESERVE_DIVISOR: u64 = 20;
 pub(crate) const RESERVE_BYTES_MAX: u64 = 2 << 30;
 /// Free space is checked again after this many bytes, because other programs also write to the disk.
-pub(crate) const ROOM_STEP: u64 = 4 << 20;
+pub(crate) const SPACE_CHECK_BYTES: u64 = 4 << 20;
 /// Disk space used by a file's name and the unused rest of its last page.
-pub(crate) const ENTRY_ROOM: u64 = 4096;
+pub(crate) const ENTRY_DISK_BYTES: u64 = 4096;
 /// Interval at which a first copy is flushed to disk, so that disk writes overlap with the network transfer.
 pub(crate) const WRITE_BACK_BYTES: u64 = 256 << 20;
 /// Interval at which a single file in any copy is flushed to disk. It evenly divides a 16 MiB PostgreSQL WAL segment.
@@ -78,7 +78,7 @@ pub(crate) const RENAME_CANDIDATES_MAX: usize = 16;
 pub(crate) const RENAMES_PER_MESSAGE: usize = 48;
 
 /// Earlier copies that are not held are dropped when the vault reaches this multiple of the data's size.
-pub(crate) const EARLIER_ROOM_FACTOR: u64 = 2;
+pub(crate) const EARLIER_SPACE_FACTOR: u64 = 2;
 /// Maximum number of held copies. Each is listed in every report, and may use as much disk space as all of the data.
 pub(crate) const HELD_MAX: usize = 8;
 /// Above these thresholds, a root is considered to have lost most of its data if either its size or its number of files
@@ -105,12 +105,12 @@ pub(crate) const LINK_TEXT_CHARS_MAX: usize = 200;
 /// Maximum number of frames queued in each direction. The queue lets the disks and the network work concurrently.
 pub(crate) const FRAMES_QUEUED_MAX: usize = 4;
 /// Keepalive interval of a host that is busy with its files.
-pub(crate) const ALIVE_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for an unresponsive peer. This is longer than a relay failover, and longer than several lost keepalives.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a peer may send nothing but keepalives. This is enough to hash the largest supported data on a slow disk.
-pub(crate) const STALL_MAX: Duration = Duration::from_hours(6);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_hours(6);
 /// Timeout for the last frame to arrive.
-pub(crate) const CLOSING_MAX: Duration = Duration::from_secs(5);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum length of a message text from a peer, which is included in reports and logs.
-pub(crate) const SENTENCE_CHARS_MAX: usize = 500;
+pub(crate) const MESSAGE_CHARS_MAX: usize = 500;

@@ -26,8 +26,8 @@ pub struct OutwardLink {
 pub(crate) struct OutwardLinks(pub(crate) Vec<OutwardLink>);
 
 impl OutwardLinks {
-    pub(crate) fn look_at(&mut self, key: &Key, target: &[u8]) {
-        if self.0.len() >= OUTWARD_LINKS_MAX || !leads_out(&key.path, target) {
+    pub(crate) fn check_link(&mut self, key: &Key, target: &[u8]) {
+        if self.0.len() >= OUTWARD_LINKS_MAX || !escapes_root(&key.path, target) {
             return;
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).chars().take(LINK_TEXT_CHARS_MAX).collect();
@@ -41,7 +41,7 @@ impl OutwardLinks {
     }
 }
 
-fn leads_out(path: &[u8], target: &[u8]) -> bool {
+fn escapes_root(path: &[u8], target: &[u8]) -> bool {
     if target.starts_with(b"/") {
         let is_in = |tree: &&str| target.strip_prefix(tree.as_bytes()).is_some_and(|rest| rest.starts_with(b"/"));
         return !SYSTEM_TREES.iter().any(is_in);
@@ -74,7 +74,7 @@ mod tests {
             ("venv/bin/python", "/usr/bin/python3", false),
             ("wal", "/usrdata/wal", true),
         ] {
-            assert_eq!(leads_out(path.as_bytes(), target.as_bytes()), expected, "{path} -> {target}");
+            assert_eq!(escapes_root(path.as_bytes(), target.as_bytes()), expected, "{path} -> {target}");
         }
     }
 }

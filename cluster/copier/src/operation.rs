@@ -84,7 +84,7 @@ impl Key {
 }
 
 /// Whether a path stays within its root.
-pub(crate) fn is_plain(path: &[u8]) -> bool {
+pub(crate) fn is_contained(path: &[u8]) -> bool {
     let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && name.len() <= NAME_BYTES_MAX;
     path.is_empty() || (path.len() <= PATH_BYTES_MAX && !path.contains(&0) && path.split(|b| *b == b'/').all(is_name))
 }
@@ -107,7 +107,7 @@ pub(crate) enum Shape {
 
 impl Shape {
     /// Whether an entry can change from one shape to the other in place, without being removed.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn is_compatible_with(&self, other: &Self) -> bool {
         matches!((self, other), (Self::File { .. }, Self::File { .. })) || self == other
     }
 }
@@ -152,7 +152,7 @@ impl Item {
             Shape::Directory | Shape::Fifo => true,
             Shape::File { size } => *size <= FILE_BYTES_MAX,
             Shape::Symlink { target } => is_text(target, PATH_BYTES_MAX),
-            Shape::Link { first } => !first.is_empty() && is_plain(first),
+            Shape::Link { first } => !first.is_empty() && is_contained(first),
         };
         is_shape_valid
             && self.mode <= 0o7777
@@ -165,14 +165,15 @@ impl Item {
 
 /// The stamp that a local file had when it was read. It is meaningless on other hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Seen {
+#[serde(rename = "Seen")]
+pub(crate) struct ObservedStamp {
     pub(crate) stamp: Stamp,
     /// The time until which an unchanged stamp proves that the file is unchanged.
     pub(crate) until: Option<i64>,
 }
 
-impl Seen {
-    pub(crate) fn vouches_for(&self, stamp: Stamp, now: i64) -> bool {
+impl ObservedStamp {
+    pub(crate) fn proves_unchanged(&self, stamp: Stamp, now: i64) -> bool {
         self.stamp == stamp && self.until.is_some_and(|until| now < until)
     }
 }
@@ -188,7 +189,7 @@ pub(crate) struct Block {
 }
 
 impl Block {
-    pub(crate) const fn bare(number: u64, hash: Hash) -> Self {
+    pub(crate) const fn without_data(number: u64, hash: Hash) -> Self {
         Self { number, hash, offset: 0, length: 0 }
     }
 
@@ -209,7 +210,7 @@ pub(crate) enum Operation {
     /// Truncates a file, if it exists and is longer than this size.
     Cut(Key, u64),
     /// Creates an entry, or updates an entry of a compatible shape. It never truncates a file.
-    Put(Key, Box<Item>, Seen),
+    Put(Key, Box<Item>, ObservedStamp),
     Blocks(Key, Vec<Block>),
 }
 
@@ -235,7 +236,7 @@ impl Operation {
             }
             Self::Blocks(_, blocks) => blocks.iter().all(fits),
         };
-        is_bounded && is_plain(&self.key().path)
+        is_bounded && is_contained(&self.key().path)
     }
 
     /// The approximate memory that the operation adds to an index.

@@ -16,15 +16,15 @@ use crate::{
     error::Error,
     files::Root,
     index::Index,
-    limits::{BLOCK, MOVE_DOUBT, PASSES_MAX, SMALL_PASS, SPOOL_BYTES_MAX, SPOOL_MEMORY, YOUNG},
+    limits::{BLOCK, MOVE_REREAD_WINDOW, PASSES_MAX, RACY_STAMP_WINDOW, SMALL_PASS, SPOOL_BYTES_MAX, SPOOL_MEMORY},
     mutation::{CopyFault, is_planted},
     operation::{Batch, Hash, Operation},
     ports::{Freezer, Pending},
     room,
-    scan::{Rules, Scan, Survey, Task, aged},
+    scan::{Scan, ScanPlan, StampRules, Task, trusted_until},
     stored::{self, BLOCKS},
-    walk::{Motion, Walk},
-    wire::{Frame, Wire, out_of_turn},
+    walk::{Activity, Walk},
+    wire::{Frame, Wire, unexpected_frame},
     work::{Shared, Work, within},
 };
 
@@ -40,15 +40,15 @@ pub struct Progress {
 /// A walk with its start time and duration.
 pub(crate) struct TimedWalk {
     pub(crate) walk: Walk,
-    pub(crate) began: MonotonicTime,
+    pub(crate) started_at: MonotonicTime,
     pub(crate) took: Duration,
 }
 
 impl TimedWalk {
-    pub(crate) async fn of(work: &Work<'_>, roots: Range<usize>, motion: Motion) -> Result<Self, Error> {
-        let began = work.clock.now();
-        let walk = work.run(move |disk| Walk::of(disk, roots, motion)).await?;
-        Ok(Self { walk, began, took: work.clock.now().duration_since(began) })
+    pub(crate) async fn scan_roots(work: &Work<'_>, roots: Range<usize>, activity: Activity) -> Result<Self, Error> {
+        let started_at = work.clock.now();
+        let walk = work.run(move |disk| Walk::scan_roots(disk, roots, activity)).await?;
+        Ok(Self { walk, started_at, took: work.clock.now().duration_since(started_at) })
     }
 }
 
@@ -59,7 +59,7 @@ struct Pass {
     differing: u64,
     /// The time spent waiting for reads.
     reading: Duration,
-    surprises: u64,
+    undetected_changes: u64,
 }
 
 /// The destination of a pass's operations.
@@ -87,7 +87,7 @@ pub(crate) struct Passes<'a, 'w> {
     pub(crate) known: Arc<Vec<Hash>>,
     pub(crate) spool: Shared<Changes>,
     pub(crate) longest_pause: Duration,
-    pub(crate) surprises: u64,
+    pub(crate) undetected_changes: u64,
 }
 
 pub(crate) fn empty_spool() -> Changes {
@@ -97,11 +97,11 @@ pub(crate) fn empty_spool() -> Changes {
 impl Passes<'_, '_> {
     /// Sends a consistent copy of the files, and returns the point in time that it represents.
     pub(crate) async fn with_freeze(&mut self, walk: TimedWalk) -> Result<MonotonicTime, Error> {
-        let moment = match self.approach(walk, false).await? {
+        let moment = match self.converge(walk, false).await? {
             Some(moment) => moment,
             None if is_planted(CopyFault::NoFreeze) => {
                 let moment = self.work.clock.now();
-                self.last_pass(self.all_roots(), Motion::Running, i64::MAX, Target::Wire).await?;
+                self.last_pass(self.all_roots(), Activity::Running, i64::MAX, Target::Wire).await?;
                 moment
             }
             None if is_planted(CopyFault::FreezePerRoot) => {
@@ -123,12 +123,12 @@ impl Passes<'_, '_> {
         walk: TimedWalk,
         stopped: Pending<Result<(), String>>,
     ) -> Result<MonotonicTime, Error> {
-        self.approach(walk, true).await?;
-        self.wire.unless_broken(stopped).await?.map_err(Error::Failed)?;
+        self.converge(walk, true).await?;
+        self.wire.unless_interrupted(stopped).await?.map_err(Error::Failed)?;
         let moment = self.work.clock.now();
-        let doubts_from = self.work.now().saturating_sub(MOVE_DOUBT);
-        let fingerprint = self.last_pass(self.all_roots(), Motion::Still, doubts_from, Target::Wire).await?;
-        if self.work.run(|disk| Ok(Walk::all(disk, Motion::Still)?.fingerprint())).await? != fingerprint {
+        let reread_since = self.work.now().saturating_sub(MOVE_REREAD_WINDOW);
+        let fingerprint = self.last_pass(self.all_roots(), Activity::Quiescent, reread_since, Target::Wire).await?;
+        if self.work.run(|disk| Ok(Walk::all(disk, Activity::Quiescent)?.fingerprint())).await? != fingerprint {
             return Err(Error::Failed("a process outside the workload is writing to its files".into()));
         }
         Ok(moment)
@@ -142,38 +142,40 @@ impl Passes<'_, '_> {
     ///
     /// If the stamps prove that nothing has changed, no freeze is needed, and this returns the time at which the files
     /// matched the index.
-    async fn approach(&mut self, mut walked: TimedWalk, is_move: bool) -> Result<Option<MonotonicTime>, Error> {
+    async fn converge(&mut self, mut walked: TimedWalk, is_move: bool) -> Result<Option<MonotonicTime>, Error> {
         let mut previous = u64::MAX;
         let mut has_waited = false;
         let mut pace = f64::INFINITY;
         for number in 0.. {
-            let doubts_from = if self.is_thorough && number == 0 { i64::MIN } else { i64::MAX };
-            let survey = self.survey(walked.walk, Rules { motion: Motion::Running, doubts_from, trusts: aged }).await?;
-            if survey.is_unchanged {
+            let reread_since = if self.is_thorough && number == 0 { i64::MIN } else { i64::MAX };
+            let plan = self
+                .plan(walked.walk, StampRules { activity: Activity::Running, reread_since, trusts: trusted_until })
+                .await?;
+            if plan.is_unchanged {
                 if is_move {
                     flush(self.wire).await?;
                 }
-                return Ok(Some(walked.began));
+                return Ok(Some(walked.started_at));
             }
             if self.is_first && number == 0 {
                 let mut sizes = vec![0; self.work.roots().len()];
-                for task in &survey.tasks {
+                for task in &plan.tasks {
                     sizes[task.found.key.root] += task.bytes();
                 }
                 self.wire.send(Frame::Expect(sizes)).await?;
             }
-            let cost = survey.cost();
-            let young = survey.tasks.iter().filter(|task| task.is_young()).map(Task::cost);
+            let cost = plan.cost();
+            let young = plan.tasks.iter().filter(|task| task.is_young()).map(Task::cost);
             let young: u64 = young.sum();
-            let survey = self.earn_trust(survey).await?;
+            let plan = self.make_stamps_reliable(plan).await?;
             let target = match number {
                 _ if is_move || self.is_first => Target::Wire,
                 0 => Target::SpoolUpTo(SPOOL_MEMORY),
                 // Leave the other half for the pass during the pause.
-                _ => Target::SpoolUpTo(self.spool_room().await? / 2),
+                _ => Target::SpoolUpTo(self.spool_capacity().await? / 2),
             };
-            let pass = self.read(survey, target).await?;
-            self.surprises += pass.surprises;
+            let pass = self.read(plan, target).await?;
+            self.undetected_changes += pass.undetected_changes;
             if is_move {
                 flush(self.wire).await?;
             }
@@ -191,28 +193,28 @@ impl Passes<'_, '_> {
                 }
                 // Wait once, because recently written files may be idle by then.
                 has_waited = true;
-                let aged = self.work.clock.now().saturating_add(Duration::from_nanos(YOUNG as u64));
-                self.wire.unless_broken(self.work.clock.sleep_until(aged)).await?;
+                let aged = self.work.clock.now().saturating_add(Duration::from_nanos(RACY_STAMP_WINDOW as u64));
+                self.wire.unless_interrupted(self.work.clock.sleep_until(aged)).await?;
             }
             previous = rest;
-            walked = TimedWalk::of(self.work, self.all_roots(), Motion::Running).await?;
+            walked = TimedWalk::scan_roots(self.work, self.all_roots(), Activity::Running).await?;
         }
         Ok(None)
     }
 
-    async fn survey(&mut self, walk: Walk, rules: Rules) -> Result<Survey, Error> {
+    async fn plan(&mut self, walk: Walk, rules: StampRules) -> Result<ScanPlan, Error> {
         let epoch = self.work.epoch();
-        let surveyed = self.work.on(self.index, move |index, disk| {
+        let planned = self.work.on(self.index, move |index, disk| {
             index.follow_clock(epoch);
-            Survey::new(disk, index, walk, rules)
+            ScanPlan::new(disk, index, walk, rules)
         });
-        surveyed.await
+        planned.await
     }
 
     /// Ensures that any later write will change the stamps that this pass is going to trust.
-    async fn earn_trust(&mut self, mut survey: Survey) -> Result<Survey, Error> {
-        if !survey.tasks.iter().any(Task::gains_trust) {
-            return Ok(survey);
+    async fn make_stamps_reliable(&mut self, mut plan: ScanPlan) -> Result<ScanPlan, Error> {
+        if !plan.tasks.iter().any(Task::gains_trust) {
+            return Ok(plan);
         }
         // A `write` updates the stamp when it starts. Freeze briefly to wait for in-flight writes, because a process
         // only freezes after its `write` has returned.
@@ -221,9 +223,9 @@ impl Passes<'_, '_> {
             self.thaw().await.map_err(Error::Failed)?;
         }
         if is_planted(CopyFault::NoDataSync) {
-            return Ok(survey);
+            return Ok(plan);
         }
-        self.work.run(move |disk| survey.write_back(disk).map(|()| survey)).await
+        self.work.run(move |disk| plan.write_back(disk).map(|()| plan)).await
     }
 
     async fn freeze(&mut self) -> Result<(), Error> {
@@ -252,9 +254,10 @@ impl Passes<'_, '_> {
         let deadline = moment.saturating_add(max_pause);
         let left = deadline.duration_since(clock.now());
         let read = if is_planted(CopyFault::EarlyThawIgnored) {
-            Some(self.last_pass(roots, Motion::Running, i64::MAX, Target::SpoolUntil(MonotonicTime::NEVER)).await)
+            Some(self.last_pass(roots, Activity::Running, i64::MAX, Target::SpoolUntil(MonotonicTime::NEVER)).await)
         } else {
-            within(clock, left, self.last_pass(roots, Motion::Still, i64::MAX, Target::SpoolUntil(deadline))).await
+            within(clock, left, self.last_pass(roots, Activity::Quiescent, i64::MAX, Target::SpoolUntil(deadline)))
+                .await
         };
         let thawed =
             self.thaw().await.or_else(|why| if is_planted(CopyFault::EarlyThawIgnored) { Ok(()) } else { Err(why) });
@@ -270,31 +273,33 @@ impl Passes<'_, '_> {
     async fn last_pass(
         &mut self,
         roots: Range<usize>,
-        motion: Motion,
-        doubts_from: i64,
+        activity: Activity,
+        reread_since: i64,
         target: Target,
     ) -> Result<Hash, Error> {
         let walked = self.work.run(move |disk| {
-            let walk = Walk::of(disk, roots, motion)?;
+            let walk = Walk::scan_roots(disk, roots, activity)?;
             Ok((walk.fingerprint(), walk))
         });
         let (fingerprint, walk) = walked.await?;
-        let survey = self.survey(walk, Rules { motion, doubts_from, trusts: |_, _| None }).await?;
-        self.read(survey, target).await?;
+        let plan = self.plan(walk, StampRules { activity, reread_since, trusts: |_, _| None }).await?;
+        self.read(plan, target).await?;
         Ok(fingerprint)
     }
 
-    async fn read(&mut self, survey: Survey, mut target: Target) -> Result<Pass, Error> {
+    async fn read(&mut self, plan: ScanPlan, mut target: Target) -> Result<Pass, Error> {
         let clock = self.work.clock;
-        let cost = survey.cost();
-        self.progress.total.fetch_add(survey.tasks.iter().map(Task::bytes).sum(), Ordering::Relaxed);
-        let mut scan = Scan::new(self.work, self.index, survey, Arc::clone(&self.known));
+        let cost = plan.cost();
+        self.progress.total.fetch_add(plan.tasks.iter().map(Task::bytes).sum(), Ordering::Relaxed);
+        let mut scan = Scan::new(self.work, self.index, plan, Arc::clone(&self.known));
         let mut pass = Pass::default();
-        let began = clock.now();
+        let started_at = clock.now();
         loop {
             let asked = clock.now();
             let before = scan.bytes_done;
-            let Some(batches) = scan.next().await? else { return Ok(Pass { surprises: scan.surprises, ..pass }) };
+            let Some(batches) = scan.next().await? else {
+                return Ok(Pass { undetected_changes: scan.undetected_changes, ..pass });
+            };
             pass.reading += clock.now().duration_since(asked);
             self.progress.read.fetch_add(scan.bytes_done - before, Ordering::Relaxed);
             let bytes: u64 = batches.iter().map(|batch| batch.bytes.len() as u64).sum();
@@ -308,8 +313,8 @@ impl Passes<'_, '_> {
                     return Err(self.too_short("would overflow the spool"));
                 }
                 Target::SpoolUntil(deadline) => {
-                    let spent = clock.now().duration_since(began);
-                    let allowed = deadline.duration_since(began);
+                    let spent = clock.now().duration_since(started_at);
+                    let allowed = deadline.duration_since(started_at);
                     let needed = spent.as_secs_f64() * cost as f64 / scan.cost_done as f64;
                     if scan.cost_done > 0 && spent > allowed / 4 && needed > allowed.as_secs_f64() * 2.0 {
                         return Err(self.too_short(&format!("would take about {needed:.1} s")));
@@ -335,7 +340,7 @@ impl Passes<'_, '_> {
         }
     }
 
-    async fn spool_room(&mut self) -> Result<u64, Error> {
+    async fn spool_capacity(&mut self) -> Result<u64, Error> {
         let free = self.work.run(|disk| room::available(disk, Root::Own)).await?;
         Ok(self.spool.lock().store.end.max(SPOOL_MEMORY).saturating_add(free).min(SPOOL_BYTES_MAX))
     }
@@ -366,5 +371,5 @@ impl Passes<'_, '_> {
 /// Waits until the standby has synced everything sent so far. Otherwise it would sync while the workload is stopped.
 pub(crate) async fn flush(wire: &mut Wire<'_>) -> Result<(), Error> {
     wire.send(Frame::Flush).await?;
-    if matches!(wire.receive().await?.0, Frame::Flushed) { Ok(()) } else { Err(out_of_turn()) }
+    if matches!(wire.receive().await?.0, Frame::Flushed) { Ok(()) } else { Err(unexpected_frame()) }
 }

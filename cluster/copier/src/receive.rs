@@ -5,7 +5,7 @@ use std::{mem, task::Poll};
 use postroad_core::time::MonotonicTime;
 
 use crate::{
-    earlier::{Keeping, keeping::note_set_back, vault::Catalog},
+    earlier::{Keeping, keeping::record_rollback, vault::Catalog},
     error::Error,
     fetch,
     intake::Intake,
@@ -16,7 +16,7 @@ use crate::{
     record::{Finished, State},
     roots::{self, Identity},
     standby::{Inspected, inspect},
-    wire::{Accept, Commit, Frame, Offer, Wire, out_of_turn},
+    wire::{Accept, Commit, Frame, Offer, Wire, unexpected_frame},
     work::{Disk, Shared, Work},
 };
 
@@ -35,26 +35,26 @@ pub(crate) async fn receive(
     let offer = match frame {
         Frame::Offer(offer) => offer,
         Frame::Fetch(request) => return fetch::serve(work, wire, state, request).await,
-        _ => return Err(out_of_turn()),
+        _ => return Err(unexpected_frame()),
     };
     check_offer(&offer, state, work.roots(), platform)?;
     let set_back_since = work.run(Catalog::load).await?.set_back_since;
     if set_back_since.is_some() && set_back_since == keeping.owner_since {
-        return Err(set_back());
+        return Err(rolled_back_error());
     }
     // Check this first, because every attempt increases the owner's counter, even if it fails before the commit.
     if let Some(counter) = counter {
-        refuse_set_back(work, state, keeping, counter.saturating_add(1)).await?;
+        reject_rolled_back_owner(work, state, keeping, counter.saturating_add(1)).await?;
     }
     claim_roots(work, state, &offer).await?;
-    let Inspected { index, digests, fingerprint, surprises } = inspect(work, state, offer.is_thorough).await?;
+    let Inspected { index, digests, fingerprint, undetected_changes } = inspect(work, state, offer.is_thorough).await?;
     let index = mem::take(&mut *index.lock());
     let is_first = state.record.copy.is_none();
     let lists = digests != offer.digests;
     let intake = Shared::new(Intake::new(index, is_first, work.roots().len()));
     let (lists, listing) = work.on(&intake, move |intake, disk| intake.begin(disk, lists)).await?;
     let accepted = work.clock.now();
-    wire.send(Frame::Accept(Accept { is_first, lists, differences: surprises })).await?;
+    wire.send(Frame::Accept(Accept { is_first, lists, differences: undetected_changes })).await?;
     if lists {
         for batch in listing {
             wire.send_batch(batch).await?;
@@ -62,7 +62,7 @@ pub(crate) async fn receive(
         wire.send(Frame::Listed).await?;
     }
     let commit = take_operations(work, wire, &intake, is_first).await?;
-    refuse_set_back(work, state, keeping, commit.finished.generation.counter).await?;
+    reject_rolled_back_owner(work, state, keeping, commit.finished.generation.counter).await?;
     let finished = check_commit(work, &commit, state, &offer, accepted)?;
 
     let mut next = state.clone();
@@ -79,17 +79,22 @@ pub(crate) async fn receive(
 
 /// Rejects a copy whose counter the owner has already used. An owner reuses a counter only if its disk was rolled back.
 /// The standby records the rollback, so that it also rejects this owner's later counters.
-async fn refuse_set_back(work: &Work<'_>, state: &State, keeping: &Keeping, counter: u64) -> Result<(), Error> {
+async fn reject_rolled_back_owner(
+    work: &Work<'_>,
+    state: &State,
+    keeping: &Keeping,
+    counter: u64,
+) -> Result<(), Error> {
     let (Some(owner_since), Some(copy)) = (keeping.owner_since, state.record.copy) else { return Ok(()) };
     let is_used = copy.generation.term >= owner_since && counter <= copy.generation.counter;
     if !is_used || is_planted(CopyFault::SetBackUnnoticed) {
         return Ok(());
     }
-    work.run(move |disk| note_set_back(disk, Some(owner_since))).await?;
-    Err(set_back())
+    work.run(move |disk| record_rollback(disk, Some(owner_since))).await?;
+    Err(rolled_back_error())
 }
 
-fn set_back() -> Error {
+fn rolled_back_error() -> Error {
     Error::Unsound(
         "the copy is newer than the owner's files, because the owner's disk was rolled back to an earlier state".into(),
     )
@@ -167,7 +172,7 @@ async fn take_operations(
                 }
                 return Ok(commit);
             }
-            _ => return Err(out_of_turn()),
+            _ => return Err(unexpected_frame()),
         }
         if let Some(job) = &mut syncing
             && let Poll::Ready(synced) = std::future::poll_fn(|context| Poll::Ready(job.as_mut().poll(context))).await
@@ -193,7 +198,7 @@ fn check_commit(
     let generation = commit.finished.generation;
     let is_later = state.record.copy.is_none_or(|copy| copy.generation < generation);
     if generation.term != offer.term || !(is_later || is_planted(CopyFault::OldTermAccepted)) {
-        return Err(Error::of_peer("a generation that is not newer than the local one"));
+        return Err(Error::protocol_violation("a generation that is not newer than the local one"));
     }
     // Network delay makes the owner's `age` too small and the local measurement too large. Use the larger value.
     let age = commit.age.max(work.clock.now().duration_since(accepted.saturating_add(commit.after_accept)));

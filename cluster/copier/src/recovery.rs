@@ -40,7 +40,7 @@ pub(crate) async fn recover(work: &Work<'_>) -> Result<Option<State>, Error> {
         if state.is_applying {
             apply(disk, &mut state)?;
         } else if disk.about(JOURNAL)?.is_some() {
-            reserve::take_back(disk, &state)?;
+            reserve::roll_back(disk, &state)?;
             journal::clear(disk)?;
         }
         Ok(Some(state))
@@ -59,16 +59,16 @@ fn apply(disk: &Disk, state: &mut State) -> Result<(), Error> {
                 *state = next;
                 return Ok(());
             }
-            Err(Error::NoRoom(_)) if Vault::load(disk)?.give_up_oldest(disk)? => {}
+            Err(Error::NoRoom(_)) if Vault::load(disk)?.evict_oldest(disk)? => {}
             // These errors are permanent, so the host must not be reported as having a copy.
             Err(Error::NoRoom(why) | Error::Unsound(why)) => return Err(Error::Lost(advise(&why))),
-            Err(error) => return Err(error.reworded(advise)),
+            Err(error) => return Err(error.map_message(advise)),
         }
     }
 }
 
 /// After a failure, frees the disk space of a spool or an uncommitted journal.
-pub(crate) async fn tidy_after_failure<T>(work: &Work<'_>, result: Result<T, Error>) -> Result<T, Error> {
+pub(crate) async fn clean_up_after_failure<T>(work: &Work<'_>, result: Result<T, Error>) -> Result<T, Error> {
     if result.is_err() {
         // Ignore errors here. The original error is more useful, and the next call retries the recovery.
         drop(recover(work).await);

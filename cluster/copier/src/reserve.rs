@@ -11,7 +11,7 @@ use crate::{
     error::Error,
     files::{File, Kind, Root},
     index::Index,
-    limits::{BLOCK, ENTRY_ROOM, PAGE, ROOM_STEP},
+    limits::{BLOCK, ENTRY_DISK_BYTES, PAGE, SPACE_CHECK_BYTES},
     operation::{Block, Key, Operation},
     record::State,
     room, roots,
@@ -42,7 +42,7 @@ pub(crate) fn reserve(disk: &Disk) -> Result<(), Error> {
                     let grows = |size: u64| present.is_some_and(|about| about.stamp.size < size);
                     if present.is_none() || item.size().is_some_and(grows) {
                         writer.apply(disk, &operation, &[])?;
-                        guard.count(disk, ENTRY_ROOM)?;
+                        guard.count(disk, ENTRY_DISK_BYTES)?;
                     }
                 }
                 Operation::Blocks(_, blocks) => {
@@ -91,7 +91,7 @@ impl ReserveGuard {
 
     fn count(&mut self, disk: &Disk, bytes: u64) -> Result<(), Error> {
         self.unchecked += bytes;
-        if self.unchecked < ROOM_STEP {
+        if self.unchecked < SPACE_CHECK_BYTES {
             return Ok(());
         }
         self.unchecked = 0;
@@ -101,7 +101,7 @@ impl ReserveGuard {
 
 /// Rolls back the reservations of an uncommitted journal. This restores what the stored index describes, so it has no
 /// effect if the journal was already applied.
-pub(crate) fn take_back(disk: &Disk, state: &State) -> Result<(), Error> {
+pub(crate) fn roll_back(disk: &Disk, state: &State) -> Result<(), Error> {
     let mut index = Index::load(disk)?;
     let names = disk.files.roots();
     let digests = index.digests(names.len());

@@ -25,12 +25,12 @@ use crate::{
     fetch,
     files::{Files, Root, Stamp},
     index::Index,
-    limits::MOVE_DOUBT,
+    limits::MOVE_REREAD_WINDOW,
     operation::{Batch, Hash, Key, Operation},
     room,
-    scan::{Rules, Scan, Survey, Task},
+    scan::{Scan, ScanPlan, StampRules, Task},
     site::Site,
-    walk::{Motion, Walk},
+    walk::{Activity, Walk},
     wire::{Fetch, Stream},
     work::{Disk, Shared, Work},
 };
@@ -53,8 +53,8 @@ pub enum Source<'a> {
 pub struct Restore {
     site: Site,
     vault: Shared<Vault>,
-    present: Shared<Index>,
-    wanted: Shared<Index>,
+    current: Shared<Index>,
+    desired: Shared<Index>,
     download: Option<Arc<dyn Files>>,
 }
 
@@ -63,7 +63,7 @@ impl Restore {
         let work = site.work(files);
         work.idle().await;
         let vault = Shared::new(work.run(Vault::load).await?);
-        Ok(Self { site: site.share(), vault, present: Shared::default(), wanted: Shared::default(), download: None })
+        Ok(Self { site: site.share(), vault, current: Shared::default(), desired: Shared::default(), download: None })
     }
 
     /// Lets the vault use another disk if the copier's directory is too small. Release 0.4.0 cannot read it there.
@@ -74,9 +74,10 @@ impl Restore {
     /// Saves the current files while the workload is running, so that little is left to read after it has stopped.
     pub async fn save_present(&mut self, files: &Arc<dyn Files>) -> Result<(), Error> {
         // Nothing is frozen or synced here, so a stamp can be trusted only if it is much older than any dirty page.
-        let trusts = |stamp: Stamp, now: i64| (stamp.changed < now.saturating_sub(MOVE_DOUBT)).then_some(i64::MAX);
-        let rules = Rules { motion: Motion::Running, doubts_from: i64::MAX, trusts };
-        let saved = read(&self.site.work(files), &self.present, rules, Some(&self.vault)).await;
+        let trusts =
+            |stamp: Stamp, now: i64| (stamp.changed < now.saturating_sub(MOVE_REREAD_WINDOW)).then_some(i64::MAX);
+        let rules = StampRules { activity: Activity::Running, reread_since: i64::MAX, trusts };
+        let saved = read(&self.site.work(files), &self.current, rules, Some(&self.vault)).await;
         saved.map(drop)
     }
 
@@ -90,25 +91,25 @@ impl Restore {
                     listed => Ok(listed),
                 });
                 let index = index.await?;
-                *self.wanted.lock() = index.ok_or_else(fetch::no_longer_kept)?;
+                *self.desired.lock() = index.ok_or_else(fetch::no_longer_kept)?;
             }
             Source::Standby { stream, workload, term, taken } => {
                 let request = Fetch { workload, term, roots: work.roots().to_vec(), taken };
                 let index = fetch::fetch(&work, stream, request, &self.vault).await?;
-                *self.wanted.lock() = index;
+                *self.desired.lock() = index;
             }
             Source::Files(source) => {
-                read(&self.site.work(&source), &self.wanted, STILL, None).await?;
+                read(&self.site.work(&source), &self.desired, QUIESCENT_RULES, None).await?;
                 self.download = Some(source);
             }
         }
-        let wanted = self.wanted.clone();
+        let desired = self.desired.clone();
         let is_in_vault = self.download.is_none();
         let verified = work.on(&self.vault, move |vault, disk| {
-            let wanted = wanted.lock();
-            let lacking = verify_index(disk, &wanted)?;
+            let desired = desired.lock();
+            let lacking = verify_index(disk, &desired)?;
             if is_in_vault {
-                verify_blocks(disk, vault, &wanted)?;
+                verify_blocks(disk, vault, &desired)?;
             }
             Ok(lacking)
         });
@@ -117,16 +118,16 @@ impl Restore {
 
     /// Checks that the roots have enough disk space for the additional data in the restore point.
     pub async fn check_room(&mut self, files: &Arc<dyn Files>) -> Result<(), Error> {
-        let wanted = self.wanted.clone();
+        let desired = self.desired.clone();
         let work = self.site.work(files);
-        let checked = work.on(&self.present, move |present, disk| {
-            let wanted = wanted.lock();
+        let checked = work.on(&self.current, move |current, disk| {
+            let desired = desired.lock();
             let mut needs = room::Needs::new();
             for root in 0..disk.files.roots().len() {
                 let bytes = if room::copies_on_write(disk, root)? {
-                    written_bytes(present, &wanted, root)
+                    written_bytes(current, &desired, root)
                 } else {
-                    wanted.stored_bytes(root).saturating_sub(present.stored_bytes(root))
+                    desired.stored_bytes(root).saturating_sub(current.stored_bytes(root))
                 };
                 needs.push((Root::Data(root), bytes));
             }
@@ -138,21 +139,21 @@ impl Restore {
     /// Writes the restore point over the files, and records `order` as completed. Nothing else may write to the files.
     pub async fn write(self, files: &Arc<dyn Files>, order: u64) -> Result<(), Error> {
         let work = self.site.work(files);
-        let fingerprint = read(&work, &self.present, STILL, Some(&self.vault)).await?;
+        let fingerprint = read(&work, &self.current, QUIESCENT_RULES, Some(&self.vault)).await?;
         let now = work.clock.wall();
-        let Self { present, wanted, download, .. } = self;
+        let Self { current, desired, download, .. } = self;
         let written = work.on(&self.vault, move |vault, disk| {
-            let mut present = present.lock();
-            let mut wanted = wanted.lock();
-            let walk = Walk::all(disk, Motion::Still)?;
-            if walk.fingerprint() != fingerprint || !present.has_no_gaps() {
+            let mut current = current.lock();
+            let mut desired = desired.lock();
+            let walk = Walk::all(disk, Activity::Quiescent)?;
+            if walk.fingerprint() != fingerprint || !current.has_no_gaps() {
                 return Err(Error::Failed("a process outside the workload is writing to its files".into()));
             }
-            let roots = roots_in(&wanted, disk);
-            let before = mark_half_restored(disk, vault, &present, &roots, now)?;
+            let roots = roots_in(&desired, disk);
+            let before = mark_half_restored(disk, vault, &current, &roots, now)?;
             standby::detach_copies(disk, vault)?;
             let origin = download.as_deref().map_or(Origin::Vault(vault), Origin::Download);
-            rewrite(disk, origin, &mut present, &mut wanted, &roots, &walk.shared())?;
+            rewrite(disk, origin, &mut current, &mut desired, &roots, &walk.shared())?;
 
             vault.catalog.half_restored = None;
             vault.catalog.restored = Some(order);
@@ -168,13 +169,13 @@ impl Restore {
     /// Writes the restore point to other roots, which must be missing or empty.
     pub async fn write_elsewhere(self, files: &Arc<dyn Files>) -> Result<(), Error> {
         let work = self.site.work(files);
-        let Self { wanted, download, .. } = self;
+        let Self { desired, download, .. } = self;
         let written = work.on(&self.vault, move |vault, disk| {
-            let mut wanted = wanted.lock();
-            let roots = roots_in(&wanted, disk);
-            room::check(disk, roots.iter().map(|root| (Root::Data(*root), wanted.stored_bytes(*root))))?;
+            let mut desired = desired.lock();
+            let roots = roots_in(&desired, disk);
+            room::check(disk, roots.iter().map(|root| (Root::Data(*root), desired.stored_bytes(*root))))?;
             let origin = download.as_deref().map_or(Origin::Vault(vault), Origin::Download);
-            rewrite(disk, origin, &mut Index::default(), &mut wanted, &roots, &[])?;
+            rewrite(disk, origin, &mut Index::default(), &mut desired, &roots, &[])?;
             vault.collect(disk)
         });
         written.await
@@ -182,9 +183,10 @@ impl Restore {
 }
 
 /// The rules for reading files that nothing writes to.
-const STILL: Rules = Rules { motion: Motion::Still, doubts_from: i64::MAX, trusts: |_, _| None };
+const QUIESCENT_RULES: StampRules =
+    StampRules { activity: Activity::Quiescent, reread_since: i64::MAX, trusts: |_, _| None };
 
-fn explain_room(error: Error) -> Error {
+fn explain_space_error(error: Error) -> Error {
     match error {
         Error::NoRoom(why) => {
             Error::NoRoom(format!("a restore keeps the files that it replaces in the node's data directory, and {why}"))
@@ -198,28 +200,28 @@ fn explain_room(error: Error) -> Error {
 async fn read(
     work: &Work<'_>,
     index: &Shared<Index>,
-    rules: Rules,
+    rules: StampRules,
     vault: Option<&Shared<Vault>>,
 ) -> Result<Hash, Error> {
     let epoch = work.epoch();
-    let surveyed = work.on(index, move |index, disk| {
+    let planned = work.on(index, move |index, disk| {
         index.follow_clock(epoch);
-        let walk = Walk::all(disk, rules.motion)?;
-        Ok((walk.fingerprint(), Survey::new(disk, index, walk, rules)?))
+        let walk = Walk::all(disk, rules.activity)?;
+        Ok((walk.fingerprint(), ScanPlan::new(disk, index, walk, rules)?))
     });
-    let (fingerprint, survey) = surveyed.await?;
-    let bytes: u64 = survey.tasks.iter().map(Task::bytes).sum();
+    let (fingerprint, plan) = planned.await?;
+    let bytes: u64 = plan.tasks.iter().map(Task::bytes).sum();
     if let Some(vault) = vault {
-        let placed = work.on(vault, move |vault, disk| match rules.motion {
-            Motion::Running => vault.expect(disk, bytes),
+        let placed = work.on(vault, move |vault, disk| match rules.activity {
+            Activity::Running => vault.expect(disk, bytes),
             // Most blocks are already saved. The rest go to another disk only if the earlier blocks had to.
-            Motion::Still if vault.overflow.is_some() => vault.expect(disk, u64::MAX),
-            Motion::Still => Ok(()),
+            Activity::Quiescent if vault.overflow.is_some() => vault.expect(disk, u64::MAX),
+            Activity::Quiescent => Ok(()),
         });
         placed.await?;
     }
     let unsaved = Shared::<Unsaved>::default();
-    let mut scan = Scan::new(work, index, survey, Arc::default());
+    let mut scan = Scan::new(work, index, plan, Arc::default());
     while let Some(batches) = scan.next().await? {
         let Some(vault) = vault else { continue };
         let unsaved = unsaved.clone();
@@ -273,14 +275,14 @@ fn roots_in(index: &Index, disk: &Disk) -> BTreeSet<usize> {
 }
 
 /// Checks that a restore point's index is complete. Returns the names of the roots that are missing from it.
-fn verify_index(disk: &Disk, wanted: &Index) -> Result<Vec<String>, Error> {
-    let roots = roots_in(wanted, disk);
+fn verify_index(disk: &Disk, desired: &Index) -> Result<Vec<String>, Error> {
+    let roots = roots_in(desired, disk);
     if roots.is_empty() {
         return Err(Error::Unsound(
             "that restore point contains none of the volumes and directories that are currently in use".into(),
         ));
     }
-    if !wanted.has_no_gaps() {
+    if !desired.has_no_gaps() {
         return Err(Error::Unsound("the file index of that restore point is incomplete".into()));
     }
     let names = disk.files.roots().iter().enumerate();
@@ -288,11 +290,11 @@ fn verify_index(disk: &Disk, wanted: &Index) -> Result<Vec<String>, Error> {
 }
 
 /// Checks that the vault has an intact copy of every block of a restore point.
-fn verify_blocks(disk: &Disk, vault: &mut Vault, wanted: &Index) -> Result<(), Error> {
-    let mut hashes = wanted.sorted_hashes();
+fn verify_blocks(disk: &Disk, vault: &mut Vault, desired: &Index) -> Result<(), Error> {
+    let mut hashes = desired.sorted_hashes();
     hashes.dedup();
     for hash in hashes {
-        disk.go_on()?;
+        disk.check_cancelled()?;
         // A block that was just added has already been verified.
         if !vault.has_just_added(hash) && vault.read(disk, hash)?.is_none() {
             return Err(Error::Unsound("part of that restore point is missing or damaged. Choose another".into()));
@@ -305,7 +307,7 @@ fn verify_blocks(disk: &Disk, vault: &mut Vault, wanted: &Index) -> Result<(), E
 fn mark_half_restored(
     disk: &Disk,
     vault: &mut Vault,
-    present: &Index,
+    current: &Index,
     roots: &BTreeSet<usize>,
     now: WallTime,
 ) -> Result<WallTime, Error> {
@@ -318,9 +320,9 @@ fn mark_half_restored(
         while vault.catalog.copies.contains_key(&taken) {
             taken.0 += 1;
         }
-        let (files, bytes) = present.totals();
+        let (files, bytes) = current.totals();
         let copy = EarlierCopy { taken, files, bytes, hold: Some(Hold::Restore) };
-        vault.list(disk, Listed { copy, is_self_contained: true }, present).map_err(explain_room)?;
+        vault.list(disk, Listed { copy, is_self_contained: true }, current).map_err(explain_space_error)?;
         HalfRestored { before: taken, roots: BTreeSet::new() }
     };
     mark.roots.extend(roots.iter().map(|root| disk.files.roots()[*root].clone()));
@@ -336,16 +338,16 @@ pub async fn undo_restore(site: &mut Site, files: &Arc<dyn Files>) -> Result<(),
     work.idle().await;
     let vault = work.run(Vault::load).await?;
     let Some(mark) = vault.catalog.half_restored.clone() else { return Ok(()) };
-    let present = Shared::<Index>::default();
-    read(&work, &present, STILL, None).await?;
+    let current = Shared::<Index>::default();
+    read(&work, &current, QUIESCENT_RULES, None).await?;
     let undone = work.on(&Shared::new(vault), move |vault, disk| {
         let lost =
             || Error::Lost("the files saved before an interrupted restore are damaged. Run the restore again".into());
         let mut before = vault.index(disk, mark.before)?.ok_or_else(lost)?;
         let names = disk.files.roots().iter().enumerate();
         let roots = names.filter(|(_, name)| mark.roots.contains(*name)).map(|(root, _)| root).collect_set();
-        let shared = Walk::all(disk, Motion::Still)?.shared();
-        rewrite(disk, Origin::Vault(vault), &mut present.lock(), &mut before, &roots, &shared)?;
+        let shared = Walk::all(disk, Activity::Quiescent)?.shared();
+        rewrite(disk, Origin::Vault(vault), &mut current.lock(), &mut before, &roots, &shared)?;
 
         vault.catalog.half_restored = None;
         // A root that is no longer in use was not written back, so keep the copy if there is such a root.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::{
     error::Error,
     files::{Place, Root, Space},
-    limits::{RESERVE_BYTES_MAX, RESERVE_DIVISOR, ROOM_STEP},
+    limits::{RESERVE_BYTES_MAX, RESERVE_DIVISOR, SPACE_CHECK_BYTES},
     work::Disk,
 };
 
@@ -40,7 +40,7 @@ pub(crate) fn copies_on_write(disk: &Disk, root: usize) -> Result<bool, Error> {
     Ok(space(disk, Root::Data(root))?.copies_on_write)
 }
 
-fn no_room(disk: &Disk, root: Root, needed: u64, space: Space) -> Error {
+fn no_space_error(disk: &Disk, root: Root, needed: u64, space: Space) -> Error {
     Error::NoRoom(format!(
         "the copy needs {} MiB more on the disk of {}, which has {} MiB free above its reserve",
         missing(space, needed).div_ceil(1 << 20),
@@ -57,7 +57,7 @@ pub(crate) fn check(disk: &Disk, needs: impl IntoIterator<Item = (Root, u64)>) -
         let sum = by_device.entry(space.device).or_default();
         *sum = sum.saturating_add(bytes);
         if *sum > usable(space) {
-            return Err(no_room(disk, root, *sum, space));
+            return Err(no_space_error(disk, root, *sum, space));
         }
     }
     Ok(())
@@ -83,12 +83,12 @@ pub(crate) fn split_by_own_disk(disk: &Disk, needs: &[(Root, u64)]) -> Result<(N
 
 /// Tracks how much may be written before the free space has to be checked again.
 #[derive(Default)]
-pub(crate) struct Room {
+pub(crate) struct SpaceBudget {
     device: BTreeMap<Root, u64>,
     allowed: BTreeMap<u64, u64>,
 }
 
-impl Room {
+impl SpaceBudget {
     pub(crate) fn take(&mut self, disk: &Disk, root: Root, bytes: u64) -> Result<(), Error> {
         if let Some(allowed) = self.device.get(&root).and_then(|device| self.allowed.get_mut(device))
             && *allowed >= bytes
@@ -97,9 +97,9 @@ impl Room {
             return Ok(());
         }
         let space = space(disk, root)?;
-        let rest = usable(space).checked_sub(bytes).ok_or_else(|| no_room(disk, root, bytes, space))?;
+        let rest = usable(space).checked_sub(bytes).ok_or_else(|| no_space_error(disk, root, bytes, space))?;
         self.device.insert(root, space.device);
-        self.allowed.insert(space.device, rest.min(ROOM_STEP));
+        self.allowed.insert(space.device, rest.min(SPACE_CHECK_BYTES));
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ pub(crate) enum Identity {
 pub(crate) type Identities = BTreeMap<String, Identity>;
 
 impl Identity {
-    fn of(about: &About) -> Option<Self> {
+    fn from_metadata(about: &About) -> Option<Self> {
         match about.kind {
             Kind::Directory => Some(Self::Directory { inode: about.stamp.inode, born: about.born }),
             Kind::File => Some(Self::File),
@@ -34,7 +34,7 @@ impl Identity {
         }
     }
 
-    fn is_of(self, about: &About) -> bool {
+    fn matches(self, about: &About) -> bool {
         match self {
             Self::Directory { inode, born } => {
                 let is_as_old = born == about.born || born == 0 || about.born == 0;
@@ -52,14 +52,14 @@ pub(crate) fn missing(name: &str) -> Error {
 /// Whether a root exists and matches its recorded identity.
 pub(crate) fn is_recorded(disk: &Disk, known: &Identities, root: usize) -> Result<bool, Error> {
     let Some(identity) = known.get(&disk.files.roots()[root]) else { return Ok(false) };
-    Ok(disk.about(top(root))?.is_some_and(|about| identity.is_of(&about)))
+    Ok(disk.about(top(root))?.is_some_and(|about| identity.matches(&about)))
 }
 
 /// Checks that the recorded roots are still there.
 pub(crate) fn check(disk: &Disk, known: &Identities) -> Result<(), Error> {
     for (root, name) in disk.files.roots().iter().enumerate() {
         let Some(identity) = known.get(name) else { continue };
-        if !identity.is_of(&disk.about(top(root))?.ok_or_else(|| missing(name))?) {
+        if !identity.matches(&disk.about(top(root))?.ok_or_else(|| missing(name))?) {
             return Err(Error::Lost(format!("{name} was recreated, or its disk is not mounted")));
         }
     }
@@ -67,14 +67,14 @@ pub(crate) fn check(disk: &Disk, known: &Identities) -> Result<(), Error> {
 }
 
 /// Checks an owner's roots, and records the new ones. A new root may be missing, because the next start creates it.
-pub(crate) fn own(disk: &Disk, mut known: Identities) -> Result<Identities, Error> {
+pub(crate) fn check_owned(disk: &Disk, mut known: Identities) -> Result<Identities, Error> {
     check(disk, &known)?;
     for (root, name) in disk.files.roots().iter().enumerate() {
         if !known.contains_key(name)
             && let Some(about) = disk.about(top(root))?
         {
             let unfit = || Error::Unsound(format!("{name} is neither a directory nor a regular file"));
-            known.insert(name.clone(), Identity::of(&about).ok_or_else(unfit)?);
+            known.insert(name.clone(), Identity::from_metadata(&about).ok_or_else(unfit)?);
             // Sync first, so that after a power failure the record cannot refer to a root that never reached the disk.
             disk.sync(root)?;
         }
@@ -82,9 +82,9 @@ pub(crate) fn own(disk: &Disk, mut known: Identities) -> Result<Identities, Erro
     Ok(known)
 }
 
-/// Like [`own`], but fails if any root is missing.
-pub(crate) fn own_all(disk: &Disk, known: Identities) -> Result<Identities, Error> {
-    let known = own(disk, known)?;
+/// Like [`check_owned`], but fails if any root is missing.
+pub(crate) fn check_all_owned(disk: &Disk, known: Identities) -> Result<Identities, Error> {
+    let known = check_owned(disk, known)?;
     match disk.files.roots().iter().find(|name| !known.contains_key(*name)) {
         Some(name) => Err(missing(name)),
         None => Ok(known),
@@ -140,7 +140,7 @@ pub(crate) fn claim(disk: &Disk, root: usize, is_file: bool) -> Result<Identity,
         })?;
     }
     disk.sync(root)?;
-    disk.about(place)?.as_ref().and_then(Identity::of).ok_or_else(|| missing(&disk.name(place)))
+    disk.about(place)?.as_ref().and_then(Identity::from_metadata).ok_or_else(|| missing(&disk.name(place)))
 }
 
 /// Empties the recorded roots. The roots themselves are kept, because they may be mount points.

@@ -13,29 +13,29 @@ use crate::{
     error::Error,
     files::{File, Kind, Stamp},
     index::Index,
-    limits::{BLOCK, FILE_BYTES_MAX, JOB_BYTES, JOBS_MAX, OPEN_COST, SINGLE_SYNCS_MAX, YOUNG},
+    limits::{BLOCK, FILE_BYTES_MAX, JOB_BYTES, JOBS_MAX, OPEN_COST, RACY_STAMP_WINDOW, SINGLE_SYNCS_MAX},
     mutation::{CopyFault, is_planted},
-    operation::{Batch, Batches, Block, HOLE, Hash, Item, Key, Operation, Seen, Shape, hash, trimmed},
+    operation::{Batch, Batches, Block, HOLE, Hash, Item, Key, ObservedStamp, Operation, Shape, hash, trimmed},
     ports::Pending,
-    walk::{Found, Motion, Walk},
+    walk::{Activity, Walk, WalkEntry},
     work::{Disk, Shared, Work},
 };
 
 /// Returns the time until which a stamp read at `now` proves that its file is unchanged, or `None` if the stamp is too
 /// recent. A stamp in the future is trusted until the clock approaches it.
-pub(crate) fn aged(stamp: Stamp, now: i64) -> Option<i64> {
-    if stamp.changed < now.saturating_sub(YOUNG) || is_planted(CopyFault::YoungStampTrusted) {
+pub(crate) fn trusted_until(stamp: Stamp, now: i64) -> Option<i64> {
+    if stamp.changed < now.saturating_sub(RACY_STAMP_WINDOW) || is_planted(CopyFault::YoungStampTrusted) {
         return Some(i64::MAX);
     }
-    Some(stamp.changed.saturating_sub(YOUNG)).filter(|until| now < *until)
+    Some(stamp.changed.saturating_sub(RACY_STAMP_WINDOW)).filter(|until| now < *until)
 }
 
 /// How a pass treats stamps.
 #[derive(Clone, Copy)]
-pub(crate) struct Rules {
-    pub(crate) motion: Motion,
+pub(crate) struct StampRules {
+    pub(crate) activity: Activity,
     /// Files that have changed since this time are read even if the index trusts their stamps.
-    pub(crate) doubts_from: i64,
+    pub(crate) reread_since: i64,
     /// Given a stamp and the time of the walk, returns the time until which the pass trusts the stamp of a file it
     /// reads.
     pub(crate) trusts: fn(Stamp, i64) -> Option<i64>,
@@ -44,7 +44,7 @@ pub(crate) struct Rules {
 /// A file or a part of one that must be read.
 #[derive(Clone)]
 pub(crate) struct Task {
-    pub(crate) found: Arc<Found>,
+    pub(crate) found: Arc<WalkEntry>,
     /// The range of block numbers. Everything before the last `JOB_BYTES` was a hole when the file was surveyed.
     blocks: Range<u64>,
     is_last: bool,
@@ -73,13 +73,13 @@ impl Task {
     }
 }
 
-fn open(disk: &Disk, found: &Found) -> io::Result<Box<dyn File>> {
+fn open(disk: &Disk, found: &WalkEntry) -> io::Result<Box<dyn File>> {
     let file = disk.files.open(found.key.place())?;
-    if found.is(&file.about()?) { Ok(file) } else { Err(io::ErrorKind::NotFound.into()) }
+    if found.is_same_file(&file.about()?) { Ok(file) } else { Err(io::ErrorKind::NotFound.into()) }
 }
 
 /// Divides a file into parts that one job can read.
-fn parts(disk: &Disk, found: &Found) -> io::Result<Vec<Range<u64>>> {
+fn parts(disk: &Disk, found: &WalkEntry) -> io::Result<Vec<Range<u64>>> {
     let size = found.size().unwrap_or(0);
     let end = size.div_ceil(BLOCK);
     let file = if size > JOB_BYTES { Some(open(disk, found)?) } else { None };
@@ -97,36 +97,36 @@ fn parts(disk: &Disk, found: &Found) -> io::Result<Vec<Range<u64>>> {
 }
 
 /// The work that a pass has to do.
-pub(crate) struct Survey {
+pub(crate) struct ScanPlan {
     /// The removals and truncations, which have already been applied to the index.
-    losses: Vec<Batch>,
+    removals: Vec<Batch>,
     pub(crate) tasks: VecDeque<Task>,
-    motion: Motion,
+    activity: Activity,
     /// Whether the stamps prove that the index matches the files as they were at the start of the walk.
     pub(crate) is_unchanged: bool,
 }
 
-impl Survey {
-    pub(crate) fn new(disk: &Disk, index: &mut Index, walk: Walk, rules: Rules) -> Result<Self, Error> {
-        let losses = losses(index, &walk);
-        for operation in losses.iter().flat_map(|batch| &batch.operations) {
+impl ScanPlan {
+    pub(crate) fn new(disk: &Disk, index: &mut Index, walk: Walk, rules: StampRules) -> Result<Self, Error> {
+        let removals = removals(index, &walk);
+        for operation in removals.iter().flat_map(|batch| &batch.operations) {
             index.apply(operation);
         }
         let mut tasks = VecDeque::new();
-        let mut is_unchanged = losses.is_empty();
+        let mut is_unchanged = removals.is_empty();
         for found in walk.found {
             let stamp = found.about.stamp;
             let was_trusted =
-                index.entries.get(&found.key).is_some_and(|entry| entry.seen.vouches_for(stamp, walk.now));
-            if was_trusted && stamp.changed < rules.doubts_from {
+                index.entries.get(&found.key).is_some_and(|entry| entry.seen.proves_unchanged(stamp, walk.now));
+            if was_trusted && stamp.changed < rules.reread_since {
                 continue;
             }
             is_unchanged = false;
             if stamp.size > FILE_BYTES_MAX {
                 return Err(Error::Unsound(format!("{} is larger than 16 TiB", disk.name(found.key.place()))));
             }
-            disk.go_on()?;
-            let parts = found.unless_gone(disk, rules.motion, parts(disk, &found))?.unwrap_or_default();
+            disk.check_cancelled()?;
+            let parts = found.unless_vanished(disk, rules.activity, parts(disk, &found))?.unwrap_or_default();
             let count = parts.len();
             let until = (rules.trusts)(stamp, walk.now);
             for (at, blocks) in parts.into_iter().enumerate() {
@@ -139,7 +139,7 @@ impl Survey {
                 });
             }
         }
-        Ok(Self { losses, tasks, motion: rules.motion, is_unchanged })
+        Ok(Self { removals, tasks, activity: rules.activity, is_unchanged })
     }
 
     /// Syncs the files whose stamps will be trusted, so that the next store through `mmap` changes their stamps.
@@ -155,9 +155,9 @@ impl Survey {
                 continue;
             }
             for task in tasks {
-                disk.go_on()?;
+                disk.check_cancelled()?;
                 let synced = open(disk, &task.found).and_then(|file| file.sync_data());
-                if task.found.unless_gone(disk, self.motion, synced)?.is_none() {
+                if task.found.unless_vanished(disk, self.activity, synced)?.is_none() {
                     task.until = None;
                 }
             }
@@ -171,7 +171,7 @@ impl Survey {
 }
 
 /// Returns the removals and truncations for data that is in the index but no longer in the files.
-fn losses(index: &Index, walk: &Walk) -> Vec<Batch> {
+fn removals(index: &Index, walk: &Walk) -> Vec<Batch> {
     let mut batches = Batches::default();
     let mut found = walk.found.iter().peekable();
     let mut removed: Option<Range<Key>> = None;
@@ -211,7 +211,7 @@ struct Job {
 enum Outcome {
     Read,
     /// The file changed although its stamp was trusted.
-    Surprising,
+    UndetectedChange,
     Gone,
 }
 
@@ -224,10 +224,10 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn read(&mut self, job: &mut Job, motion: Motion) -> Result<Outcome, Error> {
+    fn read(&mut self, job: &mut Job, activity: Activity) -> Result<Outcome, Error> {
         let disk = self.disk;
         let found = &job.task.found;
-        let Some((item, file)) = found.unless_gone(disk, motion, describe(disk, found))? else {
+        let Some((item, file)) = found.unless_vanished(disk, activity, describe(disk, found))? else {
             // The walk may have found files in this directory, and they need a parent in the index.
             if found.about.kind == Kind::Directory && job.item.is_none() {
                 self.put(&found.key, Item { shape: Shape::Directory, ..Item::link(Vec::new()) });
@@ -239,7 +239,7 @@ impl Reader<'_> {
             return Err(Error::Unsound(format!("{name} has an owner or extended attributes that cannot be copied")));
         }
         let mut differs = job.item.as_ref() != Some(&item);
-        if job.item.as_ref().is_some_and(|old| !old.shape.is_like(&item.shape)) {
+        if job.item.as_ref().is_some_and(|old| !old.shape.is_compatible_with(&item.shape)) {
             self.batches.push(Operation::Remove(found.key.clone()));
         }
         if differs {
@@ -247,14 +247,14 @@ impl Reader<'_> {
         }
         let Some(file) = file else { return Ok(Outcome::Read) };
         let compared = self.compare(&job.task, &*file, mem::take(&mut job.hashes));
-        let Some(blocks_differ) = found.unless_gone(disk, motion, compared)? else { return Ok(Outcome::Gone) };
+        let Some(blocks_differ) = found.unless_vanished(disk, activity, compared)? else { return Ok(Outcome::Gone) };
         differs |= blocks_differ;
         let has_its_stamp = || file.about().is_ok_and(|about| about.stamp == found.about.stamp);
-        Ok(if differs && job.task.was_trusted && has_its_stamp() { Outcome::Surprising } else { Outcome::Read })
+        Ok(if differs && job.task.was_trusted && has_its_stamp() { Outcome::UndetectedChange } else { Outcome::Read })
     }
 
     fn put(&mut self, key: &Key, item: Item) {
-        self.batches.push(Operation::Put(key.clone(), Box::new(item), Seen::default()));
+        self.batches.push(Operation::Put(key.clone(), Box::new(item), ObservedStamp::default()));
     }
 
     /// Collects the blocks that differ from `old`, and returns whether there were any.
@@ -284,21 +284,21 @@ impl Reader<'_> {
                 let hash = hash(bytes);
                 if old.remove(&number) != Some(hash) {
                     let bytes = if self.known.binary_search(&hash).is_ok() { &[] } else { bytes };
-                    self.batches.push_block(key, Block::bare(number, hash), bytes);
+                    self.batches.push_block(key, Block::without_data(number, hash), bytes);
                     differs = true;
                 }
             }
             number += 1;
         }
         for number in old.keys() {
-            self.batches.push_block(key, Block::bare(*number, HOLE), &[]);
+            self.batches.push_block(key, Block::without_data(*number, HOLE), &[]);
         }
         Ok(differs || !old.is_empty())
     }
 }
 
 /// Reads an entry's metadata, and opens the file if it has blocks.
-pub(crate) fn describe(disk: &Disk, found: &Found) -> io::Result<(Item, Option<Box<dyn File>>)> {
+pub(crate) fn describe(disk: &Disk, found: &WalkEntry) -> io::Result<(Item, Option<Box<dyn File>>)> {
     if let Some(first) = &found.first {
         return Ok((Item::link(first.clone()), None));
     }
@@ -315,7 +315,7 @@ pub(crate) fn describe(disk: &Disk, found: &Found) -> io::Result<(Item, Option<B
     // Check the identity again, because replacing a parent directory does not change any stamp below it.
     let file = match about.kind {
         Kind::File => Some(open(disk, found)?),
-        _ if disk.files.about(place)?.is_some_and(|now| found.is(&now)) => None,
+        _ if disk.files.about(place)?.is_some_and(|now| found.is_same_file(&now)) => None,
         _ => return Err(io::ErrorKind::NotFound.into()),
     };
     let mode = about.mode & 0o7777;
@@ -335,15 +335,15 @@ struct Read {
 pub(crate) struct Scan<'a> {
     work: &'a Work<'a>,
     index: &'a Shared<Index>,
-    survey: Survey,
+    plan: ScanPlan,
     /// The sorted hashes of the blocks whose contents the receiver does not need.
     known: Arc<Vec<Hash>>,
     jobs: VecDeque<Pending<Result<Read, Error>>>,
     /// The outcomes of the earlier parts of the current file.
-    has_gone: bool,
-    has_surprised: bool,
+    has_vanished: bool,
+    has_undetected_change: bool,
     /// How many files differed although their stamps were trusted.
-    pub(crate) surprises: u64,
+    pub(crate) undetected_changes: u64,
     pub(crate) bytes_done: u64,
     pub(crate) cost_done: u64,
 }
@@ -352,29 +352,40 @@ impl<'a> Scan<'a> {
     pub(crate) const fn new(
         work: &'a Work<'a>,
         index: &'a Shared<Index>,
-        survey: Survey,
+        plan: ScanPlan,
         known: Arc<Vec<Hash>>,
     ) -> Self {
         let jobs = VecDeque::new();
-        let has_gone = false;
-        let has_surprised = false;
-        Self { work, index, survey, known, jobs, has_gone, has_surprised, surprises: 0, bytes_done: 0, cost_done: 0 }
+        let has_vanished = false;
+        let has_undetected_change = false;
+        Self {
+            work,
+            index,
+            plan,
+            known,
+            jobs,
+            has_vanished,
+            has_undetected_change,
+            undetected_changes: 0,
+            bytes_done: 0,
+            cost_done: 0,
+        }
     }
 
     /// Returns the next operations, which have already been applied to the index, or `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Batch>>, Error> {
         self.start_jobs();
-        if !self.survey.losses.is_empty() {
-            return Ok(Some(mem::take(&mut self.survey.losses)));
+        if !self.plan.removals.is_empty() {
+            return Ok(Some(mem::take(&mut self.plan.removals)));
         }
         let Some(job) = self.jobs.pop_front() else { return Ok(None) };
         let Read { batches, outcomes } = job.await?;
-        self.note(&batches, outcomes);
+        self.record_outcomes(&batches, outcomes);
         self.start_jobs();
         Ok(Some(batches))
     }
 
-    fn note(&mut self, batches: &[Batch], outcomes: Vec<(Task, Outcome)>) {
+    fn record_outcomes(&mut self, batches: &[Batch], outcomes: Vec<(Task, Outcome)>) {
         let mut index = self.index.lock();
         for operation in batches.iter().flat_map(|batch| &batch.operations) {
             index.apply(operation);
@@ -382,31 +393,34 @@ impl<'a> Scan<'a> {
         for (task, outcome) in outcomes {
             self.bytes_done += task.bytes();
             self.cost_done += task.cost();
-            self.has_gone |= outcome == Outcome::Gone;
-            self.has_surprised |= outcome == Outcome::Surprising;
+            self.has_vanished |= outcome == Outcome::Gone;
+            self.has_undetected_change |= outcome == Outcome::UndetectedChange;
             if task.is_last {
-                let has_gone = mem::take(&mut self.has_gone);
-                index.see(
+                let has_vanished = mem::take(&mut self.has_vanished);
+                index.set_observed_stamp(
                     &task.found.key,
-                    Seen { stamp: task.found.about.stamp, until: if has_gone { None } else { task.until } },
+                    ObservedStamp {
+                        stamp: task.found.about.stamp,
+                        until: if has_vanished { None } else { task.until },
+                    },
                 );
-                self.surprises += u64::from(mem::take(&mut self.has_surprised));
+                self.undetected_changes += u64::from(mem::take(&mut self.has_undetected_change));
             }
         }
     }
 
     fn start_jobs(&mut self) {
-        while self.jobs.len() < JOBS_MAX && !self.survey.tasks.is_empty() {
+        while self.jobs.len() < JOBS_MAX && !self.plan.tasks.is_empty() {
             let jobs = self.next_jobs();
             let known = Arc::clone(&self.known);
-            let motion = self.survey.motion;
+            let activity = self.plan.activity;
             self.jobs.push_back(self.work.run(move |disk| {
                 let mut reader =
                     Reader { disk, known: &known, buffer: vec![0; BLOCK as usize], batches: Batches::default() };
                 let mut outcomes = Vec::new();
                 for mut job in jobs {
-                    disk.go_on()?;
-                    let outcome = reader.read(&mut job, motion)?;
+                    disk.check_cancelled()?;
+                    let outcome = reader.read(&mut job, activity)?;
                     outcomes.push((job.task, outcome));
                 }
                 Ok(Read { batches: reader.batches.finish(), outcomes })
@@ -419,7 +433,7 @@ impl<'a> Scan<'a> {
         let mut jobs = Vec::new();
         let mut cost = 0;
         while cost < JOB_BYTES
-            && let Some(task) = self.survey.tasks.pop_front()
+            && let Some(task) = self.plan.tasks.pop_front()
         {
             cost += task.cost();
             let entry = index.entries.get(&task.found.key);

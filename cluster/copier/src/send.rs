@@ -8,14 +8,14 @@ use std::{
 use crate::{
     error::Error,
     index::Index,
-    limits::{INDEX_WEIGHT_MAX, LISTING_WEIGHT_SPARE, YOUNG},
+    limits::{INDEX_WEIGHT_MAX, LISTING_WEIGHT_SPARE, RACY_STAMP_WINDOW},
     operation::Operation,
     passes::{Passes, Progress, TimedWalk, empty_spool, flush},
     ports::{Freezer, Pending},
     record::{Finished, Generation, State},
     roots::{self, Identity},
-    walk::{Motion, too_large},
-    wire::{Commit, Frame, Offer, Wire, out_of_turn},
+    walk::{Activity, too_large},
+    wire::{Commit, Frame, Offer, Wire, unexpected_frame},
     work::{Shared, Work},
 };
 
@@ -64,8 +64,8 @@ pub(crate) async fn send(
         .await?;
 
     // Walk the files while the standby checks its own.
-    let mut walked = TimedWalk::of(work, 0..count, Motion::Running).await?;
-    let Frame::Accept(accept) = wire.receive().await?.0 else { return Err(out_of_turn()) };
+    let mut walked = TimedWalk::scan_roots(work, 0..count, Activity::Running).await?;
+    let Frame::Accept(accept) = wire.receive().await?.0 else { return Err(unexpected_frame()) };
     let accepted = clock.now();
     if accept.lists {
         let most = weight.max(walked.walk.weight()).min(INDEX_WEIGHT_MAX) * 2 + LISTING_WEIGHT_SPARE;
@@ -82,8 +82,8 @@ pub(crate) async fn send(
     if matches!(ending, Ending::Move { .. }) && !accept.is_first {
         flush(wire).await?;
     }
-    if clock.now().duration_since(walked.began) > walked.took + Duration::from_nanos(YOUNG as u64) {
-        walked = TimedWalk::of(work, 0..count, Motion::Running).await?;
+    if clock.now().duration_since(walked.started_at) > walked.took + Duration::from_nanos(RACY_STAMP_WINDOW as u64) {
+        walked = TimedWalk::scan_roots(work, 0..count, Activity::Running).await?;
     }
 
     // The standby can find these blocks locally, so renamed or duplicated files are not sent again.
@@ -101,19 +101,19 @@ pub(crate) async fn send(
         known: Arc::new(known),
         spool: Shared::new(empty_spool()),
         longest_pause: Duration::ZERO,
-        surprises: 0,
+        undetected_changes: 0,
     };
     let (moment, ends_move) = match ending {
         Ending::Freeze => (passes.with_freeze(walked).await?, None),
         Ending::Move { id, stopped } => (passes.with_stop(walked, stopped).await?, Some(id)),
     };
     let pause = passes.longest_pause;
-    let surprises = passes.surprises;
+    let undetected_changes = passes.undetected_changes;
     drop(passes);
 
     let recorded = state.roots.clone();
     let checked = work.on(&index, move |index, disk| {
-        roots::own_all(disk, recorded)?;
+        roots::check_all_owned(disk, recorded)?;
         if index.weight() > INDEX_WEIGHT_MAX {
             return Err(too_large());
         }
@@ -132,7 +132,11 @@ pub(crate) async fn send(
         bytes,
         sent: wire.bytes_sent,
         pause,
-        differences: if is_thorough { surprises.saturating_add(accept.differences) } else { earlier_differences },
+        differences: if is_thorough {
+            undetected_changes.saturating_add(accept.differences)
+        } else {
+            earlier_differences
+        },
     };
     // Once `Commit` is sent, the standby may have this generation. Record first that its counter is used, and that it
     // may have completed a move.
@@ -144,7 +148,7 @@ pub(crate) async fn send(
     let after_accept = moment.duration_since(accepted);
     wire.send(Frame::Commit(Commit { finished, digests, age, after_accept })).await?;
     progress.sent.store(wire.bytes_sent, Ordering::Relaxed);
-    let Frame::Done = wire.receive().await?.0 else { return Err(out_of_turn()) };
+    let Frame::Done = wire.receive().await?.0 else { return Err(unexpected_frame()) };
     state.record.copy = Some(finished);
     Ok(index)
 }
@@ -157,7 +161,7 @@ pub(crate) async fn receive_listing(work: &Work<'_>, wire: &mut Wire<'_>, most: 
         let operations = match wire.receive().await?.0 {
             Frame::Operations(operations) => operations,
             Frame::Listed => return Ok(theirs),
-            _ => return Err(out_of_turn()),
+            _ => return Err(unexpected_frame()),
         };
         weight += 1 + operations.iter().map(Operation::weight).sum::<u64>();
         if weight > most {
@@ -166,7 +170,7 @@ pub(crate) async fn receive_listing(work: &Work<'_>, wire: &mut Wire<'_>, most: 
             ));
         }
         for operation in &operations {
-            theirs.admit(operation, work.roots().len())?;
+            theirs.validate(operation, work.roots().len())?;
             theirs.apply(operation);
         }
     }

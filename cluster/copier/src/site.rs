@@ -19,13 +19,13 @@ use crate::{
     ports::Threads,
     receive::receive,
     record::{Generation, Record, Role, State},
-    recovery::{load, recover, tidy_after_failure},
+    recovery::{clean_up_after_failure, load, recover},
     roots::{self, Identities},
-    scan::aged,
+    scan::trusted_until,
     send::{Sending, send},
     standby::{CheckedCopy, digest_of_empty_root, inspect},
     stored::{self, INDEX},
-    wire::{Frame, Stream, Wire, converse},
+    wire::{Frame, Stream, Wire, drive},
     work::{Work, run_alone},
 };
 
@@ -93,7 +93,7 @@ impl Site {
     /// Checks that a standby's files match its generation. Call this before and after another program reads them.
     pub async fn check_files(&mut self, files: &Arc<dyn Files>) -> Result<CheckedCopy, Error> {
         let work = self.work(files);
-        let mut state = recover(&work).await?.ok_or_else(unrecorded)?;
+        let mut state = recover(&work).await?.ok_or_else(unrecorded_error)?;
         let lacking = || Error::Lost("this host has no complete copy of the data".into());
         let has_all_roots = work.roots().iter().all(|name| state.digests.contains_key(name));
         if state.record.role != Role::Standby || !has_all_roots {
@@ -126,7 +126,7 @@ impl Site {
         }
         let wall = work.clock.wall();
         let founded = work.run(move |disk| {
-            next.roots = roots::own_all(disk, Identities::new())?;
+            next.roots = roots::check_all_owned(disk, Identities::new())?;
             if was_standby {
                 takeover::prepare(disk, &Index::read(disk, INDEX).ok().flatten().unwrap_or_default(), wall)?;
             }
@@ -163,7 +163,7 @@ impl Site {
         may_lack_roots: bool,
     ) -> Result<Record, Error> {
         let work = self.work(files);
-        let mut state = recover(&work).await?.ok_or_else(unrecorded)?;
+        let mut state = recover(&work).await?.ok_or_else(unrecorded_error)?;
         if state.record.role == (Role::Owner { since }) {
             return confirmed(&work, state, 0).await;
         }
@@ -198,12 +198,12 @@ impl Site {
             takeover::prepare(disk, index, wall)?;
             // Clear the rollback mark, or this host would needlessly hold a copy when it becomes a standby again.
             if Catalog::load(disk).is_ok_and(|catalog| catalog.set_back_since.is_some()) {
-                drop(keeping::note_set_back(disk, None));
+                drop(keeping::record_rollback(disk, None));
             }
             // The workload will write here, so apply an owner's rules for trusting stamps.
-            index.trust_only(epoch, |seen| aged(seen.stamp, now));
+            index.trust_only(epoch, |seen| trusted_until(seen.stamp, now));
             index.forget_stored(disk)?;
-            index.store_if_room(disk)?;
+            index.store_if_space(disk)?;
             next.store(disk)?;
             drop(takeover::finish(disk));
             Ok(next.reported_record())
@@ -235,7 +235,7 @@ impl Site {
             let state = State::new(workload, term, Role::Standby);
             let begun = work.run(move |disk| {
                 match roots::vacant(disk, &state.roots) {
-                    Err(Error::Occupied(_)) if has_owned => return Err(owned_before()),
+                    Err(Error::Occupied(_)) if has_owned => return Err(previously_owned_error()),
                     vacant => vacant?,
                 };
                 stored::remove(disk, INDEX)?;
@@ -247,7 +247,7 @@ impl Site {
         };
         let last = state.offered.filter(|last| last.ends_move.is_some() && Some(last.generation) == moved);
         match (state.record.role, last) {
-            (Role::Standby, _) => state.change(&work, |state| raise(state, term)).await?,
+            (Role::Standby, _) => state.change(&work, |state| raise_term(state, term)).await?,
             (Role::Owner { .. }, Some(last)) if term > last.generation.term => {
                 let epoch = work.epoch();
                 let doubted = work.run(move |disk| {
@@ -256,7 +256,7 @@ impl Site {
                     if index.is_changed { index.forget_stored(disk) } else { Ok(()) }
                 });
                 doubted.await?;
-                raise(&mut state, term);
+                raise_term(&mut state, term);
                 state.record.role = Role::Standby;
                 state.record.copy = Some(last);
                 state.offered = None;
@@ -266,7 +266,7 @@ impl Site {
             }
             (Role::Owner { .. } | Role::Replaced, _) => return Err(kept()),
         }
-        let mut state = recover(&work).await?.ok_or_else(unrecorded)?;
+        let mut state = recover(&work).await?.ok_or_else(unrecorded_error)?;
         if state.record.copy.is_some() && !work.roots().is_empty() {
             inspect(&work, &mut state, false).await?;
         } else {
@@ -279,9 +279,9 @@ impl Site {
     /// Records that an owner was replaced. Its data is not modified.
     pub async fn step_down(&mut self, files: &Arc<dyn Files>, term: u64) -> Result<Record, Error> {
         let work = self.work(files);
-        let mut state = load(&work).await?.ok_or_else(unrecorded)?;
+        let mut state = load(&work).await?.ok_or_else(unrecorded_error)?;
         let step_down = |state: &mut State| {
-            raise(state, term);
+            raise_term(state, term);
             if state.record.role != Role::Standby {
                 state.record.role = Role::Replaced;
             }
@@ -324,13 +324,13 @@ impl Site {
         sending: Sending,
     ) -> Result<Record, Error> {
         let work = self.work(files);
-        let (mut wire, pumps) = Wire::open(stream, work.clock);
-        let talk = async {
+        let (mut wire, io_loop) = Wire::open(stream, work.clock);
+        let exchange = async {
             let sent = async {
                 let mut state = owner(&work, sending.term).await?;
                 let known = state.roots.clone();
-                refuse_half_restored(&work).await?;
-                let roots = work.run(move |disk| roots::own_all(disk, known)).await?;
+                reject_half_restored(&work).await?;
+                let roots = work.run(move |disk| roots::check_all_owned(disk, known)).await?;
                 state
                     .change(&work, |state| {
                         state.roots = roots;
@@ -347,9 +347,9 @@ impl Site {
             wire.close("the owner", sent.as_ref().err()).await;
             sent
         };
-        let (state, index) = tidy_after_failure(&work, converse(pumps, Box::pin(talk)).await).await?;
+        let (state, index) = clean_up_after_failure(&work, drive(io_loop, Box::pin(exchange)).await).await?;
         state.store_on_thread(&work).await?;
-        let stored = work.on(&index, |index, disk| index.store_if_room(disk).map(|()| find_outward_links(index)));
+        let stored = work.on(&index, |index, disk| index.store_if_space(disk).map(|()| find_outward_links(index)));
         let outward_links = stored.await?;
         drop(work);
         self.outward_links = outward_links;
@@ -364,8 +364,8 @@ impl Site {
         platform: &str,
     ) -> Result<Record, Error> {
         let work = self.work(files);
-        let (mut wire, pumps) = Wire::open(stream, work.clock);
-        let talk = async {
+        let (mut wire, io_loop) = Wire::open(stream, work.clock);
+        let exchange = async {
             let received = async {
                 let mut state = match recover(&work).await? {
                     Some(state) if state.record.role == Role::Standby && !state.is_applying => state,
@@ -379,7 +379,7 @@ impl Site {
             wire.close("the standby", received.as_ref().err()).await;
             received
         };
-        tidy_after_failure(&work, converse(pumps, Box::pin(talk)).await).await
+        clean_up_after_failure(&work, drive(io_loop, Box::pin(exchange)).await).await
     }
 }
 
@@ -389,7 +389,7 @@ pub async fn check_roots(files: &Arc<dyn Files>, threads: &dyn Threads) -> Resul
     let checked = run_alone(files, threads, |disk| match State::load(disk)? {
         Some(state) if matches!(state.record.role, Role::Owner { .. }) => roots::check(disk, &state.roots),
         Some(_) => Err(Error::Lost("this host does not own the data".into())),
-        None => Err(unrecorded()),
+        None => Err(unrecorded_error()),
     });
     checked.await
 }
@@ -420,21 +420,21 @@ fn find_outward_links(index: &Index) -> Vec<OutwardLink> {
     let mut links = OutwardLinks::default();
     for (key, entry) in &index.entries {
         if let Shape::Symlink { target } = &entry.item.shape {
-            links.look_at(key, target);
+            links.check_link(key, target);
         }
     }
     links.0
 }
 
 /// Fails if a restore was interrupted, because the standby must never receive a mix of old and restored files.
-async fn refuse_half_restored(work: &Work<'_>) -> Result<(), Error> {
+async fn reject_half_restored(work: &Work<'_>) -> Result<(), Error> {
     if work.run(Catalog::load).await?.half_restored.is_some() {
         return Err(Error::Failed("an interrupted restore has not been rolled back yet".into()));
     }
     Ok(())
 }
 
-fn owned_before() -> Error {
+fn previously_owned_error() -> Error {
     Error::Occupied(
         "this host owned the data of an earlier workload with this name, and its files may be the newest. To use them, \
          remove the workload and add it again with this node listed first. Otherwise, move them elsewhere"
@@ -442,7 +442,7 @@ fn owned_before() -> Error {
     )
 }
 
-fn unrecorded() -> Error {
+fn unrecorded_error() -> Error {
     Error::Lost("this host has no record of the data".into())
 }
 
@@ -450,12 +450,12 @@ fn kept() -> Error {
     Error::Occupied("a former owner's data is still there, and is kept until you discard it".into())
 }
 
-fn raise(state: &mut State, term: u64) {
+fn raise_term(state: &mut State, term: u64) {
     state.record.term = state.record.term.max(term);
 }
 
 async fn owner(work: &Work<'_>, term: u64) -> Result<State, Error> {
-    let state = load(work).await?.ok_or_else(unrecorded)?;
+    let state = load(work).await?.ok_or_else(unrecorded_error)?;
     match state.record.role {
         _ if state.record.term > term => Err(Error::Superseded(state.record.term)),
         Role::Owner { .. } => Ok(state),
@@ -466,10 +466,10 @@ async fn owner(work: &Work<'_>, term: u64) -> Result<State, Error> {
 
 async fn confirmed(work: &Work<'_>, mut state: State, term: u64) -> Result<Record, Error> {
     let known = state.roots.clone();
-    let roots = work.run(move |disk| roots::own(disk, known)).await?;
+    let roots = work.run(move |disk| roots::check_owned(disk, known)).await?;
     let confirm = |state: &mut State| {
         state.roots = roots;
-        raise(state, term);
+        raise_term(state, term);
     };
     state.change(work, confirm).await?;
     Ok(state.reported_record())

@@ -39,7 +39,8 @@ impl Sources {
 
     pub(crate) fn read(&self, disk: &Disk, wanted: Hash) -> Result<Vec<u8>, Error> {
         let at = self.blocks.binary_search_by_key(&wanted, |(hash, ..)| *hash);
-        let (_, key, number) = self.blocks[at.map_err(|_| Error::of_peer("a block without its contents"))?];
+        let (_, key, number) =
+            self.blocks[at.map_err(|_| Error::protocol_violation("a block without its contents"))?];
         let place = self.keys[key].0.place();
         let mut bytes = vec![0; BLOCK as usize];
         disk.at("read", place, |files| files.open(place)?.read_at(number * BLOCK, &mut bytes))?;
@@ -63,7 +64,7 @@ impl Sources {
         // Resume each search where the last one stopped. Otherwise many identical files would make this quadratic.
         let mut first_open = BTreeMap::<Hash, usize>::new();
         for to in files {
-            disk.go_on()?;
+            disk.check_cancelled()?;
             let is_new_name = self.keys.binary_search_by(|(key, _)| key.cmp(&to)).is_err();
             if !is_new_name {
                 continue;

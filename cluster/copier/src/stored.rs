@@ -7,7 +7,7 @@ use crate::{
     error::Error,
     files::{File, Place, Root},
     limits::HEAD_BYTES_MAX,
-    operation::{Hash, Operation, Rename, hash, is_plain},
+    operation::{Hash, Operation, Rename, hash, is_contained},
     work::Disk,
 };
 
@@ -52,7 +52,9 @@ impl Part {
     fn is_valid(&self) -> bool {
         match self {
             Self::Operations(operations) => operations.iter().all(Operation::is_valid),
-            Self::Renames(renames) => renames.iter().all(|rename| is_plain(&rename.from) && is_plain(&rename.to.path)),
+            Self::Renames(renames) => {
+                renames.iter().all(|rename| is_contained(&rename.from) && is_contained(&rename.to.path))
+            }
             Self::Start { .. } | Self::End => true,
         }
     }
@@ -90,7 +92,7 @@ impl<'a> Output<'a> {
     }
 
     pub(crate) fn push(&mut self, message: &impl Message) -> Result<(), Error> {
-        self.disk.go_on()?;
+        self.disk.check_cancelled()?;
         let bytes = with_prefix(&codec::encode(message));
         self.disk.at("write", self.place, |_| self.file.write_at(self.end, &bytes))?;
         self.end += bytes.len() as u64;
@@ -104,7 +106,7 @@ impl<'a> Output<'a> {
 
     /// Renames the file into place without syncing its contents.
     pub(crate) fn rename(self) -> Result<(), Error> {
-        self.disk.go_on()?;
+        self.disk.check_cancelled()?;
         self.disk.at("replace", self.place, |files| files.rename(Root::Own, NEXT.path, self.place.path))?;
         sync_names(self.disk)
     }
@@ -127,7 +129,7 @@ impl<'a> Input<'a> {
 
     /// Reads the next message. Returns `None` if the file is corrupt at this position.
     pub(crate) fn next<M: Message>(&mut self) -> Result<Option<M>, Error> {
-        self.disk.go_on()?;
+        self.disk.check_cancelled()?;
         let Some(prefix) = self.take(PREFIX)? else { return Ok(None) };
         let length = u32::from_le_bytes(std::array::from_fn(|at| prefix[at])) as usize;
         if length > HEAD_BYTES_MAX {
@@ -160,7 +162,7 @@ pub(crate) fn read_operations(
 ) -> Result<Option<i64>, Error> {
     let Some(mut input) = Input::open(disk, place)? else { return Ok(None) };
     let Some(Part::Start { roots, epoch }) = input.next()? else { return Ok(None) };
-    let numbers = present_numbers(disk, &roots);
+    let numbers = current_root_indexes(disk, &roots);
     loop {
         match input.next::<Part>()? {
             // A journal is applied to the files, so validate its contents as well as its checksum.
@@ -180,7 +182,7 @@ pub(crate) fn read_operations(
 }
 
 /// Maps each of `roots` to its index among the host's current roots.
-fn present_numbers(disk: &Disk, roots: &[String]) -> Vec<Option<usize>> {
+fn current_root_indexes(disk: &Disk, roots: &[String]) -> Vec<Option<usize>> {
     roots.iter().map(|name| disk.files.roots().iter().position(|root| root == name)).collect()
 }
 
@@ -189,7 +191,7 @@ pub(crate) fn read_renames(disk: &Disk) -> Result<Vec<Rename>, Error> {
     let mut all = Vec::new();
     let Some(mut input) = Input::open(disk, JOURNAL)? else { return Ok(all) };
     let Some(Part::Start { roots, .. }) = input.next()? else { return Ok(all) };
-    let numbers = present_numbers(disk, &roots);
+    let numbers = current_root_indexes(disk, &roots);
     while let Some(Part::Renames(renames)) = input.next()? {
         for mut rename in renames {
             if let Some(root) = numbers.get(rename.to.root).copied().flatten() {

@@ -17,7 +17,7 @@ use crate::{
     files::Stamp,
     index::Index,
     limits::BLOCK,
-    operation::{Block, HOLE, Item, Key, Operation, Rename, Seen, Shape, UNKNOWN, hash, trimmed},
+    operation::{Block, HOLE, Item, Key, ObservedStamp, Operation, Rename, Shape, UNKNOWN, hash, trimmed},
     record::{Finished, Generation, Role, State},
     roots::Identity,
     stored::Part,
@@ -58,7 +58,7 @@ const FINISHED: Finished = Finished {
 
 fn operations() -> Vec<Operation> {
     let key = |path: &str| Key { root: 1, path: path.into() };
-    let seen = Seen { stamp: Stamp { inode: 12, size: 13, modified: -14, changed: 15 }, until: Some(16) };
+    let seen = ObservedStamp { stamp: Stamp { inode: 12, size: 13, modified: -14, changed: 15 }, until: Some(16) };
     let mut operations = vec![Operation::Remove(key("gone")), Operation::Cut(key("file"), 300)];
     for (path, shape) in [
         ("", Shape::Directory),
@@ -72,7 +72,10 @@ fn operations() -> Vec<Operation> {
         operations.push(Operation::Put(key(path), Box::new(item), seen));
     }
     let block = Block { number: 2, hash: hash(trimmed(b"content\0\0")), offset: 300, length: 7 };
-    operations.push(Operation::Blocks(key("file"), vec![Block::bare(0, HOLE), Block::bare(1, UNKNOWN), block]));
+    operations.push(Operation::Blocks(
+        key("file"),
+        vec![Block::without_data(0, HOLE), Block::without_data(1, UNKNOWN), block],
+    ));
     operations
 }
 
@@ -156,10 +159,10 @@ fn operations_outside_a_root_or_file_bounds_are_invalid() {
     for operation in [
         Operation::Remove(file.with(b"../other")),
         Operation::Cut(file.with(b"/etc/passwd"), 0),
-        Operation::Put(Key::top(0), Box::new(link), Seen::default()),
-        Operation::Put(file.clone(), Box::new(Item::link(b"../other".to_vec())), Seen::default()),
-        Operation::Blocks(file.clone(), vec![Block::bare(u64::MAX, HOLE)]),
-        Operation::Blocks(file.clone(), vec![Block { length: u32::MAX, ..Block::bare(0, HOLE) }]),
+        Operation::Put(Key::top(0), Box::new(link), ObservedStamp::default()),
+        Operation::Put(file.clone(), Box::new(Item::link(b"../other".to_vec())), ObservedStamp::default()),
+        Operation::Blocks(file.clone(), vec![Block::without_data(u64::MAX, HOLE)]),
+        Operation::Blocks(file.clone(), vec![Block { length: u32::MAX, ..Block::without_data(0, HOLE) }]),
     ] {
         assert!(!operation.is_valid(), "{operation:?}");
     }

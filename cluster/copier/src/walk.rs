@@ -14,33 +14,38 @@ use crate::{
 
 /// Whether programs may be changing the files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Motion {
+pub(crate) enum Activity {
     /// The workload is running. A file that disappears is left to a later pass.
     Running,
-    Still,
+    Quiescent,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct WalkEntry {
     pub(crate) key: Key,
     pub(crate) about: About,
     /// The first path of the same file, if this entry is an additional hard link.
     pub(crate) first: Option<Vec<u8>>,
 }
 
-impl Found {
+impl WalkEntry {
     /// The size of a regular file. `None` for other entries, including additional hard links.
     pub(crate) fn size(&self) -> Option<u64> {
         (self.about.kind == Kind::File && self.first.is_none()).then_some(self.about.stamp.size)
     }
 
-    pub(crate) fn is(&self, about: &About) -> bool {
+    pub(crate) fn is_same_file(&self, about: &About) -> bool {
         (about.kind, about.stamp.inode, about.born) == (self.about.kind, self.about.stamp.inode, self.about.born)
     }
 
     /// Converts the result of a read, returning `None` if a running program has removed or changed the file since the
     /// walk.
-    pub(crate) fn unless_gone<T>(&self, disk: &Disk, motion: Motion, read: io::Result<T>) -> Result<Option<T>, Error> {
+    pub(crate) fn unless_vanished<T>(
+        &self,
+        disk: &Disk,
+        activity: Activity,
+        read: io::Result<T>,
+    ) -> Result<Option<T>, Error> {
         let error = match read {
             Ok(value) => return Ok(Some(value)),
             Err(error) => error,
@@ -50,10 +55,10 @@ impl Found {
             matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::WouldBlock)
                 || !matches!(disk.files.about(place), Ok(Some(about)) if about.stamp == self.about.stamp)
         };
-        if motion == Motion::Running && is_gone() {
+        if activity == Activity::Running && is_gone() {
             Ok(None)
         } else {
-            Err(Error::of_io("read", &disk.name(place), &error))
+            Err(Error::from_io("read", &disk.name(place), &error))
         }
     }
 }
@@ -61,7 +66,7 @@ impl Found {
 pub(crate) struct Walk {
     /// The entries, sorted by key. A missing root has no entry. Each entry is allocated separately and moves into its
     /// tasks, so that the growing index can reuse the memory of finished entries.
-    pub(crate) found: Vec<Arc<Found>>,
+    pub(crate) found: Vec<Arc<WalkEntry>>,
     pub(crate) roots: Range<usize>,
     /// The file system time before the first stamp was read.
     pub(crate) now: i64,
@@ -72,15 +77,15 @@ pub(crate) fn too_large() -> Error {
 }
 
 impl Walk {
-    pub(crate) fn all(disk: &Disk, motion: Motion) -> Result<Self, Error> {
-        Self::of(disk, 0..disk.files.roots().len(), motion)
+    pub(crate) fn all(disk: &Disk, activity: Activity) -> Result<Self, Error> {
+        Self::scan_roots(disk, 0..disk.files.roots().len(), activity)
     }
 
-    pub(crate) fn of(disk: &Disk, roots: Range<usize>, motion: Motion) -> Result<Self, Error> {
+    pub(crate) fn scan_roots(disk: &Disk, roots: Range<usize>, activity: Activity) -> Result<Self, Error> {
         let now = disk.files.now();
         let mut found = Vec::new();
         for key in roots.clone().map(Key::top) {
-            found.extend(disk.about(key.place())?.map(|about| Arc::new(Found { key, about, first: None })));
+            found.extend(disk.about(key.place())?.map(|about| Arc::new(WalkEntry { key, about, first: None })));
         }
         let mut next = 0;
         let mut weight = 0;
@@ -98,12 +103,13 @@ impl Walk {
                 Kind::Directory => {}
                 Kind::File | Kind::Symlink | Kind::Fifo | Kind::Socket => continue,
             }
-            disk.go_on()?;
-            let listed = one.unless_gone(disk, motion, disk.files.list(one.key.place()))?;
+            disk.check_cancelled()?;
+            let listed = one.unless_vanished(disk, activity, disk.files.list(one.key.place()))?;
             let parent = one.key.clone();
             let children = listed.into_iter().flatten().filter(|(_, about)| about.kind != Kind::Socket);
-            found
-                .extend(children.map(|(name, about)| Arc::new(Found { key: parent.child(&name), about, first: None })));
+            found.extend(
+                children.map(|(name, about)| Arc::new(WalkEntry { key: parent.child(&name), about, first: None })),
+            );
         }
         found.stable_sort_by(|one, other| one.key.cmp(&other.key));
         let mut firsts = BTreeMap::new();
@@ -118,7 +124,7 @@ impl Walk {
     /// The paths of the files that have a hard link outside their root, for example in a backup made of hard links.
     pub(crate) fn shared(&self) -> Vec<Key> {
         let linked = self.found.iter().filter(|one| one.about.kind == Kind::File && one.about.links > 1);
-        let inode = |one: &Found| (one.key.root, one.about.stamp.inode);
+        let inode = |one: &WalkEntry| (one.key.root, one.about.stamp.inode);
         let mut names = BTreeMap::<_, u32>::new();
         for one in linked.clone() {
             *names.entry(inode(one)).or_default() += 1;
@@ -129,7 +135,7 @@ impl Walk {
     /// A hash of all stamps, used to detect changes between two walks.
     pub(crate) fn fingerprint(&self) -> Hash {
         let mut hasher = blake3::Hasher::new();
-        for Found { key, about: About { stamp, .. }, .. } in self.found.iter().map(Arc::as_ref) {
+        for WalkEntry { key, about: About { stamp, .. }, .. } in self.found.iter().map(Arc::as_ref) {
             let times = [stamp.modified, stamp.changed].map(i64::cast_unsigned);
             let numbers = [key.path.len() as u64, stamp.inode, stamp.size, times[0], times[1]];
             hasher.update(numbers.map(u64::to_le_bytes).as_flattened()).update(&key.path);
@@ -139,7 +145,7 @@ impl Walk {
 
     /// An upper bound on the memory that an index of these files would use, excluding extended attributes.
     pub(crate) fn weight(&self) -> u64 {
-        let blocks = |one: &Found| one.size().unwrap_or(0).div_ceil(BLOCK);
+        let blocks = |one: &WalkEntry| one.size().unwrap_or(0).div_ceil(BLOCK);
         let weights =
             self.found.iter().map(|one| ENTRY_WEIGHT + one.key.path.len() as u64 + BLOCK_WEIGHT * blocks(one));
         weights.fold(0, u64::saturating_add)

@@ -16,8 +16,8 @@ use tokio::{
 use crate::{
     error::Error,
     limits::{
-        ALIVE_EVERY, BODY_BYTES_MAX, CLOSING_MAX, FRAMES_QUEUED_MAX, HEAD_BYTES_MAX, SENTENCE_CHARS_MAX, SILENCE_MAX,
-        STALL_MAX,
+        BODY_BYTES_MAX, CLOSE_TIMEOUT, FRAMES_QUEUED_MAX, HEAD_BYTES_MAX, IDLE_TIMEOUT, KEEPALIVE_INTERVAL,
+        MESSAGE_CHARS_MAX, STALL_TIMEOUT,
     },
     operation::{Batch, Hash, Operation},
     record::Finished,
@@ -146,8 +146,8 @@ fn closed() -> Error {
     Error::Failed("the connection to the other host was closed".into())
 }
 
-pub(crate) fn out_of_turn() -> Error {
-    Error::of_peer("an unexpected frame")
+pub(crate) fn unexpected_frame() -> Error {
+    Error::protocol_violation("an unexpected frame")
 }
 
 impl<'a> Wire<'a> {
@@ -156,7 +156,7 @@ impl<'a> Wire<'a> {
         let (outgoing, to_write) = mpsc::channel(FRAMES_QUEUED_MAX);
         let (read, incoming) = mpsc::channel(FRAMES_QUEUED_MAX);
         let (writing, written) = oneshot::channel();
-        let pumps = async move {
+        let io_loop = async move {
             let (reader, writer) = tokio::io::split(stream);
             let write = async move {
                 // Ignore the error. The reader also detects a broken stream, and may receive the reason.
@@ -166,7 +166,7 @@ impl<'a> Wire<'a> {
             tokio::join!(biased; write, read_frames(reader, clock, read));
             future::pending().await
         };
-        (Self { clock, outgoing, incoming, written, has_ended: false, bytes_sent: 0 }, pumps)
+        (Self { clock, outgoing, incoming, written, has_ended: false, bytes_sent: 0 }, io_loop)
     }
 
     pub(crate) async fn send(&mut self, frame: Frame) -> Result<(), Error> {
@@ -181,27 +181,27 @@ impl<'a> Wire<'a> {
         self.bytes_sent += (encoded.0.len() + encoded.1.len()) as u64;
         let outgoing = self.outgoing.clone();
         let clock = self.clock;
-        if self.unless_broken(outgoing.send(encoded)).await?.is_ok() {
+        if self.unless_interrupted(outgoing.send(encoded)).await?.is_ok() {
             return Ok(());
         }
-        Err(within(clock, CLOSING_MAX, self.receive()).await.and_then(Result::err).unwrap_or_else(closed))
+        Err(within(clock, CLOSE_TIMEOUT, self.receive()).await.and_then(Result::err).unwrap_or_else(closed))
     }
 
     pub(crate) async fn receive(&mut self) -> Received {
         let stalled = || Error::Failed("the other host has made no progress for hours".into());
-        let received = within(self.clock, STALL_MAX, self.incoming.recv()).await.ok_or_else(stalled)?;
+        let received = within(self.clock, STALL_TIMEOUT, self.incoming.recv()).await.ok_or_else(stalled)?;
         let received = received.unwrap_or_else(|| Err(closed()));
         self.has_ended |= received.is_err();
         received
     }
 
     /// Awaits `future` while no frame is expected. Fails if the peer sends a frame or disconnects.
-    pub(crate) async fn unless_broken<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Error> {
+    pub(crate) async fn unless_interrupted<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Error> {
         self.check()?;
         tokio::select! {
             biased;
             value = future => Ok(value),
-            received = self.receive() => Err(received.err().unwrap_or_else(out_of_turn)),
+            received = self.receive() => Err(received.err().unwrap_or_else(unexpected_frame)),
         }
     }
 
@@ -209,33 +209,33 @@ impl<'a> Wire<'a> {
     pub(crate) fn check(&mut self) -> Result<(), Error> {
         let Ok(received) = self.incoming.try_recv() else { return Ok(()) };
         self.has_ended |= received.is_err();
-        Err(received.err().unwrap_or_else(out_of_turn))
+        Err(received.err().unwrap_or_else(unexpected_frame))
     }
 
     /// Reports any local failure to the peer, and waits briefly until the peer has read everything.
     pub(crate) async fn close(self, side: &str, failure: Option<&Error>) {
         let Self { clock, outgoing, mut incoming, written, has_ended, .. } = self;
         let refusal = failure.filter(|_| !has_ended).map(|error| {
-            Encoded::new(&Frame::Refusal(error.clone().reworded(|text| format!("on {side}, {text}"))), Vec::new())
+            Encoded::new(&Frame::Refusal(error.clone().map_message(|text| format!("on {side}, {text}"))), Vec::new())
         });
-        let tell = async move {
+        let send_refusal = async move {
             if let Some(refusal) = refusal {
                 drop(outgoing.send(refusal).await);
             }
             drop(outgoing);
             drop(written.await);
         };
-        let listen = async { while incoming.recv().await.is_some() {} };
-        within(clock, CLOSING_MAX, async { tokio::join!(biased; tell, listen) }).await;
+        let drain = async { while incoming.recv().await.is_some() {} };
+        within(clock, CLOSE_TIMEOUT, async { tokio::join!(biased; send_refusal, drain) }).await;
     }
 }
 
-/// Runs `talk` while driving the wire's I/O.
-pub(crate) async fn converse<T>(pumps: impl Future<Output = Infallible>, talk: impl Future<Output = T>) -> T {
+/// Runs `exchange` while driving the wire's I/O.
+pub(crate) async fn drive<T>(io_loop: impl Future<Output = Infallible>, exchange: impl Future<Output = T>) -> T {
     tokio::select! {
         biased;
-        never = pumps => match never {},
-        value = talk => value,
+        never = io_loop => match never {},
+        value = exchange => value,
     }
 }
 
@@ -245,7 +245,7 @@ async fn write_frames(
     mut frames: mpsc::Receiver<Encoded>,
 ) -> io::Result<()> {
     loop {
-        match within(clock, ALIVE_EVERY, frames.recv()).await {
+        match within(clock, KEEPALIVE_INTERVAL, frames.recv()).await {
             Some(Some(frame)) => frame.write(&mut stream).await?,
             Some(None) => return stream.shutdown().await,
             None => Encoded::new(&Frame::Alive, Vec::new()).write(&mut stream).await?,
@@ -257,7 +257,7 @@ async fn read_frames(mut stream: impl AsyncRead + Unpin, clock: &dyn Clock, fram
     loop {
         let received = match read_frame(&mut stream, clock).await {
             Ok((Frame::Alive, _)) => continue,
-            Ok((Frame::Refusal(error), _)) => Err(heard(error)),
+            Ok((Frame::Refusal(error), _)) => Err(sanitize_peer_error(error)),
             other => other,
         };
         let is_last = received.is_err();
@@ -269,9 +269,9 @@ async fn read_frames(mut stream: impl AsyncRead + Unpin, clock: &dyn Clock, fram
 
 /// Adapts an error that the peer has sent. Its text becomes one printable line, and `Lost` becomes `Failed`, because
 /// this host's data is not lost.
-fn heard(error: Error) -> Error {
+fn sanitize_peer_error(error: Error) -> Error {
     let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
-    match error.reworded(|text| text.chars().take(SENTENCE_CHARS_MAX).map(printable).collect()) {
+    match error.map_message(|text| text.chars().take(MESSAGE_CHARS_MAX).map(printable).collect()) {
         Error::Lost(text) => Error::Failed(text),
         other => other,
     }
@@ -281,13 +281,13 @@ async fn read_frame(stream: &mut (impl AsyncRead + Unpin), clock: &dyn Clock) ->
     let lengths = read_bytes(stream, clock, 8).await?;
     let [head, body] = [0, 4].map(|start| u32::from_le_bytes(std::array::from_fn(|at| lengths[start + at])) as usize);
     if head > HEAD_BYTES_MAX || body > BODY_BYTES_MAX {
-        return Err(Error::of_peer("a frame that is too long"));
+        return Err(Error::protocol_violation("a frame that is too long"));
     }
     let frame = codec::decode(&read_bytes(stream, clock, head).await?).map_err(|error| match error {
         WireError::Version { found, .. } => Error::Unsound(format!(
             "the other host sends copies in format {found}. Update both hosts to the same release"
         )),
-        _ => Error::of_peer("an unreadable frame"),
+        _ => Error::protocol_violation("an unreadable frame"),
     })?;
     Ok((frame, read_bytes(stream, clock, body).await?))
 }
@@ -296,14 +296,14 @@ async fn read_bytes(stream: &mut (impl AsyncRead + Unpin), clock: &dyn Clock, le
     let mut bytes = Vec::with_capacity(length);
     let mut stream = stream.take(length as u64);
     while bytes.len() < length {
-        match within(clock, SILENCE_MAX, stream.read_buf(&mut bytes)).await {
+        match within(clock, IDLE_TIMEOUT, stream.read_buf(&mut bytes)).await {
             Some(Ok(0)) => return Err(closed()),
             Some(Ok(_)) => {}
             Some(Err(error)) => {
                 return Err(Error::Failed(format!("the connection to the other host failed: {error}")));
             }
             None => {
-                return Err(Error::Failed(format!("the other host did not respond for {} s", SILENCE_MAX.as_secs())));
+                return Err(Error::Failed(format!("the other host did not respond for {} s", IDLE_TIMEOUT.as_secs())));
             }
         }
     }

@@ -30,7 +30,7 @@ impl Disk {
     }
 
     /// A cancellation point for long jobs. Fails if the call that started the job has been dropped.
-    pub(crate) fn go_on(&self) -> Result<(), Error> {
+    pub(crate) fn check_cancelled(&self) -> Result<(), Error> {
         if self.is_dropped.load(Ordering::Relaxed) { Err(Error::Failed("the copy was aborted".into())) } else { Ok(()) }
     }
 
@@ -41,7 +41,7 @@ impl Disk {
         place: Place<'_>,
         call: impl FnOnce(&dyn Files) -> io::Result<T>,
     ) -> Result<T, Error> {
-        call(&*self.files).map_err(|error| Error::of_io(doing, &self.name(place), &error))
+        call(&*self.files).map_err(|error| Error::from_io(doing, &self.name(place), &error))
     }
 
     pub(crate) fn about(&self, place: Place<'_>) -> Result<Option<About>, Error> {
@@ -94,7 +94,7 @@ impl<T> Clone for Shared<T> {
     }
 }
 
-/// Runs the blocking jobs of one call of a `Site`. Dropping it cancels them at their next [`Disk::go_on`].
+/// Runs the blocking jobs of one call of a `Site`. Dropping it cancels them at their next [`Disk::check_cancelled`].
 pub(crate) struct Work<'a> {
     threads: &'a dyn Threads,
     pub(crate) clock: &'a dyn Clock,
@@ -141,7 +141,7 @@ impl<'a> Work<'a> {
         let busy = Arc::clone(&self.busy).try_read_owned();
         start(self.threads, move || {
             let _busy = busy;
-            disk.go_on().and_then(|()| job(&disk))
+            disk.check_cancelled().and_then(|()| job(&disk))
         })
     }
 

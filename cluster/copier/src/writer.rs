@@ -7,7 +7,7 @@ use crate::{
     files::{About, File, Kind, New, Stamp},
     index::Index,
     limits::BLOCK,
-    operation::{Block, Item, Key, Operation, Seen, Shape},
+    operation::{Block, Item, Key, ObservedStamp, Operation, Shape},
     work::Disk,
     write_behind::WriteBehind,
 };
@@ -17,7 +17,7 @@ pub(crate) fn remove_all(disk: &Disk, key: &Key) -> Result<(), Error> {
     let Some(about) = disk.about(key.place())? else { return Ok(()) };
     let mut left = vec![(key.clone(), about.kind == Kind::Directory)];
     while let Some((key, may_hold_more)) = left.pop() {
-        disk.go_on()?;
+        disk.check_cancelled()?;
         if may_hold_more {
             let listed = disk.at("list", key.place(), |files| files.list(key.place()))?;
             left.push((key.clone(), false));
@@ -39,7 +39,7 @@ fn ensure(disk: &Disk, key: &Key, new: New<'_>, is_right: impl FnOnce(&About) ->
     disk.at("make", key.place(), |files| files.make(key.place(), new))
 }
 
-struct Open {
+struct OpenFile {
     key: Key,
     file: Box<dyn File>,
     size: u64,
@@ -48,7 +48,7 @@ struct Open {
     write_behind: WriteBehind,
 }
 
-impl Open {
+impl OpenFile {
     fn resize(&mut self, disk: &Disk, size: u64) -> Result<(), Error> {
         if size != self.size {
             disk.at("resize", self.key.place(), |_| self.file.set_size(size))?;
@@ -78,7 +78,7 @@ impl Open {
 
 #[derive(Default)]
 pub(crate) struct Writer {
-    open: Option<Open>,
+    open: Option<OpenFile>,
     /// The paths whose hard links and metadata still have to be set.
     touched: BTreeSet<Key>,
 }
@@ -86,7 +86,7 @@ pub(crate) struct Writer {
 impl Writer {
     /// Applies an operation. `bytes` holds the contents of its blocks.
     pub(crate) fn apply(&mut self, disk: &Disk, operation: &Operation, bytes: &[u8]) -> Result<(), Error> {
-        disk.go_on()?;
+        disk.check_cancelled()?;
         if !self.touched.contains(operation.key()) {
             self.touched.insert(operation.key().clone());
         }
@@ -123,12 +123,12 @@ impl Writer {
 
     /// Allocates disk space for a range of a file.
     pub(crate) fn allocate(&mut self, disk: &Disk, key: &Key, offset: u64, length: u64) -> Result<(), Error> {
-        disk.go_on()?;
+        disk.check_cancelled()?;
         let open = self.open(disk, key)?;
         disk.at("allocate space in", key.place(), |_| open.file.allocate(offset, length))
     }
 
-    fn open(&mut self, disk: &Disk, key: &Key) -> Result<&mut Open, Error> {
+    fn open(&mut self, disk: &Disk, key: &Key) -> Result<&mut OpenFile, Error> {
         if let Some(open) = self.open.take().filter(|open| open.key == *key) {
             return Ok(self.open.insert(open));
         }
@@ -142,18 +142,24 @@ impl Writer {
             opened => opened?,
         };
         let size = disk.at("stat", place, |_| file.about())?.stamp.size;
-        Ok(self.open.insert(Open { key: key.clone(), file, size, written: size, write_behind: WriteBehind::default() }))
+        Ok(self.open.insert(OpenFile {
+            key: key.clone(),
+            file,
+            size,
+            written: size,
+            write_behind: WriteBehind::default(),
+        }))
     }
 
     /// Creates the hard links, and sets the metadata that writing has changed. Then records the new stamps in the
     /// index, where they are trusted until `until`.
-    pub(crate) fn settle(&mut self, disk: &Disk, index: &mut Index, until: Option<i64>) -> Result<(), Error> {
+    pub(crate) fn finalize(&mut self, disk: &Disk, index: &mut Index, until: Option<i64>) -> Result<(), Error> {
         self.open = None;
         let mut keys = mem::take(&mut self.touched);
-        index.widen(&mut keys);
+        index.add_affected_keys(&mut keys);
         for key in &keys {
             let Some(Item { shape: Shape::Link { first }, .. }) = index.item(key) else { continue };
-            disk.go_on()?;
+            disk.check_cancelled()?;
             if let Some(file) = disk.about(key.with(first).place())?.filter(|file| file.kind == Kind::File) {
                 let is_it = |about: &About| about.kind == Kind::File && about.stamp.inode == file.stamp.inode;
                 ensure(disk, key, New::HardLink { existing: first }, is_it)?;
@@ -162,20 +168,20 @@ impl Writer {
         // A file's first path sorts before its other hard links, so their stamps are final when they are read.
         for key in &keys {
             let Some(item) = index.item(key) else { continue };
-            disk.go_on()?;
-            if let Some(about) = described(item) {
+            disk.check_cancelled()?;
+            if let Some(about) = expected_metadata(item) {
                 disk.at("set the metadata of", key.place(), |files| {
                     files.describe(key.place(), &about, &item.attributes)
                 })?;
             }
-            let seen = disk.about(key.place())?.map(|about| Seen { stamp: about.stamp, until });
-            index.see(key, seen.unwrap_or_default());
+            let seen = disk.about(key.place())?.map(|about| ObservedStamp { stamp: about.stamp, until });
+            index.set_observed_stamp(key, seen.unwrap_or_default());
         }
         Ok(())
     }
 }
 
-pub(crate) fn described(item: &Item) -> Option<About> {
+pub(crate) fn expected_metadata(item: &Item) -> Option<About> {
     let kind = match item.shape {
         Shape::Directory => Kind::Directory,
         Shape::File { .. } => Kind::File,

@@ -92,7 +92,7 @@ impl Supervision {
     }
 
     /// Returns the position of the child `id` if its current run is `run`.
-    fn place_of(&self, id: &str, run: u64) -> Option<u64> {
+    fn position_of(&self, id: &str, run: u64) -> Option<u64> {
         let place = *self.places.get(id)?;
         (self.children.get(&place)?.run == run).then_some(place)
     }
@@ -306,22 +306,22 @@ impl Behavior for Supervision {
             Event::Add { id, rule } => self.insert(id, rule),
             Event::Remove { id } => self.remove(&id, effects),
             Event::Started { id, run } => {
-                if let Some(place) = self.place_of(&id, run) {
+                if let Some(place) = self.position_of(&id, run) {
                     self.started(place, turn.now);
                 }
             }
             Event::Exited { id, run, exit } => {
-                if let Some(place) = self.place_of(&id, run) {
+                if let Some(place) = self.position_of(&id, run) {
                     self.exited(turn, place, exit, effects);
                 }
             }
             Event::Due { id, run } => {
-                if let Some(place) = self.place_of(&id, run) {
+                if let Some(place) = self.position_of(&id, run) {
                     self.due(place);
                 }
             }
             Event::Overdue { id, run } => {
-                if let Some(place) = self.place_of(&id, run) {
+                if let Some(place) = self.position_of(&id, run) {
                     self.overdue(turn, place, effects);
                 }
             }

@@ -18,14 +18,14 @@ impl TraceId {
     /// values drawn from them.
     #[must_use]
     pub const fn unsampled(random: u64) -> Self {
-        let bits = spread(random) & !SAMPLED;
+        let bits = mix_bits(random) & !SAMPLED;
         Self(if bits == 0 { SAMPLED << 1 } else { bits })
     }
 
     /// Creates a sampled trace ID for an explicit request from 64 random bits.
     #[must_use]
     pub const fn sampled(random: u64) -> Self {
-        Self(spread(random) | SAMPLED)
+        Self(mix_bits(random) | SAMPLED)
     }
 
     /// Whether the trace belongs to an explicit request.
@@ -36,7 +36,7 @@ impl TraceId {
 }
 
 /// The finalizer of `MurmurHash3` (Appleby 2011). Its constants differ from those in `Turn::random_below`.
-const fn spread(random: u64) -> u64 {
+const fn mix_bits(random: u64) -> u64 {
     let mut bits = random ^ 0x7472_6163_6500_0001;
     bits = (bits ^ (bits >> 33)).wrapping_mul(0xFF51_AFD7_ED55_8CCD);
     bits = (bits ^ (bits >> 33)).wrapping_mul(0xC4CE_B9FE_1A85_EC53);

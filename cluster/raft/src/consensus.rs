@@ -81,7 +81,7 @@ struct Member {
     reads: Level,
     leadership: Subscription<Leadership>,
     /// When this member last heard from a leader, or its start time if it has not heard from one.
-    leader_heard_at: Mutex<Instant>,
+    leader_contact_at: Mutex<Instant>,
     /// Whether this member has heard from a leader since it started.
     has_heard_leader: AtomicBool,
     /// The task that runs [`watch_leadership`].
@@ -161,7 +161,7 @@ impl Consensus {
             timeouts,
             reads,
             leadership,
-            leader_heard_at: Mutex::new(Instant::now()),
+            leader_contact_at: Mutex::new(Instant::now()),
             has_heard_leader: AtomicBool::new(false),
             proposals: Semaphore::new(limits::RAFT_PROPOSALS_MAX),
             changing: tokio::sync::Mutex::new(()),
@@ -360,7 +360,7 @@ impl Consensus {
     /// last message, and a leader from the last acknowledgment by a quorum.
     #[must_use]
     pub fn leaderless_for(&self) -> Duration {
-        let since_leader_heard = self.0.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
+        let since_leader_heard = self.0.leader_contact_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.current_leader != Some(self.0.me.0) {

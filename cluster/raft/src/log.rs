@@ -57,13 +57,13 @@ fn stored_entry((_, bytes): &(u64, Vec<u8>)) -> io::Result<Entry> {
     types::entry(bytes).map_err(|error| corrupt("a log entry", error))
 }
 
-fn stored_place(bytes: &[u8]) -> io::Result<LogId> {
+fn stored_log_id(bytes: &[u8]) -> io::Result<LogId> {
     types::log_id(stored::<LogPosition>(bytes)?).map_err(|error| corrupt("a place in the log", error))
 }
 
 /// Returns a completion callback for writes that nobody awaits. A failure closes the store, so the next write reports
 /// it.
-fn unawaited(what: &'static str) -> Done {
+fn background_callback(what: &'static str) -> Done {
     Box::new(move |result| {
         if let Err(error) = result {
             tracing::error!(code = %error.code(), %error, what, "a write to the control plane's log failed");
@@ -95,18 +95,18 @@ impl RaftLog {
         self.store.vote().map_err(failed)?.map(|bytes| stored(&bytes)).transpose()
     }
 
-    pub(crate) fn last_place(&self) -> io::Result<Option<LogId>> {
+    pub(crate) fn read_last_log_id(&self) -> io::Result<Option<LogId>> {
         match self.store.last().map_err(failed)? {
             Some(entry) => Ok(Some(stored_entry(&entry)?.log_id)),
-            None => self.purged_place(),
+            None => self.read_purged_log_id(),
         }
     }
 
-    fn purged_place(&self) -> io::Result<Option<LogId>> {
-        self.store.purged().map_err(failed)?.map(|(_, marker)| stored_place(&marker)).transpose()
+    fn read_purged_log_id(&self) -> io::Result<Option<LogId>> {
+        self.store.purged().map_err(failed)?.map(|(_, marker)| stored_log_id(&marker)).transpose()
     }
 
-    fn note(&self, vote: &Vote) {
+    fn record_vote(&self, vote: &Vote) {
         let record = types::vote_record(vote);
         if let Some(observer) = self.observer.as_ref()
             && !record.granted
@@ -128,7 +128,7 @@ impl RaftLog {
 }
 
 /// Reads a range of entries in batches, so that a member that is far behind does not load them all into memory.
-struct Pieces {
+struct EntryBatches {
     store: LogStore,
     next: u64,
     until: u64,
@@ -136,7 +136,7 @@ struct Pieces {
     ended: bool,
 }
 
-impl Pieces {
+impl EntryBatches {
     fn new(store: &LogStore, range: &impl RangeBounds<u64>) -> Self {
         let next = match range.start_bound() {
             Bound::Included(start) => *start,
@@ -161,7 +161,7 @@ impl Pieces {
     }
 }
 
-impl Iterator for Pieces {
+impl Iterator for EntryBatches {
     type Item = io::Result<Entry>;
 
     fn next(&mut self) -> Option<io::Result<Entry>> {
@@ -179,14 +179,14 @@ impl RaftLogReader<Types> for RaftLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        Pieces::new(&self.store, &range).collect()
+        EntryBatches::new(&self.store, &range).collect()
     }
 
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        stream::iter(Pieces::new(&self.store, &range))
+        stream::iter(EntryBatches::new(&self.store, &range))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -207,7 +207,7 @@ impl RaftLogStorage<Types> for RaftLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        Ok(LogState { last_purged_log_id: self.purged_place()?, last_log_id: self.last_place()? })
+        Ok(LogState { last_purged_log_id: self.read_purged_log_id()?, last_log_id: self.read_last_log_id()? })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -218,11 +218,11 @@ impl RaftLogStorage<Types> for RaftLog {
         let bytes = codec::encode(&types::vote_record(vote));
         if crate::mutation::skips_vote_sync() {
             *self.unsynced_vote() = Some(bytes);
-            self.note(vote);
+            self.record_vote(vote);
             return Ok(());
         }
         durable(|done| self.store.save_vote(bytes, done)).await?;
-        self.note(vote);
+        self.record_vote(vote);
         Ok(())
     }
 
@@ -233,10 +233,10 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let Some(bytes) = self.store.committed().map_err(failed)? else { return Ok(None) };
-        let committed = stored_place(&bytes)?;
+        let committed = stored_log_id(&bytes)?;
         // The stored commit index is only a hint that avoids waiting for the leader. It may be ahead of the log if the
         // log's tail was not durable yet.
-        Ok(Some(committed).min(self.last_place()?))
+        Ok(Some(committed).min(self.read_last_log_id()?))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -246,7 +246,7 @@ impl RaftLogStorage<Types> for RaftLog {
     {
         let entries = entries.into_iter().map(|entry| (entry.log_id.index, types::entry_bytes(&entry))).collect();
         if let Some(vote) = self.unsynced_vote().take() {
-            self.store.save_vote(vote, unawaited("vote")).map_err(failed)?;
+            self.store.save_vote(vote, background_callback("vote")).map_err(failed)?;
         }
         let done: Done = Box::new(move |result| callback.io_completed(result.map_err(failed)));
         self.store.append(entries, done).map_err(failed)
@@ -254,11 +254,11 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(0, |last| last.index + 1);
-        self.store.truncate_from(from, unawaited("truncation")).map_err(failed)
+        self.store.truncate_from(from, background_callback("truncation")).map_err(failed)
     }
 
     async fn purge(&mut self, through: LogId) -> io::Result<()> {
         let marker = codec::encode(&types::log_position(&through));
-        self.store.purge_through(through.index, marker, unawaited("purge")).map_err(failed)
+        self.store.purge_through(through.index, marker, background_callback("purge")).map_err(failed)
     }
 }

@@ -80,13 +80,13 @@ pub(crate) async fn request(
 ) -> Result<RaftResponse, String> {
     // The transport also enforces the deadline. This timeout guards against a transport that does not.
     let call = transport.call(to, codec::encode(message), deadline);
-    let answer = match tokio::time::timeout(deadline, call).await {
-        Ok(answer) => answer?,
+    let response = match tokio::time::timeout(deadline, call).await {
+        Ok(response) => response?,
         Err(_) => return Err(format!("{to} did not respond within {} ms", deadline.as_millis())),
     };
-    match codec::decode(&answer) {
+    match codec::decode(&response) {
         Ok(RaftResponse::Failed { code, message }) => Err(format!("{to} returned an error: {message} ({code})")),
-        Ok(answer) => Ok(answer),
+        Ok(response) => Ok(response),
         Err(error) => Err(format!("cannot decode the response from {to}: {error}")),
     }
 }
@@ -106,19 +106,19 @@ impl From<RecordError> for RPCError<Types> {
 }
 
 impl MemberClient {
-    async fn ask(&self, message: &RaftRequest, deadline: Duration) -> Result<RaftResponse, RPCError<Types>> {
-        let answer = request(&*self.peers.transport, self.to, message, deadline).await;
+    async fn send_request(&self, message: &RaftRequest, deadline: Duration) -> Result<RaftResponse, RPCError<Types>> {
+        let response = request(&*self.peers.transport, self.to, message, deadline).await;
         // `Unreachable` makes openraft back off before it retries.
-        answer.map_err(|found| RPCError::Unreachable(Unreachable::from_string(found)))
+        response.map_err(|found| RPCError::Unreachable(Unreachable::from_string(found)))
     }
 
-    fn voted(&self, answer: &RaftResponse) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let &RaftResponse::Voted { vote, granted, last } = answer else { return Err(unexpected(self.to).into()) };
-        Ok(VoteResponse::new(types::vote(vote)?, types::log_id_of(last)?, granted))
+    fn voted(&self, response: &RaftResponse) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let &RaftResponse::Voted { vote, granted, last } = response else { return Err(unexpected(self.to).into()) };
+        Ok(VoteResponse::new(types::vote(vote)?, types::optional_log_id(last)?, granted))
     }
 
     /// Validates that a vote that another member reports as newer really is newer.
-    fn newer(&self, mine: &Vote, theirs: VoteRecord) -> Result<Vote, RPCError<Types>> {
+    fn check_newer_vote(&self, mine: &Vote, theirs: VoteRecord) -> Result<Vote, RPCError<Types>> {
         let theirs = types::vote(theirs)?;
         if matches!(theirs.partial_cmp(mine), Some(std::cmp::Ordering::Less | std::cmp::Ordering::Equal)) {
             return Err(network(format!("{} reports an older vote as newer", self.to)).into());
@@ -140,9 +140,9 @@ impl MemberClient {
                 total,
                 chunk,
             };
-            match self.ask(&message, RAFT_CHUNK_TIMEOUT).await {
+            match self.send_request(&message, RAFT_CHUNK_TIMEOUT).await {
                 Ok(RaftResponse::SnapshotTaken { vote }) => return Ok(types::vote(vote)?),
-                Ok(RaftResponse::Newer { vote: newer }) => return self.newer(vote, newer),
+                Ok(RaftResponse::Newer { vote: newer }) => return self.check_newer_vote(vote, newer),
                 Ok(RaftResponse::SnapshotFrom { offset: next }) if next < total => {
                     if next != end as u64 {
                         retries += 1;
@@ -181,14 +181,14 @@ impl RaftNetworkV2<Types> for MemberClient {
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let message = RaftRequest::Append {
             vote: types::vote_record(&request.vote),
-            previous: types::place_of(request.prev_log_id.as_ref()),
+            previous: types::optional_log_position(request.prev_log_id.as_ref()),
             entries: request.entries.iter().map(types::entry_bytes).collect(),
-            committed: types::place_of(request.leader_commit.as_ref()),
+            committed: types::optional_log_position(request.leader_commit.as_ref()),
         };
         // A heartbeat is useless once the next one is due, but entries may need more time on a slow link.
         let deadline = if request.entries.is_empty() { option.soft_ttl() } else { option.hard_ttl() * 4 };
         let previous = request.prev_log_id.as_ref().map(|id| id.index);
-        match self.ask(&message, deadline).await? {
+        match self.send_request(&message, deadline).await? {
             RaftResponse::Appended => {
                 let last = request.entries.last().map(|entry| entry.log_id.index);
                 self.acknowledged = self.acknowledged.max(last.or(previous));
@@ -202,7 +202,9 @@ impl RaftNetworkV2<Types> for MemberClient {
                 }
                 Ok(AppendEntriesResponse::Conflict)
             }
-            RaftResponse::Newer { vote } => Ok(AppendEntriesResponse::HigherVote(self.newer(&request.vote, vote)?)),
+            RaftResponse::Newer { vote } => {
+                Ok(AppendEntriesResponse::HigherVote(self.check_newer_vote(&request.vote, vote)?))
+            }
             _ => Err(unexpected(self.to).into()),
         }
     }
@@ -214,10 +216,10 @@ impl RaftNetworkV2<Types> for MemberClient {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let vote = types::vote_record(&request.vote);
         self.peers.terms.candidate(vote.term, vote.node, request.leadership_transfer);
-        let last = types::place_of(request.last_log_id.as_ref());
+        let last = types::optional_log_position(request.last_log_id.as_ref());
         let message = RaftRequest::Vote { vote, last, handed_over: request.leadership_transfer };
-        let answer = self.ask(&message, option.soft_ttl()).await?;
-        self.voted(&answer)
+        let response = self.send_request(&message, option.soft_ttl()).await?;
+        self.voted(&response)
     }
 
     async fn pre_vote(
@@ -226,9 +228,9 @@ impl RaftNetworkV2<Types> for MemberClient {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let vote = types::vote_record(&request.vote);
-        let message = RaftRequest::PreVote { vote, last: types::place_of(request.last_log_id.as_ref()) };
-        let answer = self.ask(&message, option.soft_ttl()).await?;
-        self.voted(&answer)
+        let message = RaftRequest::PreVote { vote, last: types::optional_log_position(request.last_log_id.as_ref()) };
+        let response = self.send_request(&message, option.soft_ttl()).await?;
+        self.voted(&response)
     }
 
     async fn full_snapshot(
@@ -245,7 +247,7 @@ impl RaftNetworkV2<Types> for MemberClient {
         tokio::select! {
             biased;
             closed = pin!(cancel) => Err(closed.into()),
-            answer = sending => Ok(SnapshotResponse::new(answer?)),
+            response = sending => Ok(SnapshotResponse::new(response?)),
         }
     }
 
@@ -257,9 +259,9 @@ impl RaftNetworkV2<Types> for MemberClient {
         let message = RaftRequest::TransferLeadership {
             vote: types::vote_record(request.from_leader()),
             to: NodeId(*request.to_node_id()),
-            last: types::place_of(request.last_log_id()),
+            last: types::optional_log_position(request.last_log_id()),
         };
-        match self.ask(&message, option.soft_ttl()).await? {
+        match self.send_request(&message, option.soft_ttl()).await? {
             RaftResponse::HandOverTaken => Ok(Ok(())),
             RaftResponse::HandOverOutdated { vote } => Ok(Err(TransferLeaderError::VoteChanged {
                 expected: *request.from_leader(),
@@ -267,7 +269,7 @@ impl RaftNetworkV2<Types> for MemberClient {
             })),
             RaftResponse::HandOverBehind { last } => Ok(Err(TransferLeaderError::LogNotFlushed {
                 expected: request.last_log_id().copied(),
-                actual: types::log_id_of(last)?,
+                actual: types::optional_log_id(last)?,
             })),
             _ => Err(unexpected(self.to).into()),
         }
@@ -308,15 +310,15 @@ mod tests {
                 panic!("a chunk was expected");
             };
             let chunk = Chunk { from: NodeId(1), term: vote.term, meta, offset, total, bytes: chunk };
-            let answer = match self.reassembly.lock().unwrap().take(chunk) {
+            let response = match self.reassembly.lock().unwrap().take(chunk) {
                 ChunkResult::From(offset) => RaftResponse::SnapshotFrom { offset },
-                ChunkResult::Whole(data) => {
+                ChunkResult::Complete(data) => {
                     *self.whole.lock().unwrap() = Some(data);
                     RaftResponse::SnapshotTaken { vote }
                 }
                 ChunkResult::Refused(message) => RaftResponse::Failed { code: "BAD".to_owned(), message },
             };
-            Box::pin(async move { Ok(codec::encode(&answer)) })
+            Box::pin(async move { Ok(codec::encode(&response)) })
         }
     }
 

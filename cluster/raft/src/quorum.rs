@@ -33,7 +33,7 @@ impl MembershipView {
     }
 
     /// Whether every member is responding.
-    pub(crate) fn all_answer(&self) -> bool {
+    pub(crate) fn all_respond(&self) -> bool {
         self.voters.union(&self.learners).all(|node| self.live.contains(node))
     }
 

@@ -9,11 +9,11 @@ use postroad_cluster::{
 /// The snapshot that is being received.
 #[derive(Debug, Default)]
 pub(crate) struct Reassembly {
-    arriving: Option<Arriving>,
+    arriving: Option<PartialSnapshot>,
 }
 
 #[derive(Debug)]
-struct Arriving {
+struct PartialSnapshot {
     from: NodeId,
     term: u64,
     meta: StateSnapshotMeta,
@@ -26,7 +26,7 @@ pub(crate) enum ChunkResult {
     /// The next chunk is expected at this offset.
     From(u64),
     /// The snapshot is complete.
-    Whole(Vec<u8>),
+    Complete(Vec<u8>),
     /// The chunk is invalid. Holds the reason.
     Refused(String),
 }
@@ -57,8 +57,8 @@ impl Reassembly {
             ));
         }
         if offset == 0 {
-            self.arriving = Some(Arriving { from, term, meta, total, data: Vec::new() });
-        } else if !self.arriving.as_ref().is_some_and(|arriving| arriving.is(from, term, &meta, total)) {
+            self.arriving = Some(PartialSnapshot { from, term, meta, total, data: Vec::new() });
+        } else if !self.arriving.as_ref().is_some_and(|arriving| arriving.is_same_snapshot(from, term, &meta, total)) {
             return ChunkResult::From(0);
         }
         let Some(arriving) = &mut self.arriving else { return ChunkResult::From(0) };
@@ -69,12 +69,12 @@ impl Reassembly {
         if (arriving.data.len() as u64) < total {
             return ChunkResult::From(arriving.data.len() as u64);
         }
-        self.arriving.take().map_or(ChunkResult::From(0), |arriving| ChunkResult::Whole(arriving.data))
+        self.arriving.take().map_or(ChunkResult::From(0), |arriving| ChunkResult::Complete(arriving.data))
     }
 }
 
-impl Arriving {
-    fn is(&self, from: NodeId, term: u64, meta: &StateSnapshotMeta, total: u64) -> bool {
+impl PartialSnapshot {
+    fn is_same_snapshot(&self, from: NodeId, term: u64, meta: &StateSnapshotMeta, total: u64) -> bool {
         self.from == from && self.term == term && self.meta == *meta && self.total == total
     }
 }
@@ -100,9 +100,9 @@ mod tests {
         assert_eq!(reassembly.take(chunk(1, 0, 5, b"ab")), ChunkResult::From(2));
         assert_eq!(reassembly.take(chunk(1, 2, 5, b"cd")), ChunkResult::From(4));
         assert_eq!(reassembly.take(chunk(1, 2, 5, b"cd")), ChunkResult::From(4));
-        assert_eq!(reassembly.take(chunk(1, 4, 5, b"e")), ChunkResult::Whole(b"abcde".to_vec()));
+        assert_eq!(reassembly.take(chunk(1, 4, 5, b"e")), ChunkResult::Complete(b"abcde".to_vec()));
         assert_eq!(reassembly.take(chunk(1, 4, 5, b"e")), ChunkResult::From(0));
-        assert_eq!(reassembly.take(chunk(1, 0, 0, b"")), ChunkResult::Whole(Vec::new()));
+        assert_eq!(reassembly.take(chunk(1, 0, 0, b"")), ChunkResult::Complete(Vec::new()));
     }
 
     #[test]
@@ -114,7 +114,7 @@ mod tests {
         let mut newer = chunk(1, 2, 5, b"cd");
         newer.term = 2;
         assert_eq!(reassembly.take(newer), ChunkResult::From(0));
-        assert_eq!(reassembly.take(chunk(2, 0, 2, b"xy")), ChunkResult::Whole(b"xy".to_vec()));
+        assert_eq!(reassembly.take(chunk(2, 0, 2, b"xy")), ChunkResult::Complete(b"xy".to_vec()));
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub(crate) struct StateMachine(Arc<Shared>);
 
 struct Shared {
     me: NodeId,
-    present: Mutex<Present>,
+    current: Mutex<CurrentState>,
     store: StateStore,
     /// The position of the last saved snapshot. The lock ensures that snapshots are saved one at a time and that an
     /// older snapshot never replaces a newer one, because the log between them may have been purged.
@@ -74,7 +74,7 @@ struct Shared {
 }
 
 #[derive(Default)]
-struct Present {
+struct CurrentState {
     state: Arc<ClusterState>,
     changes: Changes,
     last: Option<LogId>,
@@ -83,7 +83,7 @@ struct Present {
     traced: VecDeque<TracedEntry>,
 }
 
-impl Present {
+impl CurrentState {
     fn remember(&mut self, entry: TracedEntry) {
         if self.traced.len() >= TRACED_ENTRIES_MAX {
             self.traced.pop_front();
@@ -96,20 +96,20 @@ impl StateMachine {
     pub(crate) fn new(me: NodeId, store: StateStore, observer: Option<Arc<dyn Observer>>) -> Self {
         let (applied, _) = watch::channel(AppliedAt::default());
         let saved = tokio::sync::Mutex::new(None);
-        Self(Arc::new(Shared { me, present: Mutex::default(), store, saved, applied, observer }))
+        Self(Arc::new(Shared { me, current: Mutex::default(), store, saved, applied, observer }))
     }
 
-    fn present(&self) -> MutexGuard<'_, Present> {
-        self.0.present.lock().unwrap_or_else(PoisonError::into_inner)
+    fn current(&self) -> MutexGuard<'_, CurrentState> {
+        self.0.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn state(&self) -> Arc<ClusterState> {
-        Arc::clone(&self.present().state)
+        Arc::clone(&self.current().state)
     }
 
     pub(crate) fn state_for(&self, node: NodeId) -> (Arc<ClusterState>, LastChanges) {
-        let present = self.present();
-        (Arc::clone(&present.state), present.changes.of(&present.state, node))
+        let current = self.current();
+        (Arc::clone(&current.state), current.changes.of(&current.state, node))
     }
 
     pub(crate) fn store(&self) -> &StateStore {
@@ -117,11 +117,11 @@ impl StateMachine {
     }
 
     pub(crate) fn last(&self) -> Option<LogId> {
-        self.present().last
+        self.current().last
     }
 
     pub(crate) fn traced_after(&self, index: u64) -> Vec<TracedEntry> {
-        self.present().traced.iter().filter(|entry| entry.index > index).copied().collect()
+        self.current().traced.iter().filter(|entry| entry.index > index).copied().collect()
     }
 
     pub(crate) fn applied(&self) -> watch::Subscription<AppliedAt> {
@@ -130,8 +130,8 @@ impl StateMachine {
 
     fn apply_one(&self, entry: Entry) -> Option<Outcome> {
         let entry_hash = self.0.observer.as_ref().map_or(0, |_| hash_of(&types::entry_bytes(&entry)));
-        let mut present = self.present();
-        present.last = Some(entry.log_id);
+        let mut current = self.current();
+        current.last = Some(entry.log_id);
         let outcome = match entry.payload {
             EntryPayload::Blank => None,
             EntryPayload::Normal(proposal) => {
@@ -139,24 +139,24 @@ impl StateMachine {
                 let index = entry.log_id.index;
                 let kind = command.action.kind();
                 // The state is copied only if a reader still holds it.
-                let Present { state, changes, .. } = &mut *present;
+                let CurrentState { state, changes, .. } = &mut *current;
                 let outcome = changes.apply(Arc::make_mut(state), index, *command);
                 if let Some(trace) = trace {
                     let refused = outcome.refusal().is_some();
-                    present.remember(TracedEntry { index, trace, kind, refused });
+                    current.remember(TracedEntry { index, trace, kind, refused });
                 }
                 Some(outcome)
             }
             EntryPayload::Membership(members) => {
-                present.membership = StoredMembership::new(Some(entry.log_id), members);
+                current.membership = StoredMembership::new(Some(entry.log_id), members);
                 None
             }
         };
-        let state = Arc::clone(&present.state);
-        drop(present);
+        let state = Arc::clone(&current.state);
+        drop(current);
         self.publish(entry.log_id, &state);
         if let Some(observer) = &self.0.observer {
-            observer.on_apply(self.0.me, &seen(&entry.log_id, entry_hash, &state));
+            observer.on_apply(self.0.me, &applied_entry(&entry.log_id, entry_hash, &state));
         }
         outcome
     }
@@ -169,13 +169,13 @@ impl StateMachine {
     }
 
     fn view(&self) -> FrozenState {
-        let present = self.present();
-        let meta = Meta { last_log_id: present.last, last_membership: present.membership.clone() };
-        FrozenState { machine: self.clone(), meta, state: Arc::clone(&present.state) }
+        let current = self.current();
+        let meta = Meta { last_log_id: current.last, last_membership: current.membership.clone() };
+        FrozenState { machine: self.clone(), meta, state: Arc::clone(&current.state) }
     }
 }
 
-fn seen(last: &LogId, entry_hash: u64, state: &ClusterState) -> AppliedEntry {
+fn applied_entry(last: &LogId, entry_hash: u64, state: &ClusterState) -> AppliedEntry {
     let place = types::log_position(last);
     AppliedEntry { index: place.index, term: place.term, entry_hash, state_hash: hash_of(&codec::encode(state)) }
 }
@@ -231,8 +231,8 @@ impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = FrozenState;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let present = self.present();
-        Ok((present.last, present.membership.clone()))
+        let current = self.current();
+        Ok((current.last, current.membership.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
@@ -278,15 +278,15 @@ impl RaftStateMachine<Types> for StateMachine {
         drop(saved);
         let state = Arc::new(state);
         let membership = meta.last_membership.clone();
-        let mut present = self.present();
-        present.state = Arc::clone(&state);
-        present.last = Some(last);
-        present.membership = membership;
-        present.changes = Changes::unknown_until(state.version);
-        drop(present);
+        let mut current = self.current();
+        current.state = Arc::clone(&state);
+        current.last = Some(last);
+        current.membership = membership;
+        current.changes = Changes::unknown_until(state.version);
+        drop(current);
         self.publish(last, &state);
         if let Some(observer) = &self.0.observer {
-            observer.on_install(self.0.me, &seen(&last, 0, &state));
+            observer.on_install(self.0.me, &applied_entry(&last, 0, &state));
         }
         Ok(())
     }

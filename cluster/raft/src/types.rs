@@ -99,7 +99,7 @@ pub(crate) fn log_id(place: LogPosition) -> Result<LogId, RecordError> {
     Ok(LogId::new_term_index(number("term", place.term)?, number("index", place.index)?))
 }
 
-pub(crate) fn log_id_of(place: Option<LogPosition>) -> Result<Option<LogId>, RecordError> {
+pub(crate) fn optional_log_id(place: Option<LogPosition>) -> Result<Option<LogId>, RecordError> {
     place.map(log_id).transpose()
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn log_position(id: &LogId) -> LogPosition {
     LogPosition { term: id.committed_leader_id().term, index: id.index }
 }
 
-pub(crate) fn place_of(id: Option<&LogId>) -> Option<LogPosition> {
+pub(crate) fn optional_log_position(id: Option<&LogId>) -> Option<LogPosition> {
     id.map(log_position)
 }
 
@@ -180,7 +180,7 @@ pub(crate) fn entries(term: u64, previous: Option<LogPosition>, bytes: &[Vec<u8>
 }
 
 pub(crate) fn meta(record: StateSnapshotMeta) -> Result<Meta, RecordError> {
-    let at = log_id_of(record.membership_at)?;
+    let at = optional_log_id(record.membership_at)?;
     Ok(Meta {
         last_log_id: Some(log_id(record.last)?),
         last_membership: StoredMembership::new(at, membership(record.membership)?),
@@ -191,7 +191,7 @@ pub(crate) fn meta(record: StateSnapshotMeta) -> Result<Meta, RecordError> {
 pub(crate) fn meta_record(meta: &Meta) -> Option<StateSnapshotMeta> {
     Some(StateSnapshotMeta {
         last: log_position(meta.last_log_id.as_ref()?),
-        membership_at: place_of(meta.last_membership.log_id().as_ref()),
+        membership_at: optional_log_position(meta.last_membership.log_id().as_ref()),
         membership: membership_record(meta.last_membership.membership()),
     })
 }

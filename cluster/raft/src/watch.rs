@@ -24,16 +24,16 @@ pub(crate) struct Sender<T>(Arc<Channel<T>>);
 pub struct Subscription<T> {
     channel: Arc<Channel<T>>,
     number: u64,
-    seen: u64,
+    seen_version: u64,
 }
 
 struct Channel<T> {
     value: RwLock<T>,
-    ends: Mutex<Ends>,
+    ends: Mutex<ChannelState>,
 }
 
 #[derive(Default)]
-struct Ends {
+struct ChannelState {
     version: u64,
     senders: usize,
     subscriptions: usize,
@@ -43,7 +43,7 @@ struct Ends {
 }
 
 impl<T> Channel<T> {
-    fn ends(&self) -> MutexGuard<'_, Ends> {
+    fn ends(&self) -> MutexGuard<'_, ChannelState> {
         self.ends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -51,19 +51,19 @@ impl<T> Channel<T> {
         self.value.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn subscribe(channel: &Arc<Self>, seen: Option<u64>) -> Subscription<T> {
+    fn subscribe(channel: &Arc<Self>, seen_version: Option<u64>) -> Subscription<T> {
         let mut ends = channel.ends();
         ends.subscriptions += 1;
         ends.last_number += 1;
         let number = ends.last_number;
-        let seen = seen.unwrap_or(ends.version);
+        let seen_version = seen_version.unwrap_or(ends.version);
         drop(ends);
-        Subscription { channel: Arc::clone(channel), number, seen }
+        Subscription { channel: Arc::clone(channel), number, seen_version }
     }
 
     /// Runs `change` and wakes all waiters if it returns true. Waking can run arbitrary code, so it happens outside the
     /// lock.
-    fn wake(&self, change: impl FnOnce(&mut Ends) -> bool) {
+    fn wake(&self, change: impl FnOnce(&mut ChannelState) -> bool) {
         let mut ends = self.ends();
         let waiting = if change(&mut ends) { mem::take(&mut ends.waiting) } else { Vec::new() };
         drop(ends);
@@ -75,7 +75,7 @@ impl<T> Channel<T> {
 
 /// Creates a channel with an initial value, which is marked as seen.
 pub(crate) fn channel<T>(value: T) -> (Sender<T>, Subscription<T>) {
-    let ends = Ends { senders: 1, ..Ends::default() };
+    let ends = ChannelState { senders: 1, ..ChannelState::default() };
     let channel = Arc::new(Channel { value: RwLock::new(value), ends: Mutex::new(ends) });
     let subscription = Channel::subscribe(&channel, None);
     (Sender(channel), subscription)
@@ -106,17 +106,17 @@ impl<T> Subscription<T> {
     where
         T: Clone,
     {
-        self.seen = self.channel.ends().version;
+        self.seen_version = self.channel.ends().version;
         self.channel.read().clone()
     }
 
     /// Waits for a value that has not been seen yet. Returns `false` if all senders have been dropped.
     pub async fn changed(&mut self) -> bool {
-        let Self { channel, number, seen } = self;
+        let Self { channel, number, seen_version } = self;
         poll_fn(|context| {
             let mut ends = channel.ends();
-            if ends.version != *seen {
-                *seen = ends.version;
+            if ends.version != *seen_version {
+                *seen_version = ends.version;
                 return Poll::Ready(true);
             }
             if ends.senders == 0 {
@@ -166,7 +166,7 @@ impl<T> Drop for Sender<T> {
 
 impl<T> Clone for Subscription<T> {
     fn clone(&self) -> Self {
-        Channel::subscribe(&self.channel, Some(self.seen))
+        Channel::subscribe(&self.channel, Some(self.seen_version))
     }
 }
 
@@ -199,8 +199,8 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> 
         if self.0.ends().subscriptions == 0 {
             return Err(SendError(value));
         }
-        self.modify(|present| {
-            *present = value;
+        self.modify(|current| {
+            *current = value;
             true
         });
         Ok(())
@@ -232,7 +232,7 @@ impl<T: OptionalSend + OptionalSync> watch::WatchReceiver<Watch, T> for Subscrip
     }
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        self.seen = self.channel.ends().version;
+        self.seen_version = self.channel.ends().version;
         self.channel.read()
     }
 }
@@ -278,8 +278,8 @@ mod tests {
         block_on(async {
             let (sender, mut subscription) = channel(0);
             for value in 1..=3 {
-                sender.modify(|present| {
-                    *present = value;
+                sender.modify(|current| {
+                    *current = value;
                     true
                 });
             }

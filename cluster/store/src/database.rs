@@ -53,9 +53,9 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Header {
     /// The file is new, or a crash interrupted its creation. Nothing in it was ever acknowledged.
-    Begun,
+    Uninitialized,
     /// The file is fully initialized. It contains a redb database with no data above this format level.
-    Made(Level),
+    Initialized(Level),
 }
 
 /// An open database.
@@ -79,16 +79,16 @@ impl Database {
         let name = kind.file();
         let file = disk.open(name).map_err(|error| StoreError::disk(name, "open the file", &error))?;
         match read_header(&*file, kind, Level::NEWEST)? {
-            Header::Made(level) => Self::attach(&file, kind, level),
-            Header::Begun if may_make => Self::make(&file, kind, tables),
-            Header::Begun => Err(StoreError::Missing { file: name }),
+            Header::Initialized(level) => Self::attach(&file, kind, level),
+            Header::Uninitialized if may_make => Self::initialize(&file, kind, tables),
+            Header::Uninitialized => Err(StoreError::Missing { file: name }),
         }
     }
 
     /// Initializes a new file. redb's own initialization is not crash-safe: it permanently rejects a file without its
-    /// magic bytes, even if the file was never used. Our header therefore marks the file as `Begun` first, and as
-    /// `Made` last.
-    fn make(
+    /// magic bytes, even if the file was never used. Our header therefore marks the file as `Uninitialized` first, and as
+    /// `Initialized` last.
+    fn initialize(
         file: &Arc<dyn DiskFile>,
         kind: Kind,
         tables: impl Fn(&WriteTransaction) -> Result<(), redb::Error>,
@@ -97,11 +97,11 @@ impl Database {
         let failed = |tried| move |error| StoreError::disk(name, tried, &error);
         let not_synced = |error: std::io::Error| StoreError::sync(name, "sync the header", &error);
         file.set_len(SECTOR_BYTES as u64).map_err(failed("truncate the new file"))?;
-        file.write(0, &header(kind, Header::Begun)).map_err(failed("write the header"))?;
+        file.write(0, &header(kind, Header::Uninitialized)).map_err(failed("write the header"))?;
         file.sync().map_err(not_synced)?;
         let database = Self::attach_redb(file, kind, Level::FIRST, false)?;
         database.write(tables)?;
-        file.write(0, &header(kind, Header::Made(Level::FIRST))).map_err(failed("write the header"))?;
+        file.write(0, &header(kind, Header::Initialized(Level::FIRST))).map_err(failed("write the header"))?;
         file.sync().map_err(not_synced)?;
         Ok(database)
     }
@@ -134,8 +134,8 @@ impl Database {
     /// Reopens the file of a closed database and runs crash recovery on it.
     pub(crate) fn reopen(&self) -> Result<Self, StoreError> {
         match read_header(&*self.file, self.kind, Level::NEWEST)? {
-            Header::Made(level) => Self::attach(&self.file, self.kind, level),
-            Header::Begun => Err(StoreError::Missing { file: self.kind.file() }),
+            Header::Initialized(level) => Self::attach(&self.file, self.kind, level),
+            Header::Uninitialized => Err(StoreError::Missing { file: self.kind.file() }),
         }
     }
 
@@ -149,7 +149,7 @@ impl Database {
         let mut present = self.level.lock().unwrap_or_else(PoisonError::into_inner);
         if level > *present {
             guard(&self.latch, "write the header", || {
-                self.file.write(0, &header(self.kind, Header::Made(level)))?;
+                self.file.write(0, &header(self.kind, Header::Initialized(level)))?;
                 Ok(self.file.sync()?)
             })?;
             *present = level;
@@ -199,10 +199,10 @@ impl Database {
 }
 
 /// Whether the file of `kind` is fully initialized. Fails if its level is above `reads`. The file is not modified.
-pub(crate) fn is_made(disk: &dyn Disk, kind: Kind, reads: Level) -> Result<bool, StoreError> {
+pub(crate) fn is_initialized(disk: &dyn Disk, kind: Kind, reads: Level) -> Result<bool, StoreError> {
     let name = kind.file();
     let file = disk.open(name).map_err(|error| StoreError::disk(name, "open the file", &error))?;
-    Ok(read_header(&*file, kind, reads)? != Header::Begun)
+    Ok(read_header(&*file, kind, reads)? != Header::Uninitialized)
 }
 
 /// Runs `act` unless the database is closed. If `act` fails or panics, the database is closed, because redb's in-memory
@@ -235,12 +235,12 @@ fn guard<T>(
 fn header(kind: Kind, state: Header) -> [u8; SECTOR_BYTES] {
     let mut sector = [0; SECTOR_BYTES];
     sector[..16].copy_from_slice(MAGIC);
-    let level = if let Header::Made(level) = state { level } else { Level::FIRST };
+    let level = if let Header::Initialized(level) = state { level } else { Level::FIRST };
     sector[16..20].copy_from_slice(&u32::from(level.0).to_le_bytes());
     let release = level.first_release().filter(|_| level > Level::FIRST).unwrap_or_default();
     sector[RELEASE_AT][..release.len()].copy_from_slice(release.as_bytes());
     sector[20] = kind as u8;
-    sector[21] = u8::from(state != Header::Begun);
+    sector[21] = u8::from(state != Header::Uninitialized);
     let checksum = checksum(&sector[..24]);
     sector[24..32].copy_from_slice(&checksum.to_le_bytes());
     sector
@@ -256,7 +256,7 @@ fn read_header(file: &dyn DiskFile, kind: Kind, reads: Level) -> Result<Header, 
     if sector == [0; SECTOR_BYTES] {
         // A zero header is valid only in a file of at most one sector, whose first write was lost in a crash.
         return if len <= SECTOR_BYTES as u64 {
-            Ok(Header::Begun)
+            Ok(Header::Uninitialized)
         } else {
             Err(StoreError::Corrupt { file: name, found: "its first bytes are zero".to_owned() })
         };
@@ -278,7 +278,7 @@ fn read_header(file: &dyn DiskFile, kind: Kind, reads: Level) -> Result<Header, 
     if sector[20] != kind as u8 {
         return foreign("it is one of the node's other databases".to_owned());
     }
-    Ok(if sector[21] == 1 { Header::Made(level) } else { Header::Begun })
+    Ok(if sector[21] == 1 { Header::Initialized(level) } else { Header::Uninitialized })
 }
 
 /// A 64-bit FNV-1a hash, which is enough to detect accidental corruption in 24 bytes.
@@ -297,7 +297,7 @@ mod tests {
         for kind in kinds {
             let disk = MemoryDisk::default();
             drop(Databases::open(&disk, WriteMode::Inline).unwrap());
-            let mut later = header(kind, Header::Made(Level::NEWEST.next()));
+            let mut later = header(kind, Header::Initialized(Level::NEWEST.next()));
             later[RELEASE_AT][..6].copy_from_slice(b"9.1.0\x1b");
             disk.set_bytes(kind.file(), [&later[..], &disk.bytes(kind.file())[SECTOR_BYTES..]].concat());
             let before = kinds.map(|kind| disk.bytes(kind.file()));

@@ -68,10 +68,10 @@ impl Databases {
     /// Also returns [`StoreError::Newer`], before any file is opened as a database.
     pub fn open_reading(disk: &dyn Disk, writing: WriteMode, reads: Level) -> Result<Self, StoreError> {
         // `node.redb` is created last, so that its presence means that all three are complete.
-        let is_new = !database::is_made(disk, database::Kind::Node, reads)?;
+        let is_new = !database::is_initialized(disk, database::Kind::Node, reads)?;
         if !is_new {
             // Only the error matters here. It rejects state from a newer release before the log is opened.
-            database::is_made(disk, database::Kind::State, reads)?;
+            database::is_initialized(disk, database::Kind::State, reads)?;
         }
         Ok(Self {
             log: LogStore::open(disk, writing, is_new)?,
@@ -87,7 +87,7 @@ impl Databases {
     /// [`StoreError::Newer`], [`StoreError::Foreign`], or a disk error.
     pub fn check_headers(disk: &dyn Disk) -> Result<(), StoreError> {
         for kind in [database::Kind::Node, database::Kind::State, database::Kind::Log] {
-            database::is_made(disk, kind, Level::NEWEST)?;
+            database::is_initialized(disk, kind, Level::NEWEST)?;
         }
         Ok(())
     }

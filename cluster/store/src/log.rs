@@ -18,7 +18,7 @@ use crate::{
 };
 
 const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("entries");
-const FACTS: TableDefinition<&str, &[u8]> = TableDefinition::new("facts");
+const METADATA: TableDefinition<&str, &[u8]> = TableDefinition::new("facts");
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
@@ -123,7 +123,7 @@ impl LogStore {
     pub(crate) fn open(disk: &dyn Disk, writing: WriteMode, may_make: bool) -> Result<Self, StoreError> {
         let database = Database::open(disk, Kind::Log, may_make, |transaction| {
             transaction.open_table(ENTRIES)?;
-            transaction.open_table(FACTS)?;
+            transaction.open_table(METADATA)?;
             Ok(())
         })?;
         let memory = Mutex::new(load(&database)?);
@@ -216,7 +216,7 @@ impl LogStore {
         // concurrent purge removes.
         let view = (from < split).then(|| database.begin_read()).transpose()?;
         drop(memory);
-        let mut gathered = Gathered { entries: Vec::new(), bytes: 0, bytes_max, full: false };
+        let mut gathered = ReadBatch { entries: Vec::new(), bytes: 0, bytes_max, full: false };
         if let Some(view) = view {
             database.read(&view, |view| gathered.take_committed(view, from, split))?;
             let expected = from + gathered.entries.len() as u64;
@@ -291,7 +291,7 @@ impl LogStore {
         done: Done,
         act: impl FnOnce(&mut Memory, &dyn Fn(Operation, Done) -> u64, Done) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        if let Err(error) = self.queue.wait_for_room(bytes) {
+        if let Err(error) = self.queue.wait_for_capacity(bytes) {
             return fail(done, error);
         }
         let push = |operation, done| self.queue.push(operation, bytes, done);
@@ -301,14 +301,14 @@ impl LogStore {
 }
 
 /// Entries read so far.
-struct Gathered {
+struct ReadBatch {
     entries: Vec<Entry>,
     bytes: usize,
     bytes_max: usize,
     full: bool,
 }
 
-impl Gathered {
+impl ReadBatch {
     fn take(&mut self, index: u64, bytes: &[u8]) {
         let total = self.bytes.saturating_add(bytes.len());
         self.full |= !self.entries.is_empty() && total > self.bytes_max;
@@ -349,7 +349,7 @@ const PURGED_INDEX_BYTES: usize = 8;
 fn load(database: &Database) -> Result<Memory, StoreError> {
     let view = database.begin_read()?;
     let (mut memory, purged, count) = database.read(&view, |view| {
-        let facts = view.open_table(FACTS)?;
+        let facts = view.open_table(METADATA)?;
         let fact = |key| Ok::<_, redb::Error>(facts.get(key)?.map(|value| value.value().to_vec()));
         let entries = view.open_table(ENTRIES)?;
         let first = entries.first()?.map(|(index, _)| index.value());
@@ -393,11 +393,11 @@ impl LogCommitter {
                 apply(transaction, &numbered.operation)?;
             }
             if let Some(committed) = &committed {
-                transaction.open_table(FACTS)?.insert(COMMITTED, committed.as_slice())?;
+                transaction.open_table(METADATA)?.insert(COMMITTED, committed.as_slice())?;
             }
             match is_catching_up {
-                Some(true) => _ = transaction.open_table(FACTS)?.insert(CATCHING_UP, [].as_slice())?,
-                Some(false) => _ = transaction.open_table(FACTS)?.remove(CATCHING_UP)?,
+                Some(true) => _ = transaction.open_table(METADATA)?.insert(CATCHING_UP, [].as_slice())?,
+                Some(false) => _ = transaction.open_table(METADATA)?.remove(CATCHING_UP)?,
                 None => {}
             }
             Ok(())
@@ -414,7 +414,7 @@ fn apply(transaction: &WriteTransaction, operation: &Operation) -> Result<(), re
             }
         }
         Operation::Vote(vote) => {
-            transaction.open_table(FACTS)?.insert(VOTE, vote.as_slice())?;
+            transaction.open_table(METADATA)?.insert(VOTE, vote.as_slice())?;
         }
         Operation::Truncate(index) => {
             transaction.open_table(ENTRIES)?.retain_in::<u64, _>(*index.., |_, _| false)?;
@@ -422,11 +422,11 @@ fn apply(transaction: &WriteTransaction, operation: &Operation) -> Result<(), re
         Operation::Purge(index, marker) => {
             transaction.open_table(ENTRIES)?.retain_in::<u64, _>(..=*index, |_, _| false)?;
             let value = [index.to_le_bytes().as_slice(), marker].concat();
-            transaction.open_table(FACTS)?.insert(PURGED, value.as_slice())?;
+            transaction.open_table(METADATA)?.insert(PURGED, value.as_slice())?;
         }
         Operation::Clear => {
             transaction.open_table(ENTRIES)?.retain(|_, _| false)?;
-            transaction.open_table(FACTS)?.retain(|_, _| false)?;
+            transaction.open_table(METADATA)?.retain(|_, _| false)?;
         }
     }
     Ok(())

@@ -163,8 +163,8 @@ impl NodeStore {
     /// Applies all writes in one transaction without blocking, and calls `done` when they are durable. `done` is called
     /// exactly once, even if this returns an error.
     pub fn write_then(&self, puts: Vec<KeyWrite>, done: Done) -> Result<(), StoreError> {
-        let room = check_sizes(&puts).and_then(|bytes| self.queue.check_room(bytes).map(|()| bytes));
-        match room {
+        let capacity = check_sizes(&puts).and_then(|bytes| self.queue.check_capacity(bytes).map(|()| bytes));
+        match capacity {
             Ok(bytes) => self.queue.push(puts, bytes, done),
             Err(error) => return fail(done, error),
         };

@@ -74,7 +74,7 @@ struct Shared<C: Committer> {
     committer: C,
     waiting: Mutex<Waiting<C::Operation>>,
     work: Condvar,
-    room: Condvar,
+    capacity: Condvar,
     committing: Mutex<()>,
 }
 
@@ -91,7 +91,7 @@ impl<C: Committer> Queue<C> {
             committer,
             waiting: Mutex::new(Waiting { queue: VecDeque::new(), bytes: 0, number: 0, stopping: false }),
             work: Condvar::new(),
-            room: Condvar::new(),
+            capacity: Condvar::new(),
             committing: Mutex::new(()),
         });
         let writer = match writing {
@@ -111,14 +111,14 @@ impl<C: Committer> Queue<C> {
 
     /// Waits until the queue has space for `bytes` more. The wait ends with the current commit, because the next commit
     /// takes the whole queue. If it takes longer than [`limits::STORE_TIMEOUT`], the disk is considered failed.
-    pub(crate) fn wait_for_room(&self, bytes: usize) -> Result<(), StoreError> {
+    pub(crate) fn wait_for_capacity(&self, bytes: usize) -> Result<(), StoreError> {
         let committer = self.committer();
         // A `done` callback runs on the writer thread, which would deadlock if it waited here.
         let is_writer = self.writer.as_ref().is_some_and(|writer| writer.thread().id() == thread::current().id());
         let waiting = lock(&self.shared.waiting);
         let (waiting, timeout) = self
             .shared
-            .room
+            .capacity
             .wait_timeout_while(waiting, limits::STORE_TIMEOUT, |waiting| {
                 !is_writer && waiting.is_full(bytes) && committer.check().is_ok()
             })
@@ -128,7 +128,7 @@ impl<C: Committer> Queue<C> {
     }
 
     /// Returns [`StoreError::Busy`] if the queue has no space for `bytes` more.
-    pub(crate) fn check_room(&self, bytes: usize) -> Result<(), StoreError> {
+    pub(crate) fn check_capacity(&self, bytes: usize) -> Result<(), StoreError> {
         self.committer().check()?;
         let is_full = lock(&self.shared.waiting).is_full(bytes);
         if is_full { Err(StoreError::Busy { file: self.committer().latch().file() }) } else { Ok(()) }
@@ -156,7 +156,7 @@ impl<C: Committer> Queue<C> {
 
     /// Appends to the queue and waits until the operation is durable.
     pub(crate) fn write(&self, operation: C::Operation, bytes: usize) -> Result<(), StoreError> {
-        self.wait_for_room(bytes)?;
+        self.wait_for_capacity(bytes)?;
         let (sender, receiver) = mpsc::sync_channel(1);
         self.push(operation, bytes, Box::new(move |result| drop(sender.try_send(result))));
         // `done` gets the result as well.
@@ -206,13 +206,13 @@ impl<C: Committer> Shared<C> {
             waiting.bytes = 0;
             mem::take(&mut waiting.queue)
         };
-        self.room.notify_all();
+        self.capacity.notify_all();
         let (batch, dones): (Vec<_>, Vec<_>) = taken.into_iter().unzip();
         let result = if batch.is_empty() { Ok(()) } else { self.commit(&batch) };
         drop(batch);
         drop(committing);
         if result.is_err() {
-            self.room.notify_all();
+            self.capacity.notify_all();
         }
         for done in dones {
             // A panicking callback must not stop the thread or prevent the other callbacks from running.

@@ -78,8 +78,8 @@ impl StateStore {
     /// Replaces the snapshot without blocking, and calls `done` when it is durable. `done` is called exactly once, even
     /// if this returns an error. Fails with [`StoreError::Busy`] while the queue is full.
     pub fn save_snapshot_then(&self, meta: Vec<u8>, data: Vec<u8>, done: Done) -> Result<(), StoreError> {
-        let room = check_size(&meta, &data).and_then(|bytes| self.queue.check_room(bytes).map(|()| bytes));
-        match room {
+        let capacity = check_size(&meta, &data).and_then(|bytes| self.queue.check_capacity(bytes).map(|()| bytes));
+        match capacity {
             Ok(bytes) => self.queue.push(Some(Snapshot { meta, data }), bytes, done),
             Err(error) => return fail(done, error),
         };

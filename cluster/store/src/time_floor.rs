@@ -35,7 +35,7 @@ struct Anchor {
 pub struct TimeFloor {
     anchor: Option<Anchor>,
     /// The latest trusted time.
-    believed: WallTime,
+    trusted: WallTime,
     accepted: WallTime,
 }
 
@@ -54,7 +54,7 @@ impl TimeFloor {
 
     /// Returns the trusted time, given the host's boot ID, its boot clock `now` and its wall clock `wall`.
     pub fn trusted_wall_time(&mut self, boot_id: u64, now: MonotonicTime, wall: WallTime) -> WallTime {
-        let floor = self.believed.max(self.accepted);
+        let floor = self.trusted.max(self.accepted);
         let same_boot = self.anchor.filter(|anchor| anchor.boot_id.is_none_or(|id| id == boot_id));
         let time = if let Some(anchor) = same_boot {
             self.anchor = Some(Anchor { boot_id: Some(boot_id), ..anchor });
@@ -70,8 +70,8 @@ impl TimeFloor {
             // Something was signed at that time, so the time has passed. Continue from there.
             self.anchor = Some(Anchor { boot_id: Some(boot_id), now, wall: self.accepted });
         }
-        self.believed = time.max(floor);
-        self.believed
+        self.trusted = time.max(floor);
+        self.trusted
     }
 
     /// Raises the floor to the issue time of a verified signed object, because that time must have passed.
@@ -105,7 +105,7 @@ impl TimeFloor {
         let anchor = self.anchor.and_then(|anchor| anchor.boot_id.map(|id| [id, anchor.now.0, anchor.wall.0]));
         let [boot_id, now, wall] = anchor.unwrap_or_default();
         let mut row = vec![VERSION | if anchor.is_some() { 0x80 } else { 0 }];
-        for number in [boot_id, now, wall, self.believed.0, self.accepted.0] {
+        for number in [boot_id, now, wall, self.trusted.0, self.accepted.0] {
             row.extend_from_slice(&number.to_le_bytes());
         }
         row
@@ -126,7 +126,7 @@ impl TimeFloor {
             now: MonotonicTime(number(1)),
             wall: WallTime(number(2)),
         });
-        Some(Self { anchor, believed: WallTime(number(3)), accepted: WallTime(number(4)) })
+        Some(Self { anchor, trusted: WallTime(number(3)), accepted: WallTime(number(4)) })
     }
 }
 

@@ -190,8 +190,8 @@ impl ControllerFactory for CircuitControllerFactory {
             random_loss: RandomLoss::new(),
             mtu: current_mtu,
             in_flight: 0,
-            answered: 0,
-            beyond: 0,
+            received_at_last_send: 0,
+            extra_sends: 0,
         })
     }
 }
@@ -211,9 +211,9 @@ struct CircuitController {
     /// The bytes in flight, plus any non-ack-eliciting bytes sent since the last acknowledgments.
     in_flight: u64,
     /// The receive count as of the last send. Packets received after that are still unanswered.
-    answered: u64,
+    received_at_last_send: u64,
     /// How many more sends may exceed the window after the last move. It drops to 0 once the window has space.
-    beyond: u32,
+    extra_sends: u32,
 }
 
 impl CircuitController {
@@ -224,7 +224,7 @@ impl CircuitController {
             self.moved = Some(now);
             self.queue_delay = QueueDelay::new();
             self.random_loss = RandomLoss::new();
-            self.beyond = CIRCUIT_WINDOW_OVERSHOOT_MAX;
+            self.extra_sends = CIRCUIT_WINDOW_OVERSHOOT_MAX;
             self.cubic = Cubic::new(Arc::clone(&self.config), now, self.mtu);
         }
     }
@@ -244,9 +244,10 @@ impl CircuitController {
 
     /// Whether one packet may exceed the window to acknowledge a packet from the peer. This is allowed only just after
     /// a move, including a move that the controller has not noticed yet because it has sent nothing since.
-    fn goes_beyond(&self) -> bool {
+    fn may_exceed_window(&self) -> bool {
         let moved = self.feedback.moves.load(Ordering::Acquire) != self.seen_moves;
-        (moved || self.beyond > 0) && self.feedback.received_when_asked.load(Ordering::Acquire) != self.answered
+        (moved || self.extra_sends > 0)
+            && self.feedback.received_when_asked.load(Ordering::Acquire) != self.received_at_last_send
     }
 }
 
@@ -260,10 +261,10 @@ impl Controller for CircuitController {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         self.notice_move(now);
         if self.in_flight + bytes >= self.cubic.window() {
-            self.beyond = self.beyond.saturating_sub(1);
+            self.extra_sends = self.extra_sends.saturating_sub(1);
         }
         self.in_flight += bytes;
-        self.answered = self.feedback.received_when_asked.load(Ordering::Acquire);
+        self.received_at_last_send = self.feedback.received_when_asked.load(Ordering::Acquire);
         self.feedback.on_sent(last_packet_number);
         self.cubic.on_sent(now, bytes, last_packet_number);
     }
@@ -285,7 +286,7 @@ impl Controller for CircuitController {
         self.feedback.on_end(in_flight, largest);
         self.in_flight = in_flight;
         if in_flight + u64::from(self.mtu) < self.cubic.window() {
-            self.beyond = 0;
+            self.extra_sends = 0;
         }
         self.cubic.on_end_acks(now, in_flight, app_limited, largest);
     }
@@ -296,7 +297,8 @@ impl Controller for CircuitController {
         self.in_flight = self.in_flight.saturating_sub(lost_bytes);
         // An event without lost bytes means that a router marked a packet (ECN).
         let may_be_random = !is_persistent_congestion && lost_bytes > 0;
-        let is_excused = self.is_from_before_move(sent) || (may_be_random && self.random_loss.excuses(lost_bytes));
+        let is_excused =
+            self.is_from_before_move(sent) || (may_be_random && self.random_loss.is_random_loss(lost_bytes));
         if !is_excused {
             self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
         }
@@ -315,7 +317,7 @@ impl Controller for CircuitController {
         let least = u64::from(CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX + 2) * u64::from(self.mtu);
         let window = self.cubic.window().max(least);
         // quinn requires space for both the new packet and the data that it has already started to build.
-        if self.goes_beyond() { window.max(self.in_flight + 2 * u64::from(self.mtu) + 1) } else { window }
+        if self.may_exceed_window() { window.max(self.in_flight + 2 * u64::from(self.mtu) + 1) } else { window }
     }
 
     fn metrics(&self) -> ControllerMetrics {

@@ -226,14 +226,14 @@ impl ConnectionCore {
         if self.quinn.close_reason().is_some() {
             return;
         }
-        let _ = self.closed_here.set(CloseReason::here(word, reason));
+        let _ = self.closed_here.set(CloseReason::local(word, reason));
         closed::close(&self.quinn, word, code, reason);
     }
 
     fn closed_for(&self, error: &quinn::ConnectionError) -> CloseReason {
         match (error, self.closed_here.get()) {
             (quinn::ConnectionError::LocallyClosed, Some(closed)) => closed.clone(),
-            _ => CloseReason::of(error),
+            _ => CloseReason::from_error(error),
         }
     }
 

@@ -15,7 +15,7 @@ use quinn::udp::RecvMeta;
 const SPARE_BUFFERS_MAX: usize = 64;
 
 #[derive(Debug)]
-struct Waiting {
+struct QueuedDatagrams {
     data: Vec<u8>,
     /// How many bytes of `data` have been delivered.
     done: usize,
@@ -24,7 +24,7 @@ struct Waiting {
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedDatagrams>,
     bytes: usize,
     spare: Vec<Vec<u8>>,
     waker: Option<Waker>,
@@ -59,7 +59,7 @@ impl DatagramQueue {
         state.bytes += data.len();
         let mut copy = state.spare.pop().unwrap_or_default();
         copy.extend_from_slice(data);
-        state.waiting.push_back(Waiting { data: copy, done: 0, meta: *meta });
+        state.waiting.push_back(QueuedDatagrams { data: copy, done: 0, meta: *meta });
     }
 
     /// Wakes the reader if any datagrams are queued.

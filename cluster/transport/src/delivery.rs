@@ -52,7 +52,7 @@ pub(crate) fn poll_append(
 pub(crate) struct Delivery {
     clock: Arc<dyn Clock>,
     /// How long the reader may go without making progress.
-    patience: Duration,
+    stall_timeout: Duration,
     unwritten: Option<usize>,
     progress_at: MonotonicTime,
     discarded: usize,
@@ -63,11 +63,11 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    pub(crate) fn new(clock: Arc<dyn Clock>, patience: Duration) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>, stall_timeout: Duration) -> Self {
         Self {
             progress_at: clock.now(),
             clock,
-            patience,
+            stall_timeout,
             unwritten: None,
             discarded: 0,
             has_input_ended: false,
@@ -98,7 +98,7 @@ impl Delivery {
         }
         loop {
             let now = self.clock.now();
-            let is_overdue = now.duration_since(self.progress_at) >= self.patience;
+            let is_overdue = now.duration_since(self.progress_at) >= self.stall_timeout;
             // Close cleanly, because some systems discard unread data when a reset arrives.
             if unwritten.is_none() && (is_overdue || write.unanswered().is_none()) {
                 return write.poll_finish(context);

@@ -121,7 +121,7 @@ impl Endpoint {
         let mut config = endpoint_config(&*entropy, &secret);
         reset::persist_connection_ids(&mut config, &secret, &clock);
         let server = accept::server_config(&identity, &trust, &clock, &*entropy, &protocols, reads, transport);
-        let runtime = Arc::new(DriverRuntime::here());
+        let runtime = Arc::new(DriverRuntime::current());
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, Some(server.clone()), socket, runtime)?;
         let (sender, accepted) = mpsc::channel(ACCEPT_QUEUE_MAX);
         let shared = Arc::new(Shared {
@@ -188,7 +188,7 @@ impl Shared {
         change(&mut self.counts.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    fn count_refusal(&self, code: &str) {
+    fn count_rejection(&self, code: &str) {
         /// Peers can supply arbitrary codes, so the number of distinct codes is limited.
         const CODES_MAX: usize = 64;
         self.count(|counts| {

@@ -58,7 +58,8 @@ pub use self::{
     tether::Tether,
 };
 use self::{
-    downstream::downstream, end::tcp_reset, last_words::LastWords, route::Route, sink::Sink, source::Source, turn::Turn,
+    downstream::downstream, end::tcp_reset, last_words::ResetDelay, route::Route, sink::Sink, source::Source,
+    turn::Turn,
 };
 use crate::{
     lane::{Lane, LaneSource, OpeningLane, Sending, trunk::FlowPieces},
@@ -151,8 +152,8 @@ pub fn pump_tethered<'a>(
     tether: &'a Arc<Tether>,
 ) -> impl Future<Output = Pumped> + Send + 'a {
     // Split outside the future, which would otherwise reserve memory for both `end` and its halves.
-    let last_words = LastWords::new(counters.clock(), counters.sent_bytes() > 0 || !first.is_empty());
-    let (mut source, mut sink) = end.split(tether, last_words, counters);
+    let reset_delay = ResetDelay::new(counters.clock(), counters.sent_bytes() > 0 || !first.is_empty());
+    let (mut source, mut sink) = end.split(tether, reset_delay, counters);
     // As a trait object, the future is compiled in this fully optimized crate instead of in the caller's crate.
     let pumping: Pin<Box<dyn Future<Output = Pumped> + Send + 'a>> = Box::pin(async move {
         let mut sides =
@@ -309,7 +310,7 @@ async fn on_stream(
             }
             let is_on_stream = route.send(send, bytes).await?;
             counters.note_sent(count);
-            if opening.is_none() && route.earns_lane(count) {
+            if opening.is_none() && route.qualifies_for_lane(count) {
                 opening = lanes.map(LaneSource::open);
             }
             if is_on_stream && count >= FLOW_READ_BYTES {

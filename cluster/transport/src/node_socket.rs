@@ -50,7 +50,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use self::{circuit::SocketCircuit, common::Common, receive::Receiver, schedule::Schedule};
+use self::{circuit::SocketCircuit, common::SocketShared, receive::Receiver, schedule::Schedule};
 pub use self::{
     frames::{FrameCounts, QuicCounters},
     status::{
@@ -104,7 +104,7 @@ impl Table {
 
 /// The outbound socket of a node.
 pub struct NodeSocket {
-    common: Arc<Common>,
+    common: Arc<SocketShared>,
     table: RwLock<Table>,
     receiver: Mutex<Receiver>,
     /// Background tasks, which are aborted when the socket is dropped.
@@ -145,7 +145,7 @@ impl NodeSocket {
         clock: Arc<dyn Clock>,
     ) -> (Arc<Self>, mpsc::Receiver<CircuitEvent>) {
         let (events, events_out) = mpsc::channel(CIRCUIT_EVENTS);
-        let common = Arc::new(Common {
+        let common = Arc::new(SocketShared {
             ipv6: socket.local_address().is_ok_and(|address| address.is_ipv6()),
             socket,
             fallback,
@@ -160,8 +160,8 @@ impl NodeSocket {
             unknown: AtomicU64::new(0),
             queue_full: AtomicU64::new(0),
             challenges: Mutex::default(),
-            deaf: AtomicBool::new(false),
-            deaf_to: Mutex::default(),
+            has_blocked_address: AtomicBool::new(false),
+            blocked_address: Mutex::default(),
         });
         let this = Arc::new(Self {
             common: Arc::clone(&common),
@@ -279,10 +279,10 @@ impl NodeSocket {
 
     /// Reports that the session to `relay` has ended. Every circuit that used the relay moves immediately.
     pub fn session_lost(&self, relay: NodeId) {
-        self.tell_circuits(&Event::SessionLost { relay });
+        self.notify_circuits(&Event::SessionLost { relay });
     }
 
-    fn tell_circuits(&self, event: &Event) {
+    fn notify_circuits(&self, event: &Event) {
         let cells: Vec<Arc<SocketCircuit>> = self.read().by_key.values().cloned().collect();
         for circuit in cells {
             circuit.event(event.clone());
@@ -323,8 +323,8 @@ impl NodeSocket {
     /// later call replaces an earlier one.
     pub fn block_address(&self, address: SocketAddr, duration: Duration) {
         let until = self.common.clock.now().saturating_add(duration);
-        *self.common.deaf_to.lock().unwrap_or_else(PoisonError::into_inner) = Some((canonical(address), until));
-        self.common.deaf.store(true, Ordering::Relaxed);
+        *self.common.blocked_address.lock().unwrap_or_else(PoisonError::into_inner) = Some((canonical(address), until));
+        self.common.has_blocked_address.store(true, Ordering::Relaxed);
     }
 
     /// Moves a circuit away from a relay that is refusing connections.
@@ -358,13 +358,13 @@ impl NodeSocket {
 
     /// Reports a change in a relay session's round-trip time. All circuits, even idle ones, reevaluate their relays.
     pub fn round_trip_changed(&self) {
-        self.tell_circuits(&Event::RoundTripChanged);
+        self.notify_circuits(&Event::RoundTripChanged);
     }
 
     /// Reports that a ping on the session with `relay` has gone unanswered for a second. Circuits probe the relay, and
     /// TCP is tried immediately.
     pub fn ping_overdue(&self, relay: NodeId, address: SocketAddr) {
-        self.tell_circuits(&Event::RelayInDoubt { relay });
+        self.notify_circuits(&Event::RelayInDoubt { relay });
         if let Some(fallback) = &self.common.fallback {
             fallback.suspect(address, SESSION_PING_INTERVAL);
         }
@@ -438,7 +438,7 @@ fn circuit_transport(packet_bytes: u32, flow_wait: Duration) -> TransportConfig 
 }
 
 /// Runs the circuits' ticks as they become due, until the socket is dropped.
-async fn tick(common: Arc<Common>, socket: Weak<NodeSocket>) {
+async fn tick(common: Arc<SocketShared>, socket: Weak<NodeSocket>) {
     loop {
         common.schedule.wait(&*common.clock).await;
         let due = common.schedule.take_due(common.clock.now());

@@ -21,12 +21,12 @@ pub async fn send_client_error(stream: TcpStream, refusal: ClientError, clock: &
     tokio::select! {
         biased;
         // An error means that the client has disconnected.
-        _ = tell(stream, refusal) => {}
+        _ = send_refusal(stream, refusal) => {}
         () = deadline => {}
     }
 }
 
-async fn tell(mut stream: TcpStream, mut refusal: ClientError) -> io::Result<()> {
+async fn send_refusal(mut stream: TcpStream, mut refusal: ClientError) -> io::Result<()> {
     let mut step = refusal.begin();
     loop {
         let bytes = match step {

@@ -35,7 +35,7 @@ pub(crate) struct DriverRuntime(Handle);
 
 impl DriverRuntime {
     /// Uses the current tokio runtime.
-    pub(crate) fn here() -> Self {
+    pub(crate) fn current() -> Self {
         Self(Handle::current())
     }
 }
@@ -196,7 +196,7 @@ mod tests {
     async fn driver_with_pending_work_is_polled_again() {
         for last in 1..=4 * DRIVER_TURNS {
             let (turns, (done, ended)) = (Arc::default(), oneshot::channel());
-            DriverRuntime::here().spawn(restless(&turns, last, done));
+            DriverRuntime::current().spawn(restless(&turns, last, done));
             timeout(PATIENCE, ended).await.expect("no wake is lost").unwrap();
             assert_eq!(turns.load(Ordering::Relaxed), last);
         }
@@ -205,7 +205,7 @@ mod tests {
     #[tokio::test]
     async fn ready_tasks_run_before_the_driver() {
         let (turns, (done, ended)) = (Arc::new(AtomicUsize::new(0)), oneshot::channel());
-        DriverRuntime::here().spawn(restless(&turns, 1, done));
+        DriverRuntime::current().spawn(restless(&turns, 1, done));
         let seen: Vec<_> = (0..10)
             .map(|_| Arc::clone(&turns))
             .map(|turns| tokio::spawn(async move { turns.load(Ordering::Relaxed) }))
@@ -241,7 +241,7 @@ mod tests {
         let carriage = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                answer.send((DriverRuntime::here(), Handle::current().id())).expect("the test waits");
+                answer.send((DriverRuntime::current(), Handle::current().id())).expect("the test waits");
                 ended.await.unwrap();
             });
         });
@@ -263,7 +263,7 @@ mod tests {
     async fn external_wake_reaches_a_sleeping_driver() {
         let (tell, told) = oneshot::channel();
         let (done, ended) = oneshot::channel();
-        DriverRuntime::here().spawn(Box::pin(async move {
+        DriverRuntime::current().spawn(Box::pin(async move {
             let _ = told.await;
             let _ = done.send(());
         }));

@@ -29,10 +29,10 @@ use crate::{
     network::{Network, TcpRead, TcpStream, TcpWrite},
 };
 pub use direction::InTransit;
-use direction::{Broken, Direction};
+use direction::{Direction, FailedSide};
 use failure::Failure;
 pub use suspended::Suspended;
-use watch::{Place, TimeoutWatch};
+use watch::{Slot, TimeoutWatch};
 
 /// The two connections of a splice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,7 +152,7 @@ impl Splicer {
             down: Direction::new(Vec::new()),
             watched: None,
             failure: None,
-            begun: false,
+            is_monitored: false,
             is_resumed: false,
             shared: Arc::clone(&self.0),
             done: false,
@@ -179,7 +179,7 @@ pub struct Splice {
     /// Set once one connection has failed while its data may still be delivered to the other.
     failure: Option<Box<Failure>>,
     /// Whether the splice has been monitored before.
-    begun: bool,
+    is_monitored: bool,
     /// Whether the splice was resumed after being suspended.
     is_resumed: bool,
     shared: Arc<Shared>,
@@ -188,15 +188,15 @@ pub struct Splice {
 
 /// The state of a splice between two timeout checks.
 struct Watched {
-    place: Place,
+    slot: Slot,
     waker: Waker,
     check: u64,
     /// Bytes carried at the last check.
     bytes: u64,
     /// The start of the current idle period.
-    silent_since: MonotonicTime,
+    idle_since: MonotonicTime,
     /// The earliest time since which data may have been unacknowledged.
-    answered_at: MonotonicTime,
+    acked_at: MonotonicTime,
 }
 
 impl Splice {
@@ -234,12 +234,12 @@ impl Future for Splice {
                 Err(stop) => stop,
             };
             match stop {
-                Stop::Both(end) => return Poll::Ready(path.conclude(end, end == SpliceEnd::Finished)),
+                Stop::Both(end) => return Poll::Ready(path.finish(end, end == SpliceEnd::Finished)),
                 Stop::One(side, end) => path.fail(side, end, false),
                 Stop::Reset(side) => path.fail(side, SpliceEnd::Reset(side, io::ErrorKind::ConnectionReset), true),
             }
         }
-        path.poll_failed(context).map(|(end, is_delivered)| path.conclude(end, is_delivered))
+        path.poll_failed(context).map(|(end, is_delivered)| path.finish(end, is_delivered))
     }
 }
 
@@ -267,7 +267,7 @@ impl Splice {
         }
     }
 
-    fn conclude(&mut self, end: SpliceEnd, is_delivered: bool) -> SpliceResult {
+    fn finish(&mut self, end: SpliceEnd, is_delivered: bool) -> SpliceResult {
         self.done = is_delivered;
         self.end();
         SpliceResult { client_bytes: self.up.bytes, node_bytes: self.down.bytes, end }
@@ -279,12 +279,12 @@ impl Splice {
             return Ok(Poll::Pending);
         };
         let network = &*shared.network;
-        let stop = |broken: Broken, from: Side, to: Side, opposite: &Direction| match broken {
-            Broken::Reading(kind) => Stop::Both(SpliceEnd::Reset(from, kind)),
-            Broken::Writing(kind) if is_readable_after(kind) => Stop::reset(to),
-            Broken::Writing(io::ErrorKind::ConnectionReset) if !opposite.has_read_end() => Stop::Reset(to),
-            Broken::Writing(kind) if !opposite.has_read_end() => Stop::Both(SpliceEnd::Reset(to, kind)),
-            Broken::Writing(kind) | Broken::Ending(kind) => Stop::One(to, SpliceEnd::Reset(to, kind)),
+        let stop = |broken: FailedSide, from: Side, to: Side, opposite: &Direction| match broken {
+            FailedSide::Reading(kind) => Stop::Both(SpliceEnd::Reset(from, kind)),
+            FailedSide::Writing(kind) if is_readable_after(kind) => Stop::reset(to),
+            FailedSide::Writing(io::ErrorKind::ConnectionReset) if !opposite.has_read_end() => Stop::Reset(to),
+            FailedSide::Writing(kind) if !opposite.has_read_end() => Stop::Both(SpliceEnd::Reset(to, kind)),
+            FailedSide::Writing(kind) | FailedSide::Ending(kind) => Stop::One(to, SpliceEnd::Reset(to, kind)),
         };
         let upward = up.carry(context, (&mut *client.read, &mut *node.write), network, down.is_ended());
         upward.map_err(|broken| stop(broken, Side::Client, Side::Node, down))?;
@@ -315,12 +315,12 @@ impl Splice {
         let Some(watched) = &mut self.watched else {
             // A splice that moved no data has nothing new awaiting acknowledgment. Every splice is still checked once,
             // so that its connections get the `lasts` call.
-            if half_closed || bytes != carried_before || !self.begun {
-                self.begun = true;
+            if half_closed || bytes != carried_before || !self.is_monitored {
+                self.is_monitored = true;
                 let now = self.shared.clock.now();
                 let waker = context.waker().clone();
-                let (place, check) = self.shared.watch.enter(waker.clone());
-                self.watched = Some(Watched { place, waker, check, bytes, silent_since: now, answered_at: now });
+                let (slot, check) = self.shared.watch.register(waker.clone());
+                self.watched = Some(Watched { slot, waker, check, bytes, idle_since: now, acked_at: now });
             }
             return None;
         };
@@ -328,7 +328,7 @@ impl Splice {
         if watch.checks() == watched.check {
             if !watched.waker.will_wake(context.waker()) {
                 watched.waker.clone_from(context.waker());
-                watch.stay(watched.place, watched.waker.clone());
+                watch.reregister(watched.slot, watched.waker.clone());
             }
             return None;
         }
@@ -339,9 +339,9 @@ impl Splice {
         node.write.lasts();
         if bytes != watched.bytes {
             watched.bytes = bytes;
-            watched.silent_since = now;
+            watched.idle_since = now;
         }
-        let silent = now.duration_since(watched.silent_since);
+        let silent = now.duration_since(watched.idle_since);
         if half_closed && silent >= self.shared.waits.silent {
             let side = if self.up.is_ended() { Side::Node } else { Side::Client };
             return Some(SpliceEnd::Silent(side, silent));
@@ -353,19 +353,19 @@ impl Splice {
             Some((duration, side)) if duration > Duration::ZERO => {
                 // The kernel measures from the last received packet, which may be long before the first unacknowledged
                 // byte was sent.
-                let duration = duration.min(now.duration_since(watched.answered_at));
+                let duration = duration.min(now.duration_since(watched.acked_at));
                 if duration >= self.shared.waits.unanswered {
                     return Some(SpliceEnd::Unanswered(side, duration));
                 }
             }
-            _ => watched.answered_at = now,
+            _ => watched.acked_at = now,
         }
         if longest.is_none() && silent > Duration::ZERO && !half_closed {
-            watch.leave(watched.place);
+            watch.unregister(watched.slot);
             self.watched = None;
         } else {
             watched.waker.clone_from(context.waker());
-            watch.stay(watched.place, watched.waker.clone());
+            watch.reregister(watched.slot, watched.waker.clone());
         }
         None
     }
@@ -373,7 +373,7 @@ impl Splice {
     /// Leaves the timeout watch, and resets both connections unless the splice finished cleanly.
     fn end(&mut self) {
         if let Some(watched) = self.watched.take() {
-            self.shared.watch.leave(watched.place);
+            self.shared.watch.unregister(watched.slot);
         }
         if let (Some((client, node)), false) = (&mut self.legs, self.done) {
             client.write.reset();

@@ -32,7 +32,7 @@ use tokio::{sync::oneshot, task::JoinHandle};
 
 pub use self::socket::SwitchSocket;
 use self::{
-    forward::{Assembler, Run, sort},
+    forward::{Batcher, Run, sort},
     table::{Destination, Table},
 };
 pub use crate::tcp_fallback::TcpStatus;
@@ -364,7 +364,7 @@ async fn read(socket: Arc<dyn UdpSocket>, shared: Arc<Shared>) {
     let mut buffers: Vec<Box<[u8]>> = (0..BATCH_SIZE).map(|_| vec![0; BUFFER_BYTES].into_boxed_slice()).collect();
     let mut meta = [RecvMeta::default(); BATCH_SIZE];
     let mut runs: Vec<Run> = Vec::with_capacity(BATCH_SIZE * 4);
-    let mut assembler = Assembler::new();
+    let mut assembler = Batcher::new();
     let mut in_a_row = 0;
     loop {
         let received = poll_fn(|context| {

@@ -47,7 +47,7 @@ impl Authority {
         let key = SigningKey::generate(entropy);
         let validity = ValidityPeriod::issued(wall, AUTHORITY_LIFETIME);
         let params =
-            CertificateTemplate { cluster, validity, serial: Serial::draw(entropy) }.authority(&key.public())?;
+            CertificateTemplate { cluster, validity, serial: Serial::random(entropy) }.authority(&key.public())?;
         let certificate = params.self_signed(&Signer::new(&key)).map_err(|error| unwritable(&error))?.der().to_vec();
         Ok(Self { cluster: cluster.clone(), key, certificate, validity })
     }
@@ -108,7 +108,7 @@ impl Authority {
     ) -> Result<Vec<u8>, TrustError> {
         self.validity.check(ChainPosition::Authority, wall)?;
         let validity = ValidityPeriod::issued(wall, ISSUER_LIFETIME).within(self.validity);
-        let draft = CertificateTemplate { cluster: &self.cluster, validity, serial: Serial::draw(entropy) };
+        let draft = CertificateTemplate { cluster: &self.cluster, validity, serial: Serial::random(entropy) };
         let own = CertificateDer::from(self.certificate.as_slice());
         let issuer =
             rcgen::Issuer::from_ca_cert_der(&own, Signer::new(&self.key)).map_err(|error| unwritable(&error))?;

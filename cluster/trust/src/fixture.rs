@@ -70,7 +70,7 @@ impl World {
     pub(crate) fn forge_control(&self, node: u64) -> Vec<Vec<u8>> {
         let validity = ValidityPeriod::issued(WALL, CERTIFICATE_LIFETIME);
         let draft =
-            CertificateTemplate { cluster: self.authority.cluster(), validity, serial: Serial::draw(&self.entropy) };
+            CertificateTemplate { cluster: self.authority.cluster(), validity, serial: Serial::random(&self.entropy) };
         let params = draft.leaf(NodeId(node), &[Role::Control, Role::Node].into()).unwrap();
         let own = CertificateDer::from(self.issuer.certificate());
         let issuer = rcgen::Issuer::from_ca_cert_der(&own, Signer::new(&self.issuer_key)).unwrap();

@@ -100,7 +100,7 @@ impl Issuer {
         }
         self.validity.check(ChainPosition::Issuer, wall)?;
         let validity = ValidityPeriod::issued(wall, subject.lifetime).within(self.validity);
-        let draft = CertificateTemplate { cluster: &self.cluster, validity, serial: Serial::draw(entropy) };
+        let draft = CertificateTemplate { cluster: &self.cluster, validity, serial: Serial::random(entropy) };
         let own = CertificateDer::from(self.certificate.as_slice());
         let issuer =
             rcgen::Issuer::from_ca_cert_der(&own, Signer::new(&self.key)).map_err(|error| unwritable(&error))?;

@@ -14,7 +14,7 @@ hex_bytes!(/// The serial number of a certificate, chosen at random by its issue
 
 impl Serial {
     /// Creates a random serial number. Its first byte is 0x40 to 0x7f, so that its DER encoding has a fixed length.
-    pub(crate) fn draw(entropy: &dyn Entropy) -> Self {
+    pub(crate) fn random(entropy: &dyn Entropy) -> Self {
         let mut bytes = [0; 16];
         entropy.fill(&mut bytes);
         bytes[0] = bytes[0] & 0x3f | 0x40;

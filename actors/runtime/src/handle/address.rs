@@ -52,10 +52,10 @@ impl Address {
         let _ = self.entry.deliver(self.incarnation, event, Some(envelope), fired);
     }
 
-    pub(super) fn begin_ask(&self, within: Duration) -> Result<Asking<'_>, SendError> {
+    pub(super) fn begin_ask(&self, within: Duration) -> Result<PendingRequest<'_>, SendError> {
         let deadline = self.entry.clock.now().saturating_add(within);
         let (id, reply) = self.entry.wait_for_reply()?;
-        Ok(Asking { entry: &self.entry, id, reply, within, deadline })
+        Ok(PendingRequest { entry: &self.entry, id, reply, within, deadline })
     }
 
     pub(super) fn set_timer(&self, moment: MonotonicTime, key: u64, event: AnyEvent) {
@@ -102,7 +102,7 @@ impl Address {
         let me = self.clone();
         let context = TraceContext { trace, by: Some(self.entry.path.clone()) };
         let watched = in_context(context, async move {
-            if let Err(error) = work::catch(work).await {
+            if let Err(error) = work::catch_panic(work).await {
                 me.entry.fail(me.incarnation, format!("one of its tasks failed: {error}"));
             }
         });
@@ -117,7 +117,7 @@ impl Address {
 }
 
 /// A pending request. Dropping it frees its slot, however the wait ended.
-pub(super) struct Asking<'a> {
+pub(super) struct PendingRequest<'a> {
     entry: &'a ActorEntry,
     pub(super) id: ReplyId,
     reply: oneshot::Receiver<AnyReply>,
@@ -125,7 +125,7 @@ pub(super) struct Asking<'a> {
     deadline: MonotonicTime,
 }
 
-impl Asking<'_> {
+impl PendingRequest<'_> {
     pub(super) async fn wait(mut self) -> Result<AnyReply, AskError> {
         let path = self.entry.path.clone();
         tokio::select! {
@@ -136,8 +136,8 @@ impl Asking<'_> {
     }
 }
 
-impl Drop for Asking<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        self.entry.forget_asker(self.id);
+        self.entry.cancel_request(self.id);
     }
 }

@@ -24,7 +24,7 @@ use tokio::{runtime, sync::oneshot};
 
 use super::{
     SendError,
-    work::{Task, Work},
+    work::{Task, TaskSet},
 };
 use crate::{
     erased::{AnyEvent, AnyJournal, AnyReply, AnyState},
@@ -88,7 +88,7 @@ struct Gate {
 
 /// Exits and restarts of the actor.
 #[derive(Default)]
-struct Life {
+struct Lifecycle {
     exit: Option<Exit>,
     /// The failure of the last incarnation, until the restart is recorded.
     failure: Option<Failure>,
@@ -139,8 +139,8 @@ pub(crate) struct ActorEntry {
     /// Whether instrumentation is disabled, for benchmarks.
     pub(crate) uninstrumented: bool,
     gate: Mutex<Gate>,
-    life: Mutex<Life>,
-    work: Mutex<Work>,
+    life: Mutex<Lifecycle>,
+    work: Mutex<TaskSet>,
     asks: Mutex<(u64, BTreeMap<u64, oneshot::Sender<AnyReply>>)>,
     published: Mutex<Option<Published>>,
     journal: Mutex<Box<dyn AnyJournal>>,
@@ -148,7 +148,7 @@ pub(crate) struct ActorEntry {
 
 impl ActorEntry {
     /// Registers an entry at `path`. The entry of an earlier actor of the same type is reused.
-    pub(crate) fn settle(
+    pub(crate) fn register(
         context: &RuntimeContext,
         path: &Arc<str>,
         supervisor: Option<Arc<str>>,
@@ -156,7 +156,7 @@ impl ActorEntry {
         actor_type: ActorType,
     ) -> Arc<Self> {
         let new = || Self::new(context, path.clone(), actor_type);
-        context.registry.settle(path, supervisor, order, |known: &Self| known.has_type(actor_type.id), new)
+        context.registry.register(path, supervisor, order, |known: &Self| known.has_type(actor_type.id), new)
     }
 
     /// `id` is the type ID of the tuple of behavior and reply.
@@ -345,7 +345,7 @@ impl ActorEntry {
             };
             match &taken {
                 Some(DequeuedEvent { queued: QueuedEvent { fired: Some(fired), .. }, .. })
-                    if !lock(&self.work).spend(*fired) =>
+                    if !lock(&self.work).consume_timer(*fired) =>
                 {
                     lock(&self.gate).mailbox.skip();
                 }
@@ -413,7 +413,7 @@ impl ActorEntry {
         asker.is_some_and(|asker| asker.send(reply).is_ok())
     }
 
-    pub(crate) fn forget_asker(&self, id: ReplyId) {
+    pub(crate) fn cancel_request(&self, id: ReplyId) {
         lock(&self.asks).1.remove(&id.0);
     }
 

@@ -16,7 +16,7 @@ use crate::{journal::panic_text, mailbox::TimerFiring};
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Runs `work` to completion. If it panics, returns the panic message as the error.
-pub(super) async fn catch<T>(work: impl Future<Output = T>) -> Result<T, String> {
+pub(super) async fn catch_panic<T>(work: impl Future<Output = T>) -> Result<T, String> {
     let mut work = pin!(work);
     poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))) {
         Ok(Poll::Ready(value)) => Poll::Ready(Ok(value)),
@@ -27,14 +27,14 @@ pub(super) async fn catch<T>(work: impl Future<Output = T>) -> Result<T, String>
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Work {
+pub(super) struct TaskSet {
     pub(super) tasks: BTreeMap<u64, AbortHandle>,
     pub(super) timers: BTreeMap<u64, (u64, AbortHandle)>,
     pub(super) reminder: Option<AbortHandle>,
     next: u64,
 }
 
-impl Work {
+impl TaskSet {
     /// Returns a new ID for a task or timer of this actor.
     pub(super) const fn number(&mut self) -> u64 {
         self.next += 1;
@@ -42,7 +42,7 @@ impl Work {
     }
 
     /// Whether `fired` comes from the latest timer that was set for its key. If so, that timer is removed.
-    pub(super) fn spend(&mut self, fired: TimerFiring) -> bool {
+    pub(super) fn consume_timer(&mut self, fired: TimerFiring) -> bool {
         let holds = self.timers.get(&fired.key).is_some_and(|(serial, _)| *serial == fired.serial);
         if holds {
             self.timers.remove(&fired.key);

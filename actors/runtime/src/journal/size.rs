@@ -15,23 +15,23 @@ pub(super) fn bytes_of(value: &impl Serialize) -> usize {
 struct Counter(usize);
 
 #[derive(Debug)]
-struct Failed;
+struct SizeError;
 
-impl fmt::Display for Failed {
+impl fmt::Display for SizeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the value cannot be serialized")
     }
 }
 
-impl std::error::Error for Failed {}
+impl std::error::Error for SizeError {}
 
-impl ser::Error for Failed {
+impl ser::Error for SizeError {
     fn custom<T: fmt::Display>(_: T) -> Self {
         Self
     }
 }
 
-type Done = Result<(), Failed>;
+type Done = Result<(), SizeError>;
 
 macro_rules! fixed {
     ($($name:ident: $kind:ty),* $(,)?) => {
@@ -44,7 +44,7 @@ macro_rules! fixed {
 
 impl ser::Serializer for &mut Counter {
     type Ok = ();
-    type Error = Failed;
+    type Error = SizeError;
     type SerializeSeq = Self;
     type SerializeTuple = Self;
     type SerializeTupleStruct = Self;
@@ -108,34 +108,34 @@ impl ser::Serializer for &mut Counter {
         value.serialize(self)
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Self, Failed> {
+    fn serialize_seq(self, _: Option<usize>) -> Result<Self, SizeError> {
         self.0 += 24;
         Ok(self)
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Self, Failed> {
+    fn serialize_tuple(self, _: usize) -> Result<Self, SizeError> {
         Ok(self)
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self, Failed> {
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self, SizeError> {
         Ok(self)
     }
 
-    fn serialize_tuple_variant(self, _: &'static str, _: u32, _: &'static str, _: usize) -> Result<Self, Failed> {
+    fn serialize_tuple_variant(self, _: &'static str, _: u32, _: &'static str, _: usize) -> Result<Self, SizeError> {
         self.0 += 8;
         Ok(self)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Self, Failed> {
+    fn serialize_map(self, _: Option<usize>) -> Result<Self, SizeError> {
         self.0 += 24;
         Ok(self)
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Self, Failed> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Self, SizeError> {
         Ok(self)
     }
 
-    fn serialize_struct_variant(self, _: &'static str, _: u32, _: &'static str, _: usize) -> Result<Self, Failed> {
+    fn serialize_struct_variant(self, _: &'static str, _: u32, _: &'static str, _: usize) -> Result<Self, SizeError> {
         self.0 += 8;
         Ok(self)
     }
@@ -145,7 +145,7 @@ macro_rules! parts {
     ($($kind:ident: $name:ident),* $(,)?) => {
         $(impl ser::$kind for &mut Counter {
             type Ok = ();
-            type Error = Failed;
+            type Error = SizeError;
 
             fn $name<T: ?Sized + Serialize>(&mut self, value: &T) -> Done {
                 value.serialize(&mut **self)
@@ -169,7 +169,7 @@ macro_rules! named_parts {
     ($($kind:ident),*) => {
         $(impl ser::$kind for &mut Counter {
             type Ok = ();
-            type Error = Failed;
+            type Error = SizeError;
 
             fn serialize_field<T: ?Sized + Serialize>(&mut self, _: &'static str, value: &T) -> Done {
                 value.serialize(&mut **self)
@@ -186,7 +186,7 @@ named_parts!(SerializeStruct, SerializeStructVariant);
 
 impl ser::SerializeMap for &mut Counter {
     type Ok = ();
-    type Error = Failed;
+    type Error = SizeError;
 
     fn serialize_key<T: ?Sized + Serialize>(&mut self, key: &T) -> Done {
         key.serialize(&mut **self)

@@ -129,8 +129,9 @@ fn last_turn_duration_is_available_before_it_is_recorded() {
     let mut actor = Actor::new();
     actor.take(Add::Number(1));
     let finished = FinishedTurn { number: 1, at: MonotonicTime(9), took: Duration::from_micros(3) };
-    let took = |journal: &Journal<Sum>, last| journal.entries().map(|it| it.entry(last).took).collect::<Vec<_>>();
-    assert_eq!(took(&actor.journal, None), [None], "its turn is under way");
+    let took =
+        |journal: &Journal<Sum>, last| journal.entries().map(|stored| stored.entry(last).took).collect::<Vec<_>>();
+    assert_eq!(took(&actor.journal, None), [None], "the turn is still in progress");
     assert_eq!(took(&actor.journal, Some(finished)), [Some(finished.took)]);
     actor.journal.finished(Some(finished));
     actor.take(Add::Number(2));

@@ -59,7 +59,7 @@ impl ChildSpec {
         F: Fn(&ActorContext<B, P::Reply>) -> Result<(B, P), String> + Send + Sync + 'static,
     {
         let make = move |context: RuntimeContext, entry: Arc<ActorEntry>, supervisor: Option<Arc<str>>| {
-            let context = ActorContext { context, me: Handle::to(entry), supervisor };
+            let context = ActorContext { context, me: Handle::from_entry(entry), supervisor };
             let (behavior, handler) = make(&context)?;
             Ok(erase(behavior, handler, context.me))
         };
@@ -68,14 +68,14 @@ impl ChildSpec {
     }
 
     /// Registers the child in the tree at `path`. `order` is its position among the supervisor's children.
-    pub(super) fn place(
+    pub(super) fn register(
         &self,
         context: &RuntimeContext,
         path: &Arc<str>,
         supervisor: Option<Arc<str>>,
         order: u64,
     ) -> Arc<SupervisedChild> {
-        let entry = ActorEntry::settle(context, path, supervisor.clone(), order, self.actor_type);
+        let entry = ActorEntry::register(context, path, supervisor.clone(), order, self.actor_type);
         Arc::new(SupervisedChild { entry, supervisor, make: self.make.clone() })
     }
 
@@ -109,7 +109,7 @@ pub(super) fn assemble(
     context: &ActorContext<Supervision>,
     children: Vec<ChildSpec>,
 ) -> Result<(Supervision, ChildrenHandler), String> {
-    let handle = SupervisorHandle::to(context.me.clone(), &context.context.registry);
+    let handle = SupervisorHandle::from_handle(context.me.clone(), &context.context.registry);
     let table = handle.ok_or_else(|| "it was removed".to_owned())?.table;
     ChildrenHandler::assemble(&context.context, context.me.path(), table, children)
 }

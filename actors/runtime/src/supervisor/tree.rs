@@ -38,9 +38,9 @@ impl ActorTree {
         failed: impl FnOnce(String) + Send + 'static,
     ) -> Result<Self, String> {
         let path: Arc<str> = id.into();
-        let entry = ActorEntry::settle(&context, &path, None, 0, ActorType::new::<Supervision, ()>());
-        let own = ActorContext { context: context.clone(), me: Handle::to(entry.clone()), supervisor: None };
-        let supervisor = SupervisorHandle::to(own.me.clone(), &context.registry)
+        let entry = ActorEntry::register(&context, &path, None, 0, ActorType::new::<Supervision, ()>());
+        let own = ActorContext { context: context.clone(), me: Handle::from_entry(entry.clone()), supervisor: None };
+        let supervisor = SupervisorHandle::from_handle(own.me.clone(), &context.registry)
             .ok_or_else(|| format!("{path} was removed while it was starting"))?;
         let listed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| children(&own)))
             .map_err(|panic| format!("listing the children of {path}: {}", panic_text(&*panic)))?;
@@ -110,7 +110,7 @@ impl ActorTree {
                 () = limit => Exit::Killed,
             }
         };
-        self.context.registry.leave(self.supervisor.path(), exit != Exit::Normal);
+        self.context.registry.unregister(self.supervisor.path(), exit != Exit::Normal);
         exit
     }
 

@@ -2,7 +2,7 @@
 
 use postroad_core::time::WallTime;
 
-use super::{LostHosts, steps::Situation};
+use super::{LostHosts, steps::StepInputs};
 use crate::{
     format::bytes,
     restore_points::{Objection, RestorePoints, Selector},
@@ -19,9 +19,9 @@ const ALTERNATIVES_MAX: usize = 5;
 #[must_use]
 pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec<String> {
     let name = &status.name;
-    let situation = Situation { status, lost, backups: None, chosen: None, have_all_reported: true, now };
+    let inputs = StepInputs { status, lost, backups: None, chosen: None, have_all_reported: true, now };
     if !status.has_data {
-        return describe_images(situation).into_iter().collect();
+        return describe_images(inputs).into_iter().collect();
     }
     let owner = status.data.as_ref().map(|data| &data.owner);
     let Some(host) = owner.or_else(|| Some(&status.candidates.first()?.node)).filter(|host| lost.includes(host)) else {
@@ -31,7 +31,7 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
         return vec![format!("{name} stays down, because its data may be only on {host}, which gets no new host.")];
     }
 
-    let points = situation.points();
+    let points = inputs.points();
     let data = status.data.as_ref();
     let standby = data.and_then(|data| data.standby.as_deref()).filter(|standby| !lost.includes(standby));
     // Without a leader, no report has arrived from the standby.
@@ -65,7 +65,7 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
     if let Some(objection) = points.objection(point) {
         sentences.push(format!("{name} has no better restore point, although this one {}.", objection.as_str()));
     }
-    if let Some(standby) = situation.full_standby()
+    if let Some(standby) = inputs.full_standby()
         && let Some(last) = status.backup.as_ref().and_then(|backups| backups.last.as_ref())
         && last.taken > point.taken
     {
@@ -80,13 +80,13 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
 }
 
 /// Describes a workload without data, which needs its backup only if no surviving host has its images.
-fn describe_images(situation: Situation<'_>) -> Option<String> {
-    let Situation { status, lost, .. } = situation;
+fn describe_images(inputs: StepInputs<'_>) -> Option<String> {
+    let StepInputs { status, lost, .. } = inputs;
     let is_affected = status.candidates.iter().any(|host| lost.includes(&host.node));
     if !status.is_wanted() || status.replicas.iter().any(|replica| !lost.includes(&replica.node)) {
         return None;
     }
-    let points = situation.points();
+    let points = inputs.points();
     let point = points.choose(&Selector::NewestGood).ok().filter(|_| is_affected || status.candidates.is_empty())?;
     Some(format!(
         "If no surviving host has its images, {} will load them from the {}. It will then run {}.",

@@ -30,7 +30,7 @@ pub(super) enum Step {
 
 /// Everything that the next step depends on.
 #[derive(Clone, Copy)]
-pub(super) struct Situation<'a> {
+pub(super) struct StepInputs<'a> {
     pub(super) status: &'a WorkloadStatus,
     pub(super) lost: &'a LostHosts,
     /// The repository's backups, once a host was asked for them.
@@ -58,7 +58,7 @@ fn cannot_get_images(host: &CandidateStatus) -> bool {
     host.is_stuck && host.engine_problem.is_none()
 }
 
-impl<'a> Situation<'a> {
+impl<'a> StepInputs<'a> {
     pub(super) fn next_step(self) -> Step {
         let status = self.status;
         if status.data.as_ref().is_some_and(|data| data.change.is_some()) {
@@ -336,7 +336,7 @@ mod tests {
             ("a", "", "a", &json!({ "state": "stopped" }), 5, "Done"),
         ] {
             let names = |letters: &str| letters.chars().map(String::from).collect();
-            let situation = Situation {
+            let inputs = StepInputs {
                 status: &status(reporting, changes),
                 lost: &LostHosts { nodes: names(nodes), unreplaced: names(unreplaced), level: Level(level) },
                 backups: Some(&Ok(backups(&[30_000]))),
@@ -344,7 +344,7 @@ mod tests {
                 have_all_reported: true,
                 now: WallTime(100_000),
             };
-            assert_eq!(summary(situation.next_step()), expected, "{nodes} {unreplaced} {reporting} {changes} {level}");
+            assert_eq!(summary(inputs.next_step()), expected, "{nodes} {unreplaced} {reporting} {changes} {level}");
         }
     }
 
@@ -357,7 +357,7 @@ mod tests {
             (json!({ "awaits_restore": true, "backup": null }), "Blocked"),
         ] {
             let status = &status("abc", &changes);
-            let situation = Situation {
+            let inputs = StepInputs {
                 status,
                 lost: &lost,
                 backups: None,
@@ -365,7 +365,7 @@ mod tests {
                 have_all_reported: false,
                 now: WallTime(0),
             };
-            assert_eq!(summary(situation.next_step()), expected, "{changes}");
+            assert_eq!(summary(inputs.next_step()), expected, "{changes}");
         }
     }
 }

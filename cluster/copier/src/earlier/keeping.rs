@@ -7,7 +7,7 @@ use postroad_core::time::WallTime;
 use super::{
     EarlierCopy, Hold, Keeping, Kept,
     notes::Notes,
-    retention::wanted,
+    retention::select_retained,
     shrinkage::{Shrinkage, Survivors, classify, has_lost_most},
     takeover,
     vault::{Catalog, Listed, Vault},
@@ -16,7 +16,7 @@ use crate::{
     error::Error,
     files::Root,
     index::{Index, Totals},
-    limits::{BEFORE_SHRINKAGE_MAX, BLOCK, EARLIER_ROOM_FACTOR, HELD_MAX, INCOMPLETE_REPORTED_FOR},
+    limits::{BEFORE_SHRINKAGE_MAX, BLOCK, EARLIER_SPACE_FACTOR, HELD_MAX, INCOMPLETE_REPORTED_FOR},
     mutation::{CopyFault, is_planted},
     operation::Hash,
     record::{Finished, Role, State},
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// A copy that a standby is about to commit.
-pub(crate) struct Succession<'a> {
+pub(crate) struct PendingCommit<'a> {
     pub(crate) keeping: &'a Keeping,
     /// The state before and after the commit.
     pub(crate) old: &'a State,
@@ -43,7 +43,7 @@ const fn describe(finished: Finished, hold: Option<Hold>) -> EarlierCopy {
     EarlierCopy { taken: finished.taken, files: finished.files, bytes: finished.bytes, hold }
 }
 
-impl Succession<'_> {
+impl PendingCommit<'_> {
     /// Decides which copies to keep, and saves the blocks that the commit would take from them. Fails with `NoRoom`
     /// only to protect a held copy.
     pub(crate) fn keep_earlier_copies(&self, disk: &Disk) -> Result<(), Error> {
@@ -82,7 +82,7 @@ impl Succession<'_> {
         if vault.drop_excess_held(disk)? {
             vault.collect(disk)?;
         }
-        self.limit_room(disk, &mut vault)?;
+        self.enforce_size_limit(disk, &mut vault)?;
 
         // Clear the rollback mark in the same catalog write that holds the copy, so that a failure cannot lose both.
         vault.catalog.set_back_since = None;
@@ -117,9 +117,9 @@ impl Succession<'_> {
             notes.before_shrinkage.extend(before_shrinkage);
             expire_notes(notes, &catalog.unheld(), incoming.taken, &self.keeping.ages);
         })?;
-        let mut wanted = wanted(&candidates, incoming.taken, &self.keeping.ages);
-        wanted.extend(notes.before_shrinkage);
-        catalog.copies.retain(|taken, listed| listed.copy.hold.is_some() || wanted.contains(taken));
+        let mut retained = select_retained(&candidates, incoming.taken, &self.keeping.ages);
+        retained.extend(notes.before_shrinkage);
+        catalog.copies.retain(|taken, listed| listed.copy.hold.is_some() || retained.contains(taken));
 
         let Some(outgoing) = outgoing else { return Ok(None) };
         // An earlier attempt at this commit may already have listed the copy.
@@ -127,7 +127,7 @@ impl Succession<'_> {
             listed.copy.hold = listed.copy.hold.or(outgoing.hold);
             return Ok(None);
         }
-        let is_kept = outgoing.hold.is_some() || wanted.contains(&outgoing.taken);
+        let is_kept = outgoing.hold.is_some() || retained.contains(&outgoing.taken);
         Ok(if is_kept { Some(outgoing) } else { None })
     }
 
@@ -171,13 +171,13 @@ impl Succession<'_> {
             if listed.is_self_contained || is_planted(CopyFault::BlocksNotSaved) {
                 continue;
             }
-            let needs = Vault::needs(disk, taken)?;
+            let needs = Vault::referenced_hashes(disk, taken)?;
             let mut is_whole = needs.is_some();
             for hash in needs.unwrap_or_default() {
                 if vault.has(hash) || remaining.binary_search(&hash).is_ok() {
                     continue;
                 }
-                disk.go_on()?;
+                disk.check_cancelled()?;
                 let sources = self.sources.filter(|sources| sources.has(hash));
                 match sources.map(|sources| sources.read(disk, hash)) {
                     // Tolerate an unreadable file, which would otherwise block all new copies.
@@ -199,12 +199,12 @@ impl Succession<'_> {
     }
 
     /// Drops the oldest copies until the vault fits its size limit, which is relative to the size of the data.
-    fn limit_room(&self, disk: &Disk, vault: &mut Vault) -> Result<(), Error> {
+    fn enforce_size_limit(&self, disk: &Disk, vault: &mut Vault) -> Result<(), Error> {
         let sizes = vault.catalog.copies.values().map(|listed| listed.copy.bytes);
         let largest = sizes.chain(self.new.record.copy.map(|copy| copy.bytes)).max().unwrap_or(0);
         // Use a minimum size, or compression overhead alone would evict the copies of very small data.
-        let allowed = largest.max(BLOCK).saturating_mul(EARLIER_ROOM_FACTOR);
-        while vault.stored_bytes() > allowed && vault.give_up_oldest(disk)? {}
+        let allowed = largest.max(BLOCK).saturating_mul(EARLIER_SPACE_FACTOR);
+        while vault.stored_bytes() > allowed && vault.evict_oldest(disk)? {}
         Ok(())
     }
 }
@@ -255,7 +255,7 @@ fn waits_for_release(why: &str) -> Error {
 
 /// Checks that there is enough disk space for `needs`. If the vault's disk is the one that is too full, first drops
 /// copies that are not held.
-pub(crate) fn make_room(disk: &Disk, needs: &[(Root, u64)]) -> Result<(), Error> {
+pub(crate) fn ensure_space(disk: &Disk, needs: &[(Root, u64)]) -> Result<(), Error> {
     let Err(shortage) = room::check(disk, needs.iter().copied()) else { return Ok(()) };
     if !matches!(shortage, Error::NoRoom(_)) {
         return Err(shortage);
@@ -277,7 +277,7 @@ pub(crate) fn make_room(disk: &Disk, needs: &[(Root, u64)]) -> Result<(), Error>
 }
 
 /// Records that the owner which took over in term `owner_since` was rolled back to older files. `None` clears the mark.
-pub(crate) fn note_set_back(disk: &Disk, owner_since: Option<u64>) -> Result<(), Error> {
+pub(crate) fn record_rollback(disk: &Disk, owner_since: Option<u64>) -> Result<(), Error> {
     let mut vault = Vault::load(disk)?;
     vault.catalog.set_back_since = owner_since;
     vault.store(disk)
@@ -324,7 +324,7 @@ pub(crate) fn tidy(
         }
     })?;
     // An aborted restore may have left a pack behind.
-    if vault.catalog.copies.len() < count || vault.has_strays(disk)? { vault.collect(disk) } else { Ok(()) }
+    if vault.catalog.copies.len() < count || vault.has_orphan_packs(disk)? { vault.collect(disk) } else { Ok(()) }
 }
 
 /// Returns the copies that can be restored from this host.

@@ -12,17 +12,17 @@ use crate::limits::HELD_MAX;
 /// For each age, time is divided into periods of that length. Two copies are kept: the last one before the current
 /// period, and the last one before the previous period. The second has at least the required age, and the first
 /// replaces it in the next period. Until a copy is old enough, the oldest copy is kept instead.
-pub(crate) fn wanted(copies: &BTreeSet<WallTime>, now: WallTime, ages: &[Duration]) -> BTreeSet<WallTime> {
-    let mut wanted = BTreeSet::new();
+pub(crate) fn select_retained(copies: &BTreeSet<WallTime>, now: WallTime, ages: &[Duration]) -> BTreeSet<WallTime> {
+    let mut retained = BTreeSet::new();
     for age in ages {
         let period = (age.as_millis() as u64).max(1);
         let present = now.0 - now.0 % period;
         for start in [present, present.saturating_sub(period)] {
             let last_before = copies.range(..WallTime(start)).next_back();
-            wanted.extend(last_before.or(copies.first()));
+            retained.extend(last_before.or(copies.first()));
         }
     }
-    wanted
+    retained
 }
 
 /// Returns the copy to drop if too many are held. `held` must be sorted by time.
@@ -49,15 +49,15 @@ mod tests {
     #[test]
     fn keeps_a_copy_for_each_age_and_at_most_four_in_total() {
         for interval in [10, 300, 1_700].map(Duration::from_secs) {
-            let began = WallTime(1_800_000_123_456);
+            let started_at = WallTime(1_800_000_123_456);
             let mut kept = BTreeSet::new();
-            let mut newest = began;
-            while newest.since(began) < 4 * DAY {
+            let mut newest = started_at;
+            while newest.since(started_at) < 4 * DAY {
                 kept.insert(newest);
                 newest = newest.after(interval);
-                kept = wanted(&kept, newest, &[HOUR, DAY]);
+                kept = select_retained(&kept, newest, &[HOUR, DAY]);
                 assert!(kept.len() <= 4, "{kept:?}");
-                for age in [HOUR, DAY].into_iter().filter(|age| newest.since(began) >= *age) {
+                for age in [HOUR, DAY].into_iter().filter(|age| newest.since(started_at) >= *age) {
                     let fits = |taken: &WallTime| (age..=2 * age + interval).contains(&newest.since(*taken));
                     assert!(kept.iter().any(fits), "no copy of {age:?} at {newest:?} in {kept:?}");
                 }
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn keeps_nothing_without_retention_ages() {
-        assert_eq!(wanted(&[WallTime(1)].into(), WallTime(2), &[]), BTreeSet::new());
+        assert_eq!(select_retained(&[WallTime(1)].into(), WallTime(2), &[]), BTreeSet::new());
     }
 
     #[test]

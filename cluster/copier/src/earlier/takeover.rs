@@ -36,7 +36,7 @@ pub(crate) fn complete(disk: &Disk, sources: &Sources, is_wanted: fn(&EarlierCop
     let mut vault = Vault::load(disk)?;
     let mut allowed = COMPLETED_BYTES_MAX;
     for taken in incomplete.into_iter().rev() {
-        let Some(mut lacking) = Vault::needs(disk, taken)? else { continue };
+        let Some(mut lacking) = Vault::referenced_hashes(disk, taken)? else { continue };
         lacking.retain(|hash| !vault.has(*hash));
         let bytes = completion_bytes(&catalog, taken, &lacking);
         let fits = bytes <= allowed && bytes <= completion_bytes_max(disk)?;
@@ -45,7 +45,7 @@ pub(crate) fn complete(disk: &Disk, sources: &Sources, is_wanted: fn(&EarlierCop
         }
         allowed -= bytes;
         for hash in lacking {
-            disk.go_on()?;
+            disk.check_cancelled()?;
             vault.add(disk, hash, &sources.read(disk, hash)?)?;
         }
         if let Some(listed) = vault.catalog.copies.get_mut(&taken) {
@@ -83,7 +83,7 @@ pub(super) fn costs(disk: &Disk, catalog: &Catalog, roots: &[String]) -> Result<
     let mut counted = BTreeSet::new();
     let mut bytes = 0_u64;
     for taken in dependent.into_iter().rev() {
-        let Some(mut missing) = Vault::needs_in(disk, taken, roots)? else {
+        let Some(mut missing) = Vault::referenced_hashes_in(disk, taken, roots)? else {
             costs.push(CompletionCost { taken, bytes: u64::MAX });
             continue;
         };

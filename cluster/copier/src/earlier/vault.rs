@@ -16,7 +16,7 @@ use crate::{
     index::Index,
     limits::{BLOCK, LOCATIONS_PER_MESSAGE},
     operation::{Hash, hash},
-    room::{self, Room},
+    room::{self, SpaceBudget},
     stored::{self, CATALOG, DIRECTORY, FORMAT, Input, NOTES, Output, own},
     work::Disk,
     write_behind::WriteBehind,
@@ -129,7 +129,7 @@ pub(crate) struct Vault {
     writing: Option<OpenPack>,
     /// The pack that was read last.
     reading: Option<(u64, Box<dyn File>)>,
-    room: Room,
+    space_budget: SpaceBudget,
     /// The packs that the catalog references but that do not exist, for example because their disk is not mounted.
     missing_packs: BTreeSet<u64>,
     /// Whether new packs may go to another disk.
@@ -145,7 +145,7 @@ impl Vault {
             blocks: BTreeMap::new(),
             writing: None,
             reading: None,
-            room: Room::default(),
+            space_budget: SpaceBudget::default(),
             missing_packs: BTreeSet::new(),
             may_overflow: false,
             overflow: None,
@@ -180,7 +180,7 @@ impl Vault {
         if overflow != self.overflow {
             self.close_pack(disk)?;
             self.overflow = overflow;
-            self.room = Room::default();
+            self.space_budget = SpaceBudget::default();
         }
         Ok(())
     }
@@ -249,7 +249,7 @@ impl Vault {
             return Ok(());
         }
         let compressed = lz4_flex::block::compress(bytes);
-        self.room.take(disk, Root::Own, compressed.len() as u64)?;
+        self.space_budget.take(disk, Root::Own, compressed.len() as u64)?;
         let pack = match self.writing.take() {
             Some(pack) => pack,
             None => self.begin_pack(disk)?,
@@ -273,8 +273,8 @@ impl Vault {
     }
 
     /// Reads a block. Returns `None` if it is missing or corrupt.
-    pub(crate) fn read(&mut self, disk: &Disk, wanted: Hash) -> Result<Option<Vec<u8>>, Error> {
-        let Some(location) = self.blocks.get(&wanted).copied() else { return Ok(None) };
+    pub(crate) fn read(&mut self, disk: &Disk, retained: Hash) -> Result<Option<Vec<u8>>, Error> {
+        let Some(location) = self.blocks.get(&retained).copied() else { return Ok(None) };
         let name = pack_name(location.pack);
         let place = own(&name);
         let file = match self.reading.take() {
@@ -289,12 +289,12 @@ impl Vault {
         let mut bytes = vec![0; BLOCK as usize];
         let Ok(length) = lz4_flex::block::decompress_into(&compressed, &mut bytes) else { return Ok(None) };
         bytes.truncate(length);
-        Ok(if hash(&bytes) == wanted { Some(bytes) } else { None })
+        Ok(if hash(&bytes) == retained { Some(bytes) } else { None })
     }
 
     /// Stores a copy's index and adds the copy to the catalog. This takes effect when the catalog is stored.
     pub(crate) fn list(&mut self, disk: &Disk, listed: Listed, index: &Index) -> Result<(), Error> {
-        self.room.take(disk, Root::Own, index.weight())?;
+        self.space_budget.take(disk, Root::Own, index.weight())?;
         index.store_without_stamps(disk, own(&index_name(listed.copy.taken)))?;
         self.catalog.copies.insert(listed.copy.taken, listed);
         Ok(())
@@ -310,12 +310,16 @@ impl Vault {
     }
 
     /// Returns the hashes of a copy's blocks in the host's current roots, or `None` if its index is missing or corrupt.
-    pub(crate) fn needs(disk: &Disk, taken: WallTime) -> Result<Option<Vec<Hash>>, Error> {
-        Self::needs_in(disk, taken, disk.files.roots())
+    pub(crate) fn referenced_hashes(disk: &Disk, taken: WallTime) -> Result<Option<Vec<Hash>>, Error> {
+        Self::referenced_hashes_in(disk, taken, disk.files.roots())
     }
 
-    /// Like [`Self::needs`], but for the given roots.
-    pub(crate) fn needs_in(disk: &Disk, taken: WallTime, roots: &[String]) -> Result<Option<Vec<Hash>>, Error> {
+    /// Like [`Self::referenced_hashes`], but for the given roots.
+    pub(crate) fn referenced_hashes_in(
+        disk: &Disk,
+        taken: WallTime,
+        roots: &[String],
+    ) -> Result<Option<Vec<Hash>>, Error> {
         stored::read_hashes(disk, own(&index_name(taken)), |root| roots.contains(root))
     }
 
@@ -335,7 +339,7 @@ impl Vault {
         let thinned = dead.map(|(_, location)| location.pack).collect_set();
         self.blocks = live;
         self.reading = None;
-        self.room = Room::default();
+        self.space_budget = SpaceBudget::default();
         self.store(disk)?;
 
         let packs = self.blocks.values().map(|location| location.pack).collect_set();
@@ -349,7 +353,7 @@ impl Vault {
     }
 
     /// Whether a failed call left a pack that the catalog does not reference.
-    pub(crate) fn has_strays(&self, disk: &Disk) -> Result<bool, Error> {
+    pub(crate) fn has_orphan_packs(&self, disk: &Disk) -> Result<bool, Error> {
         Ok(disk.about(own(&pack_name(self.catalog.next_pack)))?.is_some())
     }
 
@@ -372,7 +376,7 @@ impl Vault {
     }
 
     /// Drops the oldest copy that is not held, and returns whether there was one.
-    pub(crate) fn give_up_oldest(&mut self, disk: &Disk) -> Result<bool, Error> {
+    pub(crate) fn evict_oldest(&mut self, disk: &Disk) -> Result<bool, Error> {
         let Some(oldest) = self.catalog.unheld().pop_first() else { return Ok(false) };
         self.catalog.copies.remove(&oldest);
         self.collect(disk)?;
@@ -386,7 +390,7 @@ impl Vault {
         if unheld.len() == 1 {
             Notes::update(disk, |notes| notes.dropped_for_space = unheld.first().copied())?;
         }
-        self.give_up_oldest(disk)
+        self.evict_oldest(disk)
     }
 
     /// Removes held copies from the catalog until their number is within the limit, and returns whether it removed any.

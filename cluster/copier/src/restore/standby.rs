@@ -30,7 +30,8 @@ pub(super) fn newest_index(disk: &Disk, taken: WallTime) -> Result<Option<Index>
 pub(super) fn detach_copies(disk: &Disk, vault: &mut Vault) -> Result<(), Error> {
     let Some(mut state) = standby_with_copy(disk) else { return Ok(()) };
     for taken in vault.catalog.copies.clone().into_keys() {
-        let is_complete = Vault::needs(disk, taken)?.is_some_and(|needs| needs.iter().all(|hash| vault.has(*hash)));
+        let is_complete =
+            Vault::referenced_hashes(disk, taken)?.is_some_and(|needs| needs.iter().all(|hash| vault.has(*hash)));
         if let Some(listed) = vault.catalog.copies.get_mut(&taken) {
             listed.is_self_contained |= is_complete;
         }

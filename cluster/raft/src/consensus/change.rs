@@ -63,7 +63,7 @@ impl Consensus {
     /// # Errors
     /// Rejected with `CONTROL_LAST_VOTER` or `QUORUM_WOULD_BE_LOST` if the remaining voters would have no quorum.
     pub async fn demote(&self, node: NodeId) -> Result<(), ChangeError> {
-        self.lose(node, true).await
+        self.remove_voter(node, true).await
     }
 
     /// Removes a member from the group. If the leader is asked to remove itself, it transfers leadership instead and
@@ -72,11 +72,11 @@ impl Consensus {
     /// # Errors
     /// Rejected with `CONTROL_LAST_VOTER` or `QUORUM_WOULD_BE_LOST` if the remaining voters would have no quorum.
     pub async fn remove(&self, node: NodeId) -> Result<(), ChangeError> {
-        self.lose(node, false).await
+        self.remove_voter(node, false).await
     }
 
-    async fn lose(&self, node: NodeId, keep_learning: bool) -> Result<(), ChangeError> {
-        let (view, ()) = self.agreeing(|view| view.check_removal(node)).await?;
+    async fn remove_voter(&self, node: NodeId, keep_learning: bool) -> Result<(), ChangeError> {
+        let (view, ()) = self.retry_while_unresponsive(|view| view.check_removal(node)).await?;
         if node == self.0.me {
             let leader = self.step_down().await?;
             return Err(ChangeError::NotLeader { leader: Some(leader) });
@@ -99,7 +99,7 @@ impl Consensus {
     /// time. In that case the members hold an election, which this member may win again.
     pub async fn step_down(&self) -> Result<NodeId, ChangeError> {
         let _changing = self.0.changing.try_lock().map_err(|_| in_progress())?;
-        let (_, successor) = self.agreeing(MembershipView::transfer_target).await?;
+        let (_, successor) = self.retry_while_unresponsive(MembershipView::transfer_target).await?;
         let mut leadership = self.leadership();
         let asked = self.0.raft.trigger().transfer_leader(successor.0).await;
         asked.map_err(|fatal| ChangeError::Stopped { why: stop_reason(&fatal) })?;
@@ -116,7 +116,7 @@ impl Consensus {
 
     /// Runs `check`, and retries after each heartbeat while it fails and some member is unresponsive. A new leader has
     /// not received any responses yet, so such a failure becomes final only after an election timeout.
-    async fn agreeing<T>(
+    async fn retry_while_unresponsive<T>(
         &self,
         check: impl Fn(&MembershipView) -> Result<T, Refusal>,
     ) -> Result<(MembershipView, T), ChangeError> {
@@ -126,7 +126,7 @@ impl Consensus {
             let view = self.leader_view()?;
             match check(&view) {
                 Ok(found) => return Ok((view, found)),
-                Err(refusal) if view.all_answer() || Instant::now() >= deadline => {
+                Err(refusal) if view.all_respond() || Instant::now() >= deadline => {
                     return Err(ChangeError::Refused(refusal));
                 }
                 Err(_) => sleep(timing.heartbeat).await,
@@ -153,7 +153,7 @@ impl Consensus {
         retain: bool,
     ) -> Result<(), ChangeError> {
         let _changing = self.0.changing.try_lock().map_err(|_| in_progress())?;
-        self.agreeing(check).await?;
+        self.retry_while_unresponsive(check).await?;
         if self.members_are_joint() {
             self.complete().await?;
         }

@@ -70,7 +70,7 @@ impl From<std::io::Error> for Failure {
 }
 
 /// Checks that `vote` is the sender's own, as the leader if `leads` is set and as a candidate otherwise.
-fn check_speaker(from: NodeId, vote: VoteRecord, leads: bool) -> Result<(), Failure> {
+fn check_sender(from: NodeId, vote: VoteRecord, leads: bool) -> Result<(), Failure> {
     if vote.node == from && vote.granted == leads {
         return Ok(());
     }
@@ -82,49 +82,49 @@ impl Consensus {
     /// Handles a message that `from` sent through its [`crate::RaftTransport`], and returns the response. The
     /// connection must already have authenticated `from`.
     pub async fn handle(&self, from: NodeId, message: Vec<u8>) -> Vec<u8> {
-        let answer = match codec::decode(&message) {
-            Ok(message) => self.answer(from, message).await,
+        let response = match codec::decode(&message) {
+            Ok(message) => self.handle_request(from, message).await,
             Err(error) => Err(Failure { code: "RAFT_MESSAGE_UNREADABLE", message: error.to_string() }),
         };
-        codec::encode(&answer.unwrap_or_else(|failure| {
+        codec::encode(&response.unwrap_or_else(|failure| {
             tracing::debug!(%from, code = failure.code, message = failure.message, "Raft message rejected");
             RaftResponse::Failed { code: failure.code.to_owned(), message: failure.message }
         }))
     }
 
-    async fn answer(&self, from: NodeId, message: RaftRequest) -> Result<RaftResponse, Failure> {
+    async fn handle_request(&self, from: NodeId, message: RaftRequest) -> Result<RaftResponse, Failure> {
         if from == self.0.me {
             return Err(Failure::refused("a member cannot send messages to itself"));
         }
         match message {
             RaftRequest::Append { vote, previous, entries, committed } => {
-                check_speaker(from, vote, true)?;
+                check_sender(from, vote, true)?;
                 self.append(vote, previous, &entries, committed).await
             }
             RaftRequest::Vote { vote, last, handed_over } => {
-                check_speaker(from, vote, false)?;
+                check_sender(from, vote, false)?;
                 self.check_clock(from)?;
                 let request = VoteRequest {
                     vote: types::vote(vote)?,
-                    last_log_id: types::log_id_of(last)?,
+                    last_log_id: types::optional_log_id(last)?,
                     leadership_transfer: handed_over,
                 };
                 self.0.terms.candidate(vote.term, from, handed_over);
                 Ok(voted(&self.0.raft.vote(request).await?))
             }
             RaftRequest::PreVote { vote, last } => {
-                check_speaker(from, vote, false)?;
+                check_sender(from, vote, false)?;
                 self.check_clock(from)?;
-                let request = VoteRequest::new(types::vote(vote)?, types::log_id_of(last)?);
+                let request = VoteRequest::new(types::vote(vote)?, types::optional_log_id(last)?);
                 Ok(voted(&self.0.raft.pre_vote(request).await?))
             }
             RaftRequest::TransferLeadership { vote, to, last } => {
-                check_speaker(from, vote, true)?;
+                check_sender(from, vote, true)?;
                 self.take_over(vote, to, last).await
             }
             RaftRequest::Snapshot { vote, meta, offset, total, chunk } => {
-                check_speaker(from, vote, true)?;
-                self.note_leader_heard();
+                check_sender(from, vote, true)?;
+                self.record_leader_contact();
                 self.snapshot(vote, Chunk { from, term: vote.term, meta, offset, total, bytes: chunk }).await
             }
             RaftRequest::ReadIndex => match self.leader_index().await {
@@ -150,21 +150,21 @@ impl Consensus {
         entries: &[Vec<u8>],
         committed: Option<LogPosition>,
     ) -> Result<RaftResponse, Failure> {
-        let previous_id = types::log_id_of(previous)?;
+        let previous_id = types::optional_log_id(previous)?;
         entries.iter().try_for_each(|bytes| self.check_level("log entry", bytes))?;
         let entries = types::entries(vote.term, previous, entries)?;
         let request = AppendEntriesRequest {
             vote: types::vote(vote)?,
             prev_log_id: previous_id,
             entries,
-            leader_commit: types::log_id_of(committed)?,
+            leader_commit: types::optional_log_id(committed)?,
         };
         let newest = types::vote_record(&self.metrics().vote);
         if vote.term < newest.term {
             return Ok(RaftResponse::Newer { vote: newest });
         }
         self.check_times(vote.node, &request)?;
-        self.note_leader_heard();
+        self.record_leader_contact();
         self.check_applied(previous_id, &request.entries)?;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous_id);
         // A new leader reports no commit index, or an old one, until it has committed an entry of its own term.
@@ -226,9 +226,9 @@ impl Consensus {
         }
     }
 
-    fn note_leader_heard(&self) {
+    fn record_leader_contact(&self) {
         self.0.has_heard_leader.store(true, Ordering::Relaxed);
-        *self.0.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.0.leader_contact_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
     /// Rejects a leader whose log conflicts with an entry that is already applied. This is impossible in correct Raft,
@@ -265,14 +265,14 @@ impl Consensus {
         if to == self.0.me {
             self.0.terms.transfer_requested();
         }
-        let request = TransferLeaderRequest::new(types::vote(vote)?, to.0, types::log_id_of(last)?);
+        let request = TransferLeaderRequest::new(types::vote(vote)?, to.0, types::optional_log_id(last)?);
         Ok(match self.0.raft.handle_transfer_leader(request).await? {
             Ok(()) => RaftResponse::HandOverTaken,
             Err(TransferLeaderError::VoteChanged { actual, .. }) => {
                 RaftResponse::HandOverOutdated { vote: types::vote_record(&actual) }
             }
             Err(TransferLeaderError::LogNotFlushed { actual, .. }) => {
-                RaftResponse::HandOverBehind { last: types::place_of(actual.as_ref()) }
+                RaftResponse::HandOverBehind { last: types::optional_log_position(actual.as_ref()) }
             }
         })
     }
@@ -288,13 +288,13 @@ impl Consensus {
         let data = match taken {
             ChunkResult::From(offset) => return Ok(RaftResponse::SnapshotFrom { offset }),
             ChunkResult::Refused(found) => return Err(Failure::refused(found)),
-            ChunkResult::Whole(data) => data,
+            ChunkResult::Complete(data) => data,
         };
         // Validate the snapshot first, because an unreadable snapshot would stop this member once openraft has it.
         self.check_level("state", &data)?;
         codec::decode::<ClusterState>(&data).map_err(RecordError::Wire)?;
-        let answer = self.0.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: data }).await?;
-        Ok(RaftResponse::SnapshotTaken { vote: types::vote_record(&answer.vote) })
+        let response = self.0.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: data }).await?;
+        Ok(RaftResponse::SnapshotTaken { vote: types::vote_record(&response.vote) })
     }
 }
 
@@ -302,6 +302,6 @@ fn voted(response: &VoteResponse<Types>) -> RaftResponse {
     RaftResponse::Voted {
         vote: types::vote_record(&response.vote),
         granted: response.vote_granted,
-        last: types::place_of(response.last_log_id.as_ref()),
+        last: types::optional_log_position(response.last_log_id.as_ref()),
     }
 }

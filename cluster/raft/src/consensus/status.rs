@@ -77,11 +77,11 @@ pub struct RaftStatus {
 }
 
 /// Whether a member has acknowledged a message that was sent no more than `bound` ago.
-fn is_live(silence: Option<Duration>, bound: Duration) -> bool {
-    silence.is_some_and(|silence| silence <= bound)
+fn is_live(since_ack: Option<Duration>, bound: Duration) -> bool {
+    since_ack.is_some_and(|since_ack| since_ack <= bound)
 }
 
-fn silence(metrics: &RaftMetrics<Types>, node: u64) -> Option<Duration> {
+fn time_since_ack(metrics: &RaftMetrics<Types>, node: u64) -> Option<Duration> {
     let answered = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?;
     Some(Instant::elapsed(&**answered))
 }
@@ -110,7 +110,7 @@ impl Consensus {
         let leads = metrics.state == ServerState::Leader;
         let others = view.voters.union(&view.learners).filter(|node| leads && **node != self.0.me);
         let followers = others.map(|node| {
-            let silent_ms = silence(&metrics, node.0).map(|silence| silence.as_millis() as u64);
+            let silent_ms = time_since_ack(&metrics, node.0).map(|since_ack| since_ack.as_millis() as u64);
             let matched = matched(&metrics, node.0);
             let reverted_ms = self.0.reversions.age(*node).map(|age| age.as_millis() as u64);
             (*node, FollowerStatus { matched, lag_entries: view.lag(*node), silent_ms, reverted_ms })
@@ -128,7 +128,7 @@ impl Consensus {
             },
             leader: self.leader(),
             term: metrics.current_term,
-            cause: self.0.terms.of(metrics.current_term),
+            cause: self.0.terms.cause_for(metrics.current_term),
             voted_for: NodeId(metrics.vote.leader_id.voted_for),
             last_log: metrics.last_log_index,
             committed: index(&metrics.local_committed),
@@ -168,7 +168,7 @@ impl Consensus {
         let learners: BTreeSet<NodeId> = members(metrics, false).into_keys().collect();
         let all = || voters.union(&learners).copied();
         let bound = self.0.timeouts.election_max;
-        let live = all().filter(|node| *node == self.0.me || is_live(silence(metrics, node.0), bound)).collect();
+        let live = all().filter(|node| *node == self.0.me || is_live(time_since_ack(metrics, node.0), bound)).collect();
         let matched = all().map(|node| (node, matched(metrics, node.0))).collect();
         let last = metrics.last_log_index.unwrap_or_default();
         MembershipView { me: self.0.me, live, matched, last, voters, learners }

@@ -31,7 +31,7 @@ impl RandomLoss {
 
     /// Whether a loss of `bytes` can be ignored as random. That is the case if losses are rare and no queue has built
     /// up.
-    pub(super) fn excuses(&mut self, bytes: u64) -> bool {
+    pub(super) fn is_random_loss(&mut self, bytes: u64) -> bool {
         let has_queue = self.round_trip.saturating_sub(self.base) > (self.base / 4).max(RANDOM_LOSS_QUEUE_MIN);
         let is_excused = !has_queue && bytes <= self.allowance;
         self.allowance = self.allowance.saturating_sub(bytes);
@@ -52,7 +52,7 @@ mod tests {
             let mut loss = RandomLoss::new();
             let excused = (0..100).filter(|_| {
                 loss.acknowledged(one_in * 1_400, WINDOW, (FAR, FAR));
-                loss.excuses(1_400)
+                loss.is_random_loss(1_400)
             });
             assert_eq!(excused.count() == 100, is_excused, "one in {one_in}");
         }
@@ -63,9 +63,9 @@ mod tests {
         for (window, most) in [(10_000, RANDOM_LOSS_BYTES_MIN), (WINDOW, WINDOW / RANDOM_LOSS_DIVISOR)] {
             let mut loss = RandomLoss::new();
             loss.acknowledged(1 << 30, window, (FAR, FAR));
-            assert!(!loss.clone().excuses(most + 1), "{window}");
-            assert!(loss.excuses(most), "{window}");
-            assert!(!loss.excuses(1), "{window}");
+            assert!(!loss.clone().is_random_loss(most + 1), "{window}");
+            assert!(loss.is_random_loss(most), "{window}");
+            assert!(!loss.is_random_loss(1), "{window}");
         }
     }
 
@@ -75,9 +75,9 @@ mod tests {
             let mut loss = RandomLoss::new();
             let base = Duration::from_millis(base_ms);
             loss.acknowledged(1_400, WINDOW, (Duration::from_millis(now_ms), base));
-            assert_eq!(loss.excuses(1_400), is_excused, "{now_ms} ms after {base_ms} ms");
+            assert_eq!(loss.is_random_loss(1_400), is_excused, "{now_ms} ms after {base_ms} ms");
             loss.acknowledged(1_400, WINDOW, (base, base));
-            assert!(loss.excuses(1_400), "the queue is gone");
+            assert!(loss.is_random_loss(1_400), "the queue is gone");
         }
     }
 }

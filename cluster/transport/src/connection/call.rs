@@ -73,14 +73,14 @@ impl fmt::Display for CallError {
 impl std::error::Error for CallError {}
 
 impl CallFailure {
-    fn of(error: FrameError, connection: &Connection) -> Self {
+    fn from_error(error: FrameError, connection: &Connection) -> Self {
         match error {
             FrameError::Short => Self::Malformed("the response was truncated".to_owned()),
             FrameError::TooLong(bytes) => Self::Malformed(format!("a message of {bytes} bytes exceeds the size limit")),
-            FrameError::GivenUp(code) if code == StreamCode::Malformed.number() => {
+            FrameError::Aborted(code) if code == StreamCode::Malformed.number() => {
                 Self::Malformed("the peer could not decode the request".to_owned())
             }
-            FrameError::GivenUp(_) => Self::Failed,
+            FrameError::Aborted(_) => Self::Failed,
             FrameError::Lost(error) => Self::Closed(connection.link().closed_for(&error)),
         }
     }
@@ -108,13 +108,18 @@ impl Connection {
         wait: Duration,
     ) -> Result<A, CallError> {
         count(&self.link().counters.calls);
-        self.ask(level, request, wait).await.map_err(|failure| {
+        self.send_request(level, request, wait).await.map_err(|failure| {
             count(&self.link().counters.calls_failed);
             CallError { peer: self.peer_label(), request: Q::NAME, failure }
         })
     }
 
-    async fn ask<Q: Message, A: Message>(&self, level: Level, request: &Q, wait: Duration) -> Result<A, CallFailure> {
+    async fn send_request<Q: Message, A: Message>(
+        &self,
+        level: Level,
+        request: &Q,
+        wait: Duration,
+    ) -> Result<A, CallFailure> {
         if let Some(closed) = self.close_reason() {
             return Err(CallFailure::Closed(closed));
         }
@@ -126,12 +131,12 @@ impl Connection {
             Protocol::Relay => self.clock().timeout(wait),
             _ => self.clock().sleep_until(self.clock().now().saturating_add(wait)),
         };
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = frame::ask(self.quinn(), &request, wait) => answer,
+            response = frame::send_request(self.quinn(), &request, wait) => response,
             () = deadline => return Err(CallFailure::TimedOut(wait)),
         };
-        let answer = answer.map_err(|error| CallFailure::of(error, self))?;
-        codec::decode(&answer).map_err(|error| CallFailure::Malformed(error.to_string()))
+        let response = response.map_err(|error| CallFailure::from_error(error, self))?;
+        codec::decode(&response).map_err(|error| CallFailure::Malformed(error.to_string()))
     }
 }

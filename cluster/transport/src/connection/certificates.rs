@@ -52,7 +52,7 @@ const PROOF_LABEL: &str = "EXPORTER-postroad-renewed-certificate";
 
 /// A peer's chain and the time at which it was verified. Later checks reuse that time, so they detect new revocations
 /// but are unaffected by clock jumps.
-struct Checked {
+struct VerifiedChain {
     chain: Vec<Vec<u8>>,
     wall: WallTime,
     expires: MonotonicTime,
@@ -65,15 +65,15 @@ pub(crate) struct CertificateMonitor {
     trust: SharedTrust,
     identity: SharedIdentity,
     /// The local certificate that the peer last saw.
-    shown: Arc<Identity>,
-    checked: Checked,
+    presented: Arc<Identity>,
+    checked: VerifiedChain,
     /// The anchors that the peer's chain was last checked against, or `None` before the first check.
     checked_by: Option<Arc<Anchors>>,
     /// A renewed chain that is not trusted yet, usually because this node's snapshot is older than the chain.
     waiting: Option<Vec<Vec<u8>>>,
 }
 
-type Reading = Pin<Box<dyn Future<Output = Option<CertificateMessage>> + Send>>;
+type PendingRead = Pin<Box<dyn Future<Output = Option<CertificateMessage>> + Send>>;
 
 /// Verifies a chain from a handshake against the current anchors in `trust`.
 pub(crate) fn verify(
@@ -86,24 +86,24 @@ pub(crate) fn verify(
 }
 
 impl CertificateMonitor {
-    /// Creates the monitor for a connection. The peer presented `chain` at `wall`, and this node presented `shown`.
+    /// Creates the monitor for a connection. The peer presented `chain` at `wall`, and this node presented `presented`.
     pub(crate) fn new(
         core: Arc<ConnectionCore>,
         clock: Arc<dyn Clock>,
         trust: SharedTrust,
         identity: SharedIdentity,
-        shown: Arc<Identity>,
+        presented: Arc<Identity>,
         chain: Vec<Vec<u8>>,
         wall: WallTime,
     ) -> Self {
         let expires = clock.now().saturating_add(core.peer().get().expires.since(wall));
-        let checked = Checked { chain, wall, expires };
-        Self { core, clock, trust, identity, shown, checked, checked_by: None, waiting: None }
+        let checked = VerifiedChain { chain, wall, expires };
+        Self { core, clock, trust, identity, presented, checked, checked_by: None, waiting: None }
     }
 
     /// Runs until the connection ends.
     pub(crate) async fn run(mut self) {
-        let mut reading: Option<Reading> = None;
+        let mut reading: Option<PendingRead> = None;
         let quinn = self.core.quinn.clone();
         let trust = self.trust.clone();
         let identity = self.identity.clone();
@@ -124,7 +124,7 @@ impl CertificateMonitor {
                 () = expiry => self.expire(expires),
                 message = next(&mut reading) => {
                     reading = None;
-                    self.take(message);
+                    self.handle_message(message);
                 }
                 stream = quinn.accept_uni(), if idle => {
                     let Ok(stream) = stream else { return };
@@ -142,7 +142,7 @@ impl CertificateMonitor {
             return;
         }
         self.checked_by = Some(trust);
-        if let Some(chain) = self.waiting.take() {
+        if let Some(chain) = self.waiting.handle_message() {
             self.extend(chain);
         }
         let Err(error) = verify(&self.trust, &self.checked.chain, self.checked.wall) else { return };
@@ -150,7 +150,7 @@ impl CertificateMonitor {
     }
 
     fn expire(&mut self, expired: MonotonicTime) {
-        if let Some(chain) = self.waiting.take() {
+        if let Some(chain) = self.waiting.handle_message() {
             self.extend(chain);
         }
         if self.checked.expires <= expired {
@@ -163,14 +163,14 @@ impl CertificateMonitor {
     /// last saw.
     fn prove(&mut self) {
         let current = self.identity.current();
-        if Arc::ptr_eq(&current, &self.shown) {
+        if Arc::ptr_eq(&current, &self.presented) {
             return;
         }
         let content = self.statement(self.core.quinn.side());
         let proof = Signed::sign(current.key(), current.peer_identity().node, PROOF_CONTEXT, content);
         let message = CertificateMessage::Renewed { chain: current.chain().to_vec(), proof };
-        self.shown = current;
-        tokio::spawn(tell(self.core.quinn.clone(), message));
+        self.presented = current;
+        tokio::spawn(send_message(self.core.quinn.clone(), message));
     }
 
     /// Returns the bytes to sign. They are bound to this connection and to `side`, so a proof cannot be replayed
@@ -180,7 +180,7 @@ impl CertificateMonitor {
         self.core.exporter(PROOF_LABEL, context).to_vec()
     }
 
-    fn take(&mut self, message: Option<CertificateMessage>) {
+    fn handle_message(&mut self, message: Option<CertificateMessage>) {
         match message {
             // This is sent only to clients, which read it before the monitor starts.
             Some(CertificateMessage::Accepted) => {}
@@ -220,7 +220,7 @@ impl CertificateMonitor {
         match verify(&self.trust, &chain, wall).and_then(|peer| self.check_role(peer.get()).map(|()| peer)) {
             Ok(peer) => {
                 let expires = self.clock.now().saturating_add(peer.get().expires.since(wall));
-                self.checked = Checked { chain, wall, expires };
+                self.checked = VerifiedChain { chain, wall, expires };
                 self.core.set_peer(peer);
             }
             Err(error) => {
@@ -240,7 +240,7 @@ impl CertificateMonitor {
 }
 
 /// Waits for the message that is being read. Never completes if there is none.
-async fn next(reading: &mut Option<Reading>) -> Option<CertificateMessage> {
+async fn next(reading: &mut Option<PendingRead>) -> Option<CertificateMessage> {
     match reading {
         Some(reading) => reading.await,
         None => pending().await,
@@ -263,7 +263,7 @@ pub(crate) async fn read(mut stream: RecvStream) -> Option<CertificateMessage> {
 }
 
 /// Sends one message. Errors are ignored, because the message is not needed once the connection has closed.
-pub(crate) async fn tell(quinn: quinn::Connection, message: CertificateMessage) {
+pub(crate) async fn send_message(quinn: quinn::Connection, message: CertificateMessage) {
     let Ok(mut stream) = quinn.open_uni().await else { return };
     if stream.write_all(&codec::encode(&message)).await.is_ok() {
         let _ = stream.finish();

@@ -70,7 +70,7 @@ const REASON_CHARACTERS_MAX: usize = 500;
 
 impl CloseReason {
     /// Closed by this end.
-    pub(crate) fn here(word: &str, reason: &str) -> Self {
+    pub(crate) fn local(word: &str, reason: &str) -> Self {
         Self { by: ClosedBy::Local, code: word.to_owned(), reason: reason.to_owned() }
     }
 
@@ -79,7 +79,7 @@ impl CloseReason {
     }
 
     /// Extracts the reason from a connection error.
-    pub(crate) fn of(error: &ConnectionError) -> Self {
+    pub(crate) fn from_error(error: &ConnectionError) -> Self {
         match error {
             ConnectionError::ApplicationClosed(close) => Self::read(ClosedBy::Peer, &close.reason, "CLOSED"),
             ConnectionError::ConnectionClosed(close) => {
@@ -90,7 +90,7 @@ impl CloseReason {
             }
             ConnectionError::TimedOut => Self::network("SILENT", "the peer stopped responding"),
             ConnectionError::Reset => Self::network("PEER_RESTARTED", "the peer no longer recognizes this connection"),
-            ConnectionError::LocallyClosed => Self::here(CloseCode::Done.as_str(), "this node closed it"),
+            ConnectionError::LocallyClosed => Self::local(CloseCode::Done.as_str(), "this node closed it"),
             ConnectionError::VersionMismatch => {
                 Self::network("VERSION", "the peer and this release have no QUIC version in common")
             }
@@ -100,8 +100,8 @@ impl CloseReason {
 
     /// Extracts the reason from a handshake error. It is not attributed to the peer, because anyone on the path can
     /// forge a close until the handshake is complete.
-    pub(crate) fn of_handshake(error: &ConnectionError) -> Self {
-        Self { by: ClosedBy::Network, ..Self::of(error) }
+    pub(crate) fn from_handshake_error(error: &ConnectionError) -> Self {
+        Self { by: ClosedBy::Network, ..Self::from_error(error) }
     }
 
     /// Parses `CODE: message`, after stripping the prefix that rustls adds to TLS errors.
@@ -173,8 +173,8 @@ mod tests {
             frame_type: None,
             reason: bytes::Bytes::from_static(b"CERTIFICATE_REVOKED: x"),
         };
-        let closed = CloseReason::of_handshake(&ConnectionError::ConnectionClosed(forged));
+        let closed = CloseReason::from_handshake_error(&ConnectionError::ConnectionClosed(forged));
         assert_eq!((closed.by, closed.code.as_str()), (ClosedBy::Network, "CERTIFICATE_REVOKED"));
-        assert_eq!(CloseReason::here("DONE", "so it is").to_string(), "closed here: so it is (DONE)");
+        assert_eq!(CloseReason::local("DONE", "so it is").to_string(), "closed here: so it is (DONE)");
     }
 }

@@ -34,7 +34,7 @@ pub(crate) enum FrameError {
     /// The message exceeds the size limit or its declared length.
     TooLong(usize),
     /// The other end reset or stopped the stream.
-    GivenUp(VarInt),
+    Aborted(VarInt),
     /// The connection has ended.
     Lost(quinn::ConnectionError),
 }
@@ -42,7 +42,7 @@ pub(crate) enum FrameError {
 impl From<ReadError> for FrameError {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Reset(code) => Self::GivenUp(code),
+            ReadError::Reset(code) => Self::Aborted(code),
             ReadError::ConnectionLost(error) => Self::Lost(error),
             ReadError::ClosedStream | ReadError::IllegalOrderedRead | ReadError::ZeroRttRejected => Self::Short,
         }
@@ -61,7 +61,7 @@ impl From<ReadExactError> for FrameError {
 impl From<WriteError> for FrameError {
     fn from(error: WriteError) -> Self {
         match error {
-            WriteError::Stopped(code) => Self::GivenUp(code),
+            WriteError::Stopped(code) => Self::Aborted(code),
             WriteError::ConnectionLost(error) => Self::Lost(error),
             WriteError::ClosedStream | WriteError::ZeroRttRejected => Self::Short,
         }
@@ -86,7 +86,7 @@ impl Stream {
         self.write([&length(message)[..], &wait_ms.to_be_bytes(), message].concat()).await
     }
 
-    pub(crate) async fn write_answer(&mut self, message: &[u8]) -> Result<(), FrameError> {
+    pub(crate) async fn write_response(&mut self, message: &[u8]) -> Result<(), FrameError> {
         self.write([&length(message)[..], message].concat()).await
     }
 
@@ -147,14 +147,18 @@ fn length(message: &[u8]) -> [u8; 4] {
 
 /// Sends a request on a new stream and reads the response. The caller must enforce the timeout. Dropping the future
 /// cancels the request.
-pub(crate) async fn ask(quinn: &quinn::Connection, request: &[u8], wait: Duration) -> Result<Vec<u8>, FrameError> {
+pub(crate) async fn send_request(
+    quinn: &quinn::Connection,
+    request: &[u8],
+    wait: Duration,
+) -> Result<Vec<u8>, FrameError> {
     if request.len() > MESSAGE_BYTES_MAX {
         return Err(FrameError::TooLong(request.len()));
     }
     let mut stream = Stream::new(quinn.open_bi().await.map_err(FrameError::Lost)?, StreamCode::Abandoned);
     stream.write_request(request, wait).await?;
     let length = stream.read_length().await?;
-    let answer = stream.read_message(length).await?;
+    let response = stream.read_message(length).await?;
     stream.on_drop = None;
-    Ok(answer)
+    Ok(response)
 }

@@ -87,12 +87,12 @@ impl Connection {
                 Ok(halves) => Stream::new(halves, StreamCode::Failed),
                 Err(error) => return self.link().closed_for(&error),
             };
-            tokio::spawn(answer(Arc::clone(&server), stream, place));
+            tokio::spawn(respond(Arc::clone(&server), stream, place));
         }
     }
 }
 
-async fn answer<Q, A, H, F>(server: Arc<Server<H>>, mut stream: Stream, _place: OwnedSemaphorePermit)
+async fn respond<Q, A, H, F>(server: Arc<Server<H>>, mut stream: Stream, _permit: OwnedSemaphorePermit)
 where
     Q: Message,
     A: Message,
@@ -105,7 +105,7 @@ where
     let counters = &server.core.counters;
     let outcome = tokio::select! {
         biased;
-        outcome = take(&server, &mut stream, &mut deadline) => outcome,
+        outcome = read_request(&server, &mut stream, &mut deadline) => outcome,
         () = server.clock.sleep_until(begin.saturating_add(CALL_TIMEOUT_MAX)) => Err(FrameError::Short),
     };
     if let Some(tunnels) = &server.tunnels
@@ -116,7 +116,7 @@ where
     let (context, level, request, _memory) = match outcome {
         Ok(taken) => taken,
         Err(FrameError::Lost(_)) => return,
-        Err(FrameError::GivenUp(_)) => return count(&counters.abandoned),
+        Err(FrameError::Aborted(_)) => return count(&counters.abandoned),
         Err(FrameError::Short | FrameError::TooLong(_)) => {
             count(&counters.malformed);
             return stream.reset(StreamCode::Malformed);
@@ -131,7 +131,7 @@ where
 }
 
 /// Reads one request, and sets `deadline` to the time at which its caller stops waiting.
-async fn take<Q: Message, H>(
+async fn read_request<Q: Message, H>(
     server: &Server<H>,
     stream: &mut Stream,
     deadline: &mut MonotonicTime,
@@ -162,8 +162,8 @@ where
     H: Fn(Q, MonotonicTime) -> F,
     F: Future<Output = A>,
 {
-    let answer = (server.handler)(request, deadline).await;
-    let sent = stream.write_answer(&codec::encode_at(level, &answer)).await.is_ok();
+    let response = (server.handler)(request, deadline).await;
+    let sent = stream.write_response(&codec::encode_at(level, &response)).await.is_ok();
     if sent {
         stream.on_drop = None;
     }

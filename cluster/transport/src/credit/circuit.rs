@@ -26,7 +26,7 @@ pub struct CircuitCredit {
     pub(super) is_near: AtomicBool,
     pub(super) flows_awaiting_path: AtomicU64,
     /// Limits how many bytes from large reads may be queued in quinn. Waiting flows are served in order.
-    pub(super) room: Arc<Semaphore>,
+    pub(super) send_permits: Arc<Semaphore>,
     work: Mutex<Work>,
     pub(super) has_notices: Notify,
     pub(super) has_reviews: Notify,
@@ -49,7 +49,7 @@ impl CircuitCredit {
             round_trip_us: AtomicU64::new(0),
             is_near: AtomicBool::new(false),
             flows_awaiting_path: AtomicU64::new(0),
-            room: Arc::new(Semaphore::new(CIRCUIT_BULK_BYTES_MAX)),
+            send_permits: Arc::new(Semaphore::new(CIRCUIT_BULK_BYTES_MAX)),
             work: Mutex::default(),
             has_notices: Notify::new(),
             has_reviews: Notify::new(),
@@ -84,7 +84,7 @@ impl CircuitCredit {
 
     /// Queues a notice, or drops it if the queue is full. Only a peer that never reads can fill the queue, and that
     /// stalls only its own flows.
-    pub(super) fn tell(&self, notice: Notice) {
+    pub(super) fn queue_notice(&self, notice: Notice) {
         let mut work = self.work();
         if work.notices.len() < CREDIT_NOTICES_BYTES_MAX {
             work.notices.extend(notice.encode());

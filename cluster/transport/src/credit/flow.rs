@@ -48,7 +48,7 @@ struct State {
     /// The oldest unanswered offset at the last review.
     reviewed_ask: Option<u64>,
     has_peer_waited: bool,
-    has_told_slow: bool,
+    has_reported_slow: bool,
     awaits_review: bool,
     awaits_path: bool,
 }
@@ -63,7 +63,7 @@ impl FlowCredit {
             asks: VecDeque::new(),
             reviewed_ask: None,
             has_peer_waited: false,
-            has_told_slow: false,
+            has_reported_slow: false,
             awaits_review: false,
             awaits_path: false,
         };
@@ -81,9 +81,9 @@ impl FlowCredit {
         let state = &mut *self.lock();
         state.size = state.window.size(&self.conditions(&state.window), carrier);
         self.ask_if_due(state);
-        let room = state.window.room(state.size);
-        self.set_awaits_path(state, room == 0 && !self.is_far_reader_slow.load(Ordering::Relaxed));
-        room as usize
+        let capacity = state.window.room(state.size);
+        self.set_awaits_path(state, capacity == 0 && !self.is_far_reader_slow.load(Ordering::Relaxed));
+        capacity as usize
     }
 
     /// Counts bytes that this end sends.
@@ -100,7 +100,7 @@ impl FlowCredit {
     pub fn note_taken(&self, offset: u64) {
         let state = &mut *self.lock();
         state.taken = state.taken.max(offset);
-        self.answer_if_due(state);
+        self.respond_if_due(state);
     }
 
     /// Whether a credit request from the other end has ever stayed unanswered for a full review interval.
@@ -125,8 +125,8 @@ impl FlowCredit {
         self.circuit.charge()
     }
 
-    pub(crate) fn circuit_room(&self) -> &Arc<Semaphore> {
-        &self.circuit.room
+    pub(crate) fn circuit_capacity(&self) -> &Arc<Semaphore> {
+        &self.circuit.send_permits
     }
 
     /// How many permits of the circuit's send limit each byte uses.
@@ -145,12 +145,12 @@ impl FlowCredit {
             return Err(Violation);
         }
         state.asks.push_back(offset);
-        self.answer_if_due(state);
+        self.respond_if_due(state);
         self.plan_review(state);
         Ok(())
     }
 
-    pub(super) fn receive_answer(&self, offset: u64) {
+    pub(super) fn receive_response(&self, offset: u64) {
         let state = &mut *self.lock();
         let conditions = self.conditions(&state.window);
         self.change_window(state, |window| window.note_taken(offset, &conditions));
@@ -170,9 +170,9 @@ impl FlowCredit {
         let has_waited = oldest.is_some() && oldest == state.reviewed_ask;
         state.reviewed_ask = oldest;
         state.has_peer_waited |= has_waited;
-        if has_waited && !state.has_told_slow && self.is_reader_full.load(Ordering::Relaxed) {
-            state.has_told_slow = true;
-            self.circuit.tell(Notice::Slow { flow: self.flow });
+        if has_waited && !state.has_reported_slow && self.is_reader_full.load(Ordering::Relaxed) {
+            state.has_reported_slow = true;
+            self.circuit.queue_notice(Notice::Slow { flow: self.flow });
         }
         self.plan_review(state);
         has_waited
@@ -218,21 +218,21 @@ impl FlowCredit {
 
     fn ask(&self, state: &mut State) {
         if let Some(offset) = state.window.ask(self.circuit.clock.now()) {
-            self.circuit.tell(Notice::Ask { flow: self.flow, offset });
+            self.circuit.queue_notice(Notice::Ask { flow: self.flow, offset });
         }
     }
 
-    fn answer_if_due(&self, state: &mut State) {
+    fn respond_if_due(&self, state: &mut State) {
         let taken = state.taken;
         if state.asks.front().is_some_and(|offset| *offset <= taken) {
             state.asks.retain(|offset| *offset > taken);
-            self.circuit.tell(Notice::Taken { flow: self.flow, offset: taken });
+            self.circuit.queue_notice(Notice::Taken { flow: self.flow, offset: taken });
         }
     }
 
     /// Schedules a review, unless the flow is idle or already known to be stalled.
     fn plan_review(&self, state: &mut State) {
-        let may_be_slow = !state.asks.is_empty() && !state.has_told_slow;
+        let may_be_slow = !state.asks.is_empty() && !state.has_reported_slow;
         if !state.awaits_review && (may_be_slow || state.window.should_ask()) {
             state.awaits_review = true;
             self.circuit.review_later(self.flow);

@@ -88,7 +88,7 @@ pub async fn receive_notices(credit: &CircuitCredit, receive: &mut RecvStream, f
                 credit.has_notices.notify_one();
             }
             Ok(Notice::Taken { flow, offset }) => flows.with_credit(flow, &mut |flow| {
-                flow.receive_answer(offset);
+                flow.receive_response(offset);
                 true
             }),
             Ok(Notice::Slow { flow }) => flows.with_credit(flow, &mut |flow| {

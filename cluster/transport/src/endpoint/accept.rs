@@ -121,31 +121,31 @@ pub(super) async fn listen(shared: Arc<Shared>, accepted: mpsc::Sender<InboundPe
             shared.count(|counts| counts.retried += 1);
             let _ = incoming.retry();
         } else {
-            tokio::spawn(greet(HalfOpen::begin(&shared), incoming, accepted.clone()));
+            tokio::spawn(accept_connection(HalfOpen::begin(&shared), incoming, accepted.clone()));
         }
     }
 }
 
 /// Runs one handshake, from the first packet until the connection is handed to the accept queue.
-async fn greet(half_open: HalfOpen, incoming: Incoming, accepted: mpsc::Sender<InboundPeer>) {
+async fn accept_connection(half_open: HalfOpen, incoming: Incoming, accepted: mpsc::Sender<InboundPeer>) {
     let shared = &half_open.0;
     let from = incoming.remote_address();
     let deadline = shared.clock.timeout(HANDSHAKE_TIMEOUT);
     let outcome = tokio::select! {
         biased;
-        outcome = shake(shared, incoming, &accepted) => outcome,
+        outcome = handshake(shared, incoming, &accepted) => outcome,
         () = deadline => Err(("TIMED_OUT".to_owned(), "the handshake timed out".to_owned())),
     };
     match outcome {
         Ok(()) => shared.count(|counts| counts.accepted += 1),
         Err((code, reason)) => {
             tracing::debug!(%from, code, reason, "a handshake was rejected or failed");
-            shared.count_refusal(&code);
+            shared.count_rejection(&code);
         }
     }
 }
 
-async fn shake(
+async fn handshake(
     shared: &Arc<Shared>,
     incoming: Incoming,
     accepted: &mpsc::Sender<InboundPeer>,
@@ -154,13 +154,13 @@ async fn shake(
     // afterwards.
     let shown = shared.identity.current();
     let failed = |error: quinn::ConnectionError| {
-        let CloseReason { code, reason, .. } = CloseReason::of(&error);
+        let CloseReason { code, reason, .. } = CloseReason::from_error(&error);
         (code, reason)
     };
     let connecting = match &shared.transport_of {
         None => incoming.accept(),
-        Some(of) => {
-            let Some(transport) = of(incoming.remote_address()) else {
+        Some(selector) => {
+            let Some(transport) = selector(incoming.remote_address()) else {
                 // Do not respond, so that an unknown sender learns nothing about this socket.
                 incoming.ignore();
                 return Err(("REFUSED".to_owned(), "connections from this address are not accepted".to_owned()));

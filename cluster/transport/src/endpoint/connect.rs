@@ -177,19 +177,19 @@ async fn dial(
         .map_err(|error| ConnectFailure::Invalid(error.to_string()))?;
     let failed = |error: quinn::ConnectionError| match tls::take(&refusal) {
         Some(refusal) => ConnectFailure::Untrusted(refusal),
-        None => ConnectFailure::Closed(CloseReason::of_handshake(&error)),
+        None => ConnectFailure::Closed(CloseReason::from_handshake_error(&error)),
     };
     let quinn = connecting.await.map_err(failed)?;
     let chain = peer_chain(&quinn);
     let wall = shared.clock.wall();
     let (peer, level) = check(shared, &quinn, protocol, expect, &chain, wall).inspect_err(|failure| {
-        let (code, reason) = refusal_text(failure);
+        let (code, reason) = rejection_text(failure);
         closed::close(&quinn, &code, CloseCode::Refused, &reason);
     })?;
     let link = ConnectionCore::new(quinn, protocol, level, peer);
     // If the dial is canceled from here on, dropping this value closes the connection.
     let connection = Connection::new(Arc::clone(&link), Arc::clone(&shared.clock));
-    wait_until_taken(&link.quinn).await.map_err(ConnectFailure::Closed)?;
+    wait_until_accepted(&link.quinn).await.map_err(ConnectFailure::Closed)?;
     let clock = Arc::clone(&shared.clock);
     let trust = shared.trust.clone();
     let identity = shared.identity.clone();
@@ -222,7 +222,7 @@ fn check(
     }
 }
 
-fn refusal_text(failure: &ConnectFailure) -> (String, String) {
+fn rejection_text(failure: &ConnectFailure) -> (String, String) {
     match failure {
         ConnectFailure::Untrusted(error) => (error.code().to_string(), error.to_string()),
         ConnectFailure::OtherNode { expected, found } => {
@@ -234,13 +234,13 @@ fn refusal_text(failure: &ConnectFailure) -> (String, String) {
 
 /// Waits for the server to confirm the connection. In TLS 1.3, the client's handshake completes before the server has
 /// verified the client's certificate.
-async fn wait_until_taken(quinn: &quinn::Connection) -> Result<(), CloseReason> {
-    let stream = quinn.accept_uni().await.map_err(|error| CloseReason::of(&error))?;
+async fn wait_until_accepted(quinn: &quinn::Connection) -> Result<(), CloseReason> {
+    let stream = quinn.accept_uni().await.map_err(|error| CloseReason::from_error(&error))?;
     match certificates::read(stream).await {
         Some(CertificateMessage::Accepted) => Ok(()),
         _ => Err(quinn.close_reason().map_or_else(
-            || CloseReason::here("PROTOCOL", "the peer did not confirm the connection"),
-            |error| CloseReason::of(&error),
+            || CloseReason::local("PROTOCOL", "the peer did not confirm the connection"),
+            |error| CloseReason::from_error(&error),
         )),
     }
 }

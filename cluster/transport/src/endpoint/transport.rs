@@ -38,7 +38,7 @@ const SESSION: Liveness = Liveness { keep_alive: Duration::from_secs(20), idle_m
 const CONTROL: Liveness = Liveness { keep_alive: Duration::from_secs(1), idle_ms: 5_000 };
 
 /// Like `CONTROL`, plus the maximum grace period.
-const PATIENT_CONTROL: Liveness = Liveness { keep_alive: Duration::from_secs(5), idle_ms: 25_000 };
+const LONG_IDLE_CONTROL: Liveness = Liveness { keep_alive: Duration::from_secs(5), idle_ms: 25_000 };
 
 /// The timeouts and windows of a connection, for code that does not depend on quinn directly.
 pub type Transport = TransportConfig;
@@ -75,7 +75,7 @@ pub fn control() -> Arc<TransportConfig> {
 /// their own.
 #[doc(hidden)]
 pub fn patient_control() -> Arc<TransportConfig> {
-    with_idle(&PATIENT_CONTROL, WINDOW_BYTES)
+    with_idle(&LONG_IDLE_CONTROL, WINDOW_BYTES)
 }
 
 /// For all connections that a listening endpoint accepts. The client's idle timeout applies if it is shorter, and the

@@ -30,7 +30,7 @@ pub(super) async fn downstream(
     lanes: Option<&dyn LaneSource>,
 ) -> Result<(), FlowEnd> {
     let mut queue = LaneQueue::default();
-    let mut out = Out { write, counters, pieces, has_ended: false };
+    let mut out = AppWriter { write, counters, pieces, has_ended: false };
     while !out.has_ended {
         let offset = counters.received_bytes();
         let has_piece = || pieces.next_offset().is_some_and(|next| next <= offset);
@@ -60,14 +60,14 @@ pub(super) async fn downstream(
             return if pieces.next_offset().is_some() { Err(LaneError::Peer.into()) } else { out.shut_down().await };
         };
         // A small message is a single chunk, so avoid allocating a vector for it.
-        let Some(second) = at_once(recv.read_chunk(usize::MAX, true)).await.transpose()?.flatten() else {
+        let Some(second) = poll_once(recv.read_chunk(usize::MAX, true)).await.transpose()?.flatten() else {
             out.write(&mut [first.bytes]).await?;
             continue;
         };
         let mut chunks = vec![Bytes::new(); FLOW_CHUNKS];
         chunks[0] = first.bytes;
         chunks[1] = second.bytes;
-        let more = at_once(recv.read_chunks(&mut chunks[2..])).await;
+        let more = poll_once(recv.read_chunks(&mut chunks[2..])).await;
         let count = 2 + more.transpose()?.flatten().unwrap_or(0);
         out.write(&mut chunks[..count]).await?;
     }
@@ -76,7 +76,7 @@ pub(super) async fn downstream(
 }
 
 /// Polls a future once and returns its output if it is ready.
-async fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
+async fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(value) => Poll::Ready(Some(value)),
@@ -86,14 +86,14 @@ async fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
 }
 
 /// The writer to the application, and its progress.
-struct Out<'a> {
+struct AppWriter<'a> {
     write: &'a mut Sink,
     counters: &'a FlowCounters,
     pieces: &'a FlowPieces,
     has_ended: bool,
 }
 
-impl Out<'_> {
+impl AppWriter<'_> {
     /// Writes chunks from the stream, along with the trunk pieces that belong before, between and directly after them.
     async fn write(&mut self, chunks: &mut [Bytes]) -> Result<(), FlowEnd> {
         loop {

@@ -17,7 +17,7 @@ use postroad_core::time::{Clock, MonotonicTime, Timer};
 /// The minimum delay between the last data and a reset. It covers a few intercontinental round trips.
 const RESET_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) struct LastWords {
+pub(super) struct ResetDelay {
     clock: Arc<dyn Clock>,
     state: State,
 }
@@ -31,7 +31,7 @@ enum State {
     Reset,
 }
 
-impl LastWords {
+impl ResetDelay {
     pub(super) fn new(clock: Arc<dyn Clock>, has_sent: bool) -> Self {
         let delay = if has_sent { RESET_DELAY } else { Duration::ZERO };
         Self { state: State::Quiet(clock.now().saturating_add(delay)), clock }

@@ -18,7 +18,7 @@ use super::{
     backlog::Backlog,
     counters::FlowCounters,
     end::FlowEnd,
-    last_words::LastWords,
+    last_words::ResetDelay,
     sink::{Pending, Sink, poll_flush, poll_shutdown_once},
     source::Source,
     tether::Tether,
@@ -116,13 +116,13 @@ impl LocalEnd {
     pub(super) fn split(
         mut self,
         tether: &Arc<Tether>,
-        last_words: LastWords,
+        reset_delay: ResetDelay,
         counters: &FlowCounters,
     ) -> (Source, Sink) {
         let pending = self.pending.take();
         let is_shut = self.is_shut;
         let TcpStream { peer, read, write } = self.into_tcp();
-        let source = Source::new(peer, read, last_words, tether, counters);
+        let source = Source::new(peer, read, reset_delay, tether, counters);
         (source, Sink::new(write, pending, is_shut, tether, counters))
     }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use postroad_cluster::{limits::FLOW_COPY_BYTES, relays::credit::Carrier};
 use tokio::sync::Semaphore;
 
-use super::{counters::FlowCounters, last_words::LastWords, tether::Tether};
+use super::{counters::FlowCounters, last_words::ResetDelay, tether::Tether};
 use crate::{credit::FlowCredit, network::TcpRead};
 
 thread_local! {
@@ -30,7 +30,7 @@ pub(super) struct Source {
     pub(super) carrier: Carrier,
     /// Whether the last read found the credit window full.
     awaits_credit: bool,
-    last_words: LastWords,
+    reset_delay: ResetDelay,
     tether: Arc<Tether>,
 }
 
@@ -38,14 +38,14 @@ impl Source {
     pub(super) fn new(
         peer: SocketAddr,
         read: Box<dyn TcpRead>,
-        last_words: LastWords,
+        reset_delay: ResetDelay,
         tether: &Arc<Tether>,
         counters: &FlowCounters,
     ) -> Self {
         if let Some(credit) = &tether.credit {
             credit.skip_to(counters.sent_bytes());
         }
-        Self { peer, read, carrier: Carrier::Circuit, awaits_credit: false, last_words, tether: Arc::clone(tether) }
+        Self { peer, read, carrier: Carrier::Circuit, awaits_credit: false, reset_delay, tether: Arc::clone(tether) }
     }
 
     /// Whether a handover has stopped the flow, in which case the next read is the last.
@@ -54,8 +54,8 @@ impl Source {
     }
 
     /// The semaphore that limits the circuit's queued bulk data, or `None` if the other end does not support credit.
-    pub(super) fn circuit_room(&self) -> Option<&Arc<Semaphore>> {
-        self.tether.credit.as_ref().map(FlowCredit::circuit_room)
+    pub(super) fn circuit_capacity(&self) -> Option<&Arc<Semaphore>> {
+        self.tether.credit.as_ref().map(FlowCredit::circuit_capacity)
     }
 
     /// How many permits of that semaphore `bytes` requires.
@@ -82,8 +82,8 @@ impl Source {
 
     /// Reads through `read`, which receives the maximum number of bytes that it may read.
     fn read_by(&mut self, read: impl FnOnce(&mut dyn TcpRead, usize) -> io::Result<usize>) -> io::Result<usize> {
-        let Self { read: socket, carrier, awaits_credit, last_words, tether, .. } = self;
-        last_words.read(tether.was_reset(), || {
+        let Self { read: socket, carrier, awaits_credit, reset_delay, tether, .. } = self;
+        reset_delay.read(tether.was_reset(), || {
             if tether.stops() {
                 return Ok(0);
             }
@@ -102,7 +102,7 @@ impl Source {
 
 impl TcpRead for Source {
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if ready!(self.last_words.poll_reset(context)) || self.tether.stops() {
+        if ready!(self.reset_delay.poll_reset(context)) || self.tether.stops() {
             return Poll::Ready(Ok(()));
         }
         // The tether wakes the task when credit arrives.

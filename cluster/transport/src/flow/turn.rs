@@ -35,12 +35,12 @@ pub(super) enum Turn {
 }
 
 /// Bytes that hold circuit capacity until quinn drops them, which it does once they are acknowledged.
-struct Counted {
+struct PermitBytes {
     bytes: Bytes,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for PermitBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -55,7 +55,7 @@ impl Turn {
             return readable.map(Ok);
         }
         if matches!(self, Self::Needed)
-            && let Some(room) = source.circuit_room()
+            && let Some(room) = source.circuit_capacity()
         {
             let permits = source.permits_for(TURN_BYTES) as u32;
             *self = Self::Awaited(Box::pin(Arc::clone(room).acquire_many_owned(permits)));
@@ -68,7 +68,7 @@ impl Turn {
 
     /// Like [`Source::read_chunk`], but also returns `WouldBlock` if the flow must wait for its turn.
     pub(super) fn read(&mut self, source: &mut Source, bytes_max: usize) -> io::Result<Bytes> {
-        let Some(room) = source.circuit_room() else { return source.read_chunk(bytes_max) };
+        let Some(room) = source.circuit_capacity() else { return source.read_chunk(bytes_max) };
         let has_room = matches!(self, Self::Granted(_)) || room.available_permits() >= source.permits_for(TURN_BYTES);
         if !has_room && !matches!(self, Self::Unneeded) {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -82,10 +82,12 @@ impl Turn {
         let permits = source.permits_for(bytes.len());
         let taken = match turn {
             Self::Granted(mut room) => room.split(permits),
-            _ => source.circuit_room().and_then(|room| Arc::clone(room).try_acquire_many_owned(permits as u32).ok()),
+            _ => {
+                source.circuit_capacity().and_then(|room| Arc::clone(room).try_acquire_many_owned(permits as u32).ok())
+            }
         };
         Ok(match taken {
-            Some(room) => Bytes::from_owner(Counted { bytes, _room: room }),
+            Some(room) => Bytes::from_owner(PermitBytes { bytes, _permit: room }),
             None => bytes,
         })
     }

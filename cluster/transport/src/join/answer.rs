@@ -89,7 +89,7 @@ pub async fn handle_join(joiner: Joiner, service: &impl JoinService) -> JoinOutc
     let within = |wait| joiner.clock.timeout(wait);
     let taken = tokio::select! {
         biased;
-        taken = take(&joiner.quinn) => taken,
+        taken = read_request(&joiner.quinn) => taken,
         () = within(HANDSHAKE_TIMEOUT) => None,
     };
     let Some((mut stream, request)) = taken else {
@@ -104,11 +104,11 @@ pub async fn handle_join(joiner: Joiner, service: &impl JoinService) -> JoinOutc
     let response = tokio::select! {
         biased;
         response = decide(&joiner, request, service) => response.unwrap_or_else(JoinResponse::Refused),
-        () = within(JOIN_ANSWER_TIMEOUT) => JoinResponse::Refused(too_late()),
+        () = within(JOIN_ANSWER_TIMEOUT) => JoinResponse::Refused(timeout_refusal()),
     };
     let received = tokio::select! {
         biased;
-        received = give(&mut stream, &response) => received,
+        received = send_response(&mut stream, &response) => received,
         () = within(HANDSHAKE_TIMEOUT) => false,
     };
     closed::close(&joiner.quinn, CloseCode::Done.as_str(), CloseCode::Done, "the join was answered");
@@ -150,12 +150,12 @@ async fn decide(joiner: &Joiner, request: JoinRequest, service: &impl JoinServic
     }
 }
 
-fn too_late() -> Refusal {
+fn timeout_refusal() -> Refusal {
     let hint = "Run the same command again. It is safe to retry with the same token and key.";
     Refusal::new(code::TIMED_OUT, "timed out waiting for the control nodes to decide", hint)
 }
 
-async fn take(quinn: &quinn::Connection) -> Option<(Stream, JoinRequest)> {
+async fn read_request(quinn: &quinn::Connection) -> Option<(Stream, JoinRequest)> {
     let mut stream = Stream::new(quinn.accept_bi().await.ok()?, StreamCode::Malformed);
     let (length, _) = stream.read_request_head().await.ok()?;
     if length > REQUEST_BYTES_MAX {
@@ -167,8 +167,8 @@ async fn take(quinn: &quinn::Connection) -> Option<(Stream, JoinRequest)> {
 }
 
 /// Sends the response and waits until it is acknowledged.
-async fn give(stream: &mut Stream, response: &JoinResponse) -> bool {
-    let sent: Result<(), FrameError> = stream.write_answer(&codec::encode(response)).await;
+async fn send_response(stream: &mut Stream, response: &JoinResponse) -> bool {
+    let sent: Result<(), FrameError> = stream.write_response(&codec::encode(response)).await;
     stream.on_drop = None;
     sent.is_ok() && matches!(stream.send.stopped().await, Ok(None))
 }

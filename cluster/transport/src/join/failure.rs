@@ -49,22 +49,22 @@ impl JoinError {
     /// The stable code for scripts. This is the rejection's code, or else the code of the first seed that was
     /// reachable, or else `SEEDS_UNREACHABLE`.
     pub fn code(&self) -> &'static str {
-        self.found().0
+        self.classify().0
     }
 
     /// The category of the error.
     pub fn kind(&self) -> Kind {
-        self.found().1
+        self.classify().1
     }
 
-    fn found(&self) -> (&'static str, Kind) {
+    fn classify(&self) -> (&'static str, Kind) {
         match self {
             Self::NoSeeds => ("SEEDS_MISSING", Kind::Unreachable),
             Self::Refused { refusal, .. } => (refusal.code.as_str(), refusal.code.kind()),
             Self::Socket(_) => ("SOCKET", Kind::Failed),
             Self::NoAnswer(attempts) => {
-                let telling = attempts.iter().find_map(|(_, failure)| failure.telling());
-                telling.unwrap_or(("SEEDS_UNREACHABLE", Kind::Unreachable))
+                let specific = attempts.iter().find_map(|(_, failure)| failure.specific_code());
+                specific.unwrap_or(("SEEDS_UNREACHABLE", Kind::Unreachable))
             }
         }
     }
@@ -72,7 +72,7 @@ impl JoinError {
 
 impl SeedFailure {
     /// Returns the code and its kind, or `None` if the seed was simply unreachable.
-    fn telling(&self) -> Option<(&'static str, Kind)> {
+    fn specific_code(&self) -> Option<(&'static str, Kind)> {
         let code = match self {
             Self::Untrusted { error, .. } => error.code(),
             Self::Later(refusal) => refusal.code,

@@ -118,13 +118,13 @@ pub async fn join_reading(reads: Level, options: JoinOptions) -> Result<Joined, 
     options.entropy.fill(&mut secret);
     let config = endpoint_config(&*options.entropy, &secret);
     let socket = Arc::clone(&options.socket);
-    let quinn = quinn::Endpoint::new_with_abstract_socket(config, None, socket, Arc::new(DriverRuntime::here()))
+    let quinn = quinn::Endpoint::new_with_abstract_socket(config, None, socket, Arc::new(DriverRuntime::current()))
         .map_err(|error| JoinError::Socket(error.to_string()))?;
     let mut attempts = Vec::new();
     for addresses in options.seeds.iter().take(JOIN_SEEDS_MAX) {
         // One name may resolve to several control nodes, so try the other addresses after an inconclusive response.
         let mut left: Vec<SocketAddr> = addresses.iter().copied().take(JOIN_SEEDS_MAX).collect();
-        while let Some((seed, dialled)) = reach(&quinn, &options, reads, &left, &mut attempts).await {
+        while let Some((seed, dialled)) = connect_to_seed(&quinn, &options, reads, &left, &mut attempts).await {
             match try_seed(&options, seed, dialled).await {
                 Ok(joined) => return Ok(joined),
                 Err(Failure::Final(refusal)) => return Err(JoinError::Refused { seed, refusal }),
@@ -137,16 +137,16 @@ pub async fn join_reading(reads: Level, options: JoinOptions) -> Result<Joined, 
 }
 
 /// A connection to a control node, and the trust anchors that were verified in its handshake.
-type Dialled = (quinn::Connection, Anchors);
+type SeedConnection = (quinn::Connection, Anchors);
 
 /// Connects to the first of a seed's addresses that is a control node of the cluster. Failures are added to `attempts`.
-async fn reach(
+async fn connect_to_seed(
     quinn: &quinn::Endpoint,
     options: &JoinOptions,
     reads: Level,
     addresses: &[SocketAddr],
     attempts: &mut Vec<(SocketAddr, SeedFailure)>,
-) -> Option<(SocketAddr, Dialled)> {
+) -> Option<(SocketAddr, SeedConnection)> {
     let attempts = &Mutex::new(attempts);
     let attempt = |seed| async move {
         let dialled = tokio::select! {
@@ -176,10 +176,14 @@ impl From<SeedFailure> for Failure {
     }
 }
 
-async fn try_seed(options: &JoinOptions, seed: SocketAddr, (connection, anchors): Dialled) -> Result<Joined, Failure> {
+async fn try_seed(
+    options: &JoinOptions,
+    seed: SocketAddr,
+    (connection, anchors): SeedConnection,
+) -> Result<Joined, Failure> {
     let response = tokio::select! {
         biased;
-        response = ask(&connection, options) => response?,
+        response = send_request(&connection, options) => response?,
         () = options.clock.timeout(JOIN_ANSWER_TIMEOUT) => return Err(SeedFailure::TimedOut(JOIN_ANSWER_TIMEOUT).into()),
     };
     connection.close(VarInt::from_u32(0), b"DONE: the join was answered");
@@ -199,7 +203,7 @@ async fn dial(
     options: &JoinOptions,
     reads: Level,
     seed: SocketAddr,
-) -> Result<Dialled, SeedFailure> {
+) -> Result<SeedConnection, SeedFailure> {
     let seen: VerifierOutput<SeedVerification> = Arc::new(Mutex::new(None));
     let verifier = JoinVerifier::new(options.fingerprint, options.cluster.clone(), Arc::clone(&seen));
     let mut config =
@@ -213,20 +217,22 @@ async fn dial(
     match (tls::take(&seen), dialled) {
         (Some(SeedVerification::Refused { error, shown }), _) => Err(SeedFailure::Untrusted { error, shown }),
         (Some(SeedVerification::Trusted(anchors)), Ok(connection)) => Ok((connection, anchors)),
-        (_, Err(error)) => Err(SeedFailure::Closed(CloseReason::of(&error))),
+        (_, Err(error)) => Err(SeedFailure::Closed(CloseReason::from_error(&error))),
         (None, Ok(_)) => Err(SeedFailure::Malformed("it presented no certificate".to_owned())),
     }
 }
 
 /// Sends the request with its proof and returns the response.
-async fn ask(connection: &quinn::Connection, options: &JoinOptions) -> Result<JoinResponse, SeedFailure> {
+async fn send_request(connection: &quinn::Connection, options: &JoinOptions) -> Result<JoinResponse, SeedFailure> {
     let request = options.claim.request(&exporter(connection, PROOF_LABEL, &[]));
-    let answer =
-        frame::ask(connection, &codec::encode(&request), JOIN_ANSWER_TIMEOUT).await.map_err(|error| match error {
-            frame::FrameError::Lost(error) => SeedFailure::Closed(CloseReason::of(&error)),
-            _ => SeedFailure::Malformed("its response was incomplete".to_owned()),
+    let reply =
+        frame::send_request(connection, &codec::encode(&request), JOIN_ANSWER_TIMEOUT).await.map_err(|error| {
+            match error {
+                frame::FrameError::Lost(error) => SeedFailure::Closed(CloseReason::from_error(&error)),
+                _ => SeedFailure::Malformed("its response was incomplete".to_owned()),
+            }
         })?;
-    codec::decode(&answer).map_err(|error| SeedFailure::Malformed(error.to_string()))
+    codec::decode(&reply).map_err(|error| SeedFailure::Malformed(error.to_string()))
 }
 
 /// Accepts a welcome only if its certificate is valid under the authorities that came with it, and is for this key and

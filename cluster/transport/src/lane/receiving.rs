@@ -128,7 +128,7 @@ impl Receiving {
     pub(crate) async fn carry(&mut self, write: &mut dyn LaneOutlet, count: impl Fn(usize)) -> Result<(), LaneError> {
         self.apply();
         poll_fn(|context| {
-            self.misbehave(context, write);
+            self.inject_fault(context, write);
             let steps = [
                 self.read_message(context, write)?,
                 self.read_record(context)?,
@@ -154,7 +154,7 @@ impl Receiving {
         if matches!(message, Message::End(_)) {
             outlet.note_lane_ends();
         }
-        self.on(Event::Message(message))
+        self.handle_event(Event::Message(message))
     }
 
     fn read_record(&mut self, context: &mut Context<'_>) -> Step {
@@ -163,9 +163,9 @@ impl Receiving {
         }
         loop {
             match self.records.open(&mut self.lane.key, self.receiver.offset()) {
-                Ok(Some(bytes)) => return self.on(Event::Opened(bytes)),
+                Ok(Some(bytes)) => return self.handle_event(Event::Opened(bytes)),
                 Ok(None) => {}
-                Err(Forged) => return self.on(Event::Broken),
+                Err(Forged) => return self.handle_event(Event::Broken),
             }
             let room = self.records.room();
             let bytes = match (self.receiver.source(), &mut self.lane.tcp) {
@@ -174,7 +174,7 @@ impl Receiving {
                 (_, None) => return Poll::Pending,
             };
             if bytes == 0 {
-                return self.on(Event::Broken);
+                return self.handle_event(Event::Broken);
             }
             self.records.filled(bytes);
         }
@@ -195,7 +195,7 @@ impl Receiving {
         self.records.taken(bytes);
         self.lane.owner.count(bytes);
         count(bytes);
-        if self.records.content().is_empty() { self.on(Event::Delivered) } else { Poll::Ready(Ok(())) }
+        if self.records.content().is_empty() { self.handle_event(Event::Delivered) } else { Poll::Ready(Ok(())) }
     }
 
     fn write_ack(&mut self, context: &mut Context<'_>) -> Step {
@@ -203,18 +203,20 @@ impl Receiving {
         if let Some(offset) = self.next_ack.take_if(|_| self.ack.is_empty()) {
             self.ack.extend(self.lane.key.seal_ack(offset));
         }
-        let Ok(bytes) = ready!(poll_write(&mut *tcp.write, context, &self.ack)) else { return self.on(Event::Broken) };
+        let Ok(bytes) = ready!(poll_write(&mut *tcp.write, context, &self.ack)) else {
+            return self.handle_event(Event::Broken);
+        };
         self.ack.drain(..bytes);
         Poll::Ready(Ok(()))
     }
 
     fn tick(&mut self, context: &mut Context<'_>) -> Step {
         ready!(self.lane.poll_due(context, self.receiver.next_due()));
-        self.on(Event::Tick)
+        self.handle_event(Event::Tick)
     }
 
-    fn on(&mut self, event: Event) -> Step {
-        self.receiver.on(self.lane.clock.now(), event, &mut self.effects)?;
+    fn handle_event(&mut self, event: Event) -> Step {
+        self.receiver.handle_event(self.lane.clock.now(), event, &mut self.effects)?;
         self.apply();
         Poll::Ready(Ok(()))
     }
@@ -233,7 +235,7 @@ impl Receiving {
     }
 
     /// Performs any injected fault that is enabled.
-    fn misbehave(&mut self, context: &mut Context<'_>, write: &mut dyn TcpWrite) {
+    fn inject_fault(&mut self, context: &mut Context<'_>, write: &mut dyn TcpWrite) {
         use crate::mutation::{acknowledges_early, trusts_lane_ends};
         if trusts_lane_ends() && self.receiver.source() == Source::None && !self.receiver.is_complete() {
             let _ = write.poll_shutdown(context);

@@ -93,18 +93,18 @@ impl Sending {
         let Some(room) = bytes_max.and_then(|bytes_max| self.ring.room(bytes_max)) else { return Poll::Pending };
         let bytes = ready!(poll_read(read, context, room)).map_err(|error| LaneError::Application(error.kind()))?;
         if bytes == 0 {
-            return self.on(Event::ApplicationEnded);
+            return self.handle_event(Event::ApplicationEnded);
         }
         self.ring.seal(&mut self.lane.key, bytes);
         self.lane.owner.count(bytes);
         count(bytes);
-        self.on(Event::Sealed(bytes))
+        self.handle_event(Event::Sealed(bytes))
     }
 
     fn write_records(&mut self, context: &mut Context<'_>) -> Step {
         let Some(tcp) = &mut self.lane.tcp else { return Poll::Pending };
         let Ok(bytes) = ready!(poll_write(&mut *tcp.write, context, self.ring.unwritten())) else {
-            return self.on(Event::Broken);
+            return self.handle_event(Event::Broken);
         };
         self.ring.written(bytes);
         Poll::Ready(Ok(()))
@@ -115,16 +115,16 @@ impl Sending {
         let Some(ack) = &mut self.ack else { return Poll::Pending };
         let ack = ready!(ack.poll(|room| poll_read(&mut *tcp.read, context, room))).ok().flatten();
         if let Some(Ok(offset)) = ack.map(|ack| self.lane.key.open_ack(&ack)) {
-            return self.on(Event::Acknowledged(offset));
+            return self.handle_event(Event::Acknowledged(offset));
         }
         self.ack = None;
         // A receiver that has everything resets the connection, and the reset may arrive before its control message.
-        if self.sender.end().is_some() { Poll::Ready(Ok(())) } else { self.on(Event::Broken) }
+        if self.sender.end().is_some() { Poll::Ready(Ok(())) } else { self.handle_event(Event::Broken) }
     }
 
     fn read_message(&mut self, context: &mut Context<'_>) -> Step {
         let message = ready!(self.lane.control.poll_message(context))?;
-        self.on(Event::Message(message))
+        self.handle_event(Event::Message(message))
     }
 
     fn tick(&mut self, context: &mut Context<'_>) -> Step {
@@ -138,7 +138,7 @@ impl Sending {
         if self.is_trunk && self.lane.owner.has_flows_awaiting_path() {
             self.sender.expect_more(self.lane.clock.now());
         }
-        self.on(Event::Tick(self.lane.owner.relay_state()))
+        self.handle_event(Event::Tick(self.lane.owner.relay_state()))
     }
 
     /// Updates the small-message statistics, but only while applications are sending messages. Credit notices are small
@@ -158,9 +158,9 @@ impl Sending {
         self.lane.control.poll_write(context, self.ring.unwritten()).map_ok(|bytes| self.ring.written(bytes))
     }
 
-    fn on(&mut self, event: Event) -> Step {
+    fn handle_event(&mut self, event: Event) -> Step {
         let before = self.sender.end();
-        self.sender.on(self.lane.clock.now(), event, &mut self.effects)?;
+        self.sender.handle_event(self.lane.clock.now(), event, &mut self.effects)?;
         if let Some(reason) = self.sender.end().filter(|reason| Some(*reason) != before) {
             self.lane.owner.ends(reason);
         }

@@ -16,7 +16,7 @@ use postroad_core::time::Clock;
 use quinn::{ReadExactError, RecvStream, SendStream};
 
 pub use self::{inbox::FlowPieces, outbox::Outbox};
-use self::{inbox::Notices, outbox::Pieces, sorter::Sorter};
+use self::{inbox::Notices, outbox::Pieces, sorter::Demultiplexer};
 use super::{Lane, LaneError, LaneQueue, LaneSlot, Receiving, Sending};
 use crate::network::TcpWrite as _;
 
@@ -93,13 +93,13 @@ pub async fn receive(
     }
     for stream in flows.streams() {
         flows.with(stream, &mut |pieces| {
-            pieces.tell_again(&notices);
+            pieces.resend_consumed(&notices);
             false
         });
     }
     let pieces = async {
         let mut queue = LaneQueue::default();
-        let mut sorter = Sorter::new(flows, Arc::clone(&notices));
+        let mut sorter = Demultiplexer::new(flows, Arc::clone(&notices));
         let lane = tokio::select! {
             biased;
             lane = poll_fn(|context| queue.poll_at(context, slot, 0)) => lane,

@@ -17,7 +17,7 @@ use super::{TcpRead, TcpStream, TcpWrite};
 struct Direction {
     bytes: VecDeque<u8>,
     /// The size of the last read, which limits how much is buffered. A reader that asks for little is short of memory.
-    wanted: Option<usize>,
+    last_read_bytes: Option<usize>,
     has_ended: bool,
     has_lost_reader: bool,
     reader: Option<Waker>,
@@ -26,7 +26,7 @@ struct Direction {
 
 impl Direction {
     fn bytes_max(&self) -> usize {
-        self.wanted.unwrap_or(FLOW_READ_BYTES).clamp(FLOW_COPY_BYTES, FLOW_READ_BYTES)
+        self.last_read_bytes.unwrap_or(FLOW_READ_BYTES).clamp(FLOW_COPY_BYTES, FLOW_READ_BYTES)
     }
 }
 
@@ -77,13 +77,13 @@ fn wake(waker: &mut Option<Waker>) {
 }
 
 /// Converts `Ok(None)` to `Pending`.
-fn polled<T>(result: io::Result<Option<T>>) -> Poll<io::Result<T>> {
+fn to_poll<T>(result: io::Result<Option<T>>) -> Poll<io::Result<T>> {
     result.transpose().map_or(Poll::Pending, Poll::Ready)
 }
 
 impl TcpRead for Reader {
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        polled(self.0.with(|direction| {
+        to_poll(self.0.with(|direction| {
             direction.reader = Some(context.waker().clone());
             Ok((direction.has_ended || !direction.bytes.is_empty()).then_some(()))
         }))
@@ -95,7 +95,7 @@ impl TcpRead for Reader {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
             wake(&mut direction.writer);
-            direction.wanted = Some(buffer.len());
+            direction.last_read_bytes = Some(buffer.len());
             let count = direction.bytes.read(buffer)?;
             if direction.bytes.is_empty() {
                 direction.bytes = VecDeque::new();
@@ -115,7 +115,7 @@ impl Drop for Reader {
 
 impl TcpWrite for Writer {
     fn poll_write(&mut self, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        polled(self.0.with(|direction| {
+        to_poll(self.0.with(|direction| {
             let before = direction.bytes.len();
             if direction.has_ended || direction.has_lost_reader {
                 return Err(io::ErrorKind::BrokenPipe.into());

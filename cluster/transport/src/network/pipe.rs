@@ -52,7 +52,7 @@ impl Drop for Pipe {
         match self.ends.take() {
             Some(ends) if self.held == 0 => state.idle.push(ends),
             // Close a non-empty pipe, so that its data can never leak into another connection.
-            _ => state.made -= 1,
+            _ => state.created -= 1,
         }
     }
 }
@@ -61,7 +61,7 @@ impl Drop for Pipe {
 #[derive(Debug, Default)]
 struct State {
     idle: Vec<PipeEnds>,
-    made: usize,
+    created: usize,
 }
 
 #[derive(Debug)]
@@ -93,10 +93,10 @@ impl PipePool {
         let mut state = self.0.lock();
         let ends = match state.idle.pop() {
             Some(ends) => ends,
-            None if state.made >= self.0.pipes_max => return None,
+            None if state.created >= self.0.pipes_max => return None,
             None => {
                 let ends = make().ok()?;
-                state.made += 1;
+                state.created += 1;
                 ends
             }
         };

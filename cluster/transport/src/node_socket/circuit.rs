@@ -25,7 +25,7 @@ use quinn::udp::Transmit;
 
 use self::path::Inner;
 use super::{
-    ChannelSpec, CircuitError, CircuitKey, CircuitSpec, CircuitStatus, UsableChannel, batching, common::Common,
+    ChannelSpec, CircuitError, CircuitKey, CircuitSpec, CircuitStatus, UsableChannel, batching, common::SocketShared,
     frames::QuicCounters, status::CircuitCounters,
 };
 use crate::{
@@ -38,7 +38,7 @@ const NO_RELAY: u64 = u64::MAX;
 
 /// One circuit.
 pub(super) struct SocketCircuit {
-    common: Arc<Common>,
+    common: Arc<SocketShared>,
     spec: CircuitSpec,
     index: u64,
     address: SocketAddr,
@@ -53,7 +53,7 @@ pub(super) struct SocketCircuit {
     received: AtomicU64,
     received_bytes: AtomicU64,
     /// When a removed circuit stops lingering and is deleted.
-    leaves: AtomicU64,
+    expires_at: AtomicU64,
     quic: Mutex<Option<Arc<dyn QuicCounters>>>,
     inner: Mutex<Inner>,
 }
@@ -68,7 +68,7 @@ impl fmt::Debug for SocketCircuit {
 }
 
 impl SocketCircuit {
-    pub(super) fn new(common: Arc<Common>, spec: CircuitSpec, index: u64, address: SocketAddr) -> Self {
+    pub(super) fn new(common: Arc<SocketShared>, spec: CircuitSpec, index: u64, address: SocketAddr) -> Self {
         let now = common.clock.now();
         let circuit = Circuit::new(now, spec.me, spec.key.peer, spec.packet_bytes);
         let feedback = Arc::new(CongestionFeedback::default());
@@ -85,7 +85,7 @@ impl SocketCircuit {
             relay: AtomicU64::new(NO_RELAY),
             received: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
-            leaves: AtomicU64::new(MonotonicTime::NEVER.0),
+            expires_at: AtomicU64::new(MonotonicTime::NEVER.0),
             quic: Mutex::new(None),
         }
     }
@@ -162,18 +162,18 @@ impl SocketCircuit {
     /// Marks the circuit as removed. It lingers so that the connection's driver can still send its last packets.
     pub(super) fn leave(&self) {
         let at = self.common.clock.now().saturating_add(CIRCUIT_LINGER);
-        self.leaves.store(at.0, Ordering::Release);
+        self.expires_at.store(at.0, Ordering::Release);
         self.common.schedule.set(self.index, at, true);
     }
 
     /// Whether the circuit is removed.
     pub(super) fn is_leaving(&self) -> bool {
-        self.leaves.load(Ordering::Acquire) != MonotonicTime::NEVER.0
+        self.expires_at.load(Ordering::Acquire) != MonotonicTime::NEVER.0
     }
 
     /// Whether the linger period is over.
     pub(super) fn has_left(&self) -> bool {
-        self.common.clock.now() >= MonotonicTime(self.leaves.load(Ordering::Acquire))
+        self.common.clock.now() >= MonotonicTime(self.expires_at.load(Ordering::Acquire))
     }
 
     pub(super) fn event(&self, event: Event) {
@@ -231,7 +231,7 @@ impl SocketCircuit {
         let age = round_trip.unwrap_or(Duration::ZERO) * 4 + RESEND_BUFFER_AGE;
         inner.resend_buffer.prune(now, age, self.feedback.largest_acknowledged());
         self.publish(&inner);
-        let mut due = inner.next_due(now).min(MonotonicTime(self.leaves.load(Ordering::Acquire)));
+        let mut due = inner.next_due(now).min(MonotonicTime(self.expires_at.load(Ordering::Acquire)));
         drop(inner);
         // A send after the counters were read did not schedule a tick. Unlike a store, a swap makes that send visible
         // here.
@@ -296,16 +296,16 @@ impl SocketCircuit {
     }
 
     /// Replies to a probe by turning it into an echo in place and sending it back over the same relay.
-    pub(super) fn answer(&self, relay: NodeId, packet: &mut [u8]) {
+    pub(super) fn reply_to_probe(&self, relay: NodeId, packet: &mut [u8]) {
         let now = self.common.clock.now();
         let mut inner = self.lock();
         if packet.len() >= HEADER_BYTES + PROBE_BODY_BYTES {
-            inner.answer(now, relay, packet, PATH_PROBE_ANSWERS_PER_SECOND);
+            inner.reply_to_probe(now, relay, packet, PATH_PROBE_ANSWERS_PER_SECOND);
         }
     }
 
     /// Handles the echo of a probe.
-    pub(super) fn echoed(&self, relay: NodeId, packet: &[u8]) {
+    pub(super) fn handle_echo(&self, relay: NodeId, packet: &[u8]) {
         let inner = self.lock();
         if let Some(sequence) = inner.echo(relay, packet) {
             self.handle(inner, Event::ProbeAnswered { relay, sequence });

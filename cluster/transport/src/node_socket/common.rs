@@ -24,7 +24,7 @@ use crate::{
 
 /// The state shared by the socket and its circuits.
 #[derive(Debug)]
-pub(super) struct Common {
+pub(super) struct SocketShared {
     pub(super) socket: Arc<dyn UdpSocket>,
     /// The same socket as `socket`, if it supports the TCP fallback.
     pub(super) fallback: Option<Arc<OutboundSocket>>,
@@ -42,27 +42,27 @@ pub(super) struct Common {
     pub(super) queue_full: AtomicU64,
     pub(super) challenges: Mutex<RateLimit>,
     /// Whether any address is blocked. This flag lets packets skip the lock in the common case.
-    pub(super) deaf: AtomicBool,
-    pub(super) deaf_to: Mutex<Option<(SocketAddr, MonotonicTime)>>,
+    pub(super) has_blocked_address: AtomicBool,
+    pub(super) blocked_address: Mutex<Option<(SocketAddr, MonotonicTime)>>,
 }
 
-impl Common {
+impl SocketShared {
     /// Sends one transmit. If the destination is blocked, the transmit is dropped silently, as in a network.
     pub(super) fn put(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.is_deaf_to(transmit.destination) { Ok(()) } else { send_in_pieces(&*self.socket, transmit) }
+        if self.is_blocked(transmit.destination) { Ok(()) } else { send_in_pieces(&*self.socket, transmit) }
     }
 
-    pub(super) fn is_deaf_to(&self, address: SocketAddr) -> bool {
-        if !self.deaf.load(Ordering::Relaxed) {
+    pub(super) fn is_blocked(&self, address: SocketAddr) -> bool {
+        if !self.has_blocked_address.load(Ordering::Relaxed) {
             return false;
         }
-        let mut deaf_to = self.deaf_to.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blocked_address = self.blocked_address.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.clock.now();
-        if deaf_to.is_none_or(|(_, until)| until <= now) {
-            *deaf_to = None;
-            self.deaf.store(false, Ordering::Relaxed);
+        if blocked_address.is_none_or(|(_, until)| until <= now) {
+            *blocked_address = None;
+            self.has_blocked_address.store(false, Ordering::Relaxed);
         }
-        deaf_to.is_some_and(|(dead, _)| dead == canonical(address))
+        blocked_address.is_some_and(|(dead, _)| dead == canonical(address))
     }
 
     /// Reports a relay's address challenge, unless challenges arrive faster than relays send them.
@@ -72,7 +72,7 @@ impl Common {
         let taken = challenges.take(now, CHALLENGE_ANSWERS_PER_SECOND);
         drop(challenges);
         if taken {
-            self.tell(CircuitEvent::Challenged { from, challenge });
+            self.emit(CircuitEvent::Challenged { from, challenge });
         } else {
             self.unknown.fetch_add(1, Ordering::Relaxed);
         }
@@ -93,7 +93,7 @@ impl Common {
         }
     }
 
-    pub(super) fn tell(&self, event: CircuitEvent) {
+    pub(super) fn emit(&self, event: CircuitEvent) {
         if self.events.try_send(event).is_err() {
             self.events_lost.fetch_add(1, Ordering::Relaxed);
         }

@@ -28,7 +28,7 @@ const SPARE_BUFFERS_MAX: usize = 16;
 
 /// Datagrams that had to be moved out of the buffer that they were received in.
 #[derive(Debug)]
-struct Waiting {
+struct QueuedDatagrams {
     data: Vec<u8>,
     meta: RecvMeta,
 }
@@ -36,7 +36,7 @@ struct Waiting {
 /// The state of the receive path.
 #[derive(Default)]
 pub(super) struct Receiver {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedDatagrams>,
     datagrams: usize,
     spare: Vec<Vec<u8>>,
     retry: Option<Timer>,
@@ -68,7 +68,7 @@ impl Receiver {
         }
         let mut data = self.spare.pop().unwrap_or_default();
         data.extend_from_slice(datagram);
-        self.waiting.push_back(Waiting { data, meta: RecvMeta { addr: address, stride, ..*meta } });
+        self.waiting.push_back(QueuedDatagrams { data, meta: RecvMeta { addr: address, stride, ..*meta } });
         true
     }
 
@@ -98,15 +98,15 @@ struct Owner {
 }
 
 /// The channel of the previous segment, cached so that a run of segments needs only one lookup.
-struct Last {
+struct LastChannel {
     header: [u8; HEADER_BYTES],
     incoming: Incoming,
     packets: u64,
     bytes: u64,
 }
 
-impl Last {
-    fn settle(self) {
+impl LastChannel {
+    fn flush_counts(self) {
         if self.packets > 0 {
             self.incoming.circuit.count_received(self.packets, self.bytes);
         }
@@ -146,14 +146,14 @@ impl NodeSocket {
 
     /// Keeps the segments that have the same owner as the first segment in the buffer, and queues the rest.
     fn sort(&self, table: &Table, receiver: &mut Receiver, buffer: &mut [u8], meta: &mut RecvMeta) {
-        if self.common.is_deaf_to(meta.addr) {
+        if self.common.is_blocked(meta.addr) {
             meta.len = 0;
             return;
         }
         let length = meta.len.min(buffer.len());
         let stride = meta.stride.max(1);
         let original = RecvMeta { len: length, ..*meta };
-        let mut last: Option<Last> = None;
+        let mut last: Option<LastChannel> = None;
         let mut first: Option<Owner> = None;
         let mut read = 0;
         let mut write = 0;
@@ -178,7 +178,7 @@ impl NodeSocket {
             read = end;
         }
         if let Some(last) = last {
-            last.settle();
+            last.flush_counts();
         }
         meta.len = write;
         if let Some(owner) = first {
@@ -191,7 +191,13 @@ impl NodeSocket {
     }
 
     /// Returns the owner of a segment. Probes and echoes are handled here and have no owner.
-    fn owner(&self, table: &Table, last: &mut Option<Last>, segment: &mut [u8], source: SocketAddr) -> Option<Owner> {
+    fn owner(
+        &self,
+        table: &Table,
+        last: &mut Option<LastChannel>,
+        segment: &mut [u8],
+        source: SocketAddr,
+    ) -> Option<Owner> {
         if !segment.first().copied().is_some_and(packet::is_channel_packet) {
             return Some(Owner { header_bytes: 0, address: mapped(source) });
         }
@@ -212,15 +218,15 @@ impl NodeSocket {
             incoming.circuit.receive_header(incoming.relay, &header);
             if !is_data(&header) {
                 match header.packet_type {
-                    PacketType::Probe => incoming.circuit.answer(incoming.relay, segment),
-                    _ => incoming.circuit.echoed(incoming.relay, segment),
+                    PacketType::Probe => incoming.circuit.reply_to_probe(incoming.relay, segment),
+                    _ => incoming.circuit.handle_echo(incoming.relay, segment),
                 }
                 return None;
             }
             let incoming = Incoming { circuit: Arc::clone(&incoming.circuit), ..incoming.clone() };
-            let new = Last { header: header.encode(), incoming, packets: 0, bytes: 0 };
+            let new = LastChannel { header: header.encode(), incoming, packets: 0, bytes: 0 };
             if let Some(old) = last.replace(new) {
-                old.settle();
+                old.flush_counts();
             }
         }
         let last = last.as_mut()?;

@@ -20,7 +20,7 @@ pub(super) async fn watch(udp: Arc<dyn UdpSocket>, socket: Weak<NodeSocket>) {
         let Some((socket, header)) = socket.upgrade().zip(Header::parse(quoted)) else { return };
         let Some(relay) = socket.write().redeem_icmp_token(ChannelToken(header.token)) else { return };
         // Hosts rate-limit these errors, so apply one error to all circuits.
-        socket.tell_circuits(&Event::RelayDown { relay });
+        socket.notify_circuits(&Event::RelayDown { relay });
     };
     let Err(error) = udp.watch_refused(Box::new(refused)).await;
     tracing::warn!(%error, "cannot read ICMP errors, so a dead relay is only detected by timeout");
@@ -38,10 +38,10 @@ pub(super) async fn watch_tcp(mut changes: mpsc::Receiver<(SocketAddr, PathChang
                     .find(|incoming| incoming.source == address)
                     .map(|incoming| incoming.relay);
                 if let Some(relay) = relay {
-                    socket.tell_circuits(&Event::RelayDown { relay });
+                    socket.notify_circuits(&Event::RelayDown { relay });
                 }
             }
-            PathChange::ReturnedToUdp => socket.common.tell(CircuitEvent::ReturnedToUdp { address }),
+            PathChange::ReturnedToUdp => socket.common.emit(CircuitEvent::ReturnedToUdp { address }),
         }
     }
 }

@@ -9,44 +9,44 @@ use postroad_core::time::{Clock, MonotonicTime};
 use tokio::sync::Notify;
 
 #[derive(Debug)]
-struct Times {
+struct Deadlines {
     due: BTreeSet<(MonotonicTime, u64)>,
-    of: BTreeMap<u64, MonotonicTime>,
+    by_circuit: BTreeMap<u64, MonotonicTime>,
     /// The time until which the tick task is sleeping.
-    sleeps: MonotonicTime,
+    sleeps_until: MonotonicTime,
 }
 
 /// The next ticks of all circuits.
 #[derive(Debug)]
 pub(super) struct Schedule {
-    times: Mutex<Times>,
+    times: Mutex<Deadlines>,
     earlier: Notify,
 }
 
 impl Default for Schedule {
     fn default() -> Self {
-        let times = Times { due: BTreeSet::new(), of: BTreeMap::new(), sleeps: MonotonicTime::NEVER };
+        let times = Deadlines { due: BTreeSet::new(), by_circuit: BTreeMap::new(), sleeps_until: MonotonicTime::NEVER };
         Self { times: Mutex::new(times), earlier: Notify::new() }
     }
 }
 
 impl Schedule {
-    fn lock(&self) -> MutexGuard<'_, Times> {
+    fn lock(&self) -> MutexGuard<'_, Deadlines> {
         self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Schedules a circuit's next tick at `due`. With `only_earlier`, an earlier scheduled tick is kept.
     pub(super) fn set(&self, index: u64, due: MonotonicTime, only_earlier: bool) {
         let mut times = self.lock();
-        if let Some(old) = times.of.get(&index).copied() {
+        if let Some(old) = times.by_circuit.get(&index).copied() {
             if only_earlier && old <= due {
                 return;
             }
             times.due.remove(&(old, index));
         }
-        times.of.insert(index, due);
+        times.by_circuit.insert(index, due);
         times.due.insert((due, index));
-        if due < times.sleeps {
+        if due < times.sleeps_until {
             self.earlier.notify_one();
         }
     }
@@ -57,7 +57,7 @@ impl Schedule {
             let first = {
                 let mut times = self.lock();
                 let first = times.due.first().map_or(MonotonicTime::NEVER, |(moment, _)| *moment);
-                times.sleeps = first;
+                times.sleeps_until = first;
                 first
             };
             if first <= clock.now() {
@@ -79,7 +79,7 @@ impl Schedule {
         let mut due = Vec::new();
         while let Some((moment, index)) = times.due.first().copied().filter(|(moment, _)| *moment <= now) {
             times.due.remove(&(moment, index));
-            times.of.remove(&index);
+            times.by_circuit.remove(&index);
             due.push(index);
         }
         due

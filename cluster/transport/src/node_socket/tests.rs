@@ -125,7 +125,7 @@ impl Bench {
         for packet in self.narrow.sent() {
             let header = Header::parse(&packet).unwrap();
             if matches!(header.packet_type, PacketType::Probe) && header.token == relay.0 * 10 {
-                self.cell.echoed(relay, &packet);
+                self.cell.handle_echo(relay, &packet);
             }
         }
     }
@@ -240,7 +240,7 @@ async fn large_probe_from_earlier_release_is_echoed_at_full_size() {
     let mut probe = header.encode().to_vec();
     probe.resize(HEADER_BYTES + 8_936, 0);
     bench.cell.receive_header(RELAY, &header);
-    bench.cell.answer(RELAY, &mut probe);
+    bench.cell.reply_to_probe(RELAY, &mut probe);
     let echo = bench.narrow.sent().pop().unwrap();
     let answered = Header::parse(&echo).unwrap();
     assert_eq!((answered.packet_type, answered.flags, echo.len()), (PacketType::Echo, 0, probe.len()));

@@ -24,7 +24,7 @@ thread_local! {
 
 /// The side that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Broken {
+pub(super) enum FailedSide {
     /// The side that is being read.
     Reading(io::ErrorKind),
     /// The side that is being written.
@@ -33,12 +33,12 @@ pub(super) enum Broken {
     Ending(io::ErrorKind),
 }
 
-fn writing(error: &io::Error) -> Broken {
-    Broken::Writing(error.kind())
+fn writing(error: &io::Error) -> FailedSide {
+    FailedSide::Writing(error.kind())
 }
 
 /// The data that has been read but not written yet.
-enum Held {
+enum Buffered {
     Nothing,
     /// A buffer, and the offset of its first unwritten byte.
     Bytes(Vec<u8>, usize),
@@ -62,7 +62,7 @@ pub struct InTransit {
 pub(super) struct Direction {
     /// The number of bytes written.
     pub(super) bytes: u64,
-    held: Held,
+    held: Buffered,
     /// The number of consecutive reads that filled the buffer.
     full_reads: u8,
     /// Whether to use a pipe even for small reads.
@@ -72,22 +72,22 @@ pub(super) struct Direction {
 impl Direction {
     /// Creates a direction that writes `first` before it reads.
     pub(super) fn new(first: Vec<u8>) -> Self {
-        let held = if first.is_empty() { Held::Nothing } else { Held::Bytes(first, 0) };
+        let held = if first.is_empty() { Buffered::Nothing } else { Buffered::Bytes(first, 0) };
         Self { bytes: 0, held, full_reads: 0, is_bulk: false }
     }
 
     /// Resumes a suspended direction.
     pub(super) fn resume(from: InTransit) -> Self {
-        if from.has_ended { Self { held: Held::Ended, ..Self::new(Vec::new()) } } else { Self::new(from.bytes) }
+        if from.has_ended { Self { held: Buffered::Ended, ..Self::new(Vec::new()) } } else { Self::new(from.bytes) }
     }
 
     /// Removes and returns the buffered data.
     pub(super) fn suspend(&mut self) -> io::Result<InTransit> {
         let has_ended = self.is_ended();
-        let bytes = match mem::replace(&mut self.held, Held::Nothing) {
-            Held::Nothing | Held::End | Held::Ended => Vec::new(),
-            Held::Bytes(mut bytes, from) => bytes.split_off(from),
-            Held::Piped(mut pipe) => {
+        let bytes = match mem::replace(&mut self.held, Buffered::Nothing) {
+            Buffered::Nothing | Buffered::End | Buffered::Ended => Vec::new(),
+            Buffered::Bytes(mut bytes, from) => bytes.split_off(from),
+            Buffered::Piped(mut pipe) => {
                 let mut bytes = vec![0; pipe.held()];
                 PipeReader::from(pipe.ends().drain.try_clone()?).read_exact(&mut bytes)?;
                 pipe.drained(bytes.len());
@@ -99,12 +99,12 @@ impl Direction {
 
     /// Whether the end of file was forwarded.
     pub(super) const fn is_ended(&self) -> bool {
-        matches!(self.held, Held::Ended)
+        matches!(self.held, Buffered::Ended)
     }
 
     /// Whether the end of file was read.
     pub(super) const fn has_read_end(&self) -> bool {
-        matches!(self.held, Held::End | Held::Ended)
+        matches!(self.held, Buffered::End | Buffered::Ended)
     }
 
     /// Reads all remaining data from a failed connection, to find out now whether it ends with EOF. The connection
@@ -124,32 +124,32 @@ impl Direction {
             }
         };
         if !bytes.is_empty() {
-            self.held = Held::Bytes(bytes, 0);
+            self.held = Buffered::Bytes(bytes, 0);
         }
         outcome
     }
 
     /// Writes as much buffered data as `write` accepts without blocking.
     pub(super) fn offer(&mut self, context: &mut Context<'_>, write: &mut dyn TcpWrite) {
-        if matches!(self.held, Held::Bytes(..)) {
+        if matches!(self.held, Buffered::Bytes(..)) {
             // Errors do not matter, because a reset follows either way.
-            let _ = self.give(context, write, false);
+            let _ = self.write_buffered(context, write, false);
         }
     }
 
     /// Returns the number of buffered bytes, or `None` once EOF has been forwarded.
     pub(super) fn unwritten(&self) -> Option<usize> {
         match &self.held {
-            Held::Nothing | Held::End => Some(0),
-            Held::Bytes(bytes, from) => Some(bytes.len() - from),
-            Held::Piped(pipe) => Some(pipe.held()),
-            Held::Ended => None,
+            Buffered::Nothing | Buffered::End => Some(0),
+            Buffered::Bytes(bytes, from) => Some(bytes.len() - from),
+            Buffered::Piped(pipe) => Some(pipe.held()),
+            Buffered::Ended => None,
         }
     }
 
     /// Whether the direction is waiting to read, in which case it notices a reset of its source.
     pub(super) const fn is_reading(&self) -> bool {
-        matches!(self.held, Held::Nothing)
+        matches!(self.held, Buffered::Nothing)
     }
 
     /// Moves data until there is none left, the destination blocks, or it is time to yield to other splices. `last`
@@ -160,13 +160,13 @@ impl Direction {
         (read, write): (&mut dyn TcpRead, &mut dyn TcpWrite),
         network: &dyn Network,
         last: bool,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), FailedSide> {
         let enough = self.bytes + SPLICE_TURN_BYTES;
         loop {
             let moved = match self.held {
-                Held::Ended => return Ok(()),
-                Held::Nothing => self.take(context, read, write, network),
-                Held::Bytes(..) | Held::Piped(_) | Held::End => self.give(context, write, last),
+                Buffered::Ended => return Ok(()),
+                Buffered::Nothing => self.take(context, read, write, network),
+                Buffered::Bytes(..) | Buffered::Piped(_) | Buffered::End => self.write_buffered(context, write, last),
             };
             match moved {
                 Poll::Pending => return Ok(()),
@@ -182,34 +182,39 @@ impl Direction {
     }
 
     /// Writes the buffered data.
-    fn give(&mut self, context: &mut Context<'_>, write: &mut dyn TcpWrite, last: bool) -> Poll<Result<(), Broken>> {
+    fn write_buffered(
+        &mut self,
+        context: &mut Context<'_>,
+        write: &mut dyn TcpWrite,
+        last: bool,
+    ) -> Poll<Result<(), FailedSide>> {
         let written = match &mut self.held {
-            Held::Bytes(bytes, from) => {
+            Buffered::Bytes(bytes, from) => {
                 let written = ready!(write.poll_write(context, &[IoSlice::new(&bytes[*from..])]));
                 let written = written.map_err(|error| writing(&error))?;
                 *from += written;
                 if *from == bytes.len() {
-                    self.held = Held::Nothing;
+                    self.held = Buffered::Nothing;
                 }
                 written
             }
-            Held::Piped(pipe) => {
+            Buffered::Piped(pipe) => {
                 let written = ready!(write.poll_drain(context, pipe)).map_err(|error| writing(&error))?;
                 if pipe.held() == 0 {
-                    self.held = Held::Nothing;
+                    self.held = Buffered::Nothing;
                 }
                 written
             }
-            Held::End => {
+            Buffered::End => {
                 let ended = if last { write.poll_finish(context) } else { write.poll_shutdown(context) };
-                ready!(ended).map_err(|error| Broken::Ending(error.kind()))?;
-                self.held = Held::Ended;
+                ready!(ended).map_err(|error| FailedSide::Ending(error.kind()))?;
+                self.held = Buffered::Ended;
                 return Poll::Ready(Ok(()));
             }
-            Held::Nothing | Held::Ended => return Poll::Ready(Ok(())),
+            Buffered::Nothing | Buffered::Ended => return Poll::Ready(Ok(())),
         };
         if written == 0 {
-            return Poll::Ready(Err(Broken::Writing(io::ErrorKind::WriteZero)));
+            return Poll::Ready(Err(FailedSide::Writing(io::ErrorKind::WriteZero)));
         }
         self.bytes += written as u64;
         Poll::Ready(Ok(()))
@@ -222,7 +227,7 @@ impl Direction {
         read: &mut dyn TcpRead,
         write: &mut dyn TcpWrite,
         network: &dyn Network,
-    ) -> Poll<Result<(), Broken>> {
+    ) -> Poll<Result<(), FailedSide>> {
         if (self.is_bulk || self.full_reads >= SPLICE_BULK_READS)
             && let Some(pipe) = network.pipe()
         {
@@ -237,10 +242,10 @@ impl Direction {
         read: &mut dyn TcpRead,
         write: &mut dyn TcpWrite,
         buffer: &mut [u8],
-    ) -> Poll<Result<(), Broken>> {
+    ) -> Poll<Result<(), FailedSide>> {
         let count = match read.try_read(buffer) {
             Ok(0) => {
-                self.held = Held::End;
+                self.held = Buffered::End;
                 return Poll::Ready(Ok(()));
             }
             Ok(count) => count,
@@ -250,14 +255,14 @@ impl Direction {
         let mut from = 0;
         while from < count {
             match write.poll_write(context, &[IoSlice::new(&buffer[from..count])]) {
-                Poll::Ready(Ok(0)) => return Poll::Ready(Err(Broken::Writing(io::ErrorKind::WriteZero))),
+                Poll::Ready(Ok(0)) => return Poll::Ready(Err(FailedSide::Writing(io::ErrorKind::WriteZero))),
                 Poll::Ready(Ok(written)) => {
                     from += written;
                     self.bytes += written as u64;
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(writing(&error))),
                 Poll::Pending => {
-                    self.held = Held::Bytes(buffer[from..count].to_vec(), 0);
+                    self.held = Buffered::Bytes(buffer[from..count].to_vec(), 0);
                     return Poll::Pending;
                 }
             }
@@ -270,14 +275,14 @@ impl Direction {
         context: &mut Context<'_>,
         read: &mut dyn TcpRead,
         mut pipe: Pipe,
-    ) -> Poll<Result<(), Broken>> {
+    ) -> Poll<Result<(), FailedSide>> {
         match read.try_fill(&mut pipe, SPLICE_PIPE_BYTES) {
-            Ok(0) => self.held = Held::End,
+            Ok(0) => self.held = Buffered::End,
             Ok(count) => {
                 if count < SPLICE_COPY_BYTES {
                     self.full_reads = 0;
                 }
-                self.held = Held::Piped(pipe);
+                self.held = Buffered::Piped(pipe);
             }
             Err(error) => return wait_to_read(context, read, &error),
         }
@@ -286,9 +291,9 @@ impl Direction {
 }
 
 /// Handles a read error. For `WouldBlock`, waits until the connection is readable.
-fn wait_to_read(context: &mut Context<'_>, read: &mut dyn TcpRead, error: &io::Error) -> Poll<Result<(), Broken>> {
+fn wait_to_read(context: &mut Context<'_>, read: &mut dyn TcpRead, error: &io::Error) -> Poll<Result<(), FailedSide>> {
     if error.kind() != io::ErrorKind::WouldBlock {
-        return Poll::Ready(Err(Broken::Reading(error.kind())));
+        return Poll::Ready(Err(FailedSide::Reading(error.kind())));
     }
-    read.poll_readable(context).map_err(|error| Broken::Reading(error.kind()))
+    read.poll_readable(context).map_err(|error| FailedSide::Reading(error.kind()))
 }

@@ -26,7 +26,7 @@ impl Splice {
     /// Abandons the direction toward `side`.
     pub(super) fn fail(&mut self, side: Side, end: SpliceEnd, is_reset: bool) {
         if let Some(watched) = self.watched.take() {
-            self.shared.watch.leave(watched.place);
+            self.shared.watch.unregister(watched.slot);
         }
         let delivery = Delivery::new(Arc::clone(&self.shared.clock), self.shared.waits.silent);
         self.failure = Some(Box::new(Failure { side, end, has_ended: false, is_reset, delivery }));

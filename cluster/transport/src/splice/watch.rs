@@ -17,7 +17,7 @@ use postroad_core::time::Clock;
 
 /// A splice's slot in the watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place(usize);
+pub(super) struct Slot(usize);
 
 #[derive(Debug)]
 pub(super) struct TimeoutWatch(Arc<Inner>);
@@ -27,11 +27,11 @@ struct Inner {
     clock: Arc<dyn Clock>,
     every: Duration,
     checks: AtomicU64,
-    places: Mutex<Places>,
+    slots: Mutex<Slots>,
 }
 
 #[derive(Debug, Default)]
-struct Places {
+struct Slots {
     /// The waker for each slot, or `None` if no splice in that slot is waiting for the next check.
     wakers: Vec<Option<Waker>>,
     free: Vec<usize>,
@@ -39,7 +39,7 @@ struct Places {
     running: bool,
 }
 
-impl Places {
+impl Slots {
     fn is_empty(&self) -> bool {
         self.wakers.len() == self.free.len()
     }
@@ -48,7 +48,7 @@ impl Places {
 impl TimeoutWatch {
     pub(super) fn new(clock: Arc<dyn Clock>, every: Duration) -> Self {
         let every = every.clamp(SPLICE_CHECK_MIN, SPLICE_CHECK_MAX);
-        Self(Arc::new(Inner { clock, every, checks: AtomicU64::new(0), places: Mutex::default() }))
+        Self(Arc::new(Inner { clock, every, checks: AtomicU64::new(0), slots: Mutex::default() }))
     }
 
     /// The number of checks so far.
@@ -57,47 +57,47 @@ impl TimeoutWatch {
     }
 
     /// Registers `waker` for the next check. Returns its slot and the number of checks so far.
-    pub(super) fn enter(&self, waker: Waker) -> (Place, u64) {
-        let mut places = self.0.lock();
-        let place = places.free.pop().unwrap_or(places.wakers.len());
-        if place == places.wakers.len() {
-            places.wakers.push(Some(waker));
+    pub(super) fn register(&self, waker: Waker) -> (Slot, u64) {
+        let mut slots = self.0.lock();
+        let slot = slots.free.pop().unwrap_or(slots.wakers.len());
+        if slot == slots.wakers.len() {
+            slots.wakers.push(Some(waker));
         } else {
-            places.wakers[place] = Some(waker);
+            slots.wakers[slot] = Some(waker);
         }
-        let idle = !std::mem::replace(&mut places.running, true);
-        drop(places);
+        let idle = !std::mem::replace(&mut slots.running, true);
+        drop(slots);
         if idle {
             tokio::spawn(run(Arc::downgrade(&self.0)));
         }
-        (Place(place), self.checks())
+        (Slot(slot), self.checks())
     }
 
     /// Registers `waker` for the next check in an existing slot.
-    pub(super) fn stay(&self, place: Place, waker: Waker) {
-        let replaced = self.0.lock().wakers[place.0].replace(waker);
+    pub(super) fn reregister(&self, slot: Slot, waker: Waker) {
+        let replaced = self.0.lock().wakers[slot.0].replace(waker);
         // Drop outside the lock. A waker may own the last handle to a task, and dropping that task releases its slot.
         drop(replaced);
     }
 
     /// Releases the slot.
-    pub(super) fn leave(&self, place: Place) {
-        let mut places = self.0.lock();
-        let removed = places.wakers[place.0].take();
-        places.free.push(place.0);
-        if places.is_empty() {
+    pub(super) fn unregister(&self, slot: Slot) {
+        let mut slots = self.0.lock();
+        let removed = slots.wakers[slot.0].take();
+        slots.free.push(slot.0);
+        if slots.is_empty() {
             // Frees the memory after a burst of connections.
-            places.wakers = Vec::new();
-            places.free = Vec::new();
+            slots.wakers = Vec::new();
+            slots.free = Vec::new();
         }
-        drop(places);
+        drop(slots);
         drop(removed);
     }
 }
 
 impl Inner {
-    fn lock(&self) -> MutexGuard<'_, Places> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Slots> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -111,14 +111,14 @@ async fn run(watch: Weak<Inner>) {
         };
         timer.await;
         let Some(inner) = watch.upgrade() else { return };
-        let mut places = inner.lock();
-        if places.is_empty() {
-            places.running = false;
+        let mut slots = inner.lock();
+        if slots.is_empty() {
+            slots.running = false;
             return;
         }
         inner.checks.fetch_add(1, Ordering::Relaxed);
-        let due: Vec<Waker> = places.wakers.iter_mut().filter_map(Option::take).collect();
-        drop(places);
+        let due: Vec<Waker> = slots.wakers.iter_mut().filter_map(Option::take).collect();
+        drop(slots);
         for waker in due {
             waker.wake();
         }

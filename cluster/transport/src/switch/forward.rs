@@ -102,7 +102,7 @@ pub(super) fn sort(
 
 /// A batch of equally sized packets for one destination.
 #[derive(Debug)]
-struct Assembly {
+struct PacketBatch {
     destination: Destination,
     ecn: Option<EcnCodepoint>,
     stride: usize,
@@ -111,12 +111,12 @@ struct Assembly {
 
 /// Batches and sends packets. Its buffers are allocated only once.
 #[derive(Debug)]
-pub(super) struct Assembler {
-    open: Vec<Assembly>,
+pub(super) struct Batcher {
+    open: Vec<PacketBatch>,
     spare: Vec<Vec<u8>>,
 }
 
-impl Assembler {
+impl Batcher {
     pub(super) fn new() -> Self {
         let spare = (0..ASSEMBLIES).map(|_| Vec::with_capacity(UDP_PAYLOAD_BYTES_MAX)).collect();
         Self { open: Vec::with_capacity(ASSEMBLIES), spare }
@@ -201,11 +201,11 @@ impl Assembler {
             self.flush(socket, shared, oldest);
         }
         let data = self.spare.pop().unwrap_or_default();
-        self.open.push(Assembly { destination, ecn: meta.ecn, stride, data });
+        self.open.push(PacketBatch { destination, ecn: meta.ecn, stride, data });
         self.open.len() - 1
     }
 
-    fn flush(&mut self, socket: &dyn UdpSocket, shared: &Shared, mut assembly: Assembly) {
+    fn flush(&mut self, socket: &dyn UdpSocket, shared: &Shared, mut assembly: PacketBatch) {
         send(socket, shared, assembly.destination, assembly.ecn, assembly.stride, &assembly.data);
         assembly.data.clear();
         self.spare.push(assembly.data);

@@ -40,7 +40,7 @@ impl Bucket {
 
 /// An address that has been sent a challenge but is not validated yet.
 #[derive(Clone, Copy, Debug)]
-struct Unproven {
+struct UnvalidatedAddress {
     address: SocketAddr,
     challenge: Challenge,
     sent: MonotonicTime,
@@ -64,7 +64,7 @@ struct Session {
     /// The address before the last migration, and the time until which it is still accepted.
     previous: Option<(SocketAddr, MonotonicTime)>,
     /// A recent source address that has not been validated.
-    unproven: Option<Unproven>,
+    unvalidated: Option<UnvalidatedAddress>,
     ends: MonotonicTime,
     bucket: Bucket,
     /// When the lane bytes so far would have finished sending at the allowed rate. Lanes do not use the token bucket,
@@ -122,7 +122,7 @@ impl Table {
         match self.sessions.get_mut(&session) {
             Some(session) if session.source == source => {}
             Some(session) => {
-                session.unproven = None;
+                session.unvalidated = None;
                 session.previous = Some((session.source, now.saturating_add(SWITCH_LINGER)));
                 session.source = source;
                 session.destination.address = destination;
@@ -132,7 +132,7 @@ impl Table {
                     destination: Destination { address: destination, dialled: None },
                     source,
                     previous: None,
-                    unproven: None,
+                    unvalidated: None,
                     ends: MonotonicTime::NEVER,
                     bucket: Bucket::new(now),
                     lanes_busy_until: now,
@@ -161,14 +161,14 @@ impl Table {
         let session = self.sessions.get_mut(&session)?;
         let address = canonical(address);
         if session.source == address {
-            session.unproven = None;
+            session.unvalidated = None;
             return None;
         }
         // Rate-limit challenges per session, even if its address keeps changing.
-        if session.unproven.is_some_and(|unproven| now.duration_since(unproven.sent) < CHALLENGE_INTERVAL) {
+        if session.unvalidated.is_some_and(|unvalidated| now.duration_since(unvalidated.sent) < CHALLENGE_INTERVAL) {
             return None;
         }
-        session.unproven = Some(Unproven { address, challenge, sent: now });
+        session.unvalidated = Some(UnvalidatedAddress { address, challenge, sent: now });
         Some((Destination { address: for_family(address, self.ipv6), ..session.destination }, challenge))
     }
 
@@ -178,16 +178,16 @@ impl Table {
         challenge: Challenge,
         now: MonotonicTime,
     ) -> bool {
-        let unproven = self.sessions.get_mut(&session).and_then(|session| {
-            let fits = |unproven: &Unproven| {
-                unproven.challenge == challenge && now.duration_since(unproven.sent) < CHALLENGE_TIMEOUT
+        let unvalidated = self.sessions.get_mut(&session).and_then(|session| {
+            let fits = |unvalidated: &UnvalidatedAddress| {
+                unvalidated.challenge == challenge && now.duration_since(unvalidated.sent) < CHALLENGE_TIMEOUT
             };
-            session.unproven.filter(fits)
+            session.unvalidated.filter(fits)
         });
-        if let Some(Unproven { address, .. }) = unproven {
+        if let Some(UnvalidatedAddress { address, .. }) = unvalidated {
             self.session_address(session, address, now);
         }
-        unproven.is_some()
+        unvalidated.is_some()
     }
 
     pub(super) fn session_replaced(&mut self, session: SwitchSession, now: MonotonicTime) {

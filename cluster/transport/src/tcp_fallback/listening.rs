@@ -96,12 +96,12 @@ struct Stream {
 }
 
 /// Removes a connection from the list when it ends for any reason.
-struct Listed {
+struct StreamGuard {
     shared: Arc<Shared>,
     number: u64,
 }
 
-impl Drop for Listed {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
         self.shared.streams().open.remove(&self.number);
     }
@@ -183,7 +183,7 @@ impl Shared {
 
     /// Admits a connection from `host`. At the connection limit, it evicts the oldest unauthenticated connection, or
     /// returns `None` if there is none.
-    fn admit(self: &Arc<Self>, host: IpAddr) -> Option<(Listed, Arc<Outbox>, Arc<Notify>)> {
+    fn admit(self: &Arc<Self>, host: IpAddr) -> Option<(StreamGuard, Arc<Outbox>, Arc<Notify>)> {
         let mut streams = self.streams();
         let own = streams.open.values().filter(|stream| stream.host == host).count();
         let host_is_full = own >= TCP_STREAMS_PER_HOST_MAX;
@@ -199,7 +199,7 @@ impl Shared {
         let evicted = Arc::<Notify>::default();
         let stream = Stream { host, outbox: Arc::clone(&outbox), member: None, evicted: Arc::clone(&evicted) };
         streams.open.insert(number, stream);
-        Some((Listed { shared: Arc::clone(self), number }, outbox, evicted))
+        Some((StreamGuard { shared: Arc::clone(self), number }, outbox, evicted))
     }
 }
 
@@ -242,7 +242,7 @@ async fn accept(shared: &Arc<Shared>, listener: &dyn TcpListener) {
 
 async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
     let peer = canonical(tcp.peer);
-    let Some((listed, outbox, evicted)) = shared.admit(host_of(peer.ip())) else {
+    let Some((guard, outbox, evicted)) = shared.admit(host_of(peer.ip())) else {
         return tracing::debug!(%peer, "too many TCP fallback connections");
     };
     let purpose = tokio::select! {
@@ -254,8 +254,8 @@ async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
     if let Some(Purpose::Lane(token)) = purpose {
         shared.pass_lane(ArrivingLane { token, connection: LaneConnection::Tcp(tcp) }).await;
     } else if purpose.is_some() {
-        let address = numbered(TCP_PEERS, listed.number);
-        let heard = AtomicBool::default();
+        let address = numbered(TCP_PEERS, guard.number);
+        let has_received = AtomicBool::default();
         tracing::debug!(%peer, %address, "a node is using the TCP fallback; its packets appear to come from this \
             address");
         // A connection that starts here may continue over UDP, and QUIC keeps replying from the address that received
@@ -265,10 +265,10 @@ async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
         let mut packets = 0;
         let received = |data: &[u8], stride| {
             packets += data.len().div_ceil(stride);
-            if packets > TCP_STRANGER_PACKETS_MAX && !shared.streams().is_of_member(listed.number) {
+            if packets > TCP_STRANGER_PACKETS_MAX && !shared.streams().is_of_member(guard.number) {
                 return evicted.notify_one();
             }
-            heard.store(true, Ordering::Relaxed);
+            has_received.store(true, Ordering::Relaxed);
             shared.received.put(data, &RecvMeta { addr: address, len: data.len(), stride, dst_ip, ecn: None });
             shared.received.wake();
         };
@@ -276,7 +276,7 @@ async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
             biased;
             () = stream::carry(tcp, &outbox, received) => {}
             () = evicted.notified() => {}
-            () = unneeded(&listed, &heard) => {}
+            () = wait_until_idle(&guard, &has_received) => {}
         }
     }
 }
@@ -291,11 +291,11 @@ fn host_of(address: IpAddr) -> IpAddr {
 }
 
 /// Completes when the connection has been idle for a whole interval, or is unauthenticated at the end of one.
-async fn unneeded(listed: &Listed, heard: &AtomicBool) {
+async fn wait_until_idle(guard: &StreamGuard, has_received: &AtomicBool) {
     loop {
-        listed.shared.sleep(TCP_STREAM_IDLE_MAX).await;
-        let is_of_member = listed.shared.streams().is_of_member(listed.number);
-        if !heard.swap(false, Ordering::Relaxed) || !is_of_member {
+        guard.shared.sleep(TCP_STREAM_IDLE_MAX).await;
+        let is_of_member = guard.shared.streams().is_of_member(guard.number);
+        if !has_received.swap(false, Ordering::Relaxed) || !is_of_member {
             return;
         }
     }

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// The maximum size of the handshake packets that are kept for resending.
-const BEGINNING_BYTES_MAX: usize = 4 << 10;
+const HANDSHAKE_BYTES_MAX: usize = 4 << 10;
 
 /// A change in the route to an address that circuits and sessions must know about.
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +80,7 @@ struct Peer {
     /// Whether the last log message reported that packets use TCP.
     is_logged_as_tcp: bool,
     /// The most recently sent QUIC handshake packets, kept for resending, and their segment size.
-    beginning: (Vec<u8>, usize),
+    handshake_packets: (Vec<u8>, usize),
 }
 
 /// The task of a TCP connection, which is aborted on drop.
@@ -156,7 +156,7 @@ impl Shared {
     fn handle(self: &Arc<Self>, now: MonotonicTime, address: SocketAddr, peer: &mut Peer, event: Event) {
         peer.fallback.set_grace(self.clock.grace());
         if let Some(effect) = peer.fallback.on(now, event) {
-            self.carry_out(address, peer, effect);
+            self.apply_effect(address, peer, effect);
         }
         if peer.fallback.needs_ticks() {
             self.ticks_needed.notify_one();
@@ -170,7 +170,7 @@ impl Shared {
         }
     }
 
-    fn carry_out(self: &Arc<Self>, address: SocketAddr, peer: &mut Peer, effect: Effect) {
+    fn apply_effect(self: &Arc<Self>, address: SocketAddr, peer: &mut Peer, effect: Effect) {
         match effect {
             Effect::Connect => {
                 peer.attempt += 1;
@@ -181,7 +181,7 @@ impl Shared {
             Effect::Reconnect => {
                 // If the queue is full, the circuits detect the outage by timeout instead.
                 let _ = self.changes.try_send((address, PathChange::Disconnected));
-                self.carry_out(address, peer, Effect::Connect);
+                self.apply_effect(address, peer, Effect::Connect);
             }
             // If the queue is full, the session's next ping tells the relay instead.
             Effect::Announce => _ = self.changes.try_send((address, PathChange::ReturnedToUdp)),
@@ -190,8 +190,8 @@ impl Shared {
                 peer.outbox = None;
             }
             Effect::Repeat => {
-                let contents = &peer.beginning.0[..];
-                let stride = peer.beginning.1;
+                let contents = &peer.handshake_packets.0[..];
+                let stride = peer.handshake_packets.1;
                 if let Some(outbox) = peer.outbox.as_ref()
                     && !contents.is_empty()
                 {
@@ -214,7 +214,13 @@ impl Shared {
     }
 
     /// Reports an event on the connection numbered `attempt`. Returns false if that is not the current connection.
-    fn tell(self: &Arc<Self>, address: SocketAddr, attempt: u64, event: Event, outbox: Option<&Arc<Outbox>>) -> bool {
+    fn report_event(
+        self: &Arc<Self>,
+        address: SocketAddr,
+        attempt: u64,
+        event: Event,
+        outbox: Option<&Arc<Outbox>>,
+    ) -> bool {
         let mut peers = self.peers();
         let Some(peer) = peers.get_mut(&address).filter(|peer| peer.attempt == attempt) else { return false };
         if outbox.is_some() {
@@ -259,18 +265,18 @@ async fn tick(shared: Arc<Shared>) {
 async fn connect(shared: Arc<Shared>, address: SocketAddr, attempt: u64) {
     if let Some(tcp) = open(&shared, address).await {
         let outbox = Arc::new(Outbox::default());
-        if shared.tell(address, attempt, Event::Connected, Some(&outbox)) {
+        if shared.report_event(address, attempt, Event::Connected, Some(&outbox)) {
             tracing::debug!(%address, "packets could travel over TCP");
             let received = |data: &[u8], stride| {
                 let meta = RecvMeta { addr: address, len: data.len(), stride, ..RecvMeta::default() };
                 shared.received.put(data, &meta);
                 shared.received.wake();
-                shared.tell(address, attempt, Event::ReceivedTcp, None);
+                shared.report_event(address, attempt, Event::ReceivedTcp, None);
             };
             stream::carry(tcp, &outbox, received).await;
         }
     }
-    shared.tell(address, attempt, Event::Disconnected, None);
+    shared.report_event(address, attempt, Event::Disconnected, None);
 }
 
 async fn open(shared: &Shared, address: SocketAddr) -> Option<TcpStream> {
@@ -278,7 +284,7 @@ async fn open(shared: &Shared, address: SocketAddr) -> Option<TcpStream> {
     let opened = async {
         let mut tcp = shared.network.tcp_connect_to_node(source, address).await.ok()?;
         tcp.write.lasts();
-        stream::greet(&mut *tcp.write).await.ok().map(|()| tcp)
+        stream::send_preamble(&mut *tcp.write).await.ok().map(|()| tcp)
     };
     tokio::select! {
         biased;
@@ -299,10 +305,10 @@ impl UdpSocket for OutboundSocket {
         let outbox = has_room.then(|| peers.entry(address).or_default()).and_then(|peer| {
             shared.handle(shared.clock.now(), address, peer, Event::Sent);
             let first = transmit.contents.first().copied().unwrap_or_default();
-            if packet::begins_connection(first) && transmit.contents.len() <= BEGINNING_BYTES_MAX {
-                peer.beginning.0.clear();
-                peer.beginning.0.extend_from_slice(transmit.contents);
-                peer.beginning.1 = transmit.segment_size.unwrap_or(transmit.contents.len());
+            if packet::begins_connection(first) && transmit.contents.len() <= HANDSHAKE_BYTES_MAX {
+                peer.handshake_packets.0.clear();
+                peer.handshake_packets.0.extend_from_slice(transmit.contents);
+                peer.handshake_packets.1 = transmit.segment_size.unwrap_or(transmit.contents.len());
             }
             let is_of_channel = packet::is_channel_packet(first);
             if peer.fallback.uses_tcp(is_of_channel) { peer.outbox.clone() } else { None }

@@ -143,7 +143,7 @@ impl Batch {
 }
 
 /// Sends the preamble for a packet connection.
-pub(super) async fn greet(write: &mut dyn TcpWrite) -> io::Result<()> {
+pub(super) async fn send_preamble(write: &mut dyn TcpWrite) -> io::Result<()> {
     write_all(write, &FOR_PACKETS).await
 }
 

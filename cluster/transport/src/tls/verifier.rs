@@ -17,7 +17,7 @@ use rustls::{
 use super::{SharedTrust, VerifierOutput};
 
 /// Formats a rejection for the peer: the code, followed by the message.
-fn refuse(error: &TrustError) -> Error {
+fn rejection(error: &TrustError) -> Error {
     Error::General(format!("{}: {error}", error.code()))
 }
 
@@ -25,7 +25,7 @@ fn wall(now: UnixTime) -> WallTime {
     WallTime(now.as_secs().saturating_mul(1_000))
 }
 
-fn links<'a>(leaf: &'a CertificateDer<'_>, rest: &'a [CertificateDer<'_>]) -> Vec<&'a [u8]> {
+fn chain_slices<'a>(leaf: &'a CertificateDer<'_>, rest: &'a [CertificateDer<'_>]) -> Vec<&'a [u8]> {
     std::iter::once(leaf.as_ref()).chain(rest.iter().map(AsRef::as_ref)).collect()
 }
 
@@ -83,8 +83,8 @@ impl PeerVerifier {
     }
 
     fn check(&self, leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
-        let Err(error) = self.trust.current().verify_chain(&links(leaf, rest), wall(now)) else { return Ok(()) };
-        let refused = refuse(&error);
+        let Err(error) = self.trust.current().verify_chain(&chain_slices(leaf, rest), wall(now)) else { return Ok(()) };
+        let refused = rejection(&error);
         if let Some(slot) = &self.refusal {
             *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
         }
@@ -174,11 +174,11 @@ impl ServerCertVerifier for JoinVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let chain = links(leaf, rest);
+        let chain = chain_slices(leaf, rest);
         let (seen, result) = match verify_joined(&self.fingerprint, self.cluster.as_ref(), &chain, wall(now)) {
             Ok((_, anchors)) => (SeedVerification::Trusted(anchors), Ok(ServerCertVerified::assertion())),
             Err(error) => {
-                let refused = refuse(&error);
+                let refused = rejection(&error);
                 // The authority is the third certificate. The fingerprints of the first two would mean nothing to a
                 // user.
                 let shown = chain.get(2).map(|der| Fingerprint::of(der));

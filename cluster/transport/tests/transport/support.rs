@@ -357,7 +357,7 @@ impl World {
     }
 
     pub fn place(&self, relay: NodeId) -> usize {
-        self.relays.iter().position(|it| it.id == relay).unwrap()
+        self.relays.iter().position(|candidate| candidate.id == relay).unwrap()
     }
 
     pub fn key(&self, end: usize, id: CircuitId) -> CircuitKey {

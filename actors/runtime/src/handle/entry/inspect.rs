@@ -11,7 +11,7 @@ use postroad_core::{
     trace::TraceId,
 };
 
-use super::{ActorEntry, Life};
+use super::{ActorEntry, Lifecycle};
 use crate::{
     clock_offset::ClockOffset,
     inspect::{ActorRow, ActorView, JournalEntryView, ROWS_SECONDS, RestartView, StateView, Status, state_text},
@@ -22,7 +22,7 @@ use crate::{
 };
 
 impl ActorEntry {
-    fn status(&self, life: &Life, busy: bool) -> Status {
+    fn status(&self, life: &Lifecycle, busy: bool) -> Status {
         let up = lock(&self.gate).cell.is_some();
         match &life.exit {
             _ if up && busy => Status::Busy,
@@ -145,8 +145,8 @@ impl AnyActor for ActorEntry {
         entries.iter().map(|entry| entry.view()).collect()
     }
 
-    fn known(&self) -> Option<(u64, u64)> {
-        lock(&self.journal).known()
+    fn replayable_range(&self) -> Option<(u64, u64)> {
+        lock(&self.journal).replayable_range()
     }
 
     fn recording(&self, to: u64) -> Result<RecordingFile, ReplayError> {

@@ -61,12 +61,12 @@ impl WorkloadStatus {
             return None;
         }
         if data.is_doubted {
-            let doubt =
+            let clause =
                 "it cannot start until its hosts report who owns its data, because the control plane was restored";
             return Some(match &data.unreachable[..] {
-                [] => doubt.to_owned(),
+                [] => clause.to_owned(),
                 silent => format!(
-                    "{doubt}; unreachable: {}. If those hosts are lost, choose the node whose data to use: postroad \
+                    "{clause}; unreachable: {}. If those hosts are lost, choose the node whose data to use: postroad \
                      workload promote {name} NODE",
                     some(silent)
                 ),
@@ -102,7 +102,7 @@ impl WorkloadStatus {
     }
 
     /// Explains why the data cannot currently be moved off its owner, if it cannot.
-    pub(super) fn why_data_stays(&self, data: &DataStatus) -> Option<String> {
+    pub(super) fn why_data_cannot_move(&self, data: &DataStatus) -> Option<String> {
         // A move does not need to pause the replica, so `PauseTooShort` does not block it.
         let lasts = |trouble: &&TroubleStatus| !matches!(trouble.kind, DataFault::PauseTooShort | DataFault::Failed);
         let trouble =
@@ -124,8 +124,8 @@ impl WorkloadStatus {
     #[doc(hidden)]
     #[must_use]
     pub fn lost_data(&self) -> Option<(String, String)> {
-        if let Some(set_back) = self.set_back() {
-            return Some(set_back);
+        if let Some(rollback) = self.rollback_advice() {
+            return Some(rollback);
         }
         let data = self.data.as_ref()?;
         let name = &self.name;

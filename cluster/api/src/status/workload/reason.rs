@@ -14,7 +14,7 @@ impl WorkloadStatus {
     #[must_use]
     pub fn why_immovable(&self, now: WallTime) -> Option<String> {
         if let Some(data) = &self.data {
-            return self.why_data_stays(data);
+            return self.why_data_cannot_move(data);
         }
         let has_failed = |candidate: &CandidateStatus| {
             candidate.failure.as_ref().is_some_and(|(at, _)| now.since(*at) <= REPLACED_WITHIN)
@@ -36,7 +36,7 @@ impl WorkloadStatus {
     }
 
     /// Returns the nodes that are not reporting their replicas, each with the reason.
-    fn unseen(&self) -> impl Iterator<Item = (&String, &String)> {
+    fn unreported_nodes(&self) -> impl Iterator<Item = (&String, &String)> {
         let silent = self.candidates.iter().filter(|candidate| !candidate.is_drained && !candidate.is_reporting);
         silent.filter_map(|candidate| Some((&candidate.node, candidate.obstacle.as_ref()?)))
     }
@@ -86,7 +86,7 @@ impl WorkloadStatus {
             WorkloadState::Running if self.needs_lease() && self.voters.is_empty() => {
                 return Some(format!(
                     "it is scaling down to one replica and waiting for the others to stop{}",
-                    self.doubts()
+                    self.unreported_suffix()
                 ));
             }
             WorkloadState::Running if self.is_elsewhere() => return self.why_elsewhere(),
@@ -107,9 +107,9 @@ impl WorkloadStatus {
         if self.state == WorkloadState::Stopping {
             return Some(self.why_stopping());
         }
-        let doubts = self.doubts();
-        if (self.needs_lease() || self.is_elsewhere()) && self.voters.is_empty() && !doubts.is_empty() {
-            return Some(format!("it will start once all other replicas are known to have stopped{doubts}"));
+        let suffix = self.unreported_suffix();
+        if (self.needs_lease() || self.is_elsewhere()) && self.voters.is_empty() && !suffix.is_empty() {
+            return Some(format!("it will start once all other replicas are known to have stopped{suffix}"));
         }
         let halted = halted.map_or("", |_| "; its restart was halted");
         let resuming = data.and_then(|data| self.why_resuming(data, now));
@@ -126,7 +126,10 @@ impl WorkloadStatus {
     fn why_elsewhere(&self) -> Option<String> {
         let only = self.only_node.as_ref()?;
         if self.serving().any(|replica| replica.node == *only) {
-            return Some(format!("it will run only on {only} once the other replicas have stopped{}", self.doubts()));
+            return Some(format!(
+                "it will run only on {only} once the other replicas have stopped{}",
+                self.unreported_suffix()
+            ));
         }
         let obstacle = self
             .candidates
@@ -170,24 +173,25 @@ impl WorkloadStatus {
         if !self.replicas.is_empty() {
             return format!("it is stopping on {}", some(self.replicas.iter().map(|replica| &replica.node)));
         }
-        match self.doubt() {
-            Some(doubt) if self.voters.is_empty() => doubt,
+        match self.unreported_clause() {
+            Some(clause) if self.voters.is_empty() => clause,
             _ => "its last lease has not expired yet".to_owned(),
         }
     }
 
     /// Returns a clause that lists the nodes that may be running an unreported replica.
-    fn doubt(&self) -> Option<String> {
-        let silent: Vec<String> = self.unseen().map(|(node, obstacle)| format!("{node} ({obstacle})")).collect();
+    fn unreported_clause(&self) -> Option<String> {
+        let silent: Vec<String> =
+            self.unreported_nodes().map(|(node, obstacle)| format!("{node} ({obstacle})")).collect();
         if silent.is_empty() {
             return None;
         }
         Some(format!("it may still be running on {}", some(silent)))
     }
 
-    /// Like `doubt`, but formatted for appending to a sentence.
-    fn doubts(&self) -> String {
-        self.doubt().map(|doubt| format!("; {doubt}")).unwrap_or_default()
+    /// Like `unreported_clause`, but formatted for appending to a sentence.
+    fn unreported_suffix(&self) -> String {
+        self.unreported_clause().map(|clause| format!("; {clause}")).unwrap_or_default()
     }
 
     /// Returns the candidate nodes that have no serving replica.
@@ -214,7 +218,7 @@ impl WorkloadStatus {
             return failure;
         }
         if let (Some(next), false) = (&self.next, self.needs_lease()) {
-            let silent: Vec<&String> = self.unseen().map(|(node, _)| node).collect();
+            let silent: Vec<&String> = self.unreported_nodes().map(|(node, _)| node).collect();
             if !silent.is_empty() {
                 return format!("a new replica will start on {next} unless {} comes back soon", some(silent));
             }

@@ -161,7 +161,7 @@ impl WorkloadStatus {
 
     /// The message and hint for an owner whose disk the standby found to be rolled back. The hint offers the two ways
     /// to continue.
-    pub(super) fn set_back(&self) -> Option<(String, String)> {
+    pub(super) fn rollback_advice(&self) -> Option<(String, String)> {
         let data = self.data.as_ref().filter(|data| data.is_set_back)?;
         let name = &self.name;
         let owner = &data.owner;

@@ -85,7 +85,7 @@ impl WorkloadStatus {
     }
 
     fn loses_owner_in_outage(&self, verdict: &Verdict) -> bool {
-        self.data.is_some() && verdict.control_nodes.reasons.iter().any(is_lack_of_leader)
+        self.data.is_some() && verdict.control_nodes.reasons.iter().any(is_no_leader)
     }
 
     /// Describes the effect of losing the hosts of all control nodes, and what happens if a replica is lost during that
@@ -99,7 +99,7 @@ impl WorkloadStatus {
         let loss = &verdict.control_nodes;
         // Skip the obvious reason that no control node would be left.
         if loss.outcome == Outcome::Stops
-            && let Some(reason) = loss.reasons.iter().find(|reason| !is_lack_of_leader(reason))
+            && let Some(reason) = loss.reasons.iter().find(|reason| !is_no_leader(reason))
         {
             return format!("it stops, because {}", self.describe_reason(reason));
         }
@@ -219,7 +219,7 @@ impl WorkloadStatus {
     }
 }
 
-const fn is_lack_of_leader(reason: &Reason) -> bool {
+const fn is_no_leader(reason: &Reason) -> bool {
     matches!(reason, Reason::TooFewControlNodes { .. })
 }
 

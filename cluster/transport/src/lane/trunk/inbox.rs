@@ -38,7 +38,7 @@ struct Inbox {
     /// consumed.
     arrived: u64,
     taken: u64,
-    told: u64,
+    reported: u64,
     /// Where the last part ends.
     end: u64,
     /// The notice queue of the newest trunk, and the flow's stream ID.
@@ -75,7 +75,7 @@ impl FlowPieces {
         let mut inbox = self.lock();
         let notices = (Arc::clone(notices), piece.flow);
         let empty =
-            || Inbox { parts: VecDeque::new(), arrived: 0, taken: 0, told: 0, end: 0, notices: notices.clone() };
+            || Inbox { parts: VecDeque::new(), arrived: 0, taken: 0, reported: 0, end: 0, notices: notices.clone() };
         let inbox = inbox.get_or_insert_with(|| Box::new(empty()));
         inbox.arrived += Piece::weight(bytes.len());
         if inbox.arrived - inbox.taken > TRUNK_FLOW_WINDOW_BYTES || piece.offset < inbox.end {
@@ -116,8 +116,8 @@ impl FlowPieces {
         let mut inbox = self.lock();
         let Some(inbox) = inbox.as_mut() else { return };
         inbox.taken += weight;
-        if inbox.taken - inbox.told >= TRUNK_FLOW_WINDOW_BYTES / 2 {
-            inbox.told = inbox.taken;
+        if inbox.taken - inbox.reported >= TRUNK_FLOW_WINDOW_BYTES / 2 {
+            inbox.reported = inbox.taken;
             let (notices, flow) = &inbox.notices;
             notices.taken(*flow, inbox.taken);
         }
@@ -125,7 +125,7 @@ impl FlowPieces {
 
     /// Repeats on a new trunk how much the application has consumed. The previous trunk's notice may have been lost,
     /// which would leave the sender's window full.
-    pub(super) fn tell_again(&self, notices: &Arc<Notices>) {
+    pub(super) fn resend_consumed(&self, notices: &Arc<Notices>) {
         if let Some(inbox) = self.lock().as_mut() {
             inbox.notices.0 = Arc::clone(notices);
             notices.taken(inbox.notices.1, inbox.taken);

@@ -78,7 +78,7 @@ impl Outbox {
     }
 
     /// Waits until only a little data is queued before the offset `end`. A flow waits for this before its next read.
-    pub(crate) async fn has_room_after(&self, end: u64) {
+    pub(crate) async fn has_capacity_after(&self, end: u64) {
         poll_fn(|context| self.lock().read.poll(context, end.saturating_sub(TRUNK_QUEUE_BYTES))).await;
     }
 
@@ -123,12 +123,12 @@ impl Outbox {
 /// The outbox as a byte stream, which the trunk's lane reads as if it were an application.
 pub(super) struct Pieces {
     outbox: Arc<Outbox>,
-    gave_way: bool,
+    has_yielded: bool,
 }
 
 impl Pieces {
     pub(super) fn new(outbox: &Arc<Outbox>) -> Self {
-        Self { outbox: Arc::clone(outbox), gave_way: false }
+        Self { outbox: Arc::clone(outbox), has_yielded: false }
     }
 }
 
@@ -137,12 +137,12 @@ impl TcpRead for Pieces {
         let mut state = self.outbox.lock();
         if state.read.offset == state.pushed {
             state.lane = Some(context.waker().clone());
-            self.gave_way = false;
+            self.has_yielded = false;
             return Poll::Pending;
         }
         // tokio runs the lane right after the flow that woke it. Yield once, so that other ready flows can add to the
         // same record.
-        if !std::mem::replace(&mut self.gave_way, true) {
+        if !std::mem::replace(&mut self.has_yielded, true) {
             let _ = std::pin::pin!(tokio::task::yield_now()).poll(context);
             return Poll::Pending;
         }
@@ -228,9 +228,9 @@ mod tests {
             lane.poll_readable(context)
         });
         waits_for(readable, || end = outbox.push(0, 0, &large));
-        waits_for(outbox.has_room_after(end.unwrap()), || drop(read(&outbox, Piece::BYTES)));
+        waits_for(outbox.has_capacity_after(end.unwrap()), || drop(read(&outbox, Piece::BYTES)));
         let end = outbox.push(4, 0, &large).unwrap();
-        waits_for(outbox.has_room_after(end), || drop(outbox.close()));
+        waits_for(outbox.has_capacity_after(end), || drop(outbox.close()));
     }
 
     #[test]

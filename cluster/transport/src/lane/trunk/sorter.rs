@@ -15,7 +15,7 @@ use postroad_cluster::{
 use super::{TrunkFlows, inbox::Notices};
 use crate::{lane::LaneOutlet, network::TcpWrite};
 
-pub(super) struct Sorter {
+pub(super) struct Demultiplexer {
     flows: Arc<dyn TrunkFlows>,
     notices: Arc<Notices>,
     /// The partially received header and payload of the next piece.
@@ -23,7 +23,7 @@ pub(super) struct Sorter {
     bytes: Vec<u8>,
 }
 
-impl Sorter {
+impl Demultiplexer {
     pub(super) const fn new(flows: Arc<dyn TrunkFlows>, notices: Arc<Notices>) -> Self {
         Self { flows, notices, head: Vec::new(), bytes: Vec::new() }
     }
@@ -63,9 +63,9 @@ fn fill(buffer: &mut Vec<u8>, length: usize, more: &mut &[u8]) {
     *more = rest;
 }
 
-impl LaneOutlet for Sorter {}
+impl LaneOutlet for Demultiplexer {}
 
-impl TcpWrite for Sorter {
+impl TcpWrite for Demultiplexer {
     fn poll_write(&mut self, _: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let sorted = slices.iter().map(|slice| self.sort(slice).map(|()| slice.len())).sum::<Result<usize, _>>();
         Poll::Ready(sorted.map_err(|Violation| io::ErrorKind::InvalidData.into()))
@@ -108,9 +108,9 @@ mod tests {
         }
     }
 
-    fn new_sorter() -> (Sorter, Arc<Flows>) {
+    fn new_sorter() -> (Demultiplexer, Arc<Flows>) {
         let flows = Arc::new(Flows::default());
-        (Sorter::new(Arc::<Flows>::clone(&flows), Arc::default()), flows)
+        (Demultiplexer::new(Arc::<Flows>::clone(&flows), Arc::default()), flows)
     }
 
     fn piece(flow: u64, offset: u64, bytes: &[u8]) -> Vec<u8> {

@@ -15,7 +15,7 @@ use crate::{
     address::{canonical, for_family},
     congestion::CongestionFeedback,
     node_socket::{
-        common::{Common, RateLimit},
+        common::{RateLimit, SocketShared},
         frames::InFlight,
         status::{ChannelSpec, CircuitCounters, CircuitEvent, CircuitSpec, UsableChannel},
     },
@@ -30,12 +30,12 @@ const PUMP: Duration = Duration::from_millis(1);
 pub(super) struct ChannelRoute {
     address: SocketAddr,
     token_out: u64,
-    answers: RateLimit,
+    echo_limit: RateLimit,
 }
 
 impl ChannelRoute {
     pub(super) fn new(spec: &ChannelSpec, ipv6: bool) -> Self {
-        Self { address: for_family(spec.address, ipv6), token_out: spec.token_out, answers: RateLimit::default() }
+        Self { address: for_family(spec.address, ipv6), token_out: spec.token_out, echo_limit: RateLimit::default() }
     }
 
     pub(super) fn usable(&self, relay: NodeId, round_trip: Duration, is_current: bool) -> UsableChannel {
@@ -44,7 +44,7 @@ impl ChannelRoute {
 }
 
 /// Channels by relay.
-type Wires = BTreeMap<NodeId, ChannelRoute>;
+type ChannelRoutes = BTreeMap<NodeId, ChannelRoute>;
 
 /// The destination and header for data packets.
 #[derive(Clone, Copy)]
@@ -55,11 +55,11 @@ struct Outgoing {
 
 /// The part of a circuit that its lock protects.
 pub(super) struct Inner {
-    common: Arc<Common>,
+    common: Arc<SocketShared>,
     spec: CircuitSpec,
     feedback: Arc<CongestionFeedback>,
     pub(super) circuit: Circuit,
-    pub(super) channels: Wires,
+    pub(super) channels: ChannelRoutes,
     pub(super) key: Option<PathKey>,
     pub(super) resend_buffer: ResendBuffer,
     /// The datagrams that are being batched while a driver runs.
@@ -82,7 +82,7 @@ pub(super) struct Inner {
 
 impl Inner {
     pub(super) fn new(
-        common: Arc<Common>,
+        common: Arc<SocketShared>,
         spec: CircuitSpec,
         feedback: Arc<CongestionFeedback>,
         circuit: Circuit,
@@ -92,7 +92,7 @@ impl Inner {
             spec,
             feedback,
             circuit,
-            channels: Wires::new(),
+            channels: ChannelRoutes::new(),
             key: None,
             resend_buffer: ResendBuffer::default(),
             held: None,
@@ -170,26 +170,26 @@ impl Inner {
             Effect::ChangePath(take) => self.take(now, take),
             Effect::Resend { relay } => {
                 let replayed = self.resend(now);
-                self.common.tell(CircuitEvent::Resumed { circuit, relay, replayed });
+                self.common.emit(CircuitEvent::Resumed { circuit, relay, replayed });
             }
             Effect::RelayUsable { relay, round_trip } => {
-                self.common.tell(CircuitEvent::ChannelProven { circuit, relay, round_trip });
+                self.common.emit(CircuitEvent::ChannelProven { circuit, relay, round_trip });
             }
             Effect::RelaySuspected { relay } => {
                 if let Some((fallback, channel)) = self.common.fallback.as_ref().zip(self.channels.get(&relay)) {
                     fallback.suspect(channel.address, Duration::ZERO);
                 }
-                self.common.tell(CircuitEvent::ChannelSilent { circuit, relay });
+                self.common.emit(CircuitEvent::ChannelSilent { circuit, relay });
             }
-            Effect::NoRelay => self.common.tell(CircuitEvent::NoRelay { circuit }),
+            Effect::NoRelay => self.common.emit(CircuitEvent::NoRelay { circuit }),
             Effect::Stalled { reason, duration } => {
-                self.common.tell(CircuitEvent::Stalled { circuit, reason, duration });
+                self.common.emit(CircuitEvent::Stalled { circuit, reason, duration });
             }
         }
     }
 
     fn take(&mut self, now: MonotonicTime, take: PathChange) {
-        self.line_up();
+        self.queue_held();
         let PathChange { from, path, reason, hold } = take;
         self.reason = Some(reason);
         self.choice = self.circuit.describe_choice(now);
@@ -201,13 +201,13 @@ impl Inner {
         if let Some(to) = path.relay {
             let generation = path.generation;
             let event = CircuitEvent::Moved { circuit: self.spec.key, from, to, generation, reason, replayed };
-            self.common.tell(event);
+            self.common.emit(event);
         }
     }
 
     /// Queues the held datagrams that a full socket did not accept. They must not be dropped, since quinn counts them
     /// as sent.
-    fn line_up(&mut self) {
+    fn queue_held(&mut self) {
         if let Some(entry) = self.held.take() {
             self.keep(entry, true);
         }
@@ -215,7 +215,7 @@ impl Inner {
 
     /// Rewinds the resend buffer and starts resending immediately. Returns the number of datagrams to resend.
     fn resend(&mut self, now: MonotonicTime) -> usize {
-        self.line_up();
+        self.queue_held();
         let replayed = self.resend_buffer.rewind(self.feedback.largest_acknowledged());
         self.counters.resent += replayed as u64;
         self.pumped = MonotonicTime::ZERO;
@@ -384,10 +384,10 @@ impl Inner {
     }
 
     /// Turns a probe into its echo and sends it back.
-    pub(super) fn answer(&mut self, now: MonotonicTime, relay: NodeId, packet: &mut [u8], max: u32) {
+    pub(super) fn reply_to_probe(&mut self, now: MonotonicTime, relay: NodeId, packet: &mut [u8], max: u32) {
         let Some(header) = self.header(PacketType::Echo, relay, self.circuit.path()) else { return };
         let Some(wire) = self.channels.get_mut(&relay) else { return };
-        if !wire.answers.take(now, max) {
+        if !wire.echo_limit.take(now, max) {
             return;
         }
         packet[..HEADER_BYTES].copy_from_slice(&header.encode());
@@ -437,7 +437,7 @@ fn single(destination: SocketAddr, contents: &[u8]) -> Transmit<'_> {
     Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None }
 }
 
-fn transmit(common: &Common, destination: SocketAddr, entry: &Entry) -> io::Result<()> {
+fn transmit(common: &SocketShared, destination: SocketAddr, entry: &Entry) -> io::Result<()> {
     let segment_size = (entry.data.len() > entry.stride).then_some(entry.stride);
     let transmit = Transmit { destination, ecn: entry.ecn, contents: &entry.data, segment_size, src_ip: None };
     common.put(&transmit)
