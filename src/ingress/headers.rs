@@ -357,7 +357,7 @@ mod tests {
             ("H2C-14, HTTP/2.0, TLS/1.2", None),
         ] {
             let (_, headers) = passed(STRANGER, &[("connection", "keep-alive, Upgrade"), ("upgrade", wanted)]);
-            assert_eq!(headers.get("upgrade").map(|it| it.to_str().unwrap()), expected);
+            assert_eq!(headers.get("upgrade").map(|value| value.to_str().unwrap()), expected);
             assert_eq!(headers.contains_key("connection"), expected.is_some());
         }
     }

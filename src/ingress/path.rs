@@ -126,7 +126,7 @@ mod tests {
     }
 
     fn best<'a>(addresses: &'a [HttpAddress], path: &str) -> &'a HttpAddress {
-        addresses.iter().filter(|address| address.matches("", path)).max_by_key(|it| it.precedence()).unwrap()
+        addresses.iter().filter(|address| address.matches("", path)).max_by_key(|address| address.precedence()).unwrap()
     }
 
     #[test]

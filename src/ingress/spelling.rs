@@ -149,7 +149,9 @@ mod tests {
     use super::*;
 
     fn names(spelling: Option<Spelling>) -> String {
-        spelling.map_or_else(String::new, |it| it.names().map(String::from_utf8_lossy).collect::<Vec<_>>().join(" "))
+        spelling.map_or_else(String::new, |spelling| {
+            spelling.names().map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ")
+        })
     }
 
     #[test]

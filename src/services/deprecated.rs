@@ -85,7 +85,7 @@ pub(crate) mod in_workload_runner {
 
 impl ContainmentKind {
     #[deprecated(note = "use `Cgroup`")]
-    #[allow(non_upper_case_globals, reason = "it stands for a variant")]
+    #[allow(non_upper_case_globals, reason = "it is an alias for a variant")]
     pub const ControlGroup: Self = Self::Cgroup;
 
     #[deprecated(note = "use `ALL`")]

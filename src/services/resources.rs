@@ -213,7 +213,7 @@ mod tests {
         let meminfo = "MemTotal:  100 kB\nMemFree:  1 kB\nMemAvailable:  50 kB\n";
         assert_eq!(memory(meminfo, &groups), Supply { left: 900, total: 10_000 });
         fs::remove_file(root.path().join("slice/memory.stat")).unwrap();
-        assert_eq!(memory("", &groups), Supply::default(), "without its caches, a full cgroup says nothing");
+        assert_eq!(memory("", &groups), Supply::default(), "a full cgroup is meaningless without its cache size");
         assert_eq!(memory(meminfo, &[]), Supply { left: 50 << 10, total: 100 << 10 });
         assert_eq!((cpu_quota(&groups).to_string(), memory("", &[])), ("0.5".to_owned(), Supply::default()));
     }

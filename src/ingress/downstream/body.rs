@@ -1,8 +1,6 @@
 //! Enforces the size and time limits of request bodies, and streams response bodies with backpressure from the client.
 
 use std::{
-    error::Error,
-    fmt,
     future::poll_fn,
     pin::Pin,
     sync::Arc,
@@ -34,7 +32,8 @@ use crate::{
 pub(crate) const LINGER: Duration = Duration::from_secs(5);
 
 /// Why a request body did not reach the replica. The replica is not at fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.reason())]
 pub(crate) enum BodyError {
     TooLarge,
     Silent,
@@ -61,14 +60,6 @@ impl BodyError {
         }
     }
 }
-
-impl fmt::Display for BodyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.reason())
-    }
-}
-
-impl Error for BodyError {}
 
 /// The source of a body: hyper for HTTP/1.1, or an HTTP/2 stream.
 pub(crate) type Source = Either<Incoming, Received>;

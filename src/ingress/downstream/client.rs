@@ -60,7 +60,7 @@ pub(crate) struct Place {
 /// The other end of a connection.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Its address, which may be that of a proxy.
+    /// The peer's address. The peer may be a proxy.
     pub(crate) address: IpAddr,
     pub(crate) address_text: HeaderValue,
     /// Whether it is a trusted proxy.

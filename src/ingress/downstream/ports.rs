@@ -18,7 +18,7 @@ pub(crate) struct HttpPorts {
 impl IngressHost for HttpPorts {
     fn open(&self, port: Port) -> Result<Task<Infallible>, String> {
         let listener = self.listeners.iter().find(|listener| listener.port == port);
-        let listener = listener.expect("the actor has the ports of these listeners");
+        let listener = listener.expect("the actor only uses these listeners' ports");
         Ok(Box::pin(Arc::clone(listener).accept(listener.open()?)))
     }
 

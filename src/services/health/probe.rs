@@ -199,14 +199,18 @@ impl SystemServerProbes {
             }
             Protocol::Http => {
                 steps.next(ProbeStep::Answer);
-                http::get(stream, &http::authority(name, port, 80), &target.probe).await?;
+                http::get(stream, &http::authority(name, port, 80), &target.probe)
+                    .await
+                    .map_err(|error| error.to_string())?;
                 Ok(None)
             }
             Protocol::Https => {
                 let (stream, certificate_ends) =
                     self.encrypt((&place, name), Some(postroad_host::system::http::ALPN), stream, steps).await?;
                 steps.next(ProbeStep::Answer);
-                http::get(stream, &http::authority(name, port, 443), &target.probe).await?;
+                http::get(stream, &http::authority(name, port, 443), &target.probe)
+                    .await
+                    .map_err(|error| error.to_string())?;
                 Ok(certificate_ends)
             }
         }
@@ -233,10 +237,10 @@ impl SystemServerProbes {
             let renewed = pause.unwrap_or(Pause::new(began.elapsed()));
             steps.next(ProbeStep::Answer);
             if is_postgres && pause.is_some() {
-                database::postgres_answers(stream).await?;
+                database::postgres_answers(stream).await.map_err(|error| error.to_string())?;
             } else {
-                let login =
-                    if is_postgres { database::postgres(stream).await? } else { database::mysql(stream).await? };
+                let login = if is_postgres { database::postgres(stream).await } else { database::mysql(stream).await };
+                let login = login.map_err(|error| error.to_string())?;
                 next = (login == Login::Refused).then_some(renewed);
             }
         }

@@ -86,7 +86,7 @@ pub(super) const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the old and new relays may overlap during a move. This is the length of the longest typical group.
 pub(super) const OVERLAP_MAX: Duration = Duration::from_secs(10);
 
-/// Maximum number of concurrent handshakes with one relay. A thousand at once would keep it from responding to pings,
+/// Maximum number of concurrent handshakes with one relay. A thousand of them would keep it from responding to pings,
 /// and it would be considered down.
 pub(super) const HANDSHAKES_MAX: usize = 48;
 

@@ -14,7 +14,7 @@ use postroad_cluster::{
 pub use self::request::{Priority, Request};
 
 /// The types of messages.
-#[allow(missing_docs, reason = "they have the names of the draft")]
+#[allow(missing_docs, reason = "they use the draft's names")]
 pub mod kind {
     pub const REQUEST_UPDATE: u64 = 0x02;
     pub const SUBSCRIBE: u64 = 0x03;
@@ -35,7 +35,7 @@ pub mod kind {
 }
 
 /// The codes of `REQUEST_ERROR`.
-#[allow(missing_docs, reason = "they have the names of the draft")]
+#[allow(missing_docs, reason = "they use the draft's names")]
 pub mod error {
     pub const INTERNAL_ERROR: u64 = 0x00;
     pub const UNAUTHORIZED: u64 = 0x01;
@@ -51,7 +51,7 @@ pub mod error {
 }
 
 /// The codes for closing a session.
-#[allow(missing_docs, reason = "they have the names of the draft")]
+#[allow(missing_docs, reason = "they use the draft's names")]
 pub mod close {
     pub const NO_ERROR: u32 = 0x00;
     pub const UNAUTHORIZED: u32 = 0x02;

@@ -85,7 +85,7 @@ pub fn for_start(data: &Path, host_program: &Path) -> Choice {
     choice
 }
 
-/// Selects the binary for a reload, preferring that of a pending update. Call [`settle`] when the reload finishes.
+/// Selects the binary for a reload, preferring a pending update's binary. Call [`settle`] when the reload finishes.
 pub fn for_reload(data: &Path, host_program: &Path) -> Choice {
     let directory = Directory::within(data);
     let usual = choose_without_update(&directory, host_program);

@@ -142,7 +142,9 @@ mod tests {
         let settings = ProcessSettings { user, group, ..ProcessSettings::default() };
         let allowed: Option<Vec<String>> = allowed.map(|list| list.split(',').map(str::to_owned).collect());
         match Account::find(&settings, allowed.as_deref(), (Uid::from_raw(node), Gid::from_raw(node))) {
-            Ok(Account { identity: Some(it), .. }) => format!("{}:{} {:?}", it.user, it.group, it.groups),
+            Ok(Account { identity: Some(identity), .. }) => {
+                format!("{}:{} {:?}", identity.user, identity.group, identity.groups)
+            }
             Ok(Account { identity: None, .. }) => "unchanged".to_owned(),
             Err(error) => error.to_string(),
         }

@@ -283,7 +283,7 @@ mod tests {
         }
         assert_eq!(group.usage(), HostUsage::default());
         fs::write(group.path().join("cgroup.procs"), format!("{}\n", std::process::id())).unwrap();
-        assert!(group.usage().memory_bytes > Some(1 << 20), "without the controller, its processes are added up");
+        assert!(group.usage().memory_bytes > Some(1 << 20), "without the controller, the processes' usage is summed");
         fs::write(group.path().join("memory.current"), "4096\n").unwrap();
         fs::write(group.path().join("cpu.stat"), "usage_usec 1500000\nuser_usec 1\n").unwrap();
         let used = HostUsage { memory_bytes: Some(4_096), cpu: Some(Duration::from_millis(1_500)) };

@@ -121,7 +121,7 @@ mod tests {
             let listener =
                 |(inode, text): (u64, &&str)| Listener { address: text.parse().unwrap(), port: 80, user: 0, inode };
             let all: Vec<Listener> = (0..).zip(addresses).map(listener).collect();
-            assert_eq!(reached(all.clone(), 80).iter().map(|it| it.inode).collect::<Vec<_>>(), expected);
+            assert_eq!(reached(all.clone(), 80).iter().map(|listener| listener.inode).collect::<Vec<_>>(), expected);
             assert_eq!(reached(all, 81), []);
         }
     }

@@ -383,7 +383,7 @@ pub(super) struct ContainerRecord {
 
 /// Encodes a message as a line of JSON.
 pub(super) fn line(message: &impl Serialize) -> String {
-    let mut line = serde_json::to_string(message).expect("messages are plain data with text as keys");
+    let mut line = serde_json::to_string(message).expect("messages are plain data with string keys");
     line.push('\n');
     line
 }

@@ -258,7 +258,7 @@ mod tests {
         assert!(fs::read(&path).unwrap().ends_with(b"last words\n"));
         let lengths: Vec<u64> =
             fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().metadata().unwrap().len()).collect();
-        assert_eq!(lengths.len(), 4, "each has its times");
+        assert_eq!(lengths.len(), 4, "each file has its own timestamps");
         assert!(lengths.iter().all(|length| (1..=FILE_BYTES_MAX).contains(length)), "{lengths:?}");
     }
 
@@ -325,7 +325,7 @@ mod tests {
         fs::create_dir(path.parent().unwrap()).unwrap();
         let started = Instant::now();
         while !fs::read_to_string(&path).unwrap_or_default().contains("bytes of output were lost") {
-            assert!(started.elapsed() < Duration::from_mins(1), "the gap has no mark");
+            assert!(started.elapsed() < Duration::from_mins(1), "the gap was not marked");
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -343,7 +343,7 @@ mod tests {
         let part = read(&path, Some(part.position)).unwrap();
         assert_eq!((part.position, part.lines), (14, vec!["three".to_owned()]));
         assert_eq!(read(&path, Some(14)).unwrap(), OutputPart { position: 14, lines: vec![] });
-        assert_eq!(read(&path, Some(999)).unwrap().lines.len(), 3, "a new file has taken its place");
+        assert_eq!(read(&path, Some(999)).unwrap().lines.len(), 3, "a new file replaced it");
 
         // For a long file, only the newest part is returned, starting at a line boundary.
         for number in 0..PART_BYTES_MAX / 8 {

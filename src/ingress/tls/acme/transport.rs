@@ -25,6 +25,19 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum response size. The response with the certificate chain is a few KiB.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
+/// Why a request to the CA failed.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("could not reach the CA: {0}")]
+    Unreachable(String),
+    #[error("the CA's response exceeds {} KiB", ANSWER_BYTES_MAX >> 10)]
+    TooLarge,
+    #[error("the CA's directory contains an invalid URL: {0}")]
+    InvalidUrl(hyper::http::uri::InvalidUri),
+    #[error("the CA responded to {path} with status {status}{detail}")]
+    UnexpectedStatus { path: String, status: StatusCode, detail: String },
+}
+
 #[derive(Clone)]
 pub(super) struct Transport {
     client: web::Client,
@@ -34,7 +47,7 @@ pub(super) struct Transport {
 
 impl Transport {
     pub(super) async fn new(authority: &Authority) -> Result<Self, String> {
-        check_url(&authority.directory)?;
+        check_url(&authority.directory).map_err(|error| error.to_string())?;
         let tls = if authority.roots.is_empty() {
             TrustStore::default().config(None).await?
         } else {
@@ -48,19 +61,19 @@ impl Transport {
         *lock(&self.retry_after)
     }
 
-    async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, String> {
+    async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, RequestError> {
         let (head, body) = request.into_parts();
         let Ok(body) = body.collect().await;
-        let unreached = |error| format!("could not reach the CA: {}", web::explain(error));
+        let unreachable = |error| RequestError::Unreachable(web::explain(error));
         let request = self.client.request(head.method.clone(), head.uri.to_string()).headers(head.headers);
-        let mut answer = request.body(body.to_bytes()).send().await.map_err(unreached)?;
+        let mut answer = request.body(body.to_bytes()).send().await.map_err(unreachable)?;
         let status = answer.status();
         let mut headers = answer.headers().clone();
         let mut body = Vec::new();
-        while let Some(chunk) = answer.chunk().await.map_err(unreached)? {
+        while let Some(chunk) = answer.chunk().await.map_err(unreachable)? {
             body.extend_from_slice(&chunk);
             if body.len() > ANSWER_BYTES_MAX {
-                return Err(format!("the CA's response exceeds {} KiB", ANSWER_BYTES_MAX >> 10));
+                return Err(RequestError::TooLarge);
             }
         }
         let pause =
@@ -88,21 +101,21 @@ impl HttpClient for Transport {
         request: Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
         let sending = self.clone().send(request);
-        Box::pin(async move { sending.await.map_err(|reason| Error::Other(reason.into())) })
+        Box::pin(async move { sending.await.map_err(|error| Error::Other(error.into())) })
     }
 }
 
 /// Validates a URL. The library panics if the directory or `newNonce` is not a valid URL.
-fn check_url(url: &str) -> Result<(), String> {
-    url.parse::<Uri>().map(drop).map_err(|error| format!("the CA's directory contains an invalid URL: {error}"))
+fn check_url(url: &str) -> Result<(), RequestError> {
+    url.parse::<Uri>().map(drop).map_err(RequestError::InvalidUrl)
 }
 
 /// Describes an error that the library would not understand. It parses a problem document (RFC 8555, 6.7) only in the
 /// response to a POST, and it treats a redirect as success.
-fn unexpected(method: &Method, path: &str, status: StatusCode, body: &Value) -> Option<String> {
+fn unexpected(method: &Method, path: &str, status: StatusCode, body: &Value) -> Option<RequestError> {
     let is_understood = method == Method::POST && !status.is_redirection() && body["type"].is_string();
     let detail = body["detail"].as_str().map(|detail| format!(": {detail}")).unwrap_or_default();
-    (!is_understood).then(|| format!("the CA responded to {path} with status {status}{detail}"))
+    (!is_understood).then(|| RequestError::UnexpectedStatus { path: path.to_owned(), status, detail })
 }
 
 /// Reads `Retry-After`, which is seconds or a date (RFC 9110, 10.2.3).
@@ -126,10 +139,12 @@ mod tests {
     fn error_quotes_the_response_of_an_unavailable_ca() {
         let problem =
             serde_json::json!({ "type": "urn:ietf:params:acme:error:serverInternal", "detail": "maintenance" });
-        let said = |method, body: &Value| unexpected(&method, "/dir", StatusCode::SERVICE_UNAVAILABLE, body);
+        let message = |method, body: &Value| {
+            unexpected(&method, "/dir", StatusCode::SERVICE_UNAVAILABLE, body).map(|error| error.to_string())
+        };
         let plain = "the CA responded to /dir with status 503 Service Unavailable";
-        assert_eq!(said(Method::GET, &problem), Some(format!("{plain}: maintenance")));
-        assert_eq!(said(Method::POST, &Value::Null).as_deref(), Some(plain));
-        assert_eq!(said(Method::POST, &problem), None);
+        assert_eq!(message(Method::GET, &problem), Some(format!("{plain}: maintenance")));
+        assert_eq!(message(Method::POST, &Value::Null).as_deref(), Some(plain));
+        assert_eq!(message(Method::POST, &problem), None);
     }
 }

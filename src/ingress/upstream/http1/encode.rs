@@ -56,7 +56,7 @@ pub(super) fn beginning(head: &Parts, upload: &Upload, may_reuse: bool) -> Begin
         Some(0) if !has_length => {}
         Some(length) => {
             bytes.extend_from_slice(Spelling::spell(spelling, &header::CONTENT_LENGTH));
-            write!(bytes, ": {length}\r\n").expect("a vector takes all bytes");
+            write!(bytes, ": {length}\r\n").expect("writing to a Vec cannot fail");
         }
         None => field(&mut bytes, Spelling::spell(spelling, &header::TRANSFER_ENCODING), b"chunked"),
     }
@@ -93,7 +93,7 @@ pub(crate) fn interim_answer(bytes: &mut Vec<u8>, answer: &Response<()>) {
 /// Encodes a chunk. Empty data writes nothing, because an empty chunk would end the body.
 pub(super) fn chunk(bytes: &mut Vec<u8>, data: &[u8]) {
     if !data.is_empty() {
-        write!(bytes, "{:x}\r\n", data.len()).expect("a vector takes all bytes");
+        write!(bytes, "{:x}\r\n", data.len()).expect("writing to a Vec cannot fail");
         bytes.extend_from_slice(data);
         bytes.extend_from_slice(b"\r\n");
     }

@@ -1,10 +1,10 @@
 //! The HTTP probe. It sends one HTTP/1.1 request and checks the status and text of the response.
 
-use std::io::Read;
+use std::io::{self, Read};
 
 use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use http_body_util::Full;
-use hyper::{Request, StatusCode, header};
+use hyper::{Request, header};
 use postroad_cluster::health::{server::ProbeSpec, view::ProbeError};
 use postroad_host::system::http::USER_AGENT;
 use postroad_http::{Answer, Stream};
@@ -16,6 +16,39 @@ const SEARCHED_BYTES_MAX: usize = 4 << 20;
 /// The known compressions. Clients ignore any other `Content-Encoding`, such as a misplaced `utf-8`.
 const COMPRESSIONS: [&str; 5] = ["gzip", "deflate", "br", "zstd", "compress"];
 
+/// Why an HTTP probe failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HttpProbeError {
+    #[error("invalid request path {path:?}: {error}")]
+    InvalidPath { path: String, error: hyper::http::Error },
+    #[error("no HTTP response: {0}")]
+    NoResponse(hyper::Error),
+    #[error("{prefix}{0}", prefix = ProbeError::STATUS)]
+    ErrorStatus(u16),
+    #[error("{prefix}{status} instead of {expected}", prefix = ProbeError::STATUS)]
+    UnexpectedStatus { status: u16, expected: u16 },
+    #[error("{prefix}{status}, but {error}", prefix = ProbeError::STATUS)]
+    Body { status: u16, error: SearchError },
+}
+
+/// Why the expected text was not found in a response.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SearchError {
+    #[error("the response was truncated: {0}")]
+    Truncated(hyper::Error),
+    #[error("the response uses {0}, and only gzip and deflate can be searched")]
+    UnsupportedEncoding(String),
+    #[error("the response is not valid {encoding}: {error}")]
+    Decode { encoding: String, error: io::Error },
+    #[error(
+        "only the first {limit} MiB of the response are searched, and they do not contain {text:?}",
+        limit = SEARCHED_BYTES_MAX >> 20
+    )]
+    NotFoundWithinLimit { text: String },
+    #[error("the response does not contain {text:?}")]
+    NotFound { text: String },
+}
+
 /// Builds the `Host` header value, omitting the default port as clients do.
 pub(super) fn authority(name: &str, port: u16, usual: u16) -> String {
     let name = if name.contains(':') { format!("[{name}]") } else { name.to_owned() };
@@ -23,7 +56,7 @@ pub(super) fn authority(name: &str, port: u16, usual: u16) -> String {
 }
 
 /// Requests a page and checks its status and text.
-pub(super) async fn get(stream: impl Stream, host: &str, expected: &ProbeSpec) -> Result<(), String> {
+pub(super) async fn get(stream: impl Stream, host: &str, expected: &ProbeSpec) -> Result<(), HttpProbeError> {
     let path = expected.path.as_deref().unwrap_or("/");
     let request = Request::get(path)
         .header(header::HOST, host)
@@ -32,26 +65,28 @@ pub(super) async fn get(stream: impl Stream, host: &str, expected: &ProbeSpec) -
         .header(header::ACCEPT_ENCODING, "identity")
         .header(header::CONNECTION, "close")
         .body(Full::default())
-        .map_err(|error| format!("invalid request path {path:?}: {error}"))?;
-    let answer = postroad_http::send(stream, request).await.map_err(|error| format!("no HTTP response: {error}"))?;
-    let status = answer.status();
-    if expected.status.map_or(status.as_u16() >= 400, |wanted| status != wanted) {
-        return Err(unexpected(status, expected.status));
+        .map_err(|error| HttpProbeError::InvalidPath { path: path.to_owned(), error })?;
+    let answer = postroad_http::send(stream, request).await.map_err(HttpProbeError::NoResponse)?;
+    let status = answer.status().as_u16();
+    match expected.status {
+        Some(expected) if status != expected => return Err(HttpProbeError::UnexpectedStatus { status, expected }),
+        None if status >= 400 => return Err(HttpProbeError::ErrorStatus(status)),
+        _ => {}
     }
     let Some(text) = &expected.text else { return Ok(()) };
-    search(answer, text).await.map_err(|why| format!("{}{}, but {why}", ProbeError::STATUS, status.as_u16()))
+    search(answer, text).await.map_err(|error| HttpProbeError::Body { status, error })
 }
 
 /// Reads a response until the text is found. Some servers compress without being asked, and such a response is read
 /// completely first.
-async fn search(mut answer: Answer, text: &str) -> Result<(), String> {
+async fn search(mut answer: Answer, text: &str) -> Result<(), SearchError> {
     let has_text = |bytes: &[u8]| bytes.windows(text.len().max(1)).any(|part| part == text.as_bytes());
     let encoding = answer.headers().get(header::CONTENT_ENCODING);
     let encoding = encoding.map(|value| String::from_utf8_lossy(value.as_bytes()).trim().to_ascii_lowercase());
     let encoding = encoding.filter(|encoding| COMPRESSIONS.iter().any(|known| encoding.contains(known)));
     let mut body = Vec::new();
     while body.len() < SEARCHED_BYTES_MAX
-        && let Some(chunk) = answer.chunk().await.map_err(|error| format!("the response was truncated: {error}"))?
+        && let Some(chunk) = answer.chunk().await.map_err(SearchError::Truncated)?
     {
         // Rescan only the tail of the earlier data, where the text may start.
         let searched = body.len().saturating_sub(text.len());
@@ -60,42 +95,31 @@ async fn search(mut answer: Answer, text: &str) -> Result<(), String> {
             return Ok(());
         }
     }
-    let mut is_cut = body.len() == SEARCHED_BYTES_MAX;
+    let mut is_truncated = body.len() == SEARCHED_BYTES_MAX;
     if let Some(encoding) = encoding {
         let mut page = Vec::new();
         let inflated = decoder(&encoding, &body)?.take(SEARCHED_BYTES_MAX as u64).read_to_end(&mut page);
         if has_text(&page) {
             return Ok(());
         }
-        is_cut |= page.len() == SEARCHED_BYTES_MAX;
-        if let (Err(error), false) = (inflated, is_cut) {
-            return Err(format!("the response is not valid {encoding}: {error}"));
+        is_truncated |= page.len() == SEARCHED_BYTES_MAX;
+        if let (Err(error), false) = (inflated, is_truncated) {
+            return Err(SearchError::Decode { encoding, error });
         }
     }
-    Err(if is_cut {
-        format!(
-            "only the first {} MiB of the response are searched, and they do not contain {text:?}",
-            SEARCHED_BYTES_MAX >> 20
-        )
-    } else {
-        format!("the response does not contain {text:?}")
-    })
+    let text = text.to_owned();
+    Err(if is_truncated { SearchError::NotFoundWithinLimit { text } } else { SearchError::NotFound { text } })
 }
 
-fn decoder<'a>(encoding: &str, body: &'a [u8]) -> Result<Box<dyn Read + 'a>, String> {
+fn decoder<'a>(encoding: &str, body: &'a [u8]) -> Result<Box<dyn Read + 'a>, SearchError> {
     // Detect the zlib header (RFC 1950). Some servers omit it, and browsers accept that.
     let has_header = matches!(body, [first, second, ..] if first % 16 == 8 && u16::from_be_bytes([*first, *second]).is_multiple_of(31));
     Ok(match encoding {
         "gzip" | "x-gzip" => Box::new(MultiGzDecoder::new(body)),
         "deflate" if has_header => Box::new(ZlibDecoder::new(body)),
         "deflate" => Box::new(DeflateDecoder::new(body)),
-        _ => return Err(format!("the response uses {encoding}, and only gzip and deflate can be searched")),
+        _ => return Err(SearchError::UnsupportedEncoding(encoding.to_owned())),
     })
-}
-
-fn unexpected(found: StatusCode, wanted: Option<u16>) -> String {
-    let wanted = wanted.map(|wanted| format!(" instead of {wanted}")).unwrap_or_default();
-    format!("{}{}{wanted}", ProbeError::STATUS, found.as_u16())
 }
 
 #[cfg(test)]
@@ -141,7 +165,7 @@ mod tests {
                 get(client, "web", &ProbeSpec { text: Some("all is well".into()), ..ProbeSpec::default() }).await;
             match (&found, expected) {
                 (Ok(()), Ok(())) => {}
-                (Err(why), Err(words)) if why.contains(words) => {}
+                (Err(why), Err(words)) if why.to_string().contains(words) => {}
                 _ => panic!("{encoding}: {found:?} is not {expected:?}"),
             }
         }

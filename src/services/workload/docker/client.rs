@@ -317,7 +317,7 @@ impl Client {
                 "{socket} does not appear to be a Docker or Podman socket. Check workload.engine"
             ))
         })?;
-        let version = ApiVersion::choose(&about).map_err(EngineError::unavailable)?;
+        let version = ApiVersion::choose(&about).map_err(|error| EngineError::unavailable(error.to_string()))?;
         *lock(&self.version) = Some(version);
         Ok((version, about))
     }

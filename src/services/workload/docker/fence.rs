@@ -84,7 +84,7 @@ impl SystemFence {
 
 /// Returns the recorded cgroups of a workload's original. Each cgroup's name contains its container's ID.
 pub(crate) fn original_groups(data: &Path, workload: &Name) -> Result<Vec<PathBuf>, String> {
-    Originals::within(&data.join(DIRECTORY)).groups(workload)
+    Originals::within(&data.join(DIRECTORY)).groups(workload).map_err(|error| error.to_string())
 }
 
 /// Returns a reason and a hint if the host cannot fence containers.
@@ -146,27 +146,27 @@ impl Fence for SystemFence {
     fn seal(&self, workload: &Name) -> OutcomeFuture {
         let originals = self.originals.clone();
         let workload = workload.clone();
-        Box::pin(async move { originals.seal(&workload) })
+        Box::pin(async move { originals.seal(&workload).map_err(|error| error.to_string()) })
     }
 
     fn seal_container(&self, workload: &Name, container: &str) -> OutcomeFuture {
         let originals = self.originals.clone();
         let workload = workload.clone();
         let container = container.to_owned();
-        Box::pin(async move { originals.seal_container(&workload, &container) })
+        Box::pin(async move { originals.seal_container(&workload, &container).map_err(|error| error.to_string()) })
     }
 
     fn unseal_container(&self, workload: &Name, container: &str) -> OutcomeFuture {
         let originals = self.originals.clone();
         let workload = workload.clone();
         let container = container.to_owned();
-        Box::pin(async move { originals.unseal_container(&workload, &container) })
+        Box::pin(async move { originals.unseal_container(&workload, &container).map_err(|error| error.to_string()) })
     }
 
     fn unseal(&self, workload: &Name) -> OutcomeFuture {
         let originals = self.originals.clone();
         let workload = workload.clone();
-        Box::pin(async move { originals.unseal(&workload) })
+        Box::pin(async move { originals.unseal(&workload).map_err(|error| error.to_string()) })
     }
 
     fn originals(&self) -> Vec<Name> {

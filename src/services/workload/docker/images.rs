@@ -57,7 +57,7 @@ pub(super) use self::described::inspect_image;
 use self::{
     archive::Archive,
     manifest::Digest,
-    receive::{NO_ZSTD, NO_ZSTD_REMEDY, Received, receive},
+    receive::{ReceiveError, Received, ZSTD_HINT, receive},
     records::Content,
     reference::{OWN_REGISTRY, Reference},
     spool::Spools,
@@ -67,8 +67,8 @@ use self::{
 };
 use super::client::Client;
 
-/// The reply when a host knows that an image belongs to the workload but does not have it. Other hosts match this exact
-/// text.
+/// The reply when a host knows that an image belongs to the workload but does not have it. The transfer protocol has no
+/// error codes, so other hosts, including those on old releases, match this exact text.
 const LACKING: &str = "its engine does not have the image";
 
 /// Limits on the length and the number of per-source reasons in an error message.
@@ -256,11 +256,11 @@ impl Images {
                     let content = Content { digest, size: image.size, is_from_docker_hub: false };
                     return self.0.tags.keep(&arrival, tag, is_exportable.then_some(content), None).await;
                 }
-                Err(error) if !error.is_transient() && error.message == NO_ZSTD => {
-                    let message = format!("{} cannot run here: {NO_ZSTD}. {NO_ZSTD_REMEDY}", image.reference);
+                Err(error @ ReceiveError::ZstdUnsupported) => {
+                    let message = format!("{} cannot run here: {error}. {ZSTD_HINT}", image.reference);
                     return Err(EngineError::refused(message));
                 }
-                Err(error) => {
+                Err(ReceiveError::Engine(error)) => {
                     may_exist |= error.message != LACKING;
                     reasons.push(format!("from {name}: {error}"));
                 }
@@ -327,9 +327,9 @@ impl Images {
         // A public image needs no credentials, so unreadable credentials only matter if the pull fails.
         let login = self.0.credentials.header(&name.registry).await;
         if let Err(why) = &login {
-            tracing::warn!(registry = name.registry, why, "pulling without credentials");
+            tracing::warn!(registry = name.registry, why = why.to_string(), "pulling without credentials");
         }
-        let pull = self.0.store.pull(name, login.clone().unwrap_or_default(), is_podman);
+        let pull = self.0.store.pull(name, login.as_ref().ok().cloned().flatten(), is_podman);
         Arrival::by(&self.0.store, name, pull).await.map_err(|error| {
             const DENIED: [&str; 5] =
                 ["unauthorized", "denied", "authorization failed", "credentials", "authentication"];

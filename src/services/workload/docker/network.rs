@@ -228,7 +228,8 @@ impl Running {
             Ok(namespace) if namespace.is_own() => {
                 Err("it uses the host's network, where each link is available at its --from address".to_owned())
             }
-            Ok(_) => hosts::add(&self.hosts_path, links.ports.keys().map(|link| links.name_of(link))),
+            Ok(_) => hosts::add(&self.hosts_path, links.ports.keys().map(|link| links.name_of(link)))
+                .map_err(|error| error.to_string()),
         };
         named.map_err(|reason| format!("the container {} cannot reach links by name: {reason}", self.name))
     }
@@ -251,7 +252,7 @@ impl Shared {
         for container in running.iter().filter(|container| reloaded.contains(&container.id)) {
             match proxies::reload(container) {
                 Ok(0) => _ = without_proxy.insert(container.id.clone()),
-                reloads => outcome = outcome.and(reloads.map(drop)),
+                reloads => outcome = outcome.and(reloads.map(drop).map_err(|error| error.to_string())),
             }
         }
         outcome.map(|()| without_proxy)

@@ -151,7 +151,7 @@ fn tie_to_worker(command: &mut Command, pace: Pace) {
     };
     // SAFETY: the closure runs between fork and exec, where it must not allocate or take a lock. It only makes system
     // calls, and its errors are plain numbers.
-    #[allow(unsafe_code, reason = "no safe call sets a child's signal for the death of its parent")]
+    #[allow(unsafe_code, reason = "no safe API sets a child's parent-death signal")]
     let _ = unsafe { command.pre_exec(prepare) };
 }
 

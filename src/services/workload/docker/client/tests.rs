@@ -55,7 +55,7 @@ fn chooses_newest_known_api_version_the_engine_supports() {
     };
     assert_eq!(chosen("1.24", "1.45").unwrap(), "1.45");
     assert_eq!(chosen("1.60", "1.70").unwrap(), "1.60");
-    assert!(chosen("1.12", "1.40").unwrap_err().contains("too old"));
+    assert!(matches!(chosen("1.12", "1.40"), Err(super::version::EngineTooOld { .. })));
 }
 
 #[tokio::test]

@@ -16,19 +16,23 @@ const OLDEST: ApiVersion = ApiVersion { major: 1, minor: 41 };
 /// The API version of Docker 28. Newer engines are asked to use this version for as long as they support it.
 const NEWEST: ApiVersion = ApiVersion { major: 1, minor: 51 };
 
+/// The engine does not support [`OLDEST`].
+#[derive(Debug, thiserror::Error)]
+#[error("container engine version {version} is too old. Install Docker 20.10 or later, or Podman 4 or later")]
+pub(super) struct EngineTooOld {
+    version: String,
+}
+
 impl ApiVersion {
     /// Selects a version based on the engine's `/version` response.
-    pub(super) fn choose(about: &Value) -> Result<Self, String> {
+    pub(super) fn choose(about: &Value) -> Result<Self, EngineTooOld> {
         let parse = |key: &str| {
             let (major, minor) = about[key].as_str()?.split_once('.')?;
             Some(Self { major: major.parse().ok()?, minor: minor.parse().ok()? })
         };
         match parse("ApiVersion").filter(|newest| *newest >= OLDEST) {
             Some(newest) => Ok(newest.min(NEWEST).max(parse("MinAPIVersion").unwrap_or(OLDEST))),
-            None => Err(format!(
-                "container engine version {} is too old. Install Docker 20.10 or later, or Podman 4 or later",
-                about["Version"].as_str().unwrap_or("unknown")
-            )),
+            None => Err(EngineTooOld { version: about["Version"].as_str().unwrap_or("unknown").to_owned() }),
         }
     }
 }

@@ -154,7 +154,7 @@ fn replica_project_is_fenced_and_has_no_fixed_names() {
     let trial = replica::model(&project, &replica.setup()).unwrap();
     assert_eq!(trial["services"]["web"]["ports"][0]["published"], "8082");
     assert_eq!(trial["services"]["web"]["volumes"], Value::Null);
-    assert_eq!(trial["networks"]["default"]["name"], "shop_default", "a host can have that subnet only once");
+    assert_eq!(trial["networks"]["default"]["name"], "shop_default", "a subnet must be unique on a host");
     assert_eq!(project.networks["shop_default"].as_ref().unwrap().ranges, [json!({ "Subnet": "10.5.0.0/24" })]);
     assert_eq!(project.networks["back"], None);
 }
@@ -283,7 +283,8 @@ fn a_service_starts_once_and_after_its_dependencies() {
             health: health.clone(),
             ..Container::default()
         });
-        let names = |due: Vec<&Container>| due.iter().map(|it| it.service.as_str()).collect::<Vec<_>>().join(" ");
+        let names =
+            |due: Vec<&Container>| due.iter().map(|container| container.service.as_str()).collect::<Vec<_>>().join(" ");
         assert_eq!(due(&project, &containers).map_or_else(|why| why, names), expected);
     }
 }

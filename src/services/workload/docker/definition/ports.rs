@@ -25,7 +25,23 @@ use crate::workload::docker::{
 /// How long to wait for the engine to release the ports of a replica that has just moved away.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 
-const IN_USE: &str = "another program is using that port";
+/// Why an address cannot be published on this host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum BindError {
+    #[error("another program is using that port")]
+    InUse,
+    #[error("the host does not have that address")]
+    NotAvailable,
+}
+
+impl BindError {
+    const fn hint(self) -> &'static str {
+        match self {
+            Self::InUse => "Free it",
+            Self::NotAvailable => "Add the address to the host",
+        }
+    }
+}
 
 /// Parses a published address, or returns `None` if the engine chooses the port.
 pub(super) fn address(ip: &Value, port: &Value) -> Option<SocketAddr> {
@@ -55,22 +71,22 @@ pub(super) fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
     }
 }
 
-/// Tries to bind an address, and returns a reason and a hint on failure. The socket never listens, so it cannot steal
-/// connections.
-fn try_bind(address: SocketAddr, is_udp: bool) -> Option<(&'static str, &'static str)> {
+/// Tries to bind an address, and returns the error on failure. The socket never listens, so it cannot steal connections.
+fn try_bind(address: SocketAddr, is_udp: bool) -> Option<BindError> {
     let socket =
         Socket::new(Domain::for_address(address), if is_udp { Type::DGRAM } else { Type::STREAM }, None).ok()?;
     socket.set_reuse_address(!is_udp).ok()?;
     match socket.bind(&address.into()).err()?.kind() {
-        ErrorKind::AddrInUse => Some((IN_USE, "Free it")),
-        ErrorKind::AddrNotAvailable => Some(("the host does not have that address", "Add the address to the host")),
+        ErrorKind::AddrInUse => Some(BindError::InUse),
+        ErrorKind::AddrNotAvailable => Some(BindError::NotAvailable),
         _ => None,
     }
 }
 
 fn obstacle(&(address, is_udp): &(SocketAddr, bool)) -> Option<String> {
-    let (why, step) = try_bind(address, is_udp)?;
-    Some(format!("this host could not publish {address}, because {why}. {step}, or change the workload's ports"))
+    let error = try_bind(address, is_udp)?;
+    let hint = error.hint();
+    Some(format!("this host could not publish {address}, because {error}. {hint}, or change the workload's ports"))
 }
 
 /// Returns the addresses that a workload cannot publish, with a reason for each. Ports that its own containers hold are
@@ -94,18 +110,19 @@ fn list_busy(containers: &Value, workload: &Name, ports: &[(SocketAddr, bool)]) 
         items(containers).iter().any(|container| is_own(container) && container["HostConfig"]["NetworkMode"] == "host");
     let mut busy = Vec::new();
     for &(address, is_udp) in ports {
-        let Some((why, _)) = try_bind(address, is_udp) else { continue };
+        let Some(error) = try_bind(address, is_udp) else { continue };
         let is_same = |port: &Value| port["PublicPort"] == address.port() && (port["Type"] == "udp") == is_udp;
         let holders: Vec<&Value> =
             items(containers).iter().filter(|container| items(&container["Ports"]).iter().any(is_same)).collect();
-        if holders.iter().copied().any(is_own) || (holders.is_empty() && why == IN_USE && uses_host_network) {
+        if holders.iter().copied().any(is_own) || (holders.is_empty() && error == BindError::InUse && uses_host_network)
+        {
             continue;
         }
         let why = match holders.first() {
             Some(holder) => {
                 format!("the container {} is using that port", text(&holder["Names"][0]).trim_start_matches('/'))
             }
-            None => why.to_owned(),
+            None => error.to_string(),
         };
         busy.push((address, why));
     }

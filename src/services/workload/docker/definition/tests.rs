@@ -80,7 +80,11 @@ pub(crate) fn set(value: &mut Value, path: &str, new: Value) {
 
 /// Formats findings, one per line.
 pub(crate) fn lines(findings: &[Obstacle]) -> String {
-    findings.iter().map(|it| format!("{}: {}. {}", it.code, it.message, it.hint)).collect::<Vec<_>>().join("\n")
+    findings
+        .iter()
+        .map(|finding| format!("{}: {}. {}", finding.code, finding.message, finding.hint))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn recorded(recording: &str, changes: &[(&str, Value)]) -> Inspected {
@@ -331,7 +335,7 @@ fn a_clone_gets_its_mounts_from_the_record_and_none_from_its_definition() {
     assert_eq!(cloned, recorded(NEW, &[]).cloned());
     let mut replica = Replica::new(ContainerKind::Container, &[""]);
     replica.plan.program.containers.as_mut().unwrap().mounts =
-        found.mounted.mounts.into_iter().map(|it| it.mount).collect();
+        found.mounted.mounts.into_iter().map(|entry| entry.mount).collect();
     replica.gate = None;
     let expected = json!([
         { "Type": "bind", "Source": "/srv/a", "Target": "/a", "ReadOnly": true, "BindOptions": { "Propagation": "rslave" } },

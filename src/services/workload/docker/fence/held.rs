@@ -53,19 +53,42 @@ struct Held {
     status: Option<u8>,
 }
 
+/// Why the keeper could not take control of a container, or signal it. `short_id` identifies the container.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HoldError {
+    #[error("{0:?} is not a full container id")]
+    InvalidId(String),
+    #[error("the container {short_id} has an unknown stop signal {name:?}")]
+    UnknownStopSignal { short_id: String, name: String },
+    #[error("the container {short_id} has no process {pid}: {error}")]
+    NoProcess { short_id: String, pid: u32, error: io::Error },
+    #[error("the container {short_id} has exited")]
+    Exited { short_id: String },
+    #[error("the process {pid} is not in a cgroup of the container {short_id}")]
+    ForeignProcess { short_id: String, pid: u32 },
+    #[error("the original container is not in a v2 cgroup")]
+    OriginalWithoutCgroup,
+    #[error("the engine started a container outside the replica's v2 cgroup")]
+    OutsideCgroup,
+    #[error("the container is not running")]
+    NotRunning,
+    #[error("could not signal the container: {0}")]
+    Signal(io::Error),
+}
+
 impl Held {
     /// Opens a pidfd for the process. Fails unless the process is running in a cgroup that is named after its
     /// container.
-    fn open(process: &FirstProcess) -> Result<Self, String> {
+    fn open(process: &FirstProcess) -> Result<Self, HoldError> {
         let FirstProcess { container, stop_signal, is_one_off, .. } = process.clone();
         if container.len() != ID_DIGITS || !container.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-            return Err(format!("{container:?} is not a full container id"));
+            return Err(HoldError::InvalidId(container));
         }
-        let short = &container[..12];
+        let short_id = || container[..12].to_owned();
         let name = stop_signal.as_deref().filter(|name| !name.is_empty()).unwrap_or("TERM");
-        let stop_signal =
-            signal_number(name).ok_or_else(|| format!("the container {short} has an unknown stop signal {name:?}"))?;
-        let failed = |error: io::Error| format!("the container {short} has no process {}: {error}", process.pid);
+        let stop_signal = signal_number(name)
+            .ok_or_else(|| HoldError::UnknownStopSignal { short_id: short_id(), name: name.to_owned() })?;
+        let failed = |error: io::Error| HoldError::NoProcess { short_id: short_id(), pid: process.pid, error };
         let pid = i32::try_from(process.pid).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| failed(io::ErrorKind::InvalidInput.into()))?;
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).map_err(|error| failed(error.into()))?;
@@ -73,10 +96,10 @@ impl Held {
         // process.
         let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", process.pid)).map_err(failed)?;
         if has_exited(&pidfd) {
-            return Err(format!("the container {short} has exited"));
+            return Err(HoldError::Exited { short_id: short_id() });
         }
         if !groups.contains(&container) {
-            return Err(format!("the process {} is not in a cgroup of the container {short}", process.pid));
+            return Err(HoldError::ForeignProcess { short_id: short_id(), pid: process.pid });
         }
         let group = cgroup::root().and_then(|root| own_group(&root, &groups, &container));
         #[allow(deprecated, reason = "safe for an OwnedFd, while the replacement needs an unsafe block")]
@@ -162,11 +185,10 @@ impl Containers {
     }
 
     /// Opens containers that are already running, without affecting them yet.
-    pub(super) fn original(processes: &[FirstProcess], wants_tie: bool) -> Result<Self, String> {
+    pub(super) fn original(processes: &[FirstProcess], wants_tie: bool) -> Result<Self, HoldError> {
         let held = processes.iter().map(Held::open).collect::<Result<Vec<_>, _>>()?;
         let groups: Option<Vec<PathBuf>> = held.iter().map(|process| process.group.clone()).collect();
-        let groups =
-            groups.filter(|groups| !groups.is_empty()).ok_or("the original container is not in a v2 cgroup")?;
+        let groups = groups.filter(|groups| !groups.is_empty()).ok_or(HoldError::OriginalWithoutCgroup)?;
         let mut containers =
             Self::gated(Enclosure { gate: None, groups, lasting_home: None }, Limits::default(), wants_tie);
         containers.record.original = held.iter().map(|process| process.container.clone()).collect();
@@ -181,7 +203,7 @@ impl Containers {
         originals: &[FirstProcess],
         earlier: Vec<PathBuf>,
         mut project: HeldProject,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, HoldError> {
         if originals.is_empty() {
             project.originals.retain(|id| earlier.iter().any(|group| group.to_string_lossy().contains(id.as_str())));
             if !project.originals.is_empty() {
@@ -200,7 +222,7 @@ impl Containers {
     }
 
     /// Starts tracking a container that was started behind the gate.
-    pub(super) fn hold(&mut self, process: &FirstProcess, rule: Option<StopRule>) -> Result<(), String> {
+    pub(super) fn hold(&mut self, process: &FirstProcess, rule: Option<StopRule>) -> Result<(), HoldError> {
         // Forget exited processes, because a service may restart indefinitely.
         self.held.retain(|held| !held.has_exited || !held.is_one_off);
         let is_same = |held: &Held| held.container == process.container && held.pid.as_raw_pid() as u32 == process.pid;
@@ -212,7 +234,7 @@ impl Containers {
         let held = Held { rule, ..Held::open(process)? };
         let is_inside = |group: &PathBuf| self.record.enclosure.groups.iter().any(|own| group.starts_with(own));
         if !held.group.as_ref().is_some_and(is_inside) {
-            return Err("the engine started a container outside the replica's v2 cgroup".to_owned());
+            return Err(HoldError::OutsideCgroup);
         }
         self.held.push(held);
         self.tie(self.held.len() - 1);
@@ -287,10 +309,10 @@ impl Containers {
         self.held.iter().any(|held| held.tie.is_some())
     }
 
-    pub(super) fn signal(&self, container: &str, signal: i32) -> Result<(), String> {
+    pub(super) fn signal(&self, container: &str, signal: i32) -> Result<(), HoldError> {
         let held = self.held.iter().find(|held| held.container == container && !held.has_exited);
-        let held = held.ok_or("the container is not running")?;
-        held.signal(signal).map_err(|error| format!("could not signal the container: {error}"))
+        let held = held.ok_or(HoldError::NotRunning)?;
+        held.signal(signal).map_err(HoldError::Signal)
     }
 
     /// Completes when a process has exited since the last call.
@@ -376,7 +398,8 @@ mod tests {
 
     #[test]
     fn finds_outermost_cgroup_containing_the_container_id() {
-        let group = |groups: &str| own_group(Path::new("/groups"), groups, "abc").map(|it| it.display().to_string());
+        let group =
+            |groups: &str| own_group(Path::new("/groups"), groups, "abc").map(|path| path.display().to_string());
         assert_eq!(group("0::/docker/abc\n").unwrap(), "/groups/docker/abc");
         let nested = "4:memory:/\n0::/system.slice/docker-abc.scope/init.scope\n";
         assert_eq!(group(nested).unwrap(), "/groups/system.slice/docker-abc.scope");

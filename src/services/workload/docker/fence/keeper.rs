@@ -30,7 +30,10 @@ use tokio::{
     time::sleep,
 };
 
-use super::{held::Containers, seal::Originals};
+use super::{
+    held::{Containers, HoldError},
+    seal::Originals,
+};
 use crate::workload::{
     cgroup,
     countdown::{Countdown, Node, Subject as _, publish, withdraw},
@@ -135,8 +138,11 @@ pub(crate) async fn serve(order: &str, mut node: Node) -> io::Result<()> {
 async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> Result<ReplicaEnd, StartError> {
     let signals = (signal(SignalKind::child())?, signal(SignalKind::terminate())?);
     let root = cgroup::root().ok_or_else(|| io::Error::other("cgroup v2 is not mounted"))?;
-    let not_held = |error: String| {
-        StartError::not_set_up(error, "The engine must run as root on this host, and the container must be running")
+    let not_held = |error: HoldError| {
+        StartError::not_set_up(
+            error.to_string(),
+            "The engine must run as root on this host, and the container must be running",
+        )
     };
     let mut containers = match &spec.containers {
         Subject::Gated { cgroup_driver, limits, .. } => {
@@ -298,13 +304,17 @@ impl Watch<'_> {
 
     fn on_request(&mut self, Request { request, action }: Request<Action>) {
         let outcome = match action {
-            Action::Hold(process) => self.containers.hold(&process, None),
-            Action::HoldService(process, rule) => self.containers.hold(&process, Some(rule)),
+            Action::Hold(process) => self.containers.hold(&process, None).map_err(|error| error.to_string()),
+            Action::HoldService(process, rule) => {
+                self.containers.hold(&process, Some(rule)).map_err(|error| error.to_string())
+            }
             Action::Started => {
                 self.containers.record.is_started = true;
                 Ok(())
             }
-            Action::Signal { container, signal } => self.containers.signal(&container, system_signal(signal).as_raw()),
+            Action::Signal { container, signal } => {
+                self.containers.signal(&container, system_signal(signal).as_raw()).map_err(|error| error.to_string())
+            }
             Action::Detach if self.containers.record.original.is_empty() => {
                 Err("only an original container can run without its keeper".to_owned())
             }

@@ -36,6 +36,21 @@ impl Original {
     }
 }
 
+/// Why an original container could not be blocked from starting, or unblocked.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SealError {
+    #[error("{} is corrupt; remove it", .0.display())]
+    CorruptRecord(PathBuf),
+    #[error("could not read {}: {error}", .path.display())]
+    Read { path: PathBuf, error: io::Error },
+    #[error("no cgroup is recorded for the original container")]
+    NoCgroup,
+    #[error("could not block the original container from starting: {0}")]
+    Seal(io::Error),
+    #[error("could not unblock the original container: {0}")]
+    Unseal(io::Error),
+}
+
 impl Originals {
     /// Opens the records in the keepers' directory.
     pub(super) fn within(directory: &Path) -> Self {
@@ -63,48 +78,45 @@ impl Originals {
     }
 
     /// Reads a workload's record. A workload without an original gets an empty record.
-    fn read(&self, workload: &Name) -> Result<Original, String> {
+    fn read(&self, workload: &Name) -> Result<Original, SealError> {
         let path = self.0.join(workload.as_str());
         match fs::read_to_string(&path) {
-            Ok(text) => read(&text).ok_or_else(|| format!("{} is corrupt; remove it", path.display())),
+            Ok(text) => read(&text).ok_or_else(|| SealError::CorruptRecord(path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Original::default()),
-            Err(error) => Err(format!("could not read {}: {error}", path.display())),
+            Err(error) => Err(SealError::Read { path, error }),
         }
     }
 
     /// Seals all containers of a workload's original. If one fails, the others are still sealed.
-    pub(super) fn seal(&self, workload: &Name) -> Result<(), String> {
-        let failed = |error: io::Error| format!("could not block the original container from starting: {error}");
+    pub(super) fn seal(&self, workload: &Name) -> Result<(), SealError> {
         let original = self.read(workload)?;
         let outcomes: Vec<io::Result<()>> = original.cgroups().map(|group| seal(&group)).collect();
-        outcomes.into_iter().collect::<io::Result<()>>().map_err(failed)?;
+        outcomes.into_iter().collect::<io::Result<()>>().map_err(SealError::Seal)?;
         if original.was_sealed || original.groups.is_empty() {
             return Ok(());
         }
-        self.write(workload, &Original { was_sealed: true, ..original }).map_err(failed)
+        self.write(workload, &Original { was_sealed: true, ..original }).map_err(SealError::Seal)
     }
 
     /// Seals one container. The other containers of its project may keep running.
-    pub(super) fn seal_container(&self, workload: &Name, container: &str) -> Result<(), String> {
+    pub(super) fn seal_container(&self, workload: &Name, container: &str) -> Result<(), SealError> {
         let is_own = |group: &Cgroup| group.path().to_string_lossy().contains(container);
-        let group =
-            self.read(workload)?.cgroups().find(is_own).ok_or("no cgroup is recorded for the original container")?;
-        seal(&group).map_err(|error| format!("could not block the original container from starting: {error}"))
+        let group = self.read(workload)?.cgroups().find(is_own).ok_or(SealError::NoCgroup)?;
+        seal(&group).map_err(SealError::Seal)
     }
 
     /// Allows one container to start again. A keeper must be holding its cgroup.
-    pub(super) fn unseal_container(&self, workload: &Name, container: &str) -> Result<(), String> {
+    pub(super) fn unseal_container(&self, workload: &Name, container: &str) -> Result<(), SealError> {
         let original = self.read(workload)?;
         for group in original.cgroups().filter(|group| group.path().to_string_lossy().contains(container)) {
             if group.is_frozen() && group.is_empty() {
-                fs::remove_dir(group.path())
-                    .map_err(|error| format!("could not unblock the original container: {error}"))?;
+                fs::remove_dir(group.path()).map_err(SealError::Unseal)?;
             }
         }
         Ok(())
     }
 
-    pub(super) fn groups(&self, workload: &Name) -> Result<Vec<PathBuf>, String> {
+    pub(super) fn groups(&self, workload: &Name) -> Result<Vec<PathBuf>, SealError> {
         self.read(workload).map(|original| original.groups)
     }
 
@@ -126,18 +138,17 @@ impl Originals {
         }
     }
 
-    pub(super) fn unseal(&self, workload: &Name) -> Result<(), String> {
-        let failed = |error: io::Error| format!("could not unblock the original container: {error}");
+    pub(super) fn unseal(&self, workload: &Name) -> Result<(), SealError> {
         let original = self.read(workload)?;
         for group in original.cgroups().filter(Cgroup::is_frozen) {
             if group.is_empty() {
-                fs::remove_dir(group.path()).map_err(failed)?;
+                fs::remove_dir(group.path()).map_err(SealError::Unseal)?;
             } else if original.was_sealed || cgroup::is_hybrid() {
                 // A start is blocked in the seal and may now continue. In any other case, a user paused the container.
-                group.freeze(false).map_err(failed)?;
+                group.freeze(false).map_err(SealError::Unseal)?;
             }
         }
-        self.forget(workload).map_err(failed)
+        self.forget(workload).map_err(SealError::Unseal)
     }
 }
 

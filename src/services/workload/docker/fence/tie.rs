@@ -97,7 +97,7 @@ impl Tie {
         let mut info = [0_i32; 32];
         let pid = c_long::from(self.pid.as_raw_pid());
         // SAFETY: the kernel writes one siginfo_t to `info`, which has the same size and outlives the call.
-        #[allow(unsafe_code, reason = "the crates in use have no safe wrapper of ptrace")]
+        #[allow(unsafe_code, reason = "no dependency has a safe ptrace wrapper")]
         let failed = unsafe { libc::syscall(libc::SYS_ptrace, PTRACE_GETSIGINFO, pid, 0_usize, info.as_mut_ptr()) };
         // si_code is not positive for signals that a process sent.
         if failed != 0 || info[2] <= 0 {

@@ -1,4 +1,4 @@
-//! An image in a backup. It is an archive of `docker save`, whose layers are the same bytes from night to night.
+//! Stores images in backups as `docker save` archives, whose layers are byte-identical from one backup to the next.
 
 use std::fs::File;
 
@@ -6,10 +6,10 @@ use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
 use postroad_cluster::workload::container::PinnedImage;
 use tokio::io::duplex;
 
-use super::{Images, archive::CHUNK_BYTES, local_name, manifest::Digest, transfer::Sender};
+use super::{Images, archive::CHUNK_BYTES, local_name, manifest::Digest, receive::ReceiveError, transfer::Sender};
 
 impl Images {
-    /// Writes an image to a file, and checks that the file has all of it.
+    /// Writes an image to a file, and checks that the file is complete.
     pub(crate) async fn export(&self, image: &PinnedImage, file: File) -> Result<(), EngineError> {
         let Some(found) = self.0.store.find(&local_name(image)).await? else {
             return Err(EngineError::new(EngineErrorKind::Missing, "this host does not have it"));
@@ -42,6 +42,6 @@ impl Images {
                 let _ = sender.send(&archive).await;
             }
         });
-        Box::pin(self.take(Box::new(near), image)).await.map(drop)
+        Box::pin(self.take(Box::new(near), image)).await.map(drop).map_err(ReceiveError::into_engine_error)
     }
 }

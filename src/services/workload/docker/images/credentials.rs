@@ -6,7 +6,7 @@ use std::{
     ffi::OsString,
     io,
     path::{Path, PathBuf},
-    process::Stdio,
+    process::{ExitStatus, Stdio},
     time::Duration,
 };
 
@@ -35,6 +35,37 @@ const HELPER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The message that every helper prints for an unknown registry.
 const HELPER_HAS_NONE: &str = "credentials not found";
 
+/// Why credentials could not be read. No variant quotes the file or a helper's output, because both contain passwords.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CredentialsError {
+    #[error("{} cannot be read: {error}", .file.display())]
+    Read { file: PathBuf, error: io::Error },
+    #[error("{} has invalid JSON on line {line}", .file.display())]
+    InvalidJson { file: PathBuf, line: usize },
+    #[error("the entry for {registry} in {} is not Base64-encoded USER:PASSWORD", .file.display())]
+    InvalidAuth { registry: String, file: PathBuf },
+    #[error("the credential helper {helper} {error}")]
+    Helper { helper: String, error: HelperError },
+}
+
+/// Why a credential helper failed. The text follows the helper's name.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HelperError {
+    #[error("is not in the node's PATH")]
+    NotFound,
+    #[error("cannot be run: {0}")]
+    Io(io::Error),
+    #[error("did not respond within {} s", HELPER_TIMEOUT.as_secs())]
+    TimedOut,
+    #[error("failed ({0})")]
+    Failed(ExitStatus),
+    #[error("did not return a Username and a Secret")]
+    InvalidOutput,
+}
+
+/// The `auth` field of an `auths` entry is not Base64-encoded `USER:PASSWORD`.
+struct InvalidAuth;
+
 /// Where to look for credentials. They are read for each pull, so a new login takes effect without a restart.
 #[derive(Clone, Debug)]
 pub struct Credentials {
@@ -59,9 +90,8 @@ impl Credentials {
         self.directory.join("config.json")
     }
 
-    /// Returns the `X-Registry-Auth` header value if the user is logged in to this registry. Errors never quote the
-    /// file or a helper's output, because both contain passwords.
-    pub(super) async fn header(&self, registry: &str) -> Result<Option<String>, String> {
+    /// Returns the `X-Registry-Auth` header value if the user is logged in to this registry.
+    pub(super) async fn header(&self, registry: &str) -> Result<Option<String>, CredentialsError> {
         let config = self.read().await?;
         let server = if registry == DOCKER_HUB { DOCKER_HUB_SERVER } else { registry };
         let helper = entry(&config["credHelpers"], registry).unwrap_or(&config["credsStore"]);
@@ -71,8 +101,10 @@ impl Credentials {
         };
         let login = match (from_helper, entry(&config["auths"], registry)) {
             (Some(login), _) => Some(login),
-            (None, Some(stored)) => stored_login(stored)
-                .map_err(|why| format!("the entry for {registry} in {} {why}", self.file().display()))?,
+            (None, Some(stored)) => stored_login(stored).map_err(|InvalidAuth| CredentialsError::InvalidAuth {
+                registry: registry.to_owned(),
+                file: self.file(),
+            })?,
             (None, None) => None,
         };
         Ok(login.map(|mut login| {
@@ -81,20 +113,19 @@ impl Credentials {
         }))
     }
 
-    async fn read(&self) -> Result<Value, String> {
+    async fn read(&self) -> Result<Value, CredentialsError> {
         let file = self.file();
-        let shown = file.display().to_string();
         match spawn_blocking(move || read_text(&file, CONFIG_BYTES_MAX)).await.unwrap_or_else(|lost| Err(lost.into())) {
             Ok(text) if text.trim().is_empty() => Ok(Value::Null),
             Ok(text) => serde_json::from_str(&text)
-                .map_err(|error| format!("{shown} has invalid JSON on line {}", error.line())),
+                .map_err(|error| CredentialsError::InvalidJson { file: self.file(), line: error.line() }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Value::Null),
-            Err(error) => Err(format!("{shown} cannot be read: {error}")),
+            Err(error) => Err(CredentialsError::Read { file: self.file(), error }),
         }
     }
 
-    async fn ask(&self, helper: &str, server: &str) -> Result<Option<Value>, String> {
-        let failed = |why: String| format!("the credential helper {helper} {why}");
+    async fn ask(&self, helper: &str, server: &str) -> Result<Option<Value>, CredentialsError> {
+        let failed = |error| CredentialsError::Helper { helper: helper.to_owned(), error };
         let run = async {
             let mut child = Command::new(helper)
                 .arg("get")
@@ -117,37 +148,39 @@ impl Credentials {
         let (status, answer) = match timeout(HELPER_TIMEOUT, run).await {
             Ok(Ok(ended)) => ended,
             Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(failed("is not in the node's PATH".to_owned()));
+                return Err(failed(HelperError::NotFound));
             }
-            Ok(Err(error)) => return Err(failed(format!("cannot be run: {error}"))),
-            Err(_) => return Err(failed(format!("did not respond within {} s", HELPER_TIMEOUT.as_secs()))),
+            Ok(Err(error)) => return Err(failed(HelperError::Io(error))),
+            Err(_) => return Err(failed(HelperError::TimedOut)),
         };
         if !status.success() {
             let has_none = String::from_utf8_lossy(&answer).contains(HELPER_HAS_NONE);
-            return if has_none { Ok(None) } else { Err(failed(format!("failed ({status})"))) };
+            return if has_none { Ok(None) } else { Err(failed(HelperError::Failed(status))) };
         }
         let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
         match (answer["Username"].as_str(), answer["Secret"].as_str()) {
             (_, Some("")) => Ok(None),
             (Some("<token>"), Some(token)) => Ok(Some(json!({ "identitytoken": token }))),
             (Some(user), Some(password)) => Ok(Some(json!({ "username": user, "password": password }))),
-            _ => Err(failed("did not return a Username and a Secret".to_owned())),
+            _ => Err(failed(HelperError::InvalidOutput)),
         }
     }
 }
 
 /// Looks up a registry in a table whose keys are hostnames or URLs.
 fn entry<'a>(table: &'a Value, registry: &str) -> Option<&'a Value> {
-    let names_it = |key: &str| {
+    let matches_registry = |key: &str| {
         let address = key.split_once("://").map_or(key, |(_, rest)| rest);
         registry_of(address.split('/').next().unwrap_or(address)) == registry
     };
-    table.get(registry).or_else(|| table.as_object()?.iter().find(|(key, _)| names_it(key)).map(|(_, value)| value))
+    table
+        .get(registry)
+        .or_else(|| table.as_object()?.iter().find(|(key, _)| matches_registry(key)).map(|(_, value)| value))
 }
 
 /// Parses an `auths` entry. Returns `None` for the empty entry that `docker login` leaves when a helper stores the
 /// password.
-fn stored_login(stored: &Value) -> Result<Option<Value>, &'static str> {
+fn stored_login(stored: &Value) -> Result<Option<Value>, InvalidAuth> {
     let text = |key: &str| stored[key].as_str().filter(|value| !value.is_empty());
     let mut login = serde_json::Map::new();
     for key in ["username", "password", "identitytoken", "registrytoken"] {
@@ -155,8 +188,7 @@ fn stored_login(stored: &Value) -> Result<Option<Value>, &'static str> {
     }
     if let Some(auth) = text("auth") {
         let pair = BASE64.decode(auth.trim().as_bytes()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-        let (user, password) =
-            pair.as_deref().and_then(|pair| pair.split_once(':')).ok_or("is not Base64-encoded USER:PASSWORD")?;
+        let (user, password) = pair.as_deref().and_then(|pair| pair.split_once(':')).ok_or(InvalidAuth)?;
         login.insert("username".to_owned(), user.into());
         login.insert("password".to_owned(), password.into());
     }
@@ -178,7 +210,7 @@ mod tests {
         (directory, credentials)
     }
 
-    async fn login(credentials: &Credentials, registry: &str) -> Result<Value, String> {
+    async fn login(credentials: &Credentials, registry: &str) -> Result<Value, CredentialsError> {
         let decode = |header: String| serde_json::from_slice(&BASE64URL.decode(header.as_bytes()).unwrap()).unwrap();
         Ok(credentials.header(registry).await?.map_or(Value::Null, decode))
     }
@@ -197,10 +229,10 @@ mod tests {
         );
         assert_eq!(login(&credentials, "registry.invalid:5000").await.unwrap()["identitytoken"], "token");
         for other in ["registry.invalid", "empty.invalid", "docker.io.invalid"] {
-            assert_eq!(login(&credentials, other).await, Ok(Value::Null), "{other}");
+            assert_eq!(login(&credentials, other).await.unwrap(), Value::Null, "{other}");
         }
         fs::remove_file(credentials.file()).unwrap();
-        assert_eq!(login(&credentials, DOCKER_HUB).await, Ok(Value::Null));
+        assert_eq!(login(&credentials, DOCKER_HUB).await.unwrap(), Value::Null);
     }
 
     #[tokio::test]
@@ -217,7 +249,7 @@ mod tests {
                 symlink(format!("/bin/{program}"), directory.path().join(format!("docker-credential-{program}")))
                     .unwrap();
             }
-            let error = login(&credentials, "a.invalid").await.unwrap_err();
+            let error = login(&credentials, "a.invalid").await.unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
         }
     }

@@ -108,7 +108,7 @@ pub(super) fn padding(size: u64) -> Vec<u8> {
 
 fn file_header(path: &str, size: u64) -> Vec<u8> {
     let mut header = Header::new_gnu();
-    header.set_path(path).expect("the names of the files are short and relative");
+    header.set_path(path).expect("the file names are short and relative");
     header.set_entry_type(EntryType::Regular);
     header.set_mode(0o600);
     header.set_uid(0);

@@ -22,7 +22,7 @@ use super::{
     archive::{Archive, CHUNK_BYTES},
     is_same_platform, local_name,
     manifest::Digest,
-    receive::{NO_ZSTD, NO_ZSTD_REMEDY, Received, receive},
+    receive::{ReceiveError, Received, ZSTD_HINT, receive},
     records::Content,
     store::LocalImage,
     transfer::Sender,
@@ -65,11 +65,11 @@ impl Images {
         let last = match taken {
             Ok(status) => Frame::Exit(status),
             Err(error) => {
-                let why = stopped.filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
-                let why = why.map_or(error.message, |why| why.to_string());
+                let input_error = stopped.filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
+                let why = input_error.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
                 tracing::info!(image = image.reference, why, "image push failed");
-                let hint = if why == NO_ZSTD {
-                    NO_ZSTD_REMEDY
+                let hint = if input_error.is_none() && matches!(error, ReceiveError::ZstdUnsupported) {
+                    ZSTD_HINT
                 } else {
                     "Check that host's engine and disk, and run the command again"
                 };
@@ -80,7 +80,7 @@ impl Images {
         let _ = last.write(&mut to_client).await;
     }
 
-    pub(super) async fn take(&self, stream: Box<dyn PeerStream>, image: &PinnedImage) -> Result<i32, EngineError> {
+    pub(super) async fn take(&self, stream: Box<dyn PeerStream>, image: &PinnedImage) -> Result<i32, ReceiveError> {
         let digest = Digest::parse(&image.digest).ok_or_else(|| EngineError::refused("the digest is malformed"))?;
         let info = self.0.store.client.info().await?;
         let Received { arrival, bytes, is_exportable } =

@@ -33,9 +33,33 @@ const ENGINE_PAUSE_MAX: Duration = Duration::from_mins(2);
 /// A conservative unpacking rate for a busy host with a slow disk. Engines report no progress while they unpack.
 const UNPACKED_BYTES_PER_SECOND: u64 = 2 << 20;
 
-/// The error and the remedy for the only supported engine that cannot unpack zstd.
-pub(super) const NO_ZSTD: &str = "its layers are compressed with zstd, which Docker 20.10 does not support";
-pub(super) const NO_ZSTD_REMEDY: &str = "Upgrade Docker on that host, or build the image with compression=gzip";
+/// Why an image could not be received.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReceiveError {
+    /// Docker 20.10 is the only supported engine that cannot unpack zstd.
+    #[error("its layers are compressed with zstd, which Docker 20.10 does not support")]
+    ZstdUnsupported,
+    #[error("{}", .0.message)]
+    Engine(EngineError),
+}
+
+impl From<EngineError> for ReceiveError {
+    fn from(error: EngineError) -> Self {
+        Self::Engine(error)
+    }
+}
+
+impl ReceiveError {
+    pub(super) fn into_engine_error(self) -> EngineError {
+        match self {
+            Self::ZstdUnsupported => EngineError::refused(self.to_string()),
+            Self::Engine(error) => error,
+        }
+    }
+}
+
+/// The hint for [`ReceiveError::ZstdUnsupported`].
+pub(super) const ZSTD_HINT: &str = "Upgrade Docker on that host, or build the image with compression=gzip";
 
 pub(super) struct Received {
     pub(super) arrival: Arrival,
@@ -52,12 +76,12 @@ pub(super) async fn receive(
     stream: Box<dyn PeerStream>,
     (digest, size): (Digest, u64),
     info: &EngineInfo,
-) -> Result<Received, EngineError> {
+) -> Result<Received, ReceiveError> {
     let destination = Destination::find(&store.client, info).await?;
     let (mut receiver, manifest) = Receiver::open(stream, digest, size).await.map_err(failed)?;
     let has_zstd = manifest.has_zstd();
     if has_zstd && info.version.starts_with("Docker 20.") {
-        return Err(EngineError::refused(NO_ZSTD));
+        return Err(ReceiveError::ZstdUnsupported);
     }
     let is_containerd = destination.kind == StoreKind::Containerd;
     // The other stores identify an image by its configuration digest. Reuse such an image only if no layer is

@@ -67,7 +67,7 @@ fn config_files_are_written_only_into_an_open_gate() {
     let (from, directory) = (temporary.path().join("local"), temporary.path().join("gate"));
     let packed = archive::for_definition(local(&from)).unwrap();
     fs::File::open(from.join("sub")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-    assert_eq!(archive::for_definition(&from).unwrap(), packed, "times do not begin a rollout");
+    assert_eq!(archive::for_definition(&from).unwrap(), packed, "timestamps do not trigger a rollout");
     let gate = Gate { directory: directory.display().to_string(), ..Gate::default() };
     assert!(fill(&gate, "a", &packed).is_err() && !directory.exists());
     fs::create_dir(&directory).unwrap();

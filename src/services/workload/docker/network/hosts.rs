@@ -2,9 +2,9 @@
 
 use std::{
     fs::{File, OpenOptions},
-    io::{Read as _, Write as _},
+    io::{self, Read as _, Write as _},
     net::Ipv4Addr,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use postroad_cluster::workload::links;
@@ -12,20 +12,35 @@ use postroad_cluster::workload::links;
 /// A container can write to its own hosts file, so the node limits how much it reads.
 const BYTES_MAX: u64 = 1 << 20;
 
-pub(super) fn read(path: &Path) -> Result<String, String> {
+/// Why a container's `/etc/hosts` could not be read or extended.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HostsError {
+    #[error("the engine does not manage its /etc/hosts")]
+    Unmanaged,
+    #[error("could not read {}: {error}", .path.display())]
+    Read { path: PathBuf, error: io::Error },
+    #[error("its /etc/hosts is 1 MiB or larger")]
+    TooLarge,
+    #[error("its /etc/hosts already maps {name} to {address}")]
+    Conflict { name: String, address: Ipv4Addr },
+    #[error("could not write {}: {error}", .path.display())]
+    Write { path: PathBuf, error: io::Error },
+}
+
+pub(super) fn read(path: &Path) -> Result<String, HostsError> {
     if path.as_os_str().is_empty() {
-        return Err("the engine does not manage its /etc/hosts".to_owned());
+        return Err(HostsError::Unmanaged);
     }
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
-    if read.map_err(|error| format!("could not read {}: {error}", path.display()))? as u64 == BYTES_MAX {
-        return Err("its /etc/hosts is 1 MiB or larger".to_owned());
+    if read.map_err(|error| HostsError::Read { path: path.to_owned(), error })? as u64 == BYTES_MAX {
+        return Err(HostsError::TooLarge);
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Appends the missing names. The file is bind-mounted into the container, so it cannot be replaced by a rename.
-pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Result<(), String> {
+pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Result<(), HostsError> {
     let text = read(path)?;
     let mut lines = Vec::new();
     let mut result = Ok(());
@@ -33,7 +48,9 @@ pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Resu
         let address = links::address_of(name);
         match address_of(&text, name) {
             None => lines.push(format!("{address}\t{name}\n")),
-            Some(other) if other != address => result = Err(format!("its /etc/hosts already maps {name} to {other}")),
+            Some(other) if other != address => {
+                result = Err(HostsError::Conflict { name: name.to_owned(), address: other });
+            }
             Some(_) => {}
         }
     }
@@ -41,7 +58,7 @@ pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a str>) -> Resu
         let break_before = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
         let added = [break_before, &lines.concat()].concat();
         let written = OpenOptions::new().append(true).open(path).and_then(|mut file| file.write_all(added.as_bytes()));
-        written.map_err(|error| format!("could not write {}: {error}", path.display()))?;
+        written.map_err(|error| HostsError::Write { path: path.to_owned(), error })?;
     }
     result
 }
@@ -70,14 +87,17 @@ mod tests {
         let before = "127.0.0.1 localhost # db\r\n10.0.0.9 db-1";
         fs::write(&path, before).unwrap();
         for _ in 0..2 {
-            assert_eq!(add(&path, names.into_iter()), Ok(()));
+            add(&path, names.into_iter()).unwrap();
             assert_eq!(fs::read_to_string(&path).unwrap(), format!("{before}\n{cache}\tcache\n{db}\tdb\n"));
         }
         fs::write(&path, "10.0.0.7 redis CACHE\n").unwrap();
-        assert_eq!(add(&path, names.into_iter()).unwrap_err(), "its /etc/hosts already maps cache to 10.0.0.7");
+        assert_eq!(
+            add(&path, names.into_iter()).unwrap_err().to_string(),
+            "its /etc/hosts already maps cache to 10.0.0.7"
+        );
         assert!(fs::read_to_string(&path).unwrap().ends_with("\tdb\n"), "the other link still gets its name");
         fs::write(&path, vec![b'#'; BYTES_MAX as usize]).unwrap();
-        assert!(add(&path, names.into_iter()).unwrap_err().contains("1 MiB"));
-        assert!(add(&directory.path().join("gone"), names.into_iter()).unwrap_err().starts_with("could not read"));
+        assert!(matches!(add(&path, names.into_iter()), Err(HostsError::TooLarge)));
+        assert!(matches!(add(&directory.path().join("gone"), names.into_iter()), Err(HostsError::Read { .. })));
     }
 }

@@ -22,8 +22,17 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout for a reload. A master that cannot use its configuration only logs an error.
 const RELOAD_MAX: Duration = Duration::from_secs(10);
 
+/// Why a container's proxy was not reloaded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReloadError {
+    #[error("the proxy in {container} did not reload; {error}")]
+    Signal { container: String, error: rustix::io::Errno },
+    #[error("the proxy in {container} did not reload; check its output for the cause")]
+    NoNewWorker { container: String },
+}
+
 /// Reloads each proxy in the container and waits for its new workers. Returns the number of proxies.
-pub(super) fn reload(container: &Container) -> Result<usize, String> {
+pub(super) fn reload(container: &Container) -> Result<usize, ReloadError> {
     let Some(first) = container.pid() else { return Ok(0) };
     let mut count = 0;
     let processes = || process::in_container(first, &container.id);
@@ -36,10 +45,9 @@ pub(super) fn reload(container: &Container) -> Result<usize, String> {
         let workers = || processes().into_iter().filter(|pid| parent(*pid) == Some(master)).collect_set();
         let before = workers();
         let Some(pid) = i32::try_from(master).ok().and_then(Pid::from_raw) else { continue };
-        let failed = |why: &str| format!("the proxy in {} did not reload; {why}", container.name);
-        kill_process(pid, signal).map_err(|error| failed(&error.to_string()))?;
+        kill_process(pid, signal).map_err(|error| ReloadError::Signal { container: container.name.clone(), error })?;
         if !await_new_worker(&before, workers) {
-            return Err(failed("check its output for the cause"));
+            return Err(ReloadError::NoNewWorker { container: container.name.clone() });
         }
         count += 1;
     }

@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn parses_go_durations() {
         let read =
-            ["1h2m3.5s", "1m30s", "500ms", "20µs", "0s", "", "5", "3d"].map(|it| Some(duration(it)?.as_micros()));
+            ["1h2m3.5s", "1m30s", "500ms", "20µs", "0s", "", "5", "3d"].map(|text| Some(duration(text)?.as_micros()));
         assert_eq!(read, [Some(3_723_500_000), Some(90_000_000), Some(500_000), Some(20), Some(0), None, None, None]);
         assert_eq!(["1h2m3.5s", "1m30s", "45s", "500ms", "20µs", ""].map(seconds), [3_723, 90, 45, 0, 0, 0]);
     }

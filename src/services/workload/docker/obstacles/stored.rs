@@ -78,13 +78,28 @@ pub(crate) fn judge(contents: &Contents) -> Result<Vec<String>, String> {
     };
     let shown = |sentence: &str| cleaned(sentence, SENTENCE_CHARS_MAX);
     let privileges = judged
-        .map_err(|key| shown(&format!("the container definition has {key}, which is not allowed for replicas")))?;
+        .map_err(|part| shown(&format!("the container definition has {part}, which is not allowed for replicas")))?;
     Ok(privileges.iter().map(|sentence| shown(sentence)).collect())
 }
 
-fn container(cloned: &Cloned) -> Result<Vec<String>, String> {
+/// The part of a definition that replicas may not use.
+#[derive(Debug, thiserror::Error)]
+enum Forbidden {
+    #[error("{0}")]
+    ContainerKey(String),
+    #[error("the network {0}")]
+    Network(String),
+    #[error("services.{service}.{key}")]
+    ServiceKey { service: String, key: String },
+    #[error("an unsupported setting ({0})")]
+    UnsupportedSetting(String),
+    #[error("networks.{0}")]
+    ProjectNetwork(String),
+}
+
+fn container(cloned: &Cloned) -> Result<Vec<String>, Forbidden> {
     if let Some(key) = cloned.config.keys().find(|key| !CONFIG_KEYS.contains(&key.as_str())) {
-        return Err(key.clone());
+        return Err(Forbidden::ContainerKey(key.clone()));
     }
     let flagged = MODES.into_iter().chain(PRIVILEGES).map(|(key, _)| key);
     let watched: Vec<&str> = flagged.chain(FORBIDDEN.split(' ')).chain(REWRITTEN.split(' ')).collect();
@@ -100,17 +115,17 @@ fn container(cloned: &Cloned) -> Result<Vec<String>, String> {
             || text(value).starts_with("container:")
             || key == "Mounts" && !items(value).iter().all(is_memory)
         {
-            return Err(key.clone());
+            return Err(Forbidden::ContainerKey(key.clone()));
         }
     }
     let mut networks = cloned.endpoints.iter().map(|(network, _)| network);
     if let Some(network) = networks.find(|network| *network == "host" || network.contains(':')) {
-        return Err(format!("the network {network}"));
+        return Err(Forbidden::Network(network.clone()));
     }
     Ok(privileges("the container", &cloned.host, &PRIVILEGES.map(|(key, _)| key)))
 }
 
-fn project(project: &Project) -> Result<Vec<String>, String> {
+fn project(project: &Project) -> Result<Vec<String>, Forbidden> {
     let mut all = Vec::new();
     for (name, service) in &project.services {
         let mut found = Description::default();
@@ -123,16 +138,16 @@ fn project(project: &Project) -> Result<Vec<String>, String> {
             _ => false,
         };
         if let Some((key, _)) = service.iter().find(|(key, value)| !is_among(KEPT, key) || is_short(key, value)) {
-            return Err(format!("services.{name}.{key}"));
+            return Err(Forbidden::ServiceKey { service: name.clone(), key: key.clone() });
         }
         if let Some(obstacle) = found.obstacles.first() {
-            return Err(format!("an unsupported setting ({})", obstacle.message));
+            return Err(Forbidden::UnsupportedSetting(obstacle.message.clone()));
         }
         all.extend(privileges(&format!("the service {name}"), service, &PRIVILEGES.map(|(_, key)| key)));
         all.extend(reserves_devices(service).then(|| format!("the service {name} uses host devices")));
     }
     if let Some((key, _)) = project.own_networks.iter().find(|(_, network)| !is_plain(network)) {
-        return Err(format!("networks.{key}"));
+        return Err(Forbidden::ProjectNetwork(key.clone()));
     }
     if project.network_names.values().any(|name| name == "host") {
         all.push("the project uses the host's network".to_owned());

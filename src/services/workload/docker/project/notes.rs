@@ -147,6 +147,6 @@ mod tests {
         assert_eq!(files.read_finished(&shop, &root, Some(&first)), finished);
         assert_eq!(files.read_finished(&shop, &root, None), finished);
         assert_eq!(files.read_finished(&shop, &root, Some(&second)), Finished::new());
-        assert_eq!(fs::read_dir(&first).unwrap().count(), 0, "a database begins only in an empty directory");
+        assert_eq!(fs::read_dir(&first).unwrap().count(), 0, "a database initializes only an empty directory");
     }
 }
