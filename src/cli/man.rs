@@ -17,14 +17,16 @@ use crate::boot::RELEASE;
 const FILES: &str = r".SH FILES
 .TP
 .I /etc/postroad/postroad.toml
-The optional configuration of root and of the service. Other users have \fI~/.config/postroad/postroad.toml\fR.
-\fBpostroad config example\fR prints every key.
+The configuration file for root and the system service. It is optional.
+For other users, the default is \fI~/.config/postroad/postroad.toml\fR.
+To list all keys, run \fBpostroad config example\fR.
 .TP
 .I /var/lib/postroad
-The data directory of root and of the service, with the node's keys. Other users have \fI~/.local/state/postroad\fR.
+The data directory for root and the system service. It contains the node's keys.
+For other users, the default is \fI~/.local/state/postroad\fR.
 .TP
 .I /usr/share/doc/postroad/README.md
-The first page of the manual. The tarball installs it below \fI/usr/local\fR.
+The starting point for the documentation. The tarball installs it under \fI/usr/local\fR.
 ";
 
 /// Print the manual page

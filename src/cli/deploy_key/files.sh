@@ -16,8 +16,8 @@ fail() { echo "$*" >&2; exit 1; }
 resolve() {
     path=$HOME/.ssh/$1
     # The target may be on an unmounted disk, which would bring the key back later.
-    if [ -L "$path" ] && [ ! -e "$path" ]; then fail "the symbolic link $path leads nowhere"; fi
-    readlink -f "$path" || fail "cannot follow the path $path"
+    if [ -L "$path" ] && [ ! -e "$path" ]; then fail "$path is a broken symbolic link"; fi
+    readlink -f "$path" || fail "could not resolve $path"
 }
 
 version() {
@@ -31,20 +31,20 @@ version() {
 
 # Read the version before the content, so that a change in between makes the later write fail.
 show() {
-    seen=$(version "$2")
+    current=$(version "$2")
     content=
     if [ -f "$2" ]; then content=$(base64 <"$2"); fi
-    echo "$1 $seen $(echo "$content" | tr -d '\n')"
+    echo "$1 $current $(echo "$content" | tr -d '\n')"
 }
 
 read_files() {
     # Without search permission on the directory, the file would appear to be missing.
-    [ -x "$HOME" ] || fail "cannot look into $HOME"
+    [ -x "$HOME" ] || fail "could not access $HOME"
     if [ ! -e "$HOME/.ssh" ] && [ ! -L "$HOME/.ssh" ]; then
         echo "authorized_keys none "
         return
     fi
-    [ -x "$HOME/.ssh" ] || fail "cannot look into $HOME/.ssh"
+    [ -x "$HOME/.ssh" ] || fail "could not access $HOME/.ssh"
     first=$(resolve authorized_keys)
     show authorized_keys "$first"
     if [ -f "$HOME/.ssh/authorized_keys2" ]; then
@@ -68,12 +68,13 @@ write_file() {
         mode=$(stat -c %a "$file")
         # Copying preserves the owner, ACL and label. cp does not report it if it cannot preserve the owner.
         cp -a "$file" "$new"
-        [ "$(stat -c %u:%g "$new")" = "$(stat -c %u:%g "$file")" ] || fail "this login cannot keep the owner of $file"
+        [ "$(stat -c %u:%g "$new")" = "$(stat -c %u:%g "$file")" ] ||
+            fail "this user cannot preserve the ownership of $file"
         chmod u+w "$new"
     fi
     cat >"$new"
     # A lost connection looks like EOF, so check the size.
-    [ "$(wc -c <"$new")" -eq "$3" ] || fail "the new content arrived incomplete"
+    [ "$(wc -c <"$new")" -eq "$3" ] || fail "the upload of the new content is incomplete"
     chmod "$mode" "$new"
     sync "$new" 2>/dev/null || sync
 
@@ -82,7 +83,7 @@ write_file() {
     flock -w 10 9 2>/dev/null || true
     # If hosts share a home directory, another host may already have made the same change.
     if [ "$(version "$file")" = "$(version "$new")" ]; then return; fi
-    [ "$(version "$file")" = "$2" ] || fail "something else has just changed $file"
+    [ "$(version "$file")" = "$2" ] || fail "$file was modified by another process"
     mv -f "$new" "$file"
     # A revoked key must not come back after a power failure.
     sync "$directory" 2>/dev/null || sync

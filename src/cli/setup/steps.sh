@@ -15,7 +15,7 @@ configuration=/etc/postroad/postroad.toml
 # This file exists from the time the configuration changes until the node runs with the new configuration.
 pending=/etc/postroad/setup.pending
 token=/etc/postroad/setup.token
-# With a release appended, this is the path of the binary that the host had before that release.
+# The path prefix for saved binaries. "$kept$RELEASE" is the host's binary from before the upgrade to RELEASE.
 kept=/usr/local/lib/postroad/before-
 new=
 trap 'rm -f "$new"' EXIT
@@ -25,12 +25,12 @@ fail() { echo "$*" >&2; exit 1; }
 # A lost connection looks like end of input, so check the size to detect truncation.
 receive() {
     cat >"$new"
-    [ "$(wc -c <"$new")" -eq "$1" ] || fail "$new arrived incomplete"
+    [ "$(wc -c <"$new")" -eq "$1" ] || fail "the upload of $new is incomplete"
     sync "$new" 2>/dev/null || sync
 }
 
 # Captures the output, because a package manager must not write to a connection that may be closed.
-quietly() { said=$("$@" 2>&1 </dev/null 9>&-) || fail "$(echo "$said" | tail -n 8)"; }
+quietly() { output=$("$@" 2>&1 </dev/null 9>&-) || fail "$(echo "$output" | tail -n 8)"; }
 
 apt_install() {
     quietly apt-get install --yes --no-remove -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold "$@"
@@ -113,8 +113,8 @@ start)
     quietly "$program" service install "$@"
     quietly systemctl daemon-reload
     quietly systemctl enable postroad
-    said=$(systemctl restart postroad 2>&1 9>&-) ||
-        fail "$said
+    output=$(systemctl restart postroad 2>&1 9>&-) ||
+        fail "$output
 $(journalctl --unit postroad --lines 8 --output cat --no-pager 2>/dev/null)"
     rm -f $pending $token
     ;;
@@ -175,8 +175,8 @@ backup)
     # Release the lock: this step only reads, so a corrected command need not wait for it. Newer versions of restic
     # retry a wrong address for 15 minutes.
     exec 9>&-
-    said=$(timeout 60 restic --no-cache --no-lock "$@" 2>&1 >"$new") ||
-        fail "${said:-the location has not answered within a minute}"
+    output=$(timeout 60 restic --no-cache --no-lock "$@" 2>&1 >"$new") ||
+        fail "${output:-the backup location did not respond within 60 s}"
     printf '\n@postroad backup %s\n' "$(od -An -v -tx1 <"$new" | tr -d ' \n')"
     ;;
 run)

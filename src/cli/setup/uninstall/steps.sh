@@ -13,13 +13,13 @@ done
 
 fact() { printf '\n@postroad %s\n' "$*"; }
 fail() { echo "$*" >&2; exit 1; }
-quietly() { said=$("$@" 2>&1 </dev/null 9>&-) || fail "$(echo "$said" | tail -n 8)"; }
+quietly() { output=$("$@" 2>&1 </dev/null 9>&-) || fail "$(echo "$output" | tail -n 8)"; }
 has_unit() { systemctl cat "$1" >/dev/null 2>&1; }
 
 find_compose() {
     engine=$(sed -n 's/^ *engine *= *.\(\/[^"'\'']*\).*/\1/p' /etc/postroad/postroad.toml 2>/dev/null) || true
     [ -z "$engine" ] || export DOCKER_HOST="unix://$engine"
-    command -v docker >/dev/null || fail 'the command docker is not installed'
+    command -v docker >/dev/null || fail 'the docker CLI is not installed'
     compose=docker-compose
     if docker compose version >/dev/null 2>&1; then compose='docker compose'; fi
 }
@@ -47,7 +47,7 @@ mark)
     { echo 'services:'; printf '  "%s": { restart: unless-stopped }\n' "$@"; } >compose.override.yaml
     find_compose
     # Hide Compose's error message, because it could quote a password.
-    $compose config --quiet >/dev/null 2>&1 || fail "$compose config fails in $directory"
+    $compose config --quiet >/dev/null 2>&1 || fail "$compose config failed in $directory"
     mkdir -p $marks
     printf '%s\n' "$directory" "$*" >$marks/.new
     sync
@@ -63,23 +63,23 @@ leave)
         quietly systemctl stop postroad.service 'postroad-keeper@*.service'
     fi
     # Without its keys, the node can never run again. This fails while the node is running outside systemd.
-    if [ -n "$program" ] && ! said=$("$program" --json leave --forget 2>&1); then
-        echo "$said" | grep -q '"NODE_LEFT"' || fail "$said"
+    if [ -n "$program" ] && ! output=$("$program" --json leave --forget 2>&1); then
+        echo "$output" | grep -q '"NODE_LEFT"' || fail "$output"
     fi
     ;;
 start)
     { read -r directory; read -r services; } <"$marks/$1"
-    trap '[ $? -eq 0 ] || echo "Its files are in $directory. To leave it stopped, delete $marks/$1" >&2' EXIT
+    trap '[ $? -eq 0 ] || echo "The project is in $directory. To leave it stopped, delete $marks/$1" >&2' EXIT
     cd "$directory"
     find_compose
     project=$(sed -n 's/^  "name": "\([^"]*\)".*/\1/p' compose.yaml)
     places=$(docker ps --filter "label=com.docker.compose.project=$project" \
         --format 'in {{.Label "com.docker.compose.project.working_dir"}}')
     if [ -n "$places" ] && echo "$places" | grep -qvxF "in $directory"; then
-        fail "another project called $project runs here, so change the name in compose.yaml"
+        fail "another project named $project is already running on this host; change the name in compose.yaml"
     fi
-    # These containers cannot start without their gate. Their volumes are kept, and Docker does not remove a running
-    # container.
+    # These containers cannot start without their gate directory. Their volumes are kept, and Docker does not remove a
+    # running container.
     owner=$(cat ../../engine/owner)
     gated=$(docker ps --all --quiet --filter "label=postroad.owner=$owner" --filter "label=postroad.workload=$1")
     for container in $gated; do quietly docker rm "$container"; done
