@@ -1,32 +1,32 @@
-// What an operator does: the key, the forms of operations, and the parts of a page that only the key opens.
+// Operator features: authentication, operation forms, and the page sections that require a key.
 // All text from the cluster is added as text, never as markup.
 
 const dialog = document.getElementById("operation");
 
-// --- the key ----------------------------------------------------------------------------------------------------------
+// --- authentication ---------------------------------------------------------------------------------------------------
 
-// The name of the operator, or null for a reader.
+// The operator's name, or null in a read-only session.
 let operator = null;
 
-// Storage belongs to this origin with its port. A token never expires, so it stays only as long as its tab.
+// Storage is scoped to this origin, including the port. Tokens never expire, so they are kept only until the tab closes.
 function key() {
   return sessionStorage.getItem("token") || localStorage.getItem("key");
 }
 
-// Without a secret, the browser sends the password that it has asked for, if there is one.
+// Without a secret, the browser sends its cached Basic auth password, if it has one.
 function post(address, values, signal, secret = key()) {
   const headers = secret ? { Authorization: "Bearer " + secret } : {};
   return fetch(address, { method: "POST", headers, body: new URLSearchParams(values), signal });
 }
 
-async function operatorOf(secret) {
-  const answer = await post("/operator", {}, undefined, secret);
-  return answer.ok ? (await answer.json()).data.operator : null;
+async function fetchOperator(secret) {
+  const response = await post("/operator", {}, undefined, secret);
+  return response.ok ? (await response.json()).data.operator : null;
 }
 
-// Keeps a secret if it is an operator's. Any web page can link here with another key, which must not replace a good one.
-async function adopt(storage, name, secret) {
-  if (await operatorOf(secret) === null) return false;
+// Stores a secret only if it is valid. Any web page can link here with a bad key, which must not replace a valid key.
+async function storeSecret(storage, name, secret) {
+  if (await fetchOperator(secret) === null) return false;
   sessionStorage.removeItem("token");
   storage.setItem(name, secret);
   return true;
@@ -36,21 +36,21 @@ async function findOperator() {
   if (location.hash.startsWith("#key=")) {
     const offered = location.hash.slice("#key=".length);
     history.replaceState(null, "", location.pathname + location.search);
-    await adopt(localStorage, "key", offered);
+    await storeSecret(localStorage, "key", offered);
   }
-  const name = await operatorOf(key());
+  const name = await fetchOperator(key());
   if (name !== null || !key()) return name;
-  // A key that has expired would delay every page, and hide the browser's password.
+  // An expired key would delay every page and override the browser's Basic auth password.
   sessionStorage.removeItem("token");
   localStorage.removeItem("key");
-  return operatorOf(null);
+  return fetchOperator(null);
 }
 
 async function identify() {
   try {
     operator = await findOperator();
   } catch (error) {
-    // The bar already says that the node does not answer.
+    // The header already shows that the node is not responding.
     return;
   }
   const badge = document.querySelector("header .operator");
@@ -59,26 +59,26 @@ async function identify() {
   fillParts();
 }
 
-async function failureOf(answer) {
-  const text = await answer.text();
+async function readFailure(response) {
+  const text = await response.text();
   try {
     return JSON.parse(text).error;
   } catch (error) {
-    return { code: String(answer.status), message: text };
+    return { code: String(response.status), message: text };
   }
 }
 
-async function parsePage(answer) {
-  return new DOMParser().parseFromString(await answer.text(), "text/html");
+async function parsePage(response) {
+  return new DOMParser().parseFromString(await response.text(), "text/html");
 }
 
-function sentenceOf(failure) {
+function formatFailure(failure) {
   return failure.message + " (" + failure.code + ")" + (failure.hint ? ". " + failure.hint : "");
 }
 
-// Calls `take` with the events of each part of an answer as it arrives.
-async function readEvents(answer, take) {
-  const reader = answer.body.getReader();
+// Calls `onEvents` with the events in each chunk of a streamed response.
+async function readEvents(response, onEvents) {
+  const reader = response.body.getReader();
   const decoder = new TextDecoder();
   let rest = "";
   for (;;) {
@@ -86,11 +86,11 @@ async function readEvents(answer, take) {
     if (done) return;
     const lines = (rest + decoder.decode(value, { stream: true })).split("\n");
     rest = lines.pop();
-    take(lines.map((line) => JSON.parse(line)));
+    onEvents(lines.map((line) => JSON.parse(line)));
   }
 }
 
-// More lines would make the page slow. The oldest go first.
+// More lines would slow down the page. The oldest lines are dropped first.
 const LINES_MAX = 5000;
 
 function addLines(pre, lines) {
@@ -106,33 +106,33 @@ function addLines(pre, lines) {
 
 // --- forms ------------------------------------------------------------------------------------------------------------
 
-// Ends the following of the command that a form has started. The command itself goes on.
+// Aborts the output stream of the command that a form started. The command itself keeps running.
 let following = null;
 
 async function openForm(address) {
   try {
-    const answer = await fetch(address, { headers: { Accept: "text/html" } });
-    const form = (await parsePage(answer)).querySelector("form.operation");
+    const response = await fetch(address, { headers: { Accept: "text/html" } });
+    const form = (await parsePage(response)).querySelector("form.operation");
     if (!form) throw new Error("no form");
     dialog.replaceChildren(form);
     form.querySelector(".rights").hidden = operator !== null;
     dialog.showModal();
-    // A key that is pressed once too often must not confirm a loss.
+    // Keep the focus off the submit button, so that a stray key press cannot confirm data loss.
     const first = form.querySelector(".inputs :is(input:not([type=hidden]), select)");
     (first || form.querySelector("[value=close]")).focus();
   } catch (error) {
-    // Its own page says what is wrong.
+    // The form's standalone page shows the error.
     location.href = address;
   }
 }
 
 dialog.addEventListener("close", () => {
   if (following) following.abort();
-  // The output may have an invitation's token.
+  // The output may contain a join token.
   if (!dialog.open) dialog.replaceChildren();
 });
 
-function valuesOf(form, step) {
+function formValues(form, step) {
   return [...new FormData(form), ["step", step]];
 }
 
@@ -141,8 +141,8 @@ let typing = 0;
 
 async function showCommand(form) {
   const own = ++lastShown;
-  const answer = await post(form.getAttribute("action"), valuesOf(form, "show")).catch(() => null);
-  const text = answer && (answer.ok ? (await answer.json()).data.command : sentenceOf(await failureOf(answer)));
+  const response = await post(form.getAttribute("action"), formValues(form, "show")).catch(() => null);
+  const text = response && (response.ok ? (await response.json()).data.command : formatFailure(await readFailure(response)));
   if (text && own === lastShown) form.querySelector(".same code").textContent = text;
 }
 
@@ -162,7 +162,7 @@ function ask(form, question) {
   box.dataset.id = question.id;
   box.querySelector("p").textContent = question.text;
   box.querySelector("b").textContent = question.word;
-  // A plain yes needs only the button.
+  // A yes/no question only needs the button.
   const isPlain = question.word === "yes";
   box.querySelector("label").hidden = isPlain;
   box.querySelector("input").value = isPlain ? question.word : "";
@@ -182,15 +182,15 @@ async function reply(form, isConfirmed) {
   box.hidden = true;
   form.querySelector("[value=close]").focus();
   setOutcome(form, "", "Running…");
-  const answer = await post("/answer", { id: box.dataset.id, answer: isConfirmed ? typed.value : "" }).catch(() => null);
-  if (answer && !answer.ok) setOutcome(form, "bad", sentenceOf(await failureOf(answer)));
+  const response = await post("/answer", { id: box.dataset.id, answer: isConfirmed ? typed.value : "" }).catch(() => null);
+  if (response && !response.ok) setOutcome(form, "bad", formatFailure(await readFailure(response)));
 }
 
-// Shows what a command does, and returns its last event.
-async function followCommand(form, answer) {
+// Streams a command's output, and returns its final event.
+async function followCommand(form, response) {
   const output = form.querySelector(".output");
   let ended = { is_done: false, text: "Connection lost. Changes that the cluster already accepted will continue." };
-  await readEvents(answer, (events) => {
+  await readEvents(response, (events) => {
     for (const event of events) {
       if (event.line !== undefined) {
         output.hidden = false;
@@ -207,7 +207,7 @@ async function followCommand(form, answer) {
 async function run(form, button) {
   const token = form.querySelector(".rights input");
   if (token.value) {
-    const isAccepted = await adopt(sessionStorage, "token", token.value.trim()).catch(() => false);
+    const isAccepted = await storeSecret(sessionStorage, "token", token.value.trim()).catch(() => false);
     token.value = "";
     if (!isAccepted) {
       setOutcome(form, "bad", "This is not a valid token with the operate role. Nothing was changed.");
@@ -215,10 +215,10 @@ async function run(form, button) {
     }
     await identify();
   }
-  // Once the inputs are disabled, the form has no values to show.
+  // Update the command preview now, because disabled inputs are omitted from the form data.
   clearTimeout(typing);
   showCommand(form);
-  const values = valuesOf(form, button.value);
+  const values = formValues(form, button.value);
   const output = form.querySelector(".output");
   output.replaceChildren();
   output.hidden = true;
@@ -226,16 +226,16 @@ async function run(form, button) {
   setBusy(form, true);
   setOutcome(form, "", "Running…");
   following = new AbortController();
-  const answer = await post(form.getAttribute("action"), values, following.signal).catch(() => null);
+  const response = await post(form.getAttribute("action"), values, following.signal).catch(() => null);
   let ended = { is_done: false, text: "The console is not responding. Check the page before you try again." };
-  if (answer) {
-    form.querySelector(".rights").hidden = answer.status !== 403;
-    ended = answer.ok ? await followCommand(form, answer) : { is_done: false, text: sentenceOf(await failureOf(answer)) };
+  if (response) {
+    form.querySelector(".rights").hidden = response.status !== 403;
+    ended = response.ok ? await followCommand(form, response) : { is_done: false, text: formatFailure(await readFailure(response)) };
   }
   form.querySelector(".question").hidden = true;
   setOutcome(form, ended.is_done ? "good" : "bad", ended.text);
   form.querySelector(".steps").scrollIntoView({ block: "nearest" });
-  // A form that has done its work is not sent twice.
+  // Leave the form disabled after it succeeds, so that it cannot be submitted twice.
   if (button.value === "run" && ended.is_done) return;
   setBusy(form, false);
 }
@@ -256,7 +256,7 @@ function press(form, button) {
   }
 }
 
-// It captures, so that the other script does not open the form as a page.
+// Listen in the capture phase, so that script.js does not navigate to the form's page.
 document.addEventListener("click", (event) => {
   const link = event.target.closest('a[href^="/do/"]');
   const isPlain = event.button === 0 && !event.metaKey && !event.ctrlKey && !event.shiftKey && !event.altKey;
@@ -291,12 +291,12 @@ document.addEventListener("keydown", (event) => {
   if (event.target.matches(".log input")) findInLog(event.target.closest(".log"), event.shiftKey ? 1 : -1);
 });
 
-// --- the parts of a page that need the key ------------------------------------------------------------------------------
+// --- page sections that require a key -----------------------------------------------------------------------------------
 
-// How long a log rests before it is asked for again, after its command or its connection has ended.
+// The delay before requesting a log again after its command exits or its connection closes.
 const LOG_RETRY_MS = 5000;
 
-// Marks the lines with the text that is searched, and goes `by` of them from the one in view; 0 goes to the last.
+// Highlights the lines that match the search, and moves `by` matches from the current one. 0 jumps to the last match.
 function findInLog(log, by) {
   const text = log.querySelector("input").value.toLowerCase();
   const pre = log.querySelector("pre");
@@ -322,21 +322,21 @@ async function fillLog(log, signal) {
   pre.replaceChildren();
   while (!signal.aborted) {
     try {
-      const answer = await post(log.dataset.logs, {}, signal);
-      if (answer.ok) {
-        // The new lines repeat the old ones, which stay until then.
+      const response = await post(log.dataset.logs, {}, signal);
+      if (response.ok) {
+        // The new stream repeats the old lines, so keep them only until its first chunk arrives.
         let isFirst = true;
-        await readEvents(answer, (events) => {
+        await readEvents(response, (events) => {
           if (isFirst) pre.replaceChildren();
           isFirst = false;
           addLines(pre, events.map((event) => event.line));
         });
       } else {
-        pre.replaceChildren(sentenceOf(await failureOf(answer)));
-        if (answer.status === 403) return;
+        pre.replaceChildren(formatFailure(await readFailure(response)));
+        if (response.status === 403) return;
       }
     } catch (error) {
-      // The bar says when the console does not answer.
+      // The header shows when the console is not responding.
     }
     await new Promise((resolve) => setTimeout(resolve, LOG_RETRY_MS));
   }
@@ -345,20 +345,20 @@ async function fillLog(log, signal) {
 async function fillFragment(part, signal) {
   part.replaceChildren("Querying the hosts…");
   try {
-    const answer = await post(part.dataset.fragment, {}, signal);
-    // The console has made this markup, as it makes that of the page.
-    if (answer.ok) part.replaceChildren(...(await parsePage(answer)).body.childNodes);
-    else part.replaceChildren(sentenceOf(await failureOf(answer)));
+    const response = await post(part.dataset.fragment, {}, signal);
+    // This markup is trusted, because the console rendered it like the rest of the page.
+    if (response.ok) part.replaceChildren(...(await parsePage(response)).body.childNodes);
+    else part.replaceChildren(formatFailure(await readFailure(response)));
   } catch (error) {
     if (!signal.aborted) part.replaceChildren("The console is not responding.");
   }
 }
 
-// The parts that are filled in, each with the value of `own` for which that was begun.
+// The sections that are being loaded, each with the value that `own` had when loading started.
 const parts = new Map();
 
 function fillParts() {
-  // A hidden page costs nothing, and leaves the browser's few connections to the others.
+  // Hidden tabs load nothing, which saves work and frees the browser's limited connections for other tabs.
   const wanted = operator !== null && !document.hidden ? Array.from(document.querySelectorAll("[data-own]")) : [];
   for (const [part, { own, controller }] of parts) {
     if (wanted.includes(part) && part.dataset.own === own) continue;

@@ -1,16 +1,16 @@
-// Live updates and keys, for pages that also work without scripts.
+// Live updates and keyboard shortcuts. The pages also work without JavaScript.
 "use strict";
 
 const live = document.querySelector("header .live");
 const age = live.querySelector(".age");
 let held = false;
 let stream = null;
-let heard = Date.now();
+let lastUpdate = Date.now();
 let waiting = null;
 
-// --- following the node ------------------------------------------------------------------------------------------
+// --- live updates ------------------------------------------------------------------------------------------------
 
-// Changes `old` into `fresh` in place, so that focus, selection, scrolling and open branches stay.
+// Patches `old` in place to match `fresh`, which preserves focus, selection, scroll position and expanded branches.
 function morph(old, fresh) {
   if (old.nodeType !== fresh.nodeType || old.nodeName !== fresh.nodeName) {
     old.replaceWith(fresh.cloneNode(true));
@@ -20,7 +20,7 @@ function morph(old, fresh) {
     if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
     return;
   }
-  // The other script fills these in, and starts again when the value of `own` changes.
+  // operate.js loads these elements, and reloads them when the value of `own` changes.
   if (old.dataset.own !== undefined && old.dataset.own === fresh.dataset.own) return;
   const open = old.nodeName === "DETAILS" && old.dataset.keep === fresh.dataset.keep ? old.open : null;
   for (const name of old.getAttributeNames()) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
@@ -29,9 +29,9 @@ function morph(old, fresh) {
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
   if (open !== null) old.open = open;
-  // An input in use is not changed until the user leaves it; in an action form, until it is sent.
-  const theirs = old === document.activeElement || (old.form && old.form.method === "post");
-  if (old.nodeName === "INPUT" && !theirs) old.value = fresh.value;
+  // Do not overwrite an input while it has focus, or an action form's input before the form is submitted.
+  const isEditing = old === document.activeElement || (old.form && old.form.method === "post");
+  if (old.nodeName === "INPUT" && !isEditing) old.value = fresh.value;
   if (old.nodeName === "INPUT" || old.nodeName === "SELECT") return;
   children(old, fresh);
 }
@@ -41,12 +41,12 @@ function keyOf(node) {
 }
 
 function children(old, fresh) {
-  // Rows that moved are moved, not rewritten.
+  // Reorder keyed rows instead of rewriting them.
   const keyed = new Map();
   for (const child of old.childNodes) if (keyOf(child)) keyed.set(keyOf(child), child);
   const staying = new Set(Array.from(fresh.childNodes, keyOf));
-  // An element with a key does not become another one while it is still needed, nor one with another key.
-  const mayBecome = (place, next) => !keyOf(place) || (!keyOf(next) && !staying.has(keyOf(place)));
+  // A keyed element is only reused if it is no longer needed and its replacement has no key.
+  const canReuse = (place, next) => !keyOf(place) || (!keyOf(next) && !staying.has(keyOf(place)));
   let place = old.firstChild;
   for (const next of Array.from(fresh.childNodes)) {
     const known = keyed.get(keyOf(next));
@@ -54,7 +54,7 @@ function children(old, fresh) {
     if (known) {
       morph(known, next);
       place = known.nextSibling;
-    } else if (place && mayBecome(place, next)) {
+    } else if (place && canReuse(place, next)) {
       const after = place.nextSibling;
       morph(place, next);
       place = after;
@@ -76,29 +76,29 @@ function show(text) {
   const at = document.querySelector("tr.at");
   const row = at && at.dataset.row;
   morph(document.getElementById("live"), fresh);
-  if (row) mark(Array.from(rows()).find((it) => it.dataset.row === row));
+  if (row) mark(Array.from(rows()).find((candidate) => candidate.dataset.row === row));
   document.querySelectorAll(".time input[type=range]").forEach(slide);
   document.dispatchEvent(new Event("shown"));
 }
 
-function say(state, text) {
+function setLiveStatus(state, text) {
   live.className = "live " + state;
   age.textContent = text;
 }
 
 function follow() {
   if (stream) stream.close();
-  // The result of a form is not updated. Nor is a hidden page, so it costs the node nothing, and takes none of the six
-  // connections that a browser opens to one address.
+  // Form results are not updated. Neither are hidden tabs, so they put no load on the node and use none of the six
+  // connections that a browser allows per origin.
   if (document.body.dataset.still !== undefined || document.hidden) return;
   stream = new EventSource("/live" + location.pathname + location.search);
   stream.addEventListener("page", (event) => {
-    heard = Date.now();
+    lastUpdate = Date.now();
     const text = JSON.parse(event.data);
     if (held) waiting = text;
     else show(text);
   });
-  stream.addEventListener("same", () => { heard = Date.now(); });
+  stream.addEventListener("same", () => { lastUpdate = Date.now(); });
 }
 
 function hold(on) {
@@ -109,37 +109,37 @@ function hold(on) {
 }
 
 function tick() {
-  const silent = Math.round((Date.now() - heard) / 1000);
-  if (document.body.dataset.still !== undefined) say("held", "not updated");
-  else if (held) say("held", "paused");
-  else if (silent > 4) say("off", "no update for " + silent + " s");
-  else say("on", "live");
+  const idleSeconds = Math.round((Date.now() - lastUpdate) / 1000);
+  if (document.body.dataset.still !== undefined) setLiveStatus("held", "not updated");
+  else if (held) setLiveStatus("held", "paused");
+  else if (idleSeconds > 4) setLiveStatus("off", "no update for " + idleSeconds + " s");
+  else setLiveStatus("on", "live");
 }
 
 follow();
 setInterval(tick, 1000);
 document.addEventListener("visibilitychange", follow);
 
-// --- going elsewhere without losing the place -----------------------------------------------------------------------
+// --- client-side navigation -----------------------------------------------------------------------------------------
 
 let newest = 0;
 
 async function go(address, push) {
   const own = ++newest;
   try {
-    const answer = await fetch(address, { headers: { Accept: "text/html" } });
-    const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-    // Answers may overtake each other while somebody types; only the last request counts.
+    const response = await fetch(address, { headers: { Accept: "text/html" } });
+    const page = new DOMParser().parseFromString(await response.text(), "text/html");
+    // Responses can arrive out of order while the user types. Only the latest request counts.
     if (own !== newest) return;
     const fresh = page.getElementById("live");
     if (!fresh) throw new Error("no page");
-    if (push) history.pushState(null, "", answer.redirected ? answer.url : address);
+    if (push) history.pushState(null, "", response.redirected ? response.url : address);
     document.title = page.title;
     document.body.dataset.path = page.body.dataset.path;
     delete document.body.dataset.still;
     document.querySelector("header nav").replaceWith(page.querySelector("header nav"));
     hold(false);
-    heard = Date.now();
+    lastUpdate = Date.now();
     show(fresh.innerHTML);
     follow();
   } catch (error) {
@@ -152,7 +152,7 @@ document.addEventListener("click", (event) => {
   const link = event.target.closest("a");
   const plain = event.button === 0 && !event.metaKey && !event.ctrlKey && !event.shiftKey && !event.altKey;
   if (!link || !plain || event.defaultPrevented) return;
-  // Links in SVG have their address in another property.
+  // Read the attribute, because the `href` property of an SVG link is not a string.
   const to = new URL(link.getAttribute("href"), location.href);
   if (to.origin !== location.origin || link.hasAttribute("download") || to.hash) return;
   event.preventDefault();
@@ -163,7 +163,7 @@ document.addEventListener("click", (event) => {
 // --- filters and the slider -------------------------------------------------------------------------------------------
 
 function submit(form) {
-  // The end of a slider through time is now, also in a minute.
+  // The end of a time slider means "now", so omit the value to keep the page live.
   const range = form.querySelector("input[data-time]");
   const isNow = (name) => range && name === range.name && Number(range.max) - Number(range.value) < Number(range.step);
   const pairs = Array.from(new FormData(form)).filter(([name, value]) => value !== "" && !isNow(name));
@@ -196,7 +196,7 @@ function slide(input) {
   output.firstChild.nodeValue = input.dataset.time ? time() : "event " + Number(input.value).toLocaleString("en");
 }
 
-// --- keys -------------------------------------------------------------------------------------------------------------
+// --- keyboard shortcuts -----------------------------------------------------------------------------------------------
 
 const dialog = document.getElementById("keys");
 document.querySelector(".help").addEventListener("click", () => dialog.showModal());
@@ -206,7 +206,7 @@ function rows() {
 }
 
 function mark(row) {
-  document.querySelectorAll("tr.at").forEach((it) => it.classList.remove("at"));
+  document.querySelectorAll("tr.at").forEach((marked) => marked.classList.remove("at"));
   if (row) row.classList.add("at");
 }
 
@@ -220,7 +220,7 @@ function move(by) {
 
 function node(by) {
   const all = Array.from(document.querySelectorAll(".nodes a"));
-  const at = all.findIndex((it) => it.hasAttribute("aria-current"));
+  const at = all.findIndex((link) => link.hasAttribute("aria-current"));
   if (at >= 0) all[(at + by + all.length) % all.length].click();
 }
 

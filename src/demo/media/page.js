@@ -1,4 +1,4 @@
-// A viewer of Media over QUIC, draft 18, that knows just enough for the test card.
+// A minimal Media over QUIC (draft 18) subscriber that only supports the demo's test pattern.
 
 const SETUP = 0x2f00, SUBSCRIBE = 0x03, REQUEST_ERROR = 0x05, PUBLISH_DONE = 0x0b;
 const CHART_MS = 20000, LONG_PAUSE_MS = 200, STATUS_INTERVAL_MS = 200;
@@ -6,12 +6,12 @@ const CHART_MS = 20000, LONG_PAUSE_MS = 200, STATUS_INTERVAL_MS = 200;
 const element = (id) => document.getElementById(id);
 const card = element("card");
 
-// All that this page sends is below 2^14.
+// Encodes a varint. This page only sends values below 2^14.
 const integer = (value) => (value < 0x80 ? [value] : [0x80 | (value >> 8), value & 0xff]);
 const text = (ascii) => [...integer(ascii.length), ...new TextEncoder().encode(ascii)];
 const message = (kind, body) => Uint8Array.from([...integer(kind), body.length >> 8, body.length & 0xff, ...body]);
 
-// Reads from a stream, and throws at its end.
+// Reads from a stream, and throws at EOF.
 class Reader {
   constructor(stream) {
     this.source = stream.getReader();
@@ -22,7 +22,7 @@ class Reader {
     const bytes = new Uint8Array(count);
     for (let filled = 0; filled < count; ) {
       if (!this.rest.length) this.rest = (await this.source.read()).value;
-      if (!this.rest) throw new Error("the stream has ended");
+      if (!this.rest) throw new Error("the stream ended");
       const part = this.rest.subarray(0, count - filled);
       bytes.set(part, filled);
       filled += part.length;
@@ -31,7 +31,7 @@ class Reader {
     return bytes;
   }
 
-  // The first byte has a leading one for each further byte.
+  // Decodes a varint. The first byte has one leading 1 bit for each additional byte.
   async integer() {
     const [first] = await this.take(1);
     const further = Math.clz32(~(first << 24));
@@ -44,7 +44,7 @@ class Reader {
 }
 
 async function watch({ balancer, fingerprint, namespace, track }) {
-  if (!window.WebTransport) throw new Error("this browser has no WebTransport");
+  if (!window.WebTransport) throw new Error("this browser does not support WebTransport");
   const value = Uint8Array.from(fingerprint.match(/../g), (digits) => parseInt(digits, 16));
   const serverCertificateHashes = [{ algorithm: "sha-256", value }];
   const session = new WebTransport(balancer, { protocols: ["moqt-18"], serverCertificateHashes });
@@ -54,7 +54,7 @@ async function watch({ balancer, fingerprint, namespace, track }) {
   await Promise.all([subscribe(session, namespace.split("/"), track), acceptStreams(session), control.closed]);
 }
 
-// Throws the reason for which the subscription is refused or ends.
+// Throws with the server's reason when the subscription is rejected or ends.
 async function subscribe(session, fields, track) {
   const stream = await session.createBidirectionalStream();
   const request = [0, fields.length, ...fields.flatMap(text), ...text(track), 0];
@@ -66,7 +66,7 @@ async function subscribe(session, fields, track) {
     if (kind === REQUEST_ERROR || kind === PUBLISH_DONE) break;
     await reader.take(high * 256 + low);
   }
-  // Both have two numbers before their reason.
+  // In both messages, two integers precede the reason.
   await reader.integer();
   await reader.integer();
   throw new Error(new TextDecoder().decode(await reader.bytes()));
@@ -75,7 +75,7 @@ async function subscribe(session, fields, track) {
 async function acceptStreams(session) {
   const streams = session.incomingUnidirectionalStreams.getReader();
   for (let next; !(next = await streams.read()).done; ) {
-    // A group ends, or is cut off when its relay dies.
+    // Reading always throws eventually, because the group ends or its relay dies.
     readGroup(new Reader(next.value)).catch(() => {});
   }
 }
@@ -88,7 +88,7 @@ async function readGroup(reader) {
   for (let object = 0; ; object++) {
     object += await reader.integer();
     const runs = await reader.bytes();
-    // The next relay may repeat the beginning of a group.
+    // After a failover, the new relay may resend the start of a group.
     if ((group - newest.group || object - newest.object) <= 0) continue;
     newest = { group, object };
     drawFrame(runs);
@@ -98,7 +98,7 @@ async function readGroup(reader) {
 
 const image = new ImageData(card.width, card.height);
 
-// Each run is a number of pixels, then red, green and blue.
+// Frames are run-length encoded. Each run is a pixel count followed by red, green and blue.
 function drawFrame(runs) {
   const pixels = new DataView(image.data.buffer), coded = new DataView(runs.buffer);
   for (let run = 0, at = 0; run < runs.length; run += 4) {
@@ -136,7 +136,7 @@ function drawPauses(now) {
   }
 }
 
-// Only what has changed, or a screen reader would say it again.
+// Only updates text that changed, so that screen readers do not announce it again.
 function show(id, words) {
   if (element(id).textContent !== words) element(id).textContent = words;
 }
@@ -144,7 +144,7 @@ function show(id, words) {
 function showStatus({ relay, reason, relays, is_ready }) {
   show("relay", relay ?? "–");
   show("reason", reason);
-  show("kill", is_ready ? `Kill ${relay}` : "Waiting until both are up");
+  show("kill", is_ready ? `Kill ${relay}` : "Waiting for both relays");
   element("kill").disabled = !is_ready;
   for (const row of element("relays").children) {
     const state = relays[row.dataset.name] ?? "unknown";
@@ -158,13 +158,13 @@ async function followStatus() {
     showStatus(await (await fetch("/status")).json());
     setTimeout(followStatus, STATUS_INTERVAL_MS);
   } catch {
-    showStatus({ reason: "The demonstration has ended.", relays: {} });
+    showStatus({ reason: "The demo has ended.", relays: {} });
   }
 }
 
 element("kill").addEventListener("click", () => fetch("/kill", { method: "POST" }));
 followStatus();
 watch(card.dataset).catch((error) => {
-  const advice = frames ? "Reload to subscribe again." : "The page needs a recent Chrome, Chromium or Edge on this machine.";
-  show("failure", `No picture (${error.message}). ${advice}`);
+  const advice = frames ? "Reload to subscribe again." : "Open this page in a recent Chrome, Chromium or Edge on the machine that runs the demo.";
+  show("failure", `No video (${error.message}). ${advice}`);
 });
