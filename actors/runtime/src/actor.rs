@@ -120,6 +120,20 @@ impl Delivery {
     }
 }
 
+/// Why an incarnation failed.
+#[derive(Debug, thiserror::Error)]
+enum ActorFailure {
+    #[error("on its first event: {panic}")]
+    StartPanicked { panic: String },
+    #[error("on {kind}: {panic}")]
+    BehaviorPanicked { kind: &'static str, panic: String },
+    #[error("while applying the effects of {kind}: {panic}")]
+    EffectPanicked { kind: &'static str, panic: String },
+    /// The actor was marked as failed outside a turn, with this reason.
+    #[error("{0}")]
+    Marked(String),
+}
+
 /// The ractor actor that wraps every behavior.
 pub(crate) struct ActorLoop;
 
@@ -143,11 +157,12 @@ pub(crate) struct Running {
 
 impl Running {
     /// Handles events until the mailbox is empty or the batch is full. Returns true if more events may be waiting.
-    fn batch(&mut self, myself: &ActorRef<Message>) -> Result<bool, String> {
+    fn batch(&mut self, myself: &ActorRef<Message>) -> Result<bool, ActorFailure> {
         let _context = self.enter_context(None);
         for _ in 0..MAILBOX_BATCH {
             let finished = self.finished.filter(|_| std::mem::take(&mut self.unreported));
-            let Some((DequeuedEvent { queued, at }, wall)) = self.entry.next(self.incarnation, finished)? else {
+            let next = self.entry.next(self.incarnation, finished).map_err(ActorFailure::Marked)?;
+            let Some((DequeuedEvent { queued, at }, wall)) = next else {
                 self.publish_later(myself);
                 return Ok(false);
             };
@@ -175,7 +190,7 @@ impl Running {
 
     /// Tells the behavior which children have exited. These events bypass the mailbox, because the number of children
     /// already bounds them.
-    fn handle_ended_children(&mut self, myself: &ActorRef<Message>) -> Result<(), String> {
+    fn handle_ended_children(&mut self, myself: &ActorRef<Message>) -> Result<(), ActorFailure> {
         let _context = self.enter_context(None);
         for event in self.parts.children_ended() {
             if !self.entry.may_act(self.incarnation) {
@@ -188,11 +203,11 @@ impl Running {
         Ok(())
     }
 
-    /// Handles one event. The caller must first set the context with [`Running::enter_context`], and afterwards report the end
-    /// of the turn.
+    /// Handles one event. The caller must first set the context with [`Running::enter_context`], and afterwards report
+    /// the end of the turn.
     ///
     /// Instrumentation must add less than 100 ns per message here, so every lock, clock read and allocation matters.
-    fn turn(&mut self, event: AnyEvent, delivery: Delivery) -> Result<(), String> {
+    fn turn(&mut self, event: AnyEvent, delivery: Delivery) -> Result<(), ActorFailure> {
         let entry = self.entry.clone();
         let Delivery { envelope, waited, wall } = delivery;
         // The offset between the two clocks is computed from turns in which the wall clock was read first. See
@@ -229,7 +244,7 @@ impl Running {
             if let Some(sampled) = sampled {
                 self.keep_sampled(JournalEntryView { number, failure: Some(error.clone()), ..sampled });
             }
-            return Err(format!("on {kind}: {error}"));
+            return Err(ActorFailure::BehaviorPanicked { kind, panic: error });
         }
         let effects = || self.parts.effect_names();
         let sampled = sampled.map(|sampled| JournalEntryView { effects: effects(), ..sampled });
@@ -255,14 +270,14 @@ impl Running {
         }
     }
 
-    fn perform(&mut self, kind: &'static str) -> Result<(), String> {
+    fn perform(&mut self, kind: &'static str) -> Result<(), ActorFailure> {
         let performed = catch_unwind(AssertUnwindSafe(|| self.parts.perform(self.incarnation)));
         performed.map_err(|panic| {
             let error = panic_text(&*panic);
             let number = self.entry.last_event();
             self.entry.record_failure(kind, Some(self.parts.copy_state()), Some(number));
             self.unpublished = false;
-            format!("while applying the effects of {kind}: {error}")
+            ActorFailure::EffectPanicked { kind, panic: error }
         })
     }
 
@@ -311,8 +326,9 @@ impl Running {
     }
 
     /// Converts `result` to ractor's error type. An error ends the incarnation.
-    fn finish(&mut self, result: Result<(), String>) -> Result<(), ActorProcessingErr> {
-        result.map_err(|error| {
+    fn finish(&mut self, result: Result<(), ActorFailure>) -> Result<(), ActorProcessingErr> {
+        result.map_err(|failure| {
+            let error = failure.to_string();
             if !self.entry.is_halted() {
                 tracing::error!(node = %self.entry.node, path = %self.entry.path, error, "actor failed");
             }
@@ -383,7 +399,7 @@ impl Actor for ActorLoop {
         let result = match first {
             Ok(Some(event)) => running.turn(event, Delivery::immediate(Envelope { sender: path, trace })),
             Ok(None) => Ok(()),
-            Err(panic) => Err(format!("on its first event: {}", panic_text(&*panic))),
+            Err(panic) => Err(ActorFailure::StartPanicked { panic: panic_text(&*panic) }),
         };
         running.report_finished();
         if result.is_ok() {

@@ -23,9 +23,10 @@ use crate::{
 };
 
 /// Why an event was rejected.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// The mailbox is full for this class of event.
+    #[error("{path} is busy: {depth} events are queued. Try again later")]
     Busy {
         /// The actor.
         path: Arc<str>,
@@ -33,16 +34,19 @@ pub enum SendError {
         depth: usize,
     },
     /// The actor is not running: not started yet, restarting, stopped or failed.
+    #[error("{path} is not running. Try again after it has started")]
     Down {
         /// The actor.
         path: Arc<str>,
     },
     /// The handle belongs to an incarnation of the actor that has ended.
+    #[error("{path} restarted during this operation. Start over")]
     Stale {
         /// The actor.
         path: Arc<str>,
     },
     /// More timers, exits and results are queued than the actor can have requested, so the actor has been failed.
+    #[error("{path} was marked as failed because it had {depth} pending timers and results. This is a bug")]
     Overflow {
         /// The actor.
         path: Arc<str>,
@@ -50,6 +54,7 @@ pub enum SendError {
         depth: usize,
     },
     /// The actor has too many tasks, timers or pending requests.
+    #[error("{path} has reached its limit of {max} {what}")]
     TooMany {
         /// The actor.
         path: Arc<str>,
@@ -72,25 +77,6 @@ impl SendError {
         }
     }
 }
-
-impl fmt::Display for SendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Busy { path, depth } => write!(f, "{path} is busy: {depth} events are queued. Try again later"),
-            Self::Down { path } => write!(f, "{path} is not running. Try again after it has started"),
-            Self::Stale { path } => write!(f, "{path} restarted during this operation. Start over"),
-            Self::Overflow { path, depth } => {
-                write!(
-                    f,
-                    "{path} was marked as failed because it had {depth} pending timers and results. This is a bug"
-                )
-            }
-            Self::TooMany { path, what, max } => write!(f, "{path} has reached its limit of {max} {what}"),
-        }
-    }
-}
-
-impl std::error::Error for SendError {}
 
 /// Why a request got no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -147,7 +147,7 @@ impl<E: Classified> Mailbox<E> {
 
     /// Enqueues an event, or returns why it was rejected and counts the rejection.
     pub(crate) fn enqueue(&mut self, queued: QueuedEvent<E>) -> Result<(), MailboxError> {
-        let room = match queued.event.class() {
+        let admitted = match queued.event.class() {
             DeliveryClass::Latest { key } => return self.enqueue_latest(key, queued),
             DeliveryClass::Request if self.requests >= self.limits.requests => Err(MailboxError::Busy(self.requests)),
             DeliveryClass::Request => {
@@ -162,8 +162,8 @@ impl<E: Classified> Mailbox<E> {
                 Ok(())
             }
         };
-        self.counters.refused += u64::from(room.is_err());
-        room?;
+        self.counters.refused += u64::from(admitted.is_err());
+        admitted?;
         self.push(queued);
         Ok(())
     }

@@ -139,11 +139,11 @@ impl ActorRegistry {
     /// Returns a row for every actor, sorted by path. Rates cover the last `seconds` (1 to 59).
     #[must_use]
     pub fn rows(&self, seconds: usize) -> Vec<ActorRow> {
-        let look = |record: &Record| {
+        let summarize = |record: &Record| {
             let place = &record.position;
             (record.actor.clone(), place.supervisor.clone(), place.children.len())
         };
-        let records: Vec<_> = lock(&self.0.table).records.values().map(look).collect();
+        let records: Vec<_> = lock(&self.0.table).records.values().map(summarize).collect();
         records.into_iter().map(|(actor, above, children)| actor.row(above, children, seconds)).collect()
     }
 

@@ -34,25 +34,29 @@ use crate::{
 };
 
 /// Why a child was not added.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddError {
     /// A child with this ID already exists. It may be in the process of stopping.
+    #[error("{path} already exists. Remove it and wait until it has stopped")]
     Taken {
         /// The path of the existing child.
         path: Arc<str>,
     },
     /// The ID is invalid. It becomes part of a path, so it must have 1 to 100 characters and no `/`.
+    #[error("{id:?} is not a valid child ID: use 1 to 100 characters without /")]
     BadId {
         /// The ID, truncated to 100 characters.
         id: String,
     },
     /// The supervisor already has the maximum number of children.
+    #[error("{path} has reached its limit of {max} children. Remove one")]
     Full {
         /// The supervisor.
         path: Arc<str>,
         max: usize,
     },
     /// The supervisor rejected the event.
+    #[error("{0}")]
     Refused(SendError),
 }
 
@@ -68,19 +72,6 @@ impl AddError {
         }
     }
 }
-
-impl fmt::Display for AddError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Taken { path } => write!(f, "{path} already exists. Remove it and wait until it has stopped"),
-            Self::BadId { id } => write!(f, "{id:?} is not a valid child ID: use 1 to 100 characters without /"),
-            Self::Full { path, max } => write!(f, "{path} has reached its limit of {max} children. Remove one"),
-            Self::Refused(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for AddError {}
 
 impl From<SendError> for AddError {
     fn from(error: SendError) -> Self {

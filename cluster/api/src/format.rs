@@ -110,9 +110,9 @@ pub fn nonzero(number: u64) -> String {
 pub fn describe_domain(domain: &FailureDomain) -> String {
     let parts =
         [("host", &domain.host), ("power", &domain.power), ("network", &domain.network), ("zone", &domain.zone)];
-    let said = parts.iter().filter_map(|(word, name)| Some(format!("{word} {}", name.as_ref()?)));
-    let said = said.collect::<Vec<_>>().join(", ");
-    if said.is_empty() { "not declared".to_owned() } else { said }
+    let labelled = parts.iter().filter_map(|(word, name)| Some(format!("{word} {}", name.as_ref()?)));
+    let labelled = labelled.collect::<Vec<_>>().join(", ");
+    if labelled.is_empty() { "not declared".to_owned() } else { labelled }
 }
 
 #[cfg(test)]
@@ -160,7 +160,7 @@ mod tests {
     fn numbers_are_compact_and_zero_is_shown_as_a_dot() {
         assert_eq!([999, 84_500, 1_250_000, 3_000_000_000].map(nanoseconds), ["<1 µs", "84 µs", "1.2 ms", "3 s"]);
         assert_eq!([0, 128, 8_192].map(microseconds), ["<1 µs", "128 µs", "8.1 ms"]);
-        assert_eq!(microseconds(u64::MAX), "213503 d", "the most that is shown");
+        assert_eq!(microseconds(u64::MAX), "213503 d", "the display limit");
         assert_eq!([0.0, 2.04, 1_234.4].map(rate), ["·", "2.0", "1,234"]);
         assert_eq!([0.0, 0.000_2, 0.025, 0.8].map(percent), ["·", "<0.1", "2.5", "80"]);
         assert_eq!([0, 12_345].map(nonzero), ["·", "12,345"]);

@@ -204,8 +204,8 @@ impl<'a> RestorePoints<'a> {
         }
     }
 
-    /// The revision to return to for a restore point: the one that wrote it, or its predecessor if that was never proven.
-    /// It is `None` if the current revision has the same images and volumes, and so fits the data too.
+    /// The revision to return to for a restore point: the one that wrote it, or its predecessor if that was never
+    /// proven. It is `None` if the current revision has the same images and volumes, and so fits the data too.
     #[must_use]
     pub fn rollback_target(&self, point: &Moment) -> Option<u32> {
         let history = self.status.restore_history.as_ref()?;

@@ -1,24 +1,31 @@
 //! The copier's error type.
 
-use std::{fmt, io};
+use std::io;
 
 use serde::{Deserialize, Serialize};
 
 /// The reason that an operation failed. Every variant displays as a message for the operator.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
     /// A root is missing, or is not the one that the host has recorded.
+    #[error("{0}")]
     Lost(String),
     /// A root contains files that are not part of a copy and have not been discarded.
+    #[error("{0}")]
     Occupied(String),
     /// The peer knows of this higher term.
+    #[error("the data's ownership has moved on to term {0}")]
     Superseded(u64),
     /// The data cannot be copied correctly, either at all or to that host.
+    #[error("{0}")]
     Unsound(String),
+    #[error("{0}")]
     NoRoom(String),
     /// The last pass did not finish within the maximum pause.
+    #[error("{0}")]
     PauseTooShort(String),
     /// A transient failure. A retry may succeed.
+    #[error("{0}")]
     Failed(String),
 }
 
@@ -50,19 +57,3 @@ impl Error {
         self
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Superseded(term) => write!(f, "the data's ownership has moved on to term {term}"),
-            Self::Lost(text)
-            | Self::Occupied(text)
-            | Self::Unsound(text)
-            | Self::NoRoom(text)
-            | Self::PauseTooShort(text)
-            | Self::Failed(text) => f.write_str(text),
-        }
-    }
-}
-
-impl std::error::Error for Error {}

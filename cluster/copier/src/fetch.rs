@@ -33,7 +33,7 @@ pub(crate) async fn fetch(
     let (mut wire, io_loop) = Wire::open(stream, work.clock);
     let exchange = async {
         let fetched = request_blocks(work, &mut wire, request, vault).await;
-        wire.close("the owner", fetched.as_ref().err()).await;
+        wire.close(Some("the owner"), fetched.as_ref().err()).await;
         fetched
     };
     drive(io_loop, Box::pin(exchange)).await
@@ -48,21 +48,21 @@ async fn request_blocks(
     wire.send(Frame::Fetch(request)).await?;
     let index = receive_listing(work, wire, 2 * INDEX_WEIGHT_MAX).await?;
     let listed = work.on(vault, move |vault, disk| {
-        let mut lacking = index.hashes_in_order();
-        lacking.retain(|hash| !vault.has(*hash));
+        let mut missing_blocks = index.hashes_in_order();
+        missing_blocks.retain(|hash| !vault.has(*hash));
         let stored_bytes: u64 = (0..disk.files.roots().len()).map(|root| index.stored_bytes(root)).sum();
-        let bytes = stored_bytes.min(lacking.len() as u64 * BLOCK);
+        let bytes = stored_bytes.min(missing_blocks.len() as u64 * BLOCK);
         vault.expect(disk, bytes)?;
-        Ok((index, lacking, bytes))
+        Ok((index, missing_blocks, bytes))
     });
-    let (index, lacking, mut bytes_left) = listed.await?;
-    for hashes in lacking.chunks(HASHES_PER_FRAME) {
+    let (index, missing_blocks, mut bytes_left) = listed.await?;
+    for hashes in missing_blocks.chunks(HASHES_PER_FRAME) {
         wire.send(Frame::Want(hashes.to_vec())).await?;
     }
     wire.send(Frame::Listed).await?;
 
     // Blocks must arrive in the requested order, so that a peer cannot fill the disk with unrequested blocks.
-    let mut expected = lacking.into_iter();
+    let mut expected = missing_blocks.into_iter();
     loop {
         let batch = match wire.receive().await? {
             (Frame::Operations(operations), bytes) if !operations.is_empty() => Batch { operations, bytes },
@@ -126,13 +126,13 @@ pub(crate) async fn serve(work: &Work<'_>, wire: &mut Wire<'_>, state: &mut Stat
     if fetch.term < state.record.term {
         return Err(Error::Superseded(state.record.term));
     }
-    let present = inspect(work, state, false).await?.index;
+    let current = inspect(work, state, false).await?.index;
     let is_newest = state.reported_record().copy.is_some_and(|copy| copy.taken == fetch.taken);
-    let opened = work.on(&present, move |present, disk| {
+    let opened = work.on(&current, move |current, disk| {
         let vault = Vault::load(disk)?;
-        let sources = Sources::new(present);
-        let present = mem::take(present);
-        let index = if is_newest { present } else { vault.index(disk, fetch.taken)?.ok_or_else(no_longer_kept)? };
+        let sources = Sources::new(current);
+        let current = mem::take(current);
+        let index = if is_newest { current } else { vault.index(disk, fetch.taken)?.ok_or_else(no_longer_kept)? };
         let mut listing = Vec::new();
         index.list(false, &mut |batch| {
             listing.push(batch);
@@ -146,18 +146,18 @@ pub(crate) async fn serve(work: &Work<'_>, wire: &mut Wire<'_>, state: &mut Stat
     }
     wire.send(Frame::Listed).await?;
 
-    let mut wanted = Vec::new();
+    let mut requested = Vec::new();
     loop {
         match wire.receive().await?.0 {
-            Frame::Want(hashes) if !hashes.is_empty() && (wanted.len() + hashes.len()) as u64 <= block_count => {
-                wanted.extend(hashes);
+            Frame::Want(hashes) if !hashes.is_empty() && (requested.len() + hashes.len()) as u64 <= block_count => {
+                requested.extend(hashes);
             }
             Frame::Listed => break,
             _ => return Err(unexpected_frame()),
         }
     }
     let shelves = Shared::new(shelves);
-    for hashes in wanted.chunks(BATCH_BYTES / BLOCK as usize) {
+    for hashes in requested.chunks(BATCH_BYTES / BLOCK as usize) {
         let hashes = hashes.to_vec();
         for batch in work.on(&shelves, move |shelves, disk| shelves.batch(disk, &hashes)).await? {
             wire.send_batch(batch).await?;

@@ -64,7 +64,7 @@ impl Hashes {
 pub(crate) struct Entry {
     pub(crate) item: Item,
     pub(crate) hashes: Hashes,
-    pub(crate) seen: ObservedStamp,
+    pub(crate) observed: ObservedStamp,
 }
 
 impl Entry {
@@ -155,8 +155,8 @@ impl Index {
     ) -> Result<(), Error> {
         let mut batches = Batches::default();
         for (key, entry) in &self.entries {
-            let seen = if with_stamps { entry.seen } else { ObservedStamp::default() };
-            batches.push(Operation::Put(key.clone(), Box::new(entry.item.clone()), seen));
+            let observed = if with_stamps { entry.observed } else { ObservedStamp::default() };
+            batches.push(Operation::Put(key.clone(), Box::new(entry.item.clone()), observed));
             for (number, hash) in entry.hashes.all() {
                 batches.push_block(key, Block::without_data(number, hash), &[]);
             }
@@ -172,14 +172,14 @@ impl Index {
             (Operation::Cut(_, size), Some(entry)) if entry.item.size() > Some(*size) => {
                 entry.item.shape = Shape::File { size: *size };
                 entry.hashes.cut(*size);
-                entry.seen.until = None;
+                entry.observed.until = None;
             }
-            (Operation::Put(_, item, seen), Some(entry)) => {
+            (Operation::Put(_, item, observed), Some(entry)) => {
                 entry.item = (**item).clone();
-                entry.seen = *seen;
+                entry.observed = *observed;
             }
-            (Operation::Put(key, item, seen), None) => {
-                let entry = Entry { item: (**item).clone(), hashes: Hashes::default(), seen: *seen };
+            (Operation::Put(key, item, observed), None) => {
+                let entry = Entry { item: (**item).clone(), hashes: Hashes::default(), observed: *observed };
                 self.entries.insert(key.clone(), Box::new(entry));
             }
             (Operation::Blocks(_, blocks), Some(entry)) => {
@@ -197,19 +197,19 @@ impl Index {
         if key.root >= roots || !is_contained(&key.path) {
             return Err(Error::protocol_violation("a path outside the data"));
         }
-        let present = self.item(key);
+        let existing = self.item(key);
         let is_admitted = match operation {
             Operation::Remove(_) => !key.path.is_empty(),
-            Operation::Cut(..) => present.is_none_or(|item| item.size().is_some()),
-            Operation::Put(_, item, seen) => {
+            Operation::Cut(..) => existing.is_none_or(|item| item.size().is_some()),
+            Operation::Put(_, item, observed) => {
                 let has_place = match key.parent() {
                     Some(parent) => self.item(&parent).is_some_and(|parent| parent.shape == Shape::Directory),
                     None => matches!(item.shape, Shape::Directory | Shape::File { .. }),
                 };
                 let follows = |old: &Item| old.shape.is_compatible_with(&item.shape) && old.size() <= item.size();
-                has_place && item.is_valid() && *seen == ObservedStamp::default() && present.is_none_or(follows)
+                has_place && item.is_valid() && *observed == ObservedStamp::default() && existing.is_none_or(follows)
             }
-            Operation::Blocks(_, blocks) => present.and_then(Item::size).is_some_and(|size| {
+            Operation::Blocks(_, blocks) => existing.and_then(Item::size).is_some_and(|size| {
                 let fits = |block: &Block| {
                     block.number < size.div_ceil(BLOCK)
                         && u64::from(block.length) <= BLOCK.min(size - block.number * BLOCK)
@@ -224,9 +224,9 @@ impl Index {
         self.entries.get(key).map(|entry| &entry.item)
     }
 
-    pub(crate) fn set_observed_stamp(&mut self, key: &Key, seen: ObservedStamp) {
-        if let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.seen != seen) {
-            entry.seen = seen;
+    pub(crate) fn set_observed_stamp(&mut self, key: &Key, observed: ObservedStamp) {
+        if let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.observed != observed) {
+            entry.observed = observed;
             self.is_changed = true;
         }
     }
@@ -235,7 +235,7 @@ impl Index {
     /// epoch.
     pub(crate) fn trust_only(&mut self, epoch: i64, until: impl Fn(&ObservedStamp) -> Option<i64>) {
         for entry in self.entries.values_mut() {
-            entry.seen.until = entry.seen.until.min(until(&entry.seen));
+            entry.observed.until = entry.observed.until.min(until(&entry.observed));
         }
         self.epoch = epoch;
         self.is_changed = true;
@@ -255,7 +255,7 @@ impl Index {
     pub(crate) fn adopt(&mut self, mut other: Self) {
         for (key, theirs) in &mut other.entries {
             let ours = self.entries.get(key).filter(|ours| ours.has_same_content(theirs));
-            theirs.seen = ours.map(|ours| ours.seen).unwrap_or_default();
+            theirs.observed = ours.map(|ours| ours.observed).unwrap_or_default();
         }
         self.entries = other.entries;
         self.is_changed = true;

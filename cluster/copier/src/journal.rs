@@ -43,35 +43,35 @@ pub(crate) fn write(disk: &Disk, mut changes: Changes, renames: &[Rename]) -> Re
 pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<(), Error> {
     let names = disk.files.roots();
     state.digests.retain(|name, _| names.contains(name));
-    let mut is_whole = true;
+    let mut is_complete = true;
     for (root, name) in names.iter().enumerate() {
         // The journal may have been interrupted while recreating a single-file root.
         if state.roots.get(name) == Some(&Identity::File) && disk.about(top(root))?.is_none() {
             roots::claim(disk, root, true)?;
         }
-        is_whole &= !state.digests.contains_key(name) || roots::is_recorded(disk, &state.roots, root)?;
+        is_complete &= !state.digests.contains_key(name) || roots::is_recorded(disk, &state.roots, root)?;
     }
     // Verify an old journal completely before applying it, so that a corrupt journal changes no files.
-    if is_whole && !is_fresh {
-        is_whole = is_intact(disk)?;
+    if is_complete && !is_fresh {
+        is_complete = is_intact(disk)?;
     }
-    if is_whole {
+    if is_complete {
         rename_files(disk)?;
         let mut index = Index::load(disk)?;
         let mut store = Store::default();
         let mut writer = Writer::default();
         let read = stored::read_operations(disk, JOURNAL, &mut |operations| {
             match store.load(disk, operations)? {
-                Some(batch) if is_whole => batch.operations.iter().try_for_each(|operation| {
+                Some(batch) if is_complete => batch.operations.iter().try_for_each(|operation| {
                     index.apply(operation);
                     writer.apply(disk, operation, &batch.bytes)
                 })?,
-                _ => is_whole = false,
+                _ => is_complete = false,
             }
             Ok(())
         })?;
-        is_whole &= read.is_some();
-        if is_whole {
+        is_complete &= read.is_some();
+        if is_complete {
             writer.finalize(disk, &mut index, is_fresh.then_some(i64::MAX))?;
             for (root, _) in names.iter().enumerate().filter(|(_, name)| state.digests.contains_key(*name)) {
                 disk.sync(root)?;
@@ -79,12 +79,12 @@ pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<()
             index.store(disk)?;
         }
     }
-    if !is_whole {
+    if !is_complete {
         // The journal or a root is lost. Remove the index so that the files are reread and the next copy repairs them.
         stored::remove(disk, stored::INDEX)?;
     }
     state.is_applying = false;
-    state.is_damaged = !is_whole;
+    state.is_damaged = !is_complete;
     state.store(disk)?;
     clear(disk)
 }

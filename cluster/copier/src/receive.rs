@@ -125,15 +125,15 @@ fn check_offer(offer: &Offer, state: &State, roots: &[String], platform: &str) -
 /// Records the roots before writing to them, so that an incomplete copy is never mistaken for unrelated files.
 async fn claim_roots(work: &Work<'_>, state: &mut State, offer: &Offer) -> Result<(), Error> {
     let mut next = state.clone();
-    let wanted = offer.roots.clone();
+    let offered_roots = offer.roots.clone();
     let claimed = work.run(move |disk| {
         let is_other_kind = |(name, is_file): &(String, bool)| {
             next.roots.get(name).is_some_and(|identity| (*identity == Identity::File) != *is_file)
         };
-        let changed: Vec<_> = wanted.iter().filter(|root| is_other_kind(root)).map(|(name, _)| name).collect();
+        let changed: Vec<_> = offered_roots.iter().filter(|root| is_other_kind(root)).map(|(name, _)| name).collect();
         next.roots.retain(|name, _| !changed.contains(&name));
         for root in roots::vacant(disk, &next.roots)? {
-            let (name, is_file) = &wanted[root];
+            let (name, is_file) = &offered_roots[root];
             next.roots.insert(name.clone(), roots::claim(disk, root, *is_file)?);
             if next.digests.contains_key(name) {
                 next.record.copy = None;

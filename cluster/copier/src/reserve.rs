@@ -38,9 +38,9 @@ pub(crate) fn reserve(disk: &Disk) -> Result<(), Error> {
                 }
                 Operation::Cut(..) => {}
                 Operation::Put(_, item, _) => {
-                    let present = disk.about(key.place())?;
-                    let grows = |size: u64| present.is_some_and(|about| about.stamp.size < size);
-                    if present.is_none() || item.size().is_some_and(grows) {
+                    let existing = disk.about(key.place())?;
+                    let grows = |size: u64| existing.is_some_and(|about| about.stamp.size < size);
+                    if existing.is_none() || item.size().is_some_and(grows) {
                         writer.apply(disk, &operation, &[])?;
                         guard.count(disk, ENTRY_DISK_BYTES)?;
                     }
@@ -134,7 +134,7 @@ pub(crate) fn roll_back(disk: &Disk, state: &State) -> Result<(), Error> {
             };
             let Some(about) = about else { continue };
             // Skip a file whose stamp is unchanged because it could not be opened, such as an immutable file.
-            let is_touched = entry.seen.stamp != about.stamp || touched.as_ref() == Some(key);
+            let is_touched = entry.observed.stamp != about.stamp || touched.as_ref() == Some(key);
             if !is_touched || about.kind != Kind::File {
                 continue;
             }
@@ -150,7 +150,7 @@ pub(crate) fn roll_back(disk: &Disk, state: &State) -> Result<(), Error> {
         }
         Ok(())
     })?;
-    writer.settle(disk, &mut index, None)?;
+    writer.finalize(disk, &mut index, None)?;
     roots.into_iter().try_for_each(|root| disk.sync(root))
 }
 

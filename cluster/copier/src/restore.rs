@@ -107,11 +107,11 @@ impl Restore {
         let is_in_vault = self.download.is_none();
         let verified = work.on(&self.vault, move |vault, disk| {
             let desired = desired.lock();
-            let lacking = verify_index(disk, &desired)?;
+            let missing_blocks = verify_index(disk, &desired)?;
             if is_in_vault {
                 verify_blocks(disk, vault, &desired)?;
             }
-            Ok(lacking)
+            Ok(missing_blocks)
         });
         verified.await
     }

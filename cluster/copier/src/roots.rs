@@ -130,9 +130,9 @@ pub(crate) fn vacant(disk: &Disk, known: &Identities) -> Result<Vec<usize>, Erro
 pub(crate) fn claim(disk: &Disk, root: usize, is_file: bool) -> Result<Identity, Error> {
     let place = top(root);
     let kind = if is_file { Kind::File } else { Kind::Directory };
-    let present = disk.about(place)?.map(|about| about.kind);
-    if present != Some(kind) {
-        if present.is_some() {
+    let existing = disk.about(place)?.map(|about| about.kind);
+    if existing != Some(kind) {
+        if existing.is_some() {
             disk.at("remove", place, |files| files.remove(place))?;
         }
         disk.at("make", place, |files| {

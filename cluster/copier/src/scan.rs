@@ -45,7 +45,7 @@ pub(crate) struct StampRules {
 #[derive(Clone)]
 pub(crate) struct Task {
     pub(crate) found: Arc<WalkEntry>,
-    /// The range of block numbers. Everything before the last `JOB_BYTES` was a hole when the file was surveyed.
+    /// The range of block numbers. Everything before the last `JOB_BYTES` was a hole when the scan was planned.
     blocks: Range<u64>,
     is_last: bool,
     was_trusted: bool,
@@ -117,7 +117,7 @@ impl ScanPlan {
         for found in walk.found {
             let stamp = found.about.stamp;
             let was_trusted =
-                index.entries.get(&found.key).is_some_and(|entry| entry.seen.proves_unchanged(stamp, walk.now));
+                index.entries.get(&found.key).is_some_and(|entry| entry.observed.proves_unchanged(stamp, walk.now));
             if was_trusted && stamp.changed < rules.reread_since {
                 continue;
             }
@@ -270,14 +270,14 @@ impl Reader<'_> {
                 number = file.next_data(number * BLOCK)?.map_or(u64::MAX, |data| number.max(data / BLOCK));
                 continue;
             }
-            let wanted = &mut self.buffer[..(size - number * BLOCK).min(BLOCK) as usize];
-            let length = file.read_at(number * BLOCK, wanted)?;
-            let bytes = trimmed(&wanted[..length]);
+            let block_buffer = &mut self.buffer[..(size - number * BLOCK).min(BLOCK) as usize];
+            let length = file.read_at(number * BLOCK, block_buffer)?;
+            let bytes = trimmed(&block_buffer[..length]);
             may_be_hole = bytes.is_empty();
             if !may_be_hole {
                 taken += bytes.len() as u64;
                 if taken > JOB_BYTES {
-                    // The holes in this part have been filled since the survey, so reading on could use unbounded
+                    // The holes in this part have been filled since planning, so reading on could use unbounded
                     // memory.
                     return Err(io::ErrorKind::WouldBlock.into());
                 }
@@ -331,7 +331,7 @@ struct Read {
     outcomes: Vec<(Task, Outcome)>,
 }
 
-/// Runs a survey's tasks on several threads, and yields their operations in order.
+/// Runs a plan's tasks on several threads, and yields their operations in order.
 pub(crate) struct Scan<'a> {
     work: &'a Work<'a>,
     index: &'a Shared<Index>,

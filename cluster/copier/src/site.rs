@@ -94,13 +94,13 @@ impl Site {
     pub async fn check_files(&mut self, files: &Arc<dyn Files>) -> Result<CheckedCopy, Error> {
         let work = self.work(files);
         let mut state = recover(&work).await?.ok_or_else(unrecorded_error)?;
-        let lacking = || Error::Lost("this host has no complete copy of the data".into());
+        let no_copy_error = || Error::Lost("this host has no complete copy of the data".into());
         let has_all_roots = work.roots().iter().all(|name| state.digests.contains_key(name));
         if state.record.role != Role::Standby || !has_all_roots {
-            return Err(lacking());
+            return Err(no_copy_error());
         }
         let fingerprint = inspect(&work, &mut state, false).await?.fingerprint;
-        Ok(CheckedCopy { copy: state.reported_record().copy.ok_or_else(lacking)?, fingerprint })
+        Ok(CheckedCopy { copy: state.reported_record().copy.ok_or_else(no_copy_error)?, fingerprint })
     }
 
     /// Transfers the record of a removed workload to the workload that replaces it and takes over its data.
@@ -201,7 +201,7 @@ impl Site {
                 drop(keeping::record_rollback(disk, None));
             }
             // The workload will write here, so apply an owner's rules for trusting stamps.
-            index.trust_only(epoch, |seen| trusted_until(seen.stamp, now));
+            index.trust_only(epoch, |observed| trusted_until(observed.stamp, now));
             index.forget_stored(disk)?;
             index.store_if_space(disk)?;
             next.store(disk)?;
@@ -233,7 +233,7 @@ impl Site {
         let has_owned = loaded.as_ref().is_some_and(|state| state.record.role != Role::Standby);
         let Some(mut state) = loaded.filter(|state| state.record.workload == workload) else {
             let state = State::new(workload, term, Role::Standby);
-            let begun = work.run(move |disk| {
+            let created = work.run(move |disk| {
                 match roots::vacant(disk, &state.roots) {
                     Err(Error::Occupied(_)) if has_owned => return Err(previously_owned_error()),
                     vacant => vacant?,
@@ -243,7 +243,7 @@ impl Site {
                 journal::clear(disk)?;
                 Ok(state.reported_record())
             });
-            return begun.await;
+            return created.await;
         };
         let last = state.offered.filter(|last| last.ends_move.is_some() && Some(last.generation) == moved);
         match (state.record.role, last) {
@@ -344,7 +344,7 @@ impl Site {
                 Ok((state, index))
             };
             let sent = sent.await;
-            wire.close("the owner", sent.as_ref().err()).await;
+            wire.close(Some("the owner"), sent.as_ref().err()).await;
             sent
         };
         let (state, index) = clean_up_after_failure(&work, drive(io_loop, Box::pin(exchange)).await).await?;
@@ -363,6 +363,17 @@ impl Site {
         stream: &mut (dyn Stream + '_),
         platform: &str,
     ) -> Result<Record, Error> {
+        self.receive_as(Some("the standby"), files, stream, platform).await
+    }
+
+    /// Like [`Self::receive`], but `side` sets the prefix of errors that are sent to the peer. See [`Wire::close`].
+    pub(crate) async fn receive_as(
+        &mut self,
+        side: Option<&str>,
+        files: &Arc<dyn Files>,
+        stream: &mut (dyn Stream + '_),
+        platform: &str,
+    ) -> Result<Record, Error> {
         let work = self.work(files);
         let (mut wire, io_loop) = Wire::open(stream, work.clock);
         let exchange = async {
@@ -376,7 +387,7 @@ impl Site {
                 Ok(state.reported_record())
             };
             let received = received.await;
-            wire.close("the standby", received.as_ref().err()).await;
+            wire.close(side, received.as_ref().err()).await;
             received
         };
         clean_up_after_failure(&work, drive(io_loop, Box::pin(exchange)).await).await

@@ -33,19 +33,19 @@ impl Sources {
         sources
     }
 
-    pub(crate) fn has(&self, wanted: Hash) -> bool {
-        self.blocks.binary_search_by_key(&wanted, |(hash, ..)| *hash).is_ok()
+    pub(crate) fn has(&self, target: Hash) -> bool {
+        self.blocks.binary_search_by_key(&target, |(hash, ..)| *hash).is_ok()
     }
 
-    pub(crate) fn read(&self, disk: &Disk, wanted: Hash) -> Result<Vec<u8>, Error> {
-        let at = self.blocks.binary_search_by_key(&wanted, |(hash, ..)| *hash);
+    pub(crate) fn read(&self, disk: &Disk, target: Hash) -> Result<Vec<u8>, Error> {
+        let at = self.blocks.binary_search_by_key(&target, |(hash, ..)| *hash);
         let (_, key, number) =
             self.blocks[at.map_err(|_| Error::protocol_violation("a block without its contents"))?];
         let place = self.keys[key].0.place();
         let mut bytes = vec![0; BLOCK as usize];
         disk.at("read", place, |files| files.open(place)?.read_at(number * BLOCK, &mut bytes))?;
         bytes.truncate(trimmed(&bytes).len());
-        if hash(&bytes) != wanted {
+        if hash(&bytes) != target {
             // Remove the index, so that the next copy rereads every file.
             stored::remove(disk, INDEX)?;
             return Err(Error::Failed(format!("{} is damaged; the next copy will repair it", disk.name(place))));
@@ -94,11 +94,11 @@ impl Sources {
     }
 
     /// Whether a current file has the wanted contents, and no other hard link that would see later writes.
-    fn has_content(&self, disk: &Disk, at: usize, wanted: &Entry) -> Result<bool, Error> {
+    fn has_content(&self, disk: &Disk, at: usize, target: &Entry) -> Result<bool, Error> {
         let (key, count) = &self.keys[at];
-        let Shape::File { size } = wanted.item.shape else { return Ok(false) };
+        let Shape::File { size } = target.item.shape else { return Ok(false) };
         let has_block = |(number, hash): (u64, Hash)| self.blocks.binary_search(&(hash, at, number)).is_ok();
-        if *count != wanted.hashes.count() || !wanted.hashes.all().all(has_block) {
+        if *count != target.hashes.count() || !target.hashes.all().all(has_block) {
             return Ok(false);
         }
         Ok(disk.about(key.place())?.is_some_and(|about| about.stamp.size == size && about.links == 1))

@@ -43,9 +43,8 @@ pub async fn stage(staging: Staging, threads: Arc<dyn Threads>, clock: Arc<dyn C
     };
     let (mut near, mut far) = tokio::io::duplex(BODY_BYTES_MAX);
     let (sent, received) =
-        tokio::join!(biased; sender.send(&data, &mut near, sending), receiver.receive(&stage, &mut far, ""));
-    // The sender also reports the receiver's error, but with a prefix that refers to another host.
+        tokio::join!(biased; sender.send(&data, &mut near, sending), receiver.receive_as(None, &stage, &mut far, ""));
+    // The sender also reports the receiver's error.
     drop(received);
-    let sent = sent.map_err(|error| error.map_message(|why| why.trim_start_matches("on the standby, ").to_owned()));
     sent?.copy.map(|copy| copy.taken).ok_or_else(|| Error::Failed("the copy was not recorded".into()))
 }

@@ -58,7 +58,7 @@ const FINISHED: Finished = Finished {
 
 fn operations() -> Vec<Operation> {
     let key = |path: &str| Key { root: 1, path: path.into() };
-    let seen = ObservedStamp { stamp: Stamp { inode: 12, size: 13, modified: -14, changed: 15 }, until: Some(16) };
+    let observed = ObservedStamp { stamp: Stamp { inode: 12, size: 13, modified: -14, changed: 15 }, until: Some(16) };
     let mut operations = vec![Operation::Remove(key("gone")), Operation::Cut(key("file"), 300)];
     for (path, shape) in [
         ("", Shape::Directory),
@@ -69,7 +69,7 @@ fn operations() -> Vec<Operation> {
     ] {
         let attributes = vec![(b"user.a".to_vec(), vec![0, 255])];
         let item = Item { shape, mode: 0o2750, user: 1_000, group: 33, modified: -5, attributes };
-        operations.push(Operation::Put(key(path), Box::new(item), seen));
+        operations.push(Operation::Put(key(path), Box::new(item), observed));
     }
     let block = Block { number: 2, hash: hash(trimmed(b"content\0\0")), offset: 300, length: 7 };
     operations.push(Operation::Blocks(

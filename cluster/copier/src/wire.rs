@@ -212,11 +212,16 @@ impl<'a> Wire<'a> {
         Err(received.err().unwrap_or_else(unexpected_frame))
     }
 
-    /// Reports any local failure to the peer, and waits briefly until the peer has read everything.
-    pub(crate) async fn close(self, side: &str, failure: Option<&Error>) {
+    /// Reports any local failure to the peer, and waits briefly until the peer has read everything. The failure
+    /// is prefixed with `side`, which is this host's role, or `None` if the peer is on the same host.
+    pub(crate) async fn close(self, side: Option<&str>, failure: Option<&Error>) {
         let Self { clock, outgoing, mut incoming, written, has_ended, .. } = self;
         let refusal = failure.filter(|_| !has_ended).map(|error| {
-            Encoded::new(&Frame::Refusal(error.clone().map_message(|text| format!("on {side}, {text}"))), Vec::new())
+            let error = match side {
+                Some(side) => error.clone().map_message(|text| format!("on {side}, {text}")),
+                None => error.clone(),
+            };
+            Encoded::new(&Frame::Refusal(error), Vec::new())
         });
         let send_refusal = async move {
             if let Some(refusal) = refusal {

@@ -174,8 +174,8 @@ impl Writer {
                     files.describe(key.place(), &about, &item.attributes)
                 })?;
             }
-            let seen = disk.about(key.place())?.map(|about| ObservedStamp { stamp: about.stamp, until });
-            index.set_observed_stamp(key, seen.unwrap_or_default());
+            let observed = disk.about(key.place())?.map(|about| ObservedStamp { stamp: about.stamp, until });
+            index.set_observed_stamp(key, observed.unwrap_or_default());
         }
         Ok(())
     }

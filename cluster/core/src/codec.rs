@@ -210,7 +210,7 @@ pub fn encode_at<M: Message>(level: Level, message: &M) -> Vec<u8> {
     let level = if M::TAG.is_some() { Level::FIRST } else { level.clamp(Level::FIRST, Level::NEWEST) };
     let mut bytes = vec![M::TAG.unwrap_or(level.0)];
     let (body, _) = in_scope(level, false, || bincode::serde::encode_to_vec(message, config()));
-    bytes.extend(body.expect("our messages hold nothing that bincode cannot write"));
+    bytes.extend(body.expect("bincode can encode every message"));
     let added = if level == Level::FIRST && message.has_added() { M::ADDED } else { 0 };
     let zeros = bytes.iter().rev().take(added).take_while(|byte| **byte == 0).count();
     bytes.truncate(bytes.len() - zeros);
@@ -266,14 +266,15 @@ fn read<M: Message>(bytes: &[u8], partly: bool) -> Result<(M, Vec<WireError>), W
         None if Level(first) >= Level::FIRST => Level(first),
         _ => return Err(WireError::Version { what, found: first }),
     };
-    let whole = |bytes: &[u8]| match in_scope(level, partly, || bincode::serde::decode_from_slice(bytes, config())) {
-        (Ok((message, read)), unreadable) if read == bytes.len() => Some((message, unreadable)),
-        _ => None,
-    };
+    let decode_exact =
+        |bytes: &[u8]| match in_scope(level, partly, || bincode::serde::decode_from_slice(bytes, config())) {
+            (Ok((message, read)), unreadable) if read == bytes.len() => Some((message, unreadable)),
+            _ => None,
+        };
     // Try restoring the omitted trailing zeros. At most one length decodes as a complete message.
-    let longer = |zeros| whole(&[rest, &vec![0; zeros]].concat());
+    let longer = |zeros| decode_exact(&[rest, &vec![0; zeros]].concat());
     let added = if level == Level::FIRST { M::ADDED } else { 0 };
-    whole(rest).or_else(|| (1..=added).find_map(longer)).ok_or(WireError::Malformed { what })
+    decode_exact(rest).or_else(|| (1..=added).find_map(longer)).ok_or(WireError::Malformed { what })
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! Planted defects, with which tests prove that their checks find a fault. Each has a switch per thread, since one thread
-//! is one simulated world.
+//! Planted defects, with which tests prove that their checks find a fault. Each has a switch per thread, since one
+//! thread is one simulated world.
 //!
-//! The profile decides whether a build has them. A feature cannot: the program and the tests would need different ones, and
-//! so would compile every crate twice.
+//! The profile decides whether a build has them. A feature cannot: the program and the tests would need different ones,
+//! and so would compile every crate twice.
 
 use std::{cell::Cell, thread::LocalKey};
 

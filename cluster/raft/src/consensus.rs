@@ -276,7 +276,7 @@ impl Consensus {
                     Ok(_) => Err(ReadError::Timeout {
                         waited_for: format!("the leader {leader}, which sent an unexpected response"),
                     }),
-                    Err(found) => Err(ReadError::Timeout { waited_for: format!("the leader {leader}: {found}") }),
+                    Err(error) => Err(ReadError::Timeout { waited_for: format!("the leader {leader}: {error}") }),
                 }
             }
         }

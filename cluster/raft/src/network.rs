@@ -23,7 +23,7 @@ use postroad_cluster::{
     id::NodeId,
     limits::{RAFT_CHUNK_BYTES, RAFT_CHUNK_RETRIES, RAFT_CHUNK_TIMEOUT},
 };
-use postroad_core::codec;
+use postroad_core::codec::{self, WireError};
 use tokio::time::Instant;
 
 use crate::{
@@ -71,28 +71,42 @@ impl RaftNetworkFactory<Types> for MemberClients {
     }
 }
 
-/// Sends a request to a member and returns its response or an error message.
+/// Why a request to another member failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RequestError {
+    /// The message that [`RaftTransport::call`] failed with.
+    #[error("{0}")]
+    Transport(String),
+    #[error("{to} did not respond within {} ms", .deadline.as_millis())]
+    Timeout { to: NodeId, deadline: Duration },
+    #[error("{to} returned an error: {message} ({code})")]
+    Rejected { to: NodeId, code: String, message: String },
+    #[error("cannot decode the response from {to}: {error}")]
+    Decode { to: NodeId, error: WireError },
+}
+
+/// Sends a request to a member and returns its response.
 pub(crate) async fn request(
     transport: &dyn RaftTransport,
     to: NodeId,
     message: &RaftRequest,
     deadline: Duration,
-) -> Result<RaftResponse, String> {
+) -> Result<RaftResponse, RequestError> {
     // The transport also enforces the deadline. This timeout guards against a transport that does not.
     let call = transport.call(to, codec::encode(message), deadline);
     let response = match tokio::time::timeout(deadline, call).await {
-        Ok(response) => response?,
-        Err(_) => return Err(format!("{to} did not respond within {} ms", deadline.as_millis())),
+        Ok(response) => response.map_err(RequestError::Transport)?,
+        Err(_) => return Err(RequestError::Timeout { to, deadline }),
     };
     match codec::decode(&response) {
-        Ok(RaftResponse::Failed { code, message }) => Err(format!("{to} returned an error: {message} ({code})")),
+        Ok(RaftResponse::Failed { code, message }) => Err(RequestError::Rejected { to, code, message }),
         Ok(response) => Ok(response),
-        Err(error) => Err(format!("cannot decode the response from {to}: {error}")),
+        Err(error) => Err(RequestError::Decode { to, error }),
     }
 }
 
-fn network(found: impl ToString) -> NetworkError<Types> {
-    NetworkError::from_string(found)
+fn network(message: impl ToString) -> NetworkError<Types> {
+    NetworkError::from_string(message)
 }
 
 fn unexpected(to: NodeId) -> NetworkError<Types> {
@@ -109,7 +123,7 @@ impl MemberClient {
     async fn send_request(&self, message: &RaftRequest, deadline: Duration) -> Result<RaftResponse, RPCError<Types>> {
         let response = request(&*self.peers.transport, self.to, message, deadline).await;
         // `Unreachable` makes openraft back off before it retries.
-        response.map_err(|found| RPCError::Unreachable(Unreachable::from_string(found)))
+        response.map_err(|error| RPCError::Unreachable(Unreachable::from_string(error.to_string())))
     }
 
     fn voted(&self, response: &RaftResponse) -> Result<VoteResponse<Types>, RPCError<Types>> {

@@ -145,14 +145,14 @@ impl MembershipView {
         if live >= majority {
             return Ok(());
         }
-        let silent: Vec<String> = voters.difference(&self.live).map(ToString::to_string).collect();
+        let unresponsive: Vec<String> = voters.difference(&self.live).map(ToString::to_string).collect();
         Err(Refusal::new(
             code::QUORUM_WOULD_BE_LOST,
             format!(
                 "the cluster would lose quorum: {live} of {} voting control nodes would be reachable, and {majority} \
                  are required; unreachable: {}",
                 voters.len(),
-                silent.join(", ")
+                unresponsive.join(", ")
             ),
             hint,
         ))

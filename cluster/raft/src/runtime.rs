@@ -106,7 +106,7 @@ impl AsyncRuntime for Runtime {
         tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()
-            .expect("a runtime with nothing but timers asks nothing of the system")
+            .expect("a runtime with only timers needs no system resources")
             .block_on(future)
     }
 

@@ -60,11 +60,15 @@ impl fmt::Display for Proposal {
 pub(crate) struct ApplyResult(pub(crate) Option<Outcome>);
 
 /// Why data from another member was rejected.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RecordError {
+    #[error("{0}")]
     Wire(WireError),
+    #[error("expected a {what} of at most {max}, found {found}", max = RAFT_NUMBER_MAX)]
     Number { what: &'static str, found: u64 },
+    #[error("expected one or two sets of voting control nodes, each with an address; found others")]
     Membership,
+    #[error("entry {index} does not follow the one before it")]
     Order { index: u64 },
 }
 
@@ -73,23 +77,6 @@ impl From<WireError> for RecordError {
         Self::Wire(error)
     }
 }
-
-impl fmt::Display for RecordError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Wire(error) => error.fmt(f),
-            Self::Number { what, found } => {
-                write!(f, "expected a {what} of at most {RAFT_NUMBER_MAX}, found {found}")
-            }
-            Self::Membership => {
-                write!(f, "expected one or two sets of voting control nodes, each with an address; found others")
-            }
-            Self::Order { index } => write!(f, "entry {index} does not follow the one before it"),
-        }
-    }
-}
-
-impl std::error::Error for RecordError {}
 
 fn number(what: &'static str, found: u64) -> Result<u64, RecordError> {
     if found <= RAFT_NUMBER_MAX { Ok(found) } else { Err(RecordError::Number { what, found }) }

@@ -86,8 +86,8 @@ impl Database {
     }
 
     /// Initializes a new file. redb's own initialization is not crash-safe: it permanently rejects a file without its
-    /// magic bytes, even if the file was never used. Our header therefore marks the file as `Uninitialized` first, and as
-    /// `Initialized` last.
+    /// magic bytes, even if the file was never used. Our header therefore marks the file as `Uninitialized` first, and
+    /// as `Initialized` last.
     fn initialize(
         file: &Arc<dyn DiskFile>,
         kind: Kind,
@@ -146,13 +146,13 @@ impl Database {
     /// Durably raises the format level in the header. A release that does not support the level then rejects the file
     /// before modifying it.
     pub(crate) fn raise_level(&self, level: Level) -> Result<(), StoreError> {
-        let mut present = self.level.lock().unwrap_or_else(PoisonError::into_inner);
-        if level > *present {
+        let mut current = self.level.lock().unwrap_or_else(PoisonError::into_inner);
+        if level > *current {
             guard(&self.latch, "write the header", || {
                 self.file.write(0, &header(self.kind, Header::Initialized(level)))?;
                 Ok(self.file.sync()?)
             })?;
-            *present = level;
+            *current = level;
         }
         Ok(())
     }

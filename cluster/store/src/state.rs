@@ -97,7 +97,7 @@ impl StateStore {
         let database = &self.queue.committer().database;
         let view = database.begin_read()?;
         let Some(read) = database.read(&view, read_snapshot)? else { return Ok(None) };
-        read.map(Some).map_err(|found| database.corrupt(found))
+        read.map(Some).map_err(|corruption| database.corrupt(corruption.to_string()))
     }
 }
 
@@ -107,31 +107,43 @@ fn check_size(meta: &[u8], data: &[u8]) -> Result<usize, StoreError> {
     if bytes > bytes_max { Err(StoreError::TooLarge { what: "snapshot", bytes, bytes_max }) } else { Ok(bytes) }
 }
 
-/// A snapshot, or a description of how it is corrupt.
-type Read = Result<Stored, String>;
+/// How a stored snapshot is corrupt.
+#[derive(Debug, thiserror::Error)]
+enum Corruption {
+    #[error("the head of the snapshot is too short")]
+    ShortHead,
+    #[error("the snapshot claims {length} bytes")]
+    OverLimit { length: u64 },
+    #[error("chunk {number} of the snapshot is missing")]
+    MissingChunk { number: u32 },
+    #[error("the snapshot is longer than its {length} bytes")]
+    TrailingData { length: u64 },
+    #[error("the snapshot has {actual} of its {length} bytes")]
+    Truncated { actual: usize, length: u64 },
+}
 
-fn read_snapshot(view: &ReadTransaction) -> Result<Option<Read>, redb::Error> {
+fn read_snapshot(view: &ReadTransaction) -> Result<Option<Result<Stored, Corruption>>, redb::Error> {
     let Some(head) = view.open_table(HEADS)?.get(NEWEST)? else { return Ok(None) };
     let Some((length, meta)) = head.value().split_first_chunk::<LENGTH_BYTES>() else {
-        return Ok(Some(Err("the head of the snapshot is too short".to_owned())));
+        return Ok(Some(Err(Corruption::ShortHead)));
     };
     let length = u64::from_le_bytes(*length);
     if length > limits::STORE_SNAPSHOT_BYTES_MAX as u64 {
-        return Ok(Some(Err(format!("the snapshot claims {length} bytes"))));
+        return Ok(Some(Err(Corruption::OverLimit { length })));
     }
     let mut data = Vec::new();
     for (expected, chunk) in (0..).zip(view.open_table(CHUNKS)?.iter()?) {
         let (number, bytes) = chunk?;
         if number.value() != expected {
-            return Ok(Some(Err(format!("chunk {expected} of the snapshot is missing"))));
+            return Ok(Some(Err(Corruption::MissingChunk { number: expected })));
         }
         if (data.len() + bytes.value().len()) as u64 > length {
-            return Ok(Some(Err(format!("the snapshot is longer than its {length} bytes"))));
+            return Ok(Some(Err(Corruption::TrailingData { length })));
         }
         data.extend_from_slice(bytes.value());
     }
     if data.len() as u64 != length {
-        return Ok(Some(Err(format!("the snapshot has {} of its {length} bytes", data.len()))));
+        return Ok(Some(Err(Corruption::Truncated { actual: data.len(), length })));
     }
     Ok(Some(Ok((meta.to_vec(), data))))
 }

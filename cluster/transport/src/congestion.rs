@@ -414,7 +414,7 @@ mod tests {
         let window = controller.window();
         controller.on_sent(now, 3 * window, 100);
         feedback.record_received();
-        assert_eq!(controller.window(), window, "without a move the window is the window");
+        assert_eq!(controller.window(), window, "without a move, the window is not exceeded");
         feedback.moved();
         assert_eq!(controller.window(), 3 * window + 2 * 1_436 + 1, "also before the first packet after the move");
         controller.on_sent(now, 1_436, 101);
@@ -422,9 +422,9 @@ mod tests {
         feedback.record_received();
         assert_eq!(controller.window(), 3 * window + 3 * 1_436 + 1);
         controller.on_end_acks(now, 2 * window, false, Some(50));
-        assert_eq!(controller.window(), 2 * window + 2 * 1_436 + 1, "it has no room yet");
+        assert_eq!(controller.window(), 2 * window + 2 * 1_436 + 1, "the socket is still full");
         controller.on_end_acks(now, window / 2, false, Some(101));
-        assert_eq!(controller.window(), window, "it has room");
+        assert_eq!(controller.window(), window, "there is capacity");
         controller.on_sent(now, 2 * window, 102);
         feedback.record_received();
         assert_eq!(controller.window(), window);

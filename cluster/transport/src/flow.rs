@@ -332,7 +332,7 @@ async fn finish(
     let code = tokio::select! {
         biased;
         code = &mut stopped => code,
-        () = route.settle() => {
+        () = route.wait_for_delivery() => {
             // An error means that the peer has stopped the stream, which `stopped` reports with its reason.
             let _ = send.finish();
             stopped.await

@@ -62,8 +62,8 @@ pub trait TcpRead: Send + 'static {
     /// need to initialize that capacity first.
     fn try_read_behind(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         let held = buffer.len();
-        let room = buffer.capacity();
-        buffer.resize(room, 0);
+        let available = buffer.capacity();
+        buffer.resize(available, 0);
         let read = self.try_read(&mut buffer[held..]);
         buffer.truncate(held + read.as_ref().map_or(0, |count| *count));
         read

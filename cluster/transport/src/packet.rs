@@ -157,9 +157,9 @@ pub fn replace_token(packet: &mut [u8], token: u64) {
 
 /// The generation nearest to `present` whose low bits are `low`.
 #[must_use]
-pub const fn expand_generation(present: Generation, low: u16) -> Generation {
-    let difference = low.wrapping_sub(present.0 as u16).cast_signed();
-    Generation(present.0.saturating_add_signed(difference as i64))
+pub const fn expand_generation(current: Generation, low: u16) -> Generation {
+    let difference = low.wrapping_sub(current.0 as u16).cast_signed();
+    Generation(current.0.saturating_add_signed(difference as i64))
 }
 
 /// The key that authenticates a circuit's moves and probes. It comes from the TLS exporter, so only the two ends know
@@ -262,10 +262,10 @@ mod tests {
         }
 
         #[test]
-        fn generation_is_recovered_from_its_low_bits(present in 0_u64..u64::MAX / 2, ahead in -0x7FFF_i64..0x7FFF) {
-            let real = present.saturating_add_signed(ahead);
-            prop_assume!(real.abs_diff(present) == ahead.unsigned_abs());
-            prop_assert_eq!(expand_generation(Generation(present), real as u16), Generation(real));
+        fn generation_is_recovered_from_its_low_bits(current in 0_u64..u64::MAX / 2, ahead in -0x7FFF_i64..0x7FFF) {
+            let real = current.saturating_add_signed(ahead);
+            prop_assume!(real.abs_diff(current) == ahead.unsigned_abs());
+            prop_assert_eq!(expand_generation(Generation(current), real as u16), Generation(real));
         }
     }
 

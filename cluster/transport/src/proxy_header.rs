@@ -27,8 +27,8 @@ async fn read_all(stream: &mut TcpStream) -> Result<Header, ProxyHeaderError> {
     let mut parser = Parser::default();
     let mut buffer = [0; PROXY_HEADER_READ_BYTES];
     loop {
-        let wanted = parser.wanted().min(buffer.len());
-        match stream.read.try_read(&mut buffer[..wanted]) {
+        let needed = parser.wanted().min(buffer.len());
+        match stream.read.try_read(&mut buffer[..needed]) {
             Ok(0) => return Err(ProxyHeaderError::Ended),
             Ok(count) => {
                 if let Some(header) = parser.take(&buffer[..count])? {

@@ -62,9 +62,9 @@ async fn linger(stream: &mut TcpStream) -> io::Result<()> {
 }
 
 /// Reads at most `wanted` bytes. An empty result means EOF.
-async fn read(stream: &mut TcpStream, wanted: usize) -> io::Result<Vec<u8>> {
+async fn read(stream: &mut TcpStream, needed: usize) -> io::Result<Vec<u8>> {
     loop {
-        let mut buffer = vec![0; wanted];
+        let mut buffer = vec![0; needed];
         match stream.read.try_read(&mut buffer) {
             Ok(count) => {
                 buffer.truncate(count);

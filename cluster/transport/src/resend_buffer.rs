@@ -35,7 +35,7 @@ impl Entry {
 
     /// Returns how many leading datagrams of `transmit` fit into this entry's send. Only the last datagram of a send
     /// may be shorter than the others.
-    fn room(&self, transmit: &Transmit<'_>, segments_max: usize) -> usize {
+    fn fitting_datagrams(&self, transmit: &Transmit<'_>, segments_max: usize) -> usize {
         let bytes = datagram_bytes(transmit);
         let more = transmit.contents.len().div_ceil(bytes);
         let fits = bytes + HEADER_BYTES == self.stride || (more == 1 && bytes + HEADER_BYTES < self.stride);
@@ -43,22 +43,22 @@ impl Entry {
             return 0;
         }
         let segments = segments_max.saturating_sub(self.datagrams());
-        let room = more.min(segments).min((UDP_PAYLOAD_BYTES_MAX - self.data.len()) / (bytes + HEADER_BYTES));
+        let fitting = more.min(segments).min((UDP_PAYLOAD_BYTES_MAX - self.data.len()) / (bytes + HEADER_BYTES));
         // Always accept the first datagram, so that a loop that fills entries terminates. The socket rejects it if it
         // is too large.
-        room.max(usize::from(self.data.is_empty()))
+        fitting.max(usize::from(self.data.is_empty()))
     }
 
     /// Appends as many datagrams from `transmit` as fit in one send, each preceded by space for its header. `number` is
     /// the number of the last packet in `transmit`. Returns the contents that did not fit.
     pub fn fill<'a>(&mut self, transmit: &Transmit<'a>, number: u64, segments_max: usize) -> &'a [u8] {
         let bytes = datagram_bytes(transmit);
-        let room = self.room(transmit, segments_max);
-        if room == 0 {
+        let fitting = self.fitting_datagrams(transmit, segments_max);
+        if fitting == 0 {
             return transmit.contents;
         }
-        let (taken, rest) = transmit.contents.split_at(transmit.contents.len().min(room * bytes));
-        self.data.reserve(taken.len() + room * HEADER_BYTES);
+        let (taken, rest) = transmit.contents.split_at(transmit.contents.len().min(fitting * bytes));
+        self.data.reserve(taken.len() + fitting * HEADER_BYTES);
         for packet in taken.chunks(bytes) {
             self.data.extend_from_slice(&[0; HEADER_BYTES]);
             self.data.extend_from_slice(packet);
@@ -89,8 +89,8 @@ impl Entry {
     /// Puts `header` in front of every datagram.
     pub fn set_header(&mut self, header: &[u8; HEADER_BYTES]) {
         for datagram in self.data.chunks_mut(self.stride.max(1)) {
-            if let Some(room) = datagram.first_chunk_mut() {
-                *room = *header;
+            if let Some(fitting) = datagram.first_chunk_mut() {
+                *fitting = *header;
             }
         }
     }

@@ -341,10 +341,10 @@ impl Splice {
             watched.bytes = bytes;
             watched.idle_since = now;
         }
-        let silent = now.duration_since(watched.idle_since);
-        if half_closed && silent >= self.shared.waits.silent {
+        let idle = now.duration_since(watched.idle_since);
+        if half_closed && idle >= self.shared.waits.silent {
             let side = if self.up.is_ended() { Side::Node } else { Side::Client };
-            return Some(SpliceEnd::Silent(side, silent));
+            return Some(SpliceEnd::Silent(side, idle));
         }
         let legs = [(Side::Client, client.write.unanswered()), (Side::Node, node.write.unanswered())];
         let longest = legs.into_iter().filter_map(|(side, duration)| duration.map(|duration| (duration, side)));
@@ -360,7 +360,7 @@ impl Splice {
             }
             _ => watched.acked_at = now,
         }
-        if longest.is_none() && silent > Duration::ZERO && !half_closed {
+        if longest.is_none() && idle > Duration::ZERO && !half_closed {
             watch.unregister(watched.slot);
             self.watched = None;
         } else {

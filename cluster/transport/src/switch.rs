@@ -75,13 +75,16 @@ impl fmt::Debug for OpenChannel {
 }
 
 /// Why a channel cannot be opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// One of the sessions is unknown or has ended.
+    #[error("channel not opened: one of its sessions has ended; open it again once both are up")]
     SessionUnknown,
     /// The token is in use.
+    #[error("channel not opened: its token is in use; choose another")]
     TokenTaken,
     /// The session already has the maximum of 4,096 channels.
+    #[error("channel not opened: the session has 4,096 channels; close some first")]
     TooManyChannels,
 }
 
@@ -96,18 +99,6 @@ impl OpenError {
         }
     }
 }
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::SessionUnknown => "channel not opened: one of its sessions has ended; open it again once both are up",
-            Self::TokenTaken => "channel not opened: its token is in use; choose another",
-            Self::TooManyChannels => "channel not opened: the session has 4,096 channels; close some first",
-        })
-    }
-}
-
-impl std::error::Error for OpenError {}
 
 /// The number of dropped packets for each cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -370,7 +361,7 @@ async fn read(socket: Arc<dyn UdpSocket>, shared: Arc<Shared>) {
         let received = poll_fn(|context| {
             let mut free = buffers.iter_mut();
             let mut slices: [IoSliceMut<'_>; BATCH_SIZE] =
-                std::array::from_fn(|_| IoSliceMut::new(free.next().expect("a buffer for each of the batch")));
+                std::array::from_fn(|_| IoSliceMut::new(free.next().expect("the batch has one buffer per entry")));
             socket.poll_receive(context, &mut slices, &mut meta)
         })
         .await;

@@ -100,7 +100,7 @@ pub(crate) fn server_config(
 ) -> Arc<QuicServerConfig> {
     let mut config = ServerConfig::builder_with_details(provider(), Arc::new(ClockTime(Arc::clone(clock))))
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .expect("the provider has a suite of TLS 1.3")
+        .expect("the provider has a TLS 1.3 cipher suite")
         .with_client_cert_verifier(Arc::new(PeerVerifier::new(trust.clone(), None)))
         .with_cert_resolver(Arc::new(OwnCertificate(identity.clone())));
     config.alpn_protocols = protocols.iter().flat_map(|protocol| protocol.alpns(reads)).collect();
@@ -109,7 +109,7 @@ pub(crate) fn server_config(
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
-    Arc::new(QuicServerConfig::try_from(config).expect("the provider has the suite of QUIC's first packets"))
+    Arc::new(QuicServerConfig::try_from(config).expect("the provider has the cipher suite for QUIC Initial packets"))
 }
 
 /// Returns the client configuration. `identity` is `None` for a host that is joining.
@@ -122,7 +122,7 @@ pub(crate) fn client_config(
 ) -> Arc<QuicClientConfig> {
     let builder = ClientConfig::builder_with_details(provider(), Arc::new(ClockTime(Arc::clone(clock))))
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .expect("the provider has a suite of TLS 1.3")
+        .expect("the provider has a TLS 1.3 cipher suite")
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = match identity {
@@ -133,5 +133,5 @@ pub(crate) fn client_config(
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
     config.enable_sni = false;
-    Arc::new(QuicClientConfig::try_from(config).expect("the provider has the suite of QUIC's first packets"))
+    Arc::new(QuicClientConfig::try_from(config).expect("the provider has the cipher suite for QUIC Initial packets"))
 }

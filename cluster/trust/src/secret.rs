@@ -137,7 +137,7 @@ impl SecretKey {
 
     fn cipher(&self) -> LessSafeKey {
         let key = UnboundKey::new(&CHACHA20_POLY1305, self.bytes.as_slice());
-        LessSafeKey::new(key.expect("the key has the cipher's length"))
+        LessSafeKey::new(key.expect("the key length matches the cipher"))
     }
 
     fn context(&self, cluster: &Name) -> String {

@@ -239,7 +239,7 @@ async fn published_state_records_its_turn_and_turns_record_their_duration() {
     assert!(all_took(), "the last one too, though nothing came after it");
     probe.send(TestEvent::Boom).unwrap();
     rest().await;
-    assert_eq!(registry.state(path).unwrap().after, Some(101), "the turn that failed led to nothing");
+    assert_eq!(registry.state(path).unwrap().after, Some(101), "the failed turn produced no state");
     pass_ms(500).await;
     assert_eq!(registry.state(path).unwrap().after, Some(103));
     let journal = registry.journal(path, 3).unwrap();

@@ -14,16 +14,9 @@ pub(super) fn bytes_of(value: &impl Serialize) -> usize {
 
 struct Counter(usize);
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the value cannot be serialized")]
 struct SizeError;
-
-impl fmt::Display for SizeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the value cannot be serialized")
-    }
-}
-
-impl std::error::Error for SizeError {}
 
 impl ser::Error for SizeError {
     fn custom<T: fmt::Display>(_: T) -> Self {

@@ -105,7 +105,7 @@ mod tests {
         assert_eq!(sums, [3, u32::MAX, 1]);
         let (rate, busy) = activity.load(at(102), 2);
         assert!((rate - 1.0).abs() < 1e-9 && (busy - 0.25).abs() < 1e-9, "{rate} {busy}");
-        assert!((activity.load(at(104), 1).1 - 1.0).abs() < 1e-9, "more than all of the time is all of it");
+        assert!((activity.load(at(104), 1).1 - 1.0).abs() < 1e-9, "the load is capped at 100%");
     }
 
     #[test]

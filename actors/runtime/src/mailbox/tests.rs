@@ -65,10 +65,10 @@ fn replaced_state_keeps_the_first_enqueue_time_and_the_last_send_time() {
     put(&mut mailbox, Mail::Load(1, 11), 9).unwrap();
     let taken = mailbox.dequeue(|sent| sent.max(MonotonicTime(7_000_000))).unwrap();
     assert_eq!((taken.queued.since, taken.at), (MonotonicTime(5_000_000), Some(MonotonicTime(9_000_000))));
-    let mut silent = small().counting(false);
-    put(&mut silent, Mail::Ask(1), 5).unwrap();
-    let taken = silent.dequeue(|_| unreachable!("nobody reads a clock where nobody counts")).unwrap();
-    assert_eq!((taken.at, silent.stats(MonotonicTime::ZERO, 20).busy), (None, None));
+    let mut uncounted = small().counting(false);
+    put(&mut uncounted, Mail::Ask(1), 5).unwrap();
+    let taken = uncounted.dequeue(|_| unreachable!("the clock must not be read when stats are disabled")).unwrap();
+    assert_eq!((taken.at, uncounted.stats(MonotonicTime::ZERO, 20).busy), (None, None));
 }
 
 #[test]

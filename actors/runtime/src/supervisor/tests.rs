@@ -60,9 +60,9 @@ fn take(notes: &Notes) -> String {
 
 async fn tree(context: RuntimeContext, children: Vec<ChildSpec>) -> (ActorTree, Arc<Mutex<Option<String>>>) {
     let failure = Arc::new(Mutex::new(None));
-    let told = failure.clone();
+    let reported = failure.clone();
     let root =
-        ActorTree::start(context, "node", |_| children, move |reason| *lock(&told) = Some(reason)).await.unwrap();
+        ActorTree::start(context, "node", |_| children, move |reason| *lock(&reported) = Some(reason)).await.unwrap();
     rest().await;
     (root, failure)
 }

@@ -47,7 +47,7 @@ impl ActorTree {
         let (behavior, handler) = child::assemble(&own, listed)?;
         let parts = erase(behavior, handler, own.me);
         let task = ActorStart { entry: entry.clone(), parts, report: None, trace: None }.start(None).await?;
-        let (tell, ended) = oneshot::channel();
+        let (send_exit, ended) = oneshot::channel();
         tokio::spawn(async move {
             // ractor's task never panics, and it is canceled only when the runtime shuts down.
             let _ = task.await;
@@ -56,7 +56,7 @@ impl ActorTree {
                 failed(reason.clone());
             }
             // The receiver may have been dropped.
-            let _ = tell.send(exit);
+            let _ = send_exit.send(exit);
         });
         Ok(Self { context, supervisor, ended, exit: None })
     }

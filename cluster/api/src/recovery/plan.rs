@@ -35,7 +35,7 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
     let data = status.data.as_ref();
     let standby = data.and_then(|data| data.standby.as_deref()).filter(|standby| !lost.includes(standby));
     // Without a leader, no report has arrived from the standby.
-    let unreported = standby.filter(|standby| status.silent_hosts.iter().any(|silent| silent == standby));
+    let unreported = standby.filter(|standby| status.silent_hosts.iter().any(|unresponsive| unresponsive == standby));
     let Ok(point) = points.choose(&Selector::NewestGood) else {
         return vec![match unreported {
             Some(standby) => {
@@ -57,7 +57,8 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
     let mut sentences = vec![match unreported {
         Some(standby) => format!(
             "{name} will use the newest good copy on {standby} and the revision that wrote it, and lose everything \
-             written since. Promoting the newest copy discards the earlier ones. If that copy is missing or older, it will use the {used}. It will then run {revision}."
+             written since. Promoting the newest copy discards the earlier ones. If that copy is missing or older, it will \
+             use the {used}. It will then run {revision}."
         ),
         None => format!("{name} will use the {used}, and lose everything written since. It will run {revision}."),
     }];

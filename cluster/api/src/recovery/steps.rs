@@ -100,7 +100,7 @@ impl<'a> StepInputs<'a> {
     pub(super) fn full_standby(self) -> Option<&'a str> {
         let data = self.status.data.as_ref()?;
         let standby = data.promotable()?;
-        let is_full = data.trouble_of(standby).is_some_and(|trouble| trouble.kind == DataFault::NoRoom);
+        let is_full = data.trouble_of(standby).is_some_and(|fault| fault.kind == DataFault::NoRoom);
         (is_full && self.lost.is_unreplaced(&data.owner)).then_some(standby)
     }
 
@@ -231,8 +231,8 @@ impl<'a> StepInputs<'a> {
         }
     }
 
-    /// Handles a host that has the data, but cannot get the current revision's images. Below format level 5, every switch
-    /// happens this late. From level 5, only a revision that was still on trial is left for its predecessor.
+    /// Handles a host that has the data, but cannot get the current revision's images. Below format level 5, every
+    /// switch happens this late. From level 5, only a revision that was still on trial is left for its predecessor.
     fn switch_revision_late(self, point: &Moment) -> Option<Step> {
         let status = self.status;
         let owner = status.data.as_ref().map(|data| &data.owner);

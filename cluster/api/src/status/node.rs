@@ -155,8 +155,8 @@ impl Status {
     /// Adds the cluster-wide problems that a control node has reported. They replace this node's own reports of the
     /// same problems.
     pub fn add_problems(&mut self, fleet: Vec<Problem>) {
-        let said = |own: &Problem| fleet.iter().any(|problem| problem.covers(own, self.node.name.as_str()));
-        self.problems.retain(|own| !said(own));
+        let is_covered = |own: &Problem| fleet.iter().any(|problem| problem.covers(own, self.node.name.as_str()));
+        self.problems.retain(|own| !is_covered(own));
         self.problems.extend(fleet);
         problem::sort(&mut self.problems);
         self.severity = problem::worst(&self.problems);

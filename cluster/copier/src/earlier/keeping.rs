@@ -172,7 +172,7 @@ impl PendingCommit<'_> {
                 continue;
             }
             let needs = Vault::referenced_hashes(disk, taken)?;
-            let mut is_whole = needs.is_some();
+            let mut is_restorable = needs.is_some();
             for hash in needs.unwrap_or_default() {
                 if vault.has(hash) || remaining.binary_search(&hash).is_ok() {
                     continue;
@@ -181,11 +181,11 @@ impl PendingCommit<'_> {
                 let sources = self.sources.filter(|sources| sources.has(hash));
                 match sources.map(|sources| sources.read(disk, hash)) {
                     // Tolerate an unreadable file, which would otherwise block all new copies.
-                    None | Some(Err(Error::Unsound(_))) => is_whole = false,
+                    None | Some(Err(Error::Unsound(_))) => is_restorable = false,
                     Some(bytes) => vault.add(disk, hash, &bytes?)?,
                 }
             }
-            if is_whole {
+            if is_restorable {
                 continue;
             }
             if listed.copy.hold.is_some() {
@@ -260,16 +260,16 @@ pub(crate) fn ensure_space(disk: &Disk, needs: &[(Root, u64)]) -> Result<(), Err
     if !matches!(shortage, Error::NoRoom(_)) {
         return Err(shortage);
     }
-    let (beside_vault, elsewhere) = room::split_by_own_disk(disk, needs)?;
+    let (on_vault_disk, elsewhere) = room::split_by_own_disk(disk, needs)?;
     room::check(disk, elsewhere)?;
     let mut vault = Vault::load(disk)?;
-    let needed: u64 = beside_vault.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
+    let needed: u64 = on_vault_disk.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
     // Do not drop any copies if the new one would still not fit.
     if needed > room::available(disk, Root::Own)?.saturating_add(vault.stored_bytes()) {
         return Err(shortage);
     }
     loop {
-        match room::check(disk, beside_vault.iter().copied()) {
+        match room::check(disk, on_vault_disk.iter().copied()) {
             Err(Error::NoRoom(_)) if vault.free_space(disk)? => {}
             checked => return checked,
         }

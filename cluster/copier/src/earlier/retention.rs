@@ -16,8 +16,8 @@ pub(crate) fn select_retained(copies: &BTreeSet<WallTime>, now: WallTime, ages: 
     let mut retained = BTreeSet::new();
     for age in ages {
         let period = (age.as_millis() as u64).max(1);
-        let present = now.0 - now.0 % period;
-        for start in [present, present.saturating_sub(period)] {
+        let period_start = now.0 - now.0 % period;
+        for start in [period_start, period_start.saturating_sub(period)] {
             let last_before = copies.range(..WallTime(start)).next_back();
             retained.extend(last_before.or(copies.first()));
         }

@@ -36,15 +36,15 @@ pub(crate) fn complete(disk: &Disk, sources: &Sources, is_wanted: fn(&EarlierCop
     let mut vault = Vault::load(disk)?;
     let mut allowed = COMPLETED_BYTES_MAX;
     for taken in incomplete.into_iter().rev() {
-        let Some(mut lacking) = Vault::referenced_hashes(disk, taken)? else { continue };
-        lacking.retain(|hash| !vault.has(*hash));
-        let bytes = completion_bytes(&catalog, taken, &lacking);
+        let Some(mut missing_blocks) = Vault::referenced_hashes(disk, taken)? else { continue };
+        missing_blocks.retain(|hash| !vault.has(*hash));
+        let bytes = completion_bytes(&catalog, taken, &missing_blocks);
         let fits = bytes <= allowed && bytes <= completion_bytes_max(disk)?;
-        if !fits || !lacking.iter().all(|hash| sources.has(*hash)) {
+        if !fits || !missing_blocks.iter().all(|hash| sources.has(*hash)) {
             continue;
         }
         allowed -= bytes;
-        for hash in lacking {
+        for hash in missing_blocks {
             disk.check_cancelled()?;
             vault.add(disk, hash, &sources.read(disk, hash)?)?;
         }

@@ -82,8 +82,8 @@ fn is_live(since_ack: Option<Duration>, bound: Duration) -> bool {
 }
 
 fn time_since_ack(metrics: &RaftMetrics<Types>, node: u64) -> Option<Duration> {
-    let answered = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?;
-    Some(Instant::elapsed(&**answered))
+    let acked_at = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?;
+    Some(Instant::elapsed(&**acked_at))
 }
 
 fn matched(metrics: &RaftMetrics<Types>, node: u64) -> Option<u64> {

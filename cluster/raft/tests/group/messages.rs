@@ -19,8 +19,8 @@ async fn ask(world: &World, from: NodeId, message: &RaftRequest) -> RaftResponse
     codec::decode(&bytes).unwrap()
 }
 
-fn is_refused(answer: &RaftResponse) -> bool {
-    matches!(answer, RaftResponse::Failed { .. })
+fn is_refused(response: &RaftResponse) -> bool {
+    matches!(response, RaftResponse::Failed { .. })
 }
 
 fn leads(term: u64, number: u64) -> VoteRecord {
@@ -86,8 +86,8 @@ fn rejects_messages_that_violate_the_protocol() {
             append(leads(9, 2), None, vec![record(9, 0)]),
             append(leads(9, 2), Some(far), vec![record(9, 4)]),
         ] {
-            let answer = ask(&world, node(2), &bad).await;
-            assert!(is_refused(&answer), "{bad:?} was answered by {answer:?}");
+            let response = ask(&world, node(2), &bad).await;
+            assert!(is_refused(&response), "{bad:?} was answered by {response:?}");
             // A member also rejects messages that claim to come from itself.
             assert!(is_refused(&ask(&world, node(1), &bad).await), "{:?}", placed(&bad));
         }
@@ -120,8 +120,8 @@ fn rejects_an_unreadable_snapshot() {
     world(52, |mut world| async move {
         world.start(node(1)).await;
         let snapshot = sound().remove(4);
-        let answer = ask(&world, node(2), &snapshot).await;
-        assert!(is_refused(&answer), "{answer:?}");
+        let response = ask(&world, node(2), &snapshot).await;
+        assert!(is_refused(&response), "{response:?}");
         assert_eq!(world.status(node(1)).stopped, None);
     });
 }
@@ -144,8 +144,8 @@ fn corrupt_messages_get_a_response_and_do_not_stop_the_member() {
                     }
                 }
                 let from = node(generator.random_range(0..4));
-                let answer = world.member(node(1)).handle(from, bytes).await;
-                codec::decode::<RaftResponse>(&answer).unwrap();
+                let response = world.member(node(1)).handle(from, bytes).await;
+                codec::decode::<RaftResponse>(&response).unwrap();
             }
             let status = world.status(node(1));
             assert_eq!(status.stopped, None);
@@ -159,7 +159,7 @@ async fn vote(world: &World, candidate: u64) -> bool {
     let message = RaftRequest::Vote { vote, last: None, handed_over: false };
     match ask(world, node(candidate), &message).await {
         RaftResponse::Voted { vote: counts, .. } => counts == vote,
-        answer => panic!("{answer:?}"),
+        response => panic!("{response:?}"),
     }
 }
 

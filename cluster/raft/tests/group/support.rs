@@ -109,11 +109,11 @@ impl Shared {
         let there = lock(&self.wire).delay(from, to)?;
         sleep(there).await;
         let (receiver, member) = self.member(to)?;
-        let answer = member.handle(from, message).await;
+        let response = member.handle(from, message).await;
         drop(member);
         let back = lock(&self.wire).delay(to, from)?;
         sleep(back).await;
-        (self.is_alive(from, incarnation) && self.is_alive(to, receiver)).then_some(answer)
+        (self.is_alive(from, incarnation) && self.is_alive(to, receiver)).then_some(response)
     }
 }
 
@@ -124,13 +124,13 @@ impl RaftTransport for Sender {
         wire.bytes_max = wire.bytes_max.max(message.len());
         drop(wire);
         Box::pin(async move {
-            let answer = async {
+            let response = async {
                 match shared.carry(from, incarnation, to, message).await {
-                    Some(answer) => answer,
+                    Some(response) => response,
                     None => std::future::pending().await,
                 }
             };
-            timeout(deadline, answer).await.map_err(|_| format!("nothing came back from {to}"))
+            timeout(deadline, response).await.map_err(|_| format!("nothing came back from {to}"))
         })
     }
 }
@@ -159,7 +159,7 @@ impl Checks {
     }
 
     fn line(&mut self, at: Duration, line: &str) {
-        writeln!(self.trace, "{at:?} {line}").expect("a string takes everything");
+        writeln!(self.trace, "{at:?} {line}").expect("writing to a String cannot fail");
     }
 }
 

@@ -25,10 +25,10 @@ fn writes_queued_during_a_sync_are_readable_immediately_and_committed_together()
     let disk = MemoryDisk::default();
     let databases = Databases::open(&disk, WriteMode::Thread).unwrap();
     let log = &databases.log;
-    let heard = Arc::new(Mutex::new(Vec::new()));
+    let results = Arc::new(Mutex::new(Vec::new()));
     let append = |index: u64| {
-        let heard = Arc::clone(&heard);
-        let done: Done = Box::new(move |result| lock(&heard).push((index, result)));
+        let results = Arc::clone(&results);
+        let done: Done = Box::new(move |result| lock(&results).push((index, result)));
         log.append(vec![(index, vec![index as u8])], done).unwrap();
     };
     let before = disk.syncs();
@@ -36,11 +36,11 @@ fn writes_queued_during_a_sync_are_readable_immediately_and_committed_together()
     (0..200).for_each(append);
     assert_eq!(log.entries(0, 200, usize::MAX).unwrap().len(), 200);
     assert_eq!(log.last().unwrap(), Some((199, vec![199])));
-    assert!(lock(&heard).is_empty(), "nothing is acknowledged before it is synced");
+    assert!(lock(&results).is_empty(), "nothing is acknowledged before it is synced");
     disk.shut(false);
     drop(databases);
-    let heard = lock(&heard);
-    assert_eq!(*heard, (0..200).map(|index| (index, Ok(()))).collect::<Vec<_>>());
+    let results = lock(&results);
+    assert_eq!(*results, (0..200).map(|index| (index, Ok(()))).collect::<Vec<_>>());
     // There are at most two batches with two syncs each, plus the syncs for closing three databases.
     assert!(disk.syncs() - before <= 4 + 12, "{} syncs for 200 entries", disk.syncs() - before);
 }
@@ -87,10 +87,10 @@ fn a_failed_sync_fails_every_waiting_write() {
     let databases = Databases::open(&disk, WriteMode::Thread).unwrap();
     disk.fail_syncs(true);
     disk.shut(true);
-    let heard = Arc::new(Mutex::new(Vec::new()));
+    let results = Arc::new(Mutex::new(Vec::new()));
     for index in 0..50 {
-        let heard = Arc::clone(&heard);
-        let done: Done = Box::new(move |result| lock(&heard).push(result.map_err(|error| error.code().as_str())));
+        let results = Arc::clone(&results);
+        let done: Done = Box::new(move |result| lock(&results).push(result.map_err(|error| error.code().as_str())));
         databases.log.append(vec![(index, vec![])], done).unwrap();
     }
     disk.shut(false);
@@ -98,9 +98,9 @@ fn a_failed_sync_fails_every_waiting_write() {
     assert_eq!(databases.state.save_snapshot(vec![], vec![1]).unwrap_err().code().as_str(), "STORE_DISK_FAILED");
     assert_eq!(databases.state.snapshot().unwrap_err().code().as_str(), "STORE_CLOSED");
     drop(databases);
-    let heard = lock(&heard);
-    assert_eq!(heard.len(), 50);
-    assert!(heard.iter().all(|result| matches!(result, Err("STORE_DISK_FAILED" | "STORE_CLOSED"))), "{heard:?}");
+    let results = lock(&results);
+    assert_eq!(results.len(), 50);
+    assert!(results.iter().all(|result| matches!(result, Err("STORE_DISK_FAILED" | "STORE_CLOSED"))), "{results:?}");
 }
 
 #[test]

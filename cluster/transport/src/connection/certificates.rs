@@ -142,7 +142,7 @@ impl CertificateMonitor {
             return;
         }
         self.checked_by = Some(trust);
-        if let Some(chain) = self.waiting.handle_message() {
+        if let Some(chain) = self.waiting.take() {
             self.extend(chain);
         }
         let Err(error) = verify(&self.trust, &self.checked.chain, self.checked.wall) else { return };
@@ -150,7 +150,7 @@ impl CertificateMonitor {
     }
 
     fn expire(&mut self, expired: MonotonicTime) {
-        if let Some(chain) = self.waiting.handle_message() {
+        if let Some(chain) = self.waiting.take() {
             self.extend(chain);
         }
         if self.checked.expires <= expired {

@@ -82,7 +82,7 @@ impl Connection {
         });
         let places = Arc::new(Semaphore::new(CALLS_PER_PEER_MAX));
         loop {
-            let place = Arc::clone(&places).acquire_owned().await.expect("nobody closes this semaphore");
+            let place = Arc::clone(&places).acquire_owned().await.expect("the semaphore is never closed");
             let stream = match self.quinn().accept_bi().await {
                 Ok(halves) => Stream::new(halves, StreamCode::Failed),
                 Err(error) => return self.link().closed_for(&error),
@@ -139,7 +139,7 @@ async fn read_request<Q: Message, H>(
     let (length, wait) = stream.read_request_head().await?;
     *deadline = server.clock.now().saturating_add(wait.min(CALL_TIMEOUT_MAX));
     let permits = u32::try_from(length.div_ceil(BYTES_PER_PERMIT)).unwrap_or(u32::MAX);
-    let memory = Arc::clone(&server.memory).acquire_many_owned(permits).await.expect("nobody closes this semaphore");
+    let memory = Arc::clone(&server.memory).acquire_many_owned(permits).await.expect("the semaphore is never closed");
     let message = stream.read_message(length).await?;
     let level = codec::level_of(&message);
     if level > server.core.level {

@@ -210,7 +210,7 @@ fn check(shared: &Shared, quinn: &quinn::Connection, shown: Arc<Identity>) -> Re
     let trust = shared.trust.clone();
     let identity = shared.identity.clone();
     let housekeeper = CertificateMonitor::new(Arc::clone(&link), clock, trust, identity, shown, chain, wall);
-    tokio::spawn(certificates::tell(quinn.clone(), CertificateMessage::Accepted));
+    tokio::spawn(certificates::send_message(quinn.clone(), CertificateMessage::Accepted));
     tokio::spawn(housekeeper.run());
     Ok(InboundPeer::Peer(Connection::new(link, Arc::clone(&shared.clock))))
 }

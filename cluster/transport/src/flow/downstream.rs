@@ -124,11 +124,11 @@ impl AppWriter<'_> {
         let written = poll_fn(|context| {
             let mut slices = [IoSlice::new(&[]); FLOW_CHUNKS];
             let mut count = 0;
-            let mut room = bytes_max;
+            let mut remaining = bytes_max;
             for chunk in chunks.iter().filter(|chunk| !chunk.is_empty()) {
-                let part = &chunk[..chunk.len().min(room)];
+                let part = &chunk[..chunk.len().min(remaining)];
                 slices[count] = IoSlice::new(part);
-                room -= part.len();
+                remaining -= part.len();
                 count += usize::from(!part.is_empty());
             }
             self.write.poll_write(context, &slices[..count])

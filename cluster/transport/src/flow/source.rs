@@ -17,8 +17,8 @@ use super::{counters::FlowCounters, last_words::ResetDelay, tether::Tether};
 use crate::{credit::FlowCredit, network::TcpRead};
 
 thread_local! {
-    /// An empty read buffer that the flows of a thread share. Allocating one for each small message would cost more than
-    /// copying the message.
+    /// An empty read buffer that the flows of a thread share. Allocating one for each small message would cost more
+    /// than copying the message.
     static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
@@ -88,12 +88,12 @@ impl Source {
                 return Ok(0);
             }
             let Some(credit) = &tether.credit else { return read(&mut **socket, usize::MAX) };
-            let room = credit.room(*carrier);
-            *awaits_credit = room == 0;
-            if room == 0 {
+            let allowance = credit.room(*carrier);
+            *awaits_credit = allowance == 0;
+            if allowance == 0 {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
-            let count = read(&mut **socket, room)?;
+            let count = read(&mut **socket, allowance)?;
             credit.note_sent(count, *carrier);
             Ok(count)
         })
@@ -113,18 +113,18 @@ impl TcpRead for Source {
     }
 
     fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.read_by(|socket, room| {
-            let length = buffer.len().min(room);
+        self.read_by(|socket, allowance| {
+            let length = buffer.len().min(allowance);
             socket.try_read(&mut buffer[..length])
         })
     }
 
     fn try_read_behind(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        self.read_by(|socket, room| {
+        self.read_by(|socket, allowance| {
             // A read fills the buffer's whole capacity, so shrink it to the credit. A new buffer is cheaper than
             // zeroing part of this one.
-            if buffer.capacity() - buffer.len() > room {
-                let mut smaller = Vec::with_capacity(buffer.len() + room);
+            if buffer.capacity() - buffer.len() > allowance {
+                let mut smaller = Vec::with_capacity(buffer.len() + allowance);
                 smaller.extend_from_slice(buffer);
                 *buffer = smaller;
             }

@@ -55,10 +55,10 @@ impl Turn {
             return readable.map(Ok);
         }
         if matches!(self, Self::Needed)
-            && let Some(room) = source.circuit_capacity()
+            && let Some(capacity) = source.circuit_capacity()
         {
             let permits = source.permits_for(TURN_BYTES) as u32;
-            *self = Self::Awaited(Box::pin(Arc::clone(room).acquire_many_owned(permits)));
+            *self = Self::Awaited(Box::pin(Arc::clone(capacity).acquire_many_owned(permits)));
         }
         if let Self::Awaited(turn) = self {
             *self = Self::Granted(ready!(turn.as_mut().poll(context)).map_err(io::Error::other)?);
@@ -68,26 +68,27 @@ impl Turn {
 
     /// Like [`Source::read_chunk`], but also returns `WouldBlock` if the flow must wait for its turn.
     pub(super) fn read(&mut self, source: &mut Source, bytes_max: usize) -> io::Result<Bytes> {
-        let Some(room) = source.circuit_capacity() else { return source.read_chunk(bytes_max) };
-        let has_room = matches!(self, Self::Granted(_)) || room.available_permits() >= source.permits_for(TURN_BYTES);
-        if !has_room && !matches!(self, Self::Unneeded) {
+        let Some(capacity) = source.circuit_capacity() else { return source.read_chunk(bytes_max) };
+        let has_capacity =
+            matches!(self, Self::Granted(_)) || capacity.available_permits() >= source.permits_for(TURN_BYTES);
+        if !has_capacity && !matches!(self, Self::Unneeded) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let turn = mem::take(self);
-        let bytes = if has_room { source.read_chunk(bytes_max)? } else { read_message(source)? };
+        let bytes = if has_capacity { source.read_chunk(bytes_max)? } else { read_message(source)? };
         if bytes.len() < FLOW_MESSAGE_BYTES {
             return Ok(bytes);
         }
         *self = Self::Needed;
         let permits = source.permits_for(bytes.len());
         let taken = match turn {
-            Self::Granted(mut room) => room.split(permits),
-            _ => {
-                source.circuit_capacity().and_then(|room| Arc::clone(room).try_acquire_many_owned(permits as u32).ok())
-            }
+            Self::Granted(mut capacity) => capacity.split(permits),
+            _ => source
+                .circuit_capacity()
+                .and_then(|capacity| Arc::clone(capacity).try_acquire_many_owned(permits as u32).ok()),
         };
         Ok(match taken {
-            Some(room) => Bytes::from_owner(PermitBytes { bytes, _permit: room }),
+            Some(capacity) => Bytes::from_owner(PermitBytes { bytes, _permit: capacity }),
             None => bytes,
         })
     }

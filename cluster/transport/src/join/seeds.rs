@@ -204,8 +204,8 @@ async fn dial(
     reads: Level,
     seed: SocketAddr,
 ) -> Result<SeedConnection, SeedFailure> {
-    let seen: VerifierOutput<SeedVerification> = Arc::new(Mutex::new(None));
-    let verifier = JoinVerifier::new(options.fingerprint, options.cluster.clone(), Arc::clone(&seen));
+    let verification: VerifierOutput<SeedVerification> = Arc::new(Mutex::new(None));
+    let verifier = JoinVerifier::new(options.fingerprint, options.cluster.clone(), Arc::clone(&verification));
     let mut config =
         ClientConfig::new(tls::client_config(None, Arc::new(verifier), &options.clock, Protocol::Join, reads));
     config.transport_config(transport::patient_control());
@@ -214,7 +214,7 @@ async fn dial(
         .connect_with(config, seed, SERVER_NAME)
         .map_err(|error| SeedFailure::Malformed(format!("cannot connect to this address: {error}")))?;
     let dialled = connecting.await;
-    match (tls::take(&seen), dialled) {
+    match (tls::take(&verification), dialled) {
         (Some(SeedVerification::Refused { error, shown }), _) => Err(SeedFailure::Untrusted { error, shown }),
         (Some(SeedVerification::Trusted(anchors)), Ok(connection)) => Ok((connection, anchors)),
         (_, Err(error)) => Err(SeedFailure::Closed(CloseReason::from_error(&error))),

@@ -229,7 +229,8 @@ impl ControlStream {
     }
 
     pub(super) fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Result<Message, LaneError>> {
-        let bytes = ready!(self.message.poll(|room| self.recv.poll_read(context, room))).map_err(LaneError::Circuit)?;
+        let bytes =
+            ready!(self.message.poll(|unfilled| self.recv.poll_read(context, unfilled))).map_err(LaneError::Circuit)?;
         Poll::Ready(Ok(Message::decode(bytes.ok_or(LaneError::Peer)?)?))
     }
 
@@ -241,15 +242,23 @@ impl ControlStream {
         Pin::new(&mut self.send).poll_write(context, bytes).map_err(|_| LaneError::Peer)
     }
 
-    pub(super) fn poll_read(&mut self, context: &mut Context<'_>, room: &mut [u8]) -> Poll<Result<usize, LaneError>> {
-        self.recv.poll_read(context, room).map_err(LaneError::Circuit)
+    pub(super) fn poll_read(
+        &mut self,
+        context: &mut Context<'_>,
+        unfilled: &mut [u8],
+    ) -> Poll<Result<usize, LaneError>> {
+        self.recv.poll_read(context, unfilled).map_err(LaneError::Circuit)
     }
 }
 
-pub(super) fn poll_read(read: &mut dyn TcpRead, context: &mut Context<'_>, room: &mut [u8]) -> Poll<io::Result<usize>> {
+pub(super) fn poll_read(
+    read: &mut dyn TcpRead,
+    context: &mut Context<'_>,
+    unfilled: &mut [u8],
+) -> Poll<io::Result<usize>> {
     loop {
         ready!(read.poll_readable(context))?;
-        match read.try_read(room) {
+        match read.try_read(unfilled) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             read => return Poll::Ready(read),
         }

@@ -167,10 +167,10 @@ impl Receiving {
                 Ok(None) => {}
                 Err(Forged) => return self.handle_event(Event::Broken),
             }
-            let room = self.records.room();
+            let unfilled = self.records.room();
             let bytes = match (self.receiver.source(), &mut self.lane.tcp) {
-                (Source::ControlStream, _) => ready!(self.lane.control.poll_read(context, room))?,
-                (_, Some(tcp)) => ready!(poll_read(&mut *tcp.read, context, room)).unwrap_or(0),
+                (Source::ControlStream, _) => ready!(self.lane.control.poll_read(context, unfilled))?,
+                (_, Some(tcp)) => ready!(poll_read(&mut *tcp.read, context, unfilled)).unwrap_or(0),
                 (_, None) => return Poll::Pending,
             };
             if bytes == 0 {
@@ -216,7 +216,7 @@ impl Receiving {
     }
 
     fn handle_event(&mut self, event: Event) -> Step {
-        self.receiver.handle_event(self.lane.clock.now(), event, &mut self.effects)?;
+        self.receiver.on(self.lane.clock.now(), event, &mut self.effects)?;
         self.apply();
         Poll::Ready(Ok(()))
     }

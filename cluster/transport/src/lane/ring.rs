@@ -71,7 +71,7 @@ impl Ring {
 
     /// Encrypts the `bytes` that were written to that space as a record.
     pub(super) fn seal(&mut self, key: &mut LaneKey, bytes: usize) {
-        let block = self.blocks.back_mut().expect("the room was in a block");
+        let block = self.blocks.back_mut().expect("the reserved space is in a block");
         key.seal(self.end, &mut block.bytes[block.filled..][..HEADER_BYTES + bytes]);
         self.end += bytes as u64;
         block.filled = block.filled + HEADER_BYTES + bytes;
@@ -129,10 +129,10 @@ mod tests {
     fn transfer(ring: &mut Ring, reader: &mut RecordReader, mut bytes: usize, piece: usize, arrived: &mut Vec<u8>) {
         let mut key = key();
         while bytes > 0 && !ring.unwritten().is_empty() {
-            let room = reader.room();
-            let count = room.len().min(ring.unwritten().len()).min(piece).min(bytes);
+            let unfilled = reader.room();
+            let count = unfilled.len().min(ring.unwritten().len()).min(piece).min(bytes);
             assert!(count > 0);
-            room[..count].copy_from_slice(&ring.unwritten()[..count]);
+            unfilled[..count].copy_from_slice(&ring.unwritten()[..count]);
             reader.filled(count);
             ring.written(count);
             bytes -= count;
@@ -153,10 +153,10 @@ mod tests {
             let (mut ring, mut reader) = (Ring::new(0), RecordReader::default());
             let (mut sent, mut arrived) = (Vec::new(), Vec::new());
             for (number, length) in lengths.iter().enumerate() {
-                let room = ring.room(*length).unwrap();
-                room.fill(number as u8);
-                sent.extend_from_slice(room);
-                let length = room.len();
+                let unfilled = ring.room(*length).unwrap();
+                unfilled.fill(number as u8);
+                sent.extend_from_slice(unfilled);
+                let length = unfilled.len();
                 ring.seal(&mut key(), length);
             }
             let cut = ((sent.len() + lengths.len() * HEADER_BYTES) as f64 * cut) as usize;

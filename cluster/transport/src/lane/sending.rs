@@ -90,8 +90,8 @@ impl Sending {
     fn read_application(&mut self, context: &mut Context<'_>, read: &mut dyn TcpRead, count: impl Fn(usize)) -> Step {
         // Read only when the ring is flushed, so that data is written while it is still in the CPU cache.
         let bytes_max = self.sender.record_bytes().filter(|_| self.ring.unwritten().is_empty());
-        let Some(room) = bytes_max.and_then(|bytes_max| self.ring.room(bytes_max)) else { return Poll::Pending };
-        let bytes = ready!(poll_read(read, context, room)).map_err(|error| LaneError::Application(error.kind()))?;
+        let Some(unfilled) = bytes_max.and_then(|bytes_max| self.ring.room(bytes_max)) else { return Poll::Pending };
+        let bytes = ready!(poll_read(read, context, unfilled)).map_err(|error| LaneError::Application(error.kind()))?;
         if bytes == 0 {
             return self.handle_event(Event::ApplicationEnded);
         }
@@ -113,7 +113,7 @@ impl Sending {
     fn read_ack(&mut self, context: &mut Context<'_>) -> Step {
         let Some(tcp) = &mut self.lane.tcp else { return Poll::Pending };
         let Some(ack) = &mut self.ack else { return Poll::Pending };
-        let ack = ready!(ack.poll(|room| poll_read(&mut *tcp.read, context, room))).ok().flatten();
+        let ack = ready!(ack.poll(|unfilled| poll_read(&mut *tcp.read, context, unfilled))).ok().flatten();
         if let Some(Ok(offset)) = ack.map(|ack| self.lane.key.open_ack(&ack)) {
             return self.handle_event(Event::Acknowledged(offset));
         }
@@ -160,7 +160,7 @@ impl Sending {
 
     fn handle_event(&mut self, event: Event) -> Step {
         let before = self.sender.end();
-        self.sender.handle_event(self.lane.clock.now(), event, &mut self.effects)?;
+        self.sender.on(self.lane.clock.now(), event, &mut self.effects)?;
         if let Some(reason) = self.sender.end().filter(|reason| Some(*reason) != before) {
             self.lane.owner.ends(reason);
         }

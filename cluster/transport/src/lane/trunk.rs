@@ -114,7 +114,7 @@ pub async fn receive(
         notices.end();
         Ok(())
     };
-    let tell = async {
+    let send_notices = async {
         loop {
             notices.changed().await;
             tokio::select! {
@@ -130,5 +130,5 @@ pub async fn receive(
         }
     };
     // Dropping the stream finishes it.
-    let _ = tokio::try_join!(biased; pieces, tell);
+    let _ = tokio::try_join!(biased; pieces, send_notices);
 }

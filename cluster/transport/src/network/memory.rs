@@ -127,8 +127,8 @@ impl TcpWrite for Writer {
             }
             direction.bytes.reserve_exact(bytes_max - before);
             for slice in slices {
-                let room = bytes_max - direction.bytes.len();
-                direction.bytes.extend(&slice[..slice.len().min(room)]);
+                let available = bytes_max - direction.bytes.len();
+                direction.bytes.extend(&slice[..slice.len().min(available)]);
             }
             wake(&mut direction.reader);
             Ok(Some(direction.bytes.len() - before))

@@ -126,7 +126,7 @@ mod tests {
         drop(second);
         assert_eq!(pool.0.lock().idle.len(), 1, "the one with bytes in it was closed");
         let both = [pool.take(make), pool.take(make)];
-        assert!(both.iter().all(Option::is_some), "and its place is free again");
+        assert!(both.iter().all(Option::is_some), "its slot is free again");
     }
 
     #[test]

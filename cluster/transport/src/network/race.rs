@@ -94,11 +94,12 @@ mod tests {
 
     /// Each address succeeds or fails after the given milliseconds. Returns the port of the chosen address and the
     /// elapsed time.
-    async fn run(answers: &[(u64, bool)]) -> (Result<u16, Option<u16>>, u128) {
-        let addresses: Vec<_> = (0..answers.len()).map(|port| SocketAddr::from(([10, 0, 0, 1], port as u16))).collect();
+    async fn run(outcomes: &[(u64, bool)]) -> (Result<u16, Option<u16>>, u128) {
+        let addresses: Vec<_> =
+            (0..outcomes.len()).map(|port| SocketAddr::from(([10, 0, 0, 1], port as u16))).collect();
         let began = Instant::now();
         let result = race(&addresses, sleep, |address| async move {
-            let (milliseconds, works) = answers[usize::from(address.port())];
+            let (milliseconds, works) = outcomes[usize::from(address.port())];
             sleep(Duration::from_millis(milliseconds)).await;
             if works { Ok(address.port()) } else { Err(address.port()) }
         });

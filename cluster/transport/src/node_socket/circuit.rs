@@ -284,8 +284,8 @@ impl SocketCircuit {
 
     /// Checks the path that the peer announces in a packet header, and follows it if it is valid and newer.
     pub(super) fn receive_header(&self, relay: NodeId, header: &Header) {
-        let present = self.generation.load(Ordering::Acquire) as u16;
-        if header.generation == present && self.relay.load(Ordering::Acquire) == relay.0 {
+        let current = self.generation.load(Ordering::Acquire) as u16;
+        if header.generation == current && self.relay.load(Ordering::Acquire) == relay.0 {
             return;
         }
         let now = self.common.clock.now();

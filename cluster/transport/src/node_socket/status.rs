@@ -71,19 +71,25 @@ impl fmt::Debug for UsableChannel {
 }
 
 /// Why an operation on a circuit was rejected. Nothing was changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CircuitError {
     /// There is no such circuit.
+    #[error("there is no such circuit; it may have been closed")]
     Unknown,
     /// The circuit already exists.
+    #[error("the peer already has a circuit with this ID; choose another ID")]
     Taken,
     /// The node already has the maximum number of circuits.
+    #[error("this node has 4,096 circuits; close some first")]
     TooMany,
     /// The circuit already has the maximum number of channels.
+    #[error("the circuit has 16 channels; remove one first")]
     TooManyChannels,
     /// Another channel has this incoming token.
+    #[error("another channel has this token; choose another")]
     TokenTaken,
     /// No probe has confirmed the relay, or it already carries the circuit.
+    #[error("no recent probe succeeded over that relay, or the circuit already uses it; check its status")]
     NoCandidate,
 }
 
@@ -101,23 +107,6 @@ impl CircuitError {
         }
     }
 }
-
-impl fmt::Display for CircuitError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Unknown => "there is no such circuit; it may have been closed",
-            Self::Taken => "the peer already has a circuit with this ID; choose another ID",
-            Self::TooMany => "this node has 4,096 circuits; close some first",
-            Self::TooManyChannels => "the circuit has 16 channels; remove one first",
-            Self::TokenTaken => "another channel has this token; choose another",
-            Self::NoCandidate => {
-                "no recent probe succeeded over that relay, or the circuit already uses it; check its status"
-            }
-        })
-    }
-}
-
-impl std::error::Error for CircuitError {}
 
 /// What happened to a circuit.
 #[derive(Clone, Debug, PartialEq, Eq)]

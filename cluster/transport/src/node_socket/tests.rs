@@ -188,7 +188,7 @@ async fn datagrams_from_one_driver_run_are_batched() {
 async fn datagrams_blocked_by_full_socket_are_sent_once_it_is_writable() {
     let bench = Bench::new().await;
     let refused = bench.drive(0..200);
-    assert_eq!(refused, 50, "one send's worth is held back and no more");
+    assert_eq!(refused, 50, "at most one send is buffered");
     assert_eq!(bench.drive(refused..200), refused, "quinn is told to wait as long as the socket is full");
     assert_eq!(bench.narrow.numbers(), []);
     bench.drain();

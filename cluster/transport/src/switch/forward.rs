@@ -221,7 +221,7 @@ fn send(
     stride: usize,
     contents: &[u8],
 ) {
-    debug_assert!(stride > 0 && contents.len() >= HEADER_BYTES, "only whole packets are gathered");
+    debug_assert!(stride > 0 && contents.len() >= HEADER_BYTES, "only complete packets are batched");
     let packets = contents.len().div_ceil(stride);
     let segment_size = (contents.len() > stride).then_some(stride);
     let totals = &shared.totals;

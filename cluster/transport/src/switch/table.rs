@@ -439,7 +439,7 @@ mod tests {
         assert_eq!((table.sender(7, at(0)), table.sender(99, at(0))), (Some(A), None));
         assert_eq!(table.count_lane(7, CHANNEL_BURST_BYTES, at(5)), Some(at(5)));
         assert_eq!(table.count_lane(7, CHANNEL_BYTES_PER_SECOND / 1_000, at(5)), Some(at(6)));
-        assert!(passes(&mut table, 7, address(1), at(5)), "packets pass all the same");
+        assert!(passes(&mut table, 7, address(1), at(5)), "packets are still forwarded");
         table.close(7);
         assert_eq!(table.count_lane(7, 1, at(9)), None);
     }

@@ -125,8 +125,8 @@ struct Batch {
 
 impl Batch {
     fn add(&mut self, packet: &[u8], received: &mut impl FnMut(&[u8], usize)) {
-        let is_whole = self.stride > 0 && self.data.len().is_multiple_of(self.stride);
-        if !is_whole || packet.len() > self.stride {
+        let has_full_segments = self.stride > 0 && self.data.len().is_multiple_of(self.stride);
+        if !has_full_segments || packet.len() > self.stride {
             self.flush(received);
             self.stride = packet.len();
         }

@@ -148,14 +148,18 @@ pub(crate) struct JoinVerifier {
     fingerprint: Fingerprint,
     cluster: Option<Name>,
     algorithms: WebPkiSupportedAlgorithms,
-    seen: VerifierOutput<SeedVerification>,
+    verification: VerifierOutput<SeedVerification>,
 }
 
 impl JoinVerifier {
-    /// A verifier that stores its result in `seen`.
-    pub(crate) fn new(fingerprint: Fingerprint, cluster: Option<Name>, seen: VerifierOutput<SeedVerification>) -> Self {
+    /// A verifier that stores its result in `verification`.
+    pub(crate) fn new(
+        fingerprint: Fingerprint,
+        cluster: Option<Name>,
+        verification: VerifierOutput<SeedVerification>,
+    ) -> Self {
         let algorithms = ring::default_provider().signature_verification_algorithms;
-        Self { fingerprint, cluster, algorithms, seen }
+        Self { fingerprint, cluster, algorithms, verification }
     }
 }
 
@@ -175,7 +179,7 @@ impl ServerCertVerifier for JoinVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let chain = chain_slices(leaf, rest);
-        let (seen, result) = match verify_joined(&self.fingerprint, self.cluster.as_ref(), &chain, wall(now)) {
+        let (verification, result) = match verify_joined(&self.fingerprint, self.cluster.as_ref(), &chain, wall(now)) {
             Ok((_, anchors)) => (SeedVerification::Trusted(anchors), Ok(ServerCertVerified::assertion())),
             Err(error) => {
                 let refused = rejection(&error);
@@ -185,7 +189,7 @@ impl ServerCertVerifier for JoinVerifier {
                 (SeedVerification::Refused { error, shown }, Err(refused))
             }
         };
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(seen);
+        *self.verification.lock().unwrap_or_else(PoisonError::into_inner) = Some(verification);
         result
     }
 

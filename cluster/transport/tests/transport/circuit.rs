@@ -273,7 +273,7 @@ async fn planned_moves_in_both_directions_lose_no_packets() {
     let lost = circuit.connections[0].stats().path.lost_packets;
     let arrivals = flow.await.unwrap();
     assert!(arrivals.stall(started + Duration::from_millis(50)) < Duration::from_millis(20));
-    assert_eq!((arrivals.total, lost), (8 * MIB, 0), "nothing overtakes, so nothing seems lost");
+    assert_eq!((arrivals.total, lost), (8 * MIB, 0), "without reordering, no packet is considered lost");
 }
 
 #[tokio::test(start_paused = true)]
@@ -354,7 +354,7 @@ async fn removed_circuit_is_unknown_but_still_sends_its_close_packet() {
     assert_eq!(world.nodes[0].socket.status(key), Err(CircuitError::Unknown));
     // The connection's driver runs after that, and its last packet is still sent.
     let closed = tokio::time::timeout(Duration::from_millis(50), circuit.connections[1].closed()).await;
-    assert!(closed.expect("the peer hears it").to_string().contains("the last word"));
+    assert!(closed.expect("the peer receives the close").to_string().contains("the last word"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -458,7 +458,7 @@ fn connection_is_queried_without_holding_the_circuit_lock() {
             let socket = std::sync::Arc::clone(&world.nodes[0].socket);
             let key = CircuitKey { peer: NodeId(2), circuit: CircuitId(9) };
             let spec = CircuitSpec { key, me: NodeId(1), packet_bytes: 1_436 };
-            let destination = socket.circuit_add(spec).expect("there is room");
+            let destination = socket.circuit_add(spec).expect("there is capacity");
             let asked = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
             let stats = AsksBack(std::sync::Arc::downgrade(&socket), key, std::sync::Arc::clone(&asked));
             socket.circuit_connected(key, std::sync::Arc::new(stats), &[7; 32]).expect("it was added");

@@ -85,8 +85,8 @@ fn both_ends_can_send_requests_and_respond() {
         let hello = NodeRequest::Hello { session: Generation(7) };
         let welcome: NodeResponse = pair.dialled.call(&hello, wait).await.unwrap();
         assert_eq!(welcome, NodeResponse::Welcome { policy: Version(7) });
-        let answer: RelayResponse = pair.taken.call(&RelayRequest::Ping { sequence: 1 }, wait).await.unwrap();
-        assert!(matches!(answer, RelayResponse::Refused(_)));
+        let response: RelayResponse = pair.taken.call(&RelayRequest::Ping { sequence: 1 }, wait).await.unwrap();
+        assert!(matches!(response, RelayResponse::Refused(_)));
         settle().await;
         assert_eq!((pair.dialled.counts().calls, pair.dialled.counts().served), (1, 1));
     });
@@ -266,8 +266,8 @@ fn accepts_maximum_size_message_and_rejects_larger_one() {
         });
         let message = vec![7; MESSAGE_BYTES_MAX - 100];
         let request = ControlRequest::Raft { message: message.clone() };
-        let answer: ControlResponse = pair.dialled.call(&request, Duration::from_mins(1)).await.unwrap();
-        assert_eq!(answer, ControlResponse::Raft { message });
+        let response: ControlResponse = pair.dialled.call(&request, Duration::from_mins(1)).await.unwrap();
+        assert_eq!(response, ControlResponse::Raft { message });
         let request = ControlRequest::Raft { message: vec![7; MESSAGE_BYTES_MAX] };
         let error = pair.dialled.call::<_, ControlResponse>(&request, Duration::from_mins(1)).await.unwrap_err();
         assert_eq!(error.code(), "MALFORMED", "{error}");

@@ -72,8 +72,8 @@ impl Control {
             while let Some(InboundPeer::Joiner(joiner)) = serving.node.endpoint.accept().await {
                 let one = Arc::clone(&serving);
                 tokio::spawn(async move {
-                    let answer = handle_join(joiner, &*one).await;
-                    one.answers.lock().unwrap().push(answer);
+                    let response = handle_join(joiner, &*one).await;
+                    one.answers.lock().unwrap().push(response);
                 });
             }
         });

@@ -166,7 +166,7 @@ pub struct FabricSocket {
 impl UdpSocket for FabricSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         assert!(transmit.contents.len() <= 65_507, "a larger send fails");
-        assert_eq!(transmit.destination.is_ipv4(), self.address.is_ipv4(), "the family must fit the socket");
+        assert_eq!(transmit.destination.is_ipv4(), self.address.is_ipv4(), "the address family must match the socket");
         let mut net = self.fabric.lock();
         let direction = net.directions.get(&(self.address, transmit.destination)).copied().unwrap_or(net.usual);
         net.sends += 1;

@@ -50,7 +50,7 @@ impl Authority {
         header
             .key(passphrase)
             .seal_in_place_append_tag(header.nonce(), Aad::from(header.text()), &mut *content)
-            .expect("some hundred bytes are far below the cipher's limit");
+            .expect("a few hundred bytes are far below the cipher's limit");
         render(&header, &content).into_bytes()
     }
 
@@ -119,7 +119,9 @@ impl Header {
     fn key(&self, passphrase: &str) -> LessSafeKey {
         let mut key = Zeroizing::new([0; 32]);
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, self.rounds, &self.salt, passphrase.as_bytes(), key.as_mut_slice());
-        LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key.as_slice()).expect("the key has the cipher's length"))
+        LessSafeKey::new(
+            UnboundKey::new(&CHACHA20_POLY1305, key.as_slice()).expect("the key length matches the cipher"),
+        )
     }
 
     /// The nonce is never reused with a key, because every file has a random salt and therefore its own key.

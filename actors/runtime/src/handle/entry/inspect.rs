@@ -174,8 +174,8 @@ impl AnyActor for ActorEntry {
     fn ask_to_stop(&self) {
         let stop_event = lock(&self.gate).stop_event.take();
         let envelope = Envelope { sender: "supervisor".into(), trace: context::trace_id() };
-        let told = stop_event.is_some_and(|event| self.deliver(None, event, Some(envelope), None).is_ok());
-        if !told {
+        let is_delivered = stop_event.is_some_and(|event| self.deliver(None, event, Some(envelope), None).is_ok());
+        if !is_delivered {
             self.stop(None);
         }
     }

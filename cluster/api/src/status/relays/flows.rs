@@ -21,8 +21,8 @@ impl Stall {
     /// Returns the smallest bucket bound, in milliseconds, that covers `percent` of the stalls. Returns `None` if no
     /// bucket does.
     pub fn share_ms(&self, percent: u64) -> Option<u64> {
-        let wanted = (self.count * percent).div_ceil(100);
-        self.within_ms.iter().find(|(_, count)| **count >= wanted).map(|(ms, _)| *ms)
+        let rank = (self.count * percent).div_ceil(100);
+        self.within_ms.iter().find(|(_, count)| **count >= rank).map(|(ms, _)| *ms)
     }
 }
 

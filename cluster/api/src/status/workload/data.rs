@@ -248,19 +248,19 @@ impl OutcomeStatus {
 impl DataStatus {
     #[must_use]
     pub fn is_unreachable(&self, node: &str) -> bool {
-        self.unreachable.iter().any(|silent| silent == node)
+        self.unreachable.iter().any(|name| name == node)
     }
 
     #[must_use]
     pub fn trouble_of(&self, node: &str) -> Option<&TroubleStatus> {
-        self.troubles.iter().find(|trouble| trouble.node == node)
+        self.troubles.iter().find(|fault| fault.node == node)
     }
 
     /// Why the owner's data is considered lost. The owner then sends no copies, and starts no replica unless its disk
     /// was only rolled back.
     #[must_use]
     pub fn loss(&self) -> Option<&TroubleStatus> {
-        self.trouble_of(&self.owner).filter(|trouble| matches!(trouble.kind, DataFault::Lost | DataFault::Superseded))
+        self.trouble_of(&self.owner).filter(|fault| matches!(fault.kind, DataFault::Lost | DataFault::Superseded))
     }
 
     /// Describes the standby's copy, as a sentence without a final period.

@@ -65,10 +65,10 @@ impl WorkloadStatus {
                 "it cannot start until its hosts report who owns its data, because the control plane was restored";
             return Some(match &data.unreachable[..] {
                 [] => clause.to_owned(),
-                silent => format!(
+                unreachable_node => format!(
                     "{clause}; unreachable: {}. If those hosts are lost, choose the node whose data to use: postroad \
                      workload promote {name} NODE",
-                    some(silent)
+                    some(unreachable_node)
                 ),
             });
         }
@@ -104,18 +104,19 @@ impl WorkloadStatus {
     /// Explains why the data cannot currently be moved off its owner, if it cannot.
     pub(super) fn why_data_cannot_move(&self, data: &DataStatus) -> Option<String> {
         // A move does not need to pause the replica, so `PauseTooShort` does not block it.
-        let lasts = |trouble: &&TroubleStatus| !matches!(trouble.kind, DataFault::PauseTooShort | DataFault::Failed);
-        let trouble =
-            |node: &str| data.trouble_of(node).filter(lasts).map(|trouble| format!("{node}: {}", trouble.reason));
+        let is_persistent =
+            |fault: &&TroubleStatus| !matches!(fault.kind, DataFault::PauseTooShort | DataFault::Failed);
+        let fault =
+            |node: &str| data.trouble_of(node).filter(is_persistent).map(|fault| format!("{node}: {}", fault.reason));
         let obstacle = |host: &CandidateStatus| {
             let is_replaced = data.replaced.iter().any(|replaced| replaced.node == host.node);
             let own = if host.is_preparing { None } else { host.obstacle.as_deref() };
             let own = own.or_else(|| is_replaced.then_some("it still holds old data"));
-            own.map(|why| format!("{}: {why}", host.node)).or_else(|| trouble(&host.node))
+            own.map(|why| format!("{}: {why}", host.node)).or_else(|| fault(&host.node))
         };
         let others = self.candidates.iter().filter(|host| host.node != data.owner);
         let Some(obstacles) = others.map(obstacle).collect::<Option<Vec<String>>>() else {
-            return trouble(&data.owner);
+            return fault(&data.owner);
         };
         Some(if obstacles.is_empty() { "it is not allowed on any other node".to_owned() } else { some(obstacles) })
     }
@@ -130,9 +131,9 @@ impl WorkloadStatus {
         let data = self.data.as_ref()?;
         let name = &self.name;
         let owner = &data.owner;
-        let trouble = data.loss()?;
-        let what = if trouble.kind == DataFault::Lost { "is missing or was replaced" } else { "is out of date" };
-        let message = format!("its data on {owner} {what}: {}; {}", trouble.reason, data.copy_summary());
+        let fault = data.loss()?;
+        let what = if fault.kind == DataFault::Lost { "is missing or was replaced" } else { "is out of date" };
+        let message = format!("its data on {owner} {what}: {}; {}", fault.reason, data.copy_summary());
         let accept =
             format!("put the correct files on {owner} and accept them: postroad workload promote {name} {owner}");
         let hint = match data.promotable() {
@@ -152,29 +153,30 @@ impl WorkloadStatus {
         let name = &self.name;
         let owner = &data.owner;
         let standby = data.standby.as_ref()?;
-        let look = format!("Check its copies: postroad workload data {name}");
-        let silent = [owner, standby].into_iter().find(|node| data.is_unreachable(node));
-        let trouble = data.trouble_of(owner).or_else(|| data.trouble_of(standby));
-        let (cause, hint) = match (silent, trouble, &data.sending) {
-            (Some(node), ..) if node == owner => (format!("; its owner {owner} is unreachable"), look),
+        let check_hint = format!("Check its copies: postroad workload data {name}");
+        let unreachable_node = [owner, standby].into_iter().find(|node| data.is_unreachable(node));
+        let fault = data.trouble_of(owner).or_else(|| data.trouble_of(standby));
+        let (cause, hint) = match (unreachable_node, fault, &data.sending) {
+            (Some(node), ..) if node == owner => (format!("; its owner {owner} is unreachable"), check_hint),
             (Some(_), ..) => (
                 String::new(),
                 format!("Bring {standby} back, or replace it: postroad workload set {name} --off {standby} --on NODE"),
             ),
-            _ if data.is_doubted => {
-                ("; copies are paused until its owner is confirmed after the control plane restore".to_owned(), look)
-            }
-            _ if let Some(waits) = self.why_copies_wait(standby) => (format!("; {waits}"), look),
-            (_, Some(trouble), _) => {
-                let hint = if trouble.kind == DataFault::PauseTooShort {
+            _ if data.is_doubted => (
+                "; copies are paused until its owner is confirmed after the control plane restore".to_owned(),
+                check_hint,
+            ),
+            _ if let Some(waits) = self.why_copies_wait(standby) => (format!("; {waits}"), check_hint),
+            (_, Some(fault), _) => {
+                let hint = if fault.kind == DataFault::PauseTooShort {
                     format!("Allow a longer pause: postroad workload set {name} --max-pause 2")
                 } else {
                     format!("Fix the error, and copying resumes automatically. To check: postroad workload data {name}")
                 };
-                (format!("; {} reports: {}", trouble.node, trouble.reason), hint)
+                (format!("; {} reports: {}", fault.node, fault.reason), hint)
             }
-            (_, _, Some(sending)) => (format!("; a copy is in progress, {}", sending.progress()), look),
-            _ => (String::new(), look),
+            (_, _, Some(sending)) => (format!("; a copy is in progress, {}", sending.progress()), check_hint),
+            _ => (String::new(), check_hint),
         };
         let interval = format::duration(Duration::from_secs(data.copy_every_seconds));
         Some((format!("it should be copied every {interval}, but {}{cause}", data.copy_summary()), hint))

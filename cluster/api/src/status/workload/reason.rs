@@ -37,8 +37,8 @@ impl WorkloadStatus {
 
     /// Returns the nodes that are not reporting their replicas, each with the reason.
     fn unreported_nodes(&self) -> impl Iterator<Item = (&String, &String)> {
-        let silent = self.candidates.iter().filter(|candidate| !candidate.is_drained && !candidate.is_reporting);
-        silent.filter_map(|candidate| Some((&candidate.node, candidate.obstacle.as_ref()?)))
+        let unresponsive = self.candidates.iter().filter(|candidate| !candidate.is_drained && !candidate.is_reporting);
+        unresponsive.filter_map(|candidate| Some((&candidate.node, candidate.obstacle.as_ref()?)))
     }
 
     /// Explains why the workload is not in its desired state, if it is not.
@@ -95,13 +95,13 @@ impl WorkloadStatus {
             WorkloadState::Degraded | WorkloadState::Down | WorkloadState::Stopping => {}
         }
         if self.voting() < self.majority() && !self.voters.is_empty() {
-            let silent = self.voters.iter().filter(|voter| voter.obstacle.is_some()).map(|voter| &voter.relay);
+            let unresponsive = self.voters.iter().filter(|voter| voter.obstacle.is_some()).map(|voter| &voter.relay);
             return Some(format!(
                 "its lease has no quorum: {} of {} relays are voting and {} are required; missing: {}",
                 self.voting(),
                 self.voters.len(),
                 self.majority(),
-                some(silent)
+                some(unresponsive)
             ));
         }
         if self.state == WorkloadState::Stopping {
@@ -181,12 +181,12 @@ impl WorkloadStatus {
 
     /// Returns a clause that lists the nodes that may be running an unreported replica.
     fn unreported_clause(&self) -> Option<String> {
-        let silent: Vec<String> =
+        let unresponsive: Vec<String> =
             self.unreported_nodes().map(|(node, obstacle)| format!("{node} ({obstacle})")).collect();
-        if silent.is_empty() {
+        if unresponsive.is_empty() {
             return None;
         }
-        Some(format!("it may still be running on {}", some(silent)))
+        Some(format!("it may still be running on {}", some(unresponsive)))
     }
 
     /// Like `unreported_clause`, but formatted for appending to a sentence.
@@ -218,9 +218,9 @@ impl WorkloadStatus {
             return failure;
         }
         if let (Some(next), false) = (&self.next, self.needs_lease()) {
-            let silent: Vec<&String> = self.unreported_nodes().map(|(node, _)| node).collect();
-            if !silent.is_empty() {
-                return format!("a new replica will start on {next} unless {} comes back soon", some(silent));
+            let unresponsive: Vec<&String> = self.unreported_nodes().map(|(node, _)| node).collect();
+            if !unresponsive.is_empty() {
+                return format!("a new replica will start on {next} unless {} comes back soon", some(unresponsive));
             }
         }
         if let Some((replica, obstacle)) =

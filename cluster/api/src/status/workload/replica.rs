@@ -55,6 +55,7 @@ impl ReplicaStatus {
     /// Returns whether the replica is stopping or about to be stopped.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
+        // Released nodes report this only as text, so the text is part of the protocol.
         self.obstacle.as_deref() == Some(ABOUT_TO_STOP)
     }
 
@@ -62,6 +63,7 @@ impl ReplicaStatus {
     #[doc(hidden)]
     #[must_use]
     pub fn port_conflict(&self) -> Option<&str> {
+        // Released nodes report this cause only as text, so the prefix is part of the protocol.
         self.failed_check.as_deref().filter(|why| why.starts_with(STRANGER))
     }
 }

@@ -83,7 +83,7 @@ impl WorkloadStatus {
         // An owner that was removed from the cluster is no longer one of the workload's hosts, but is still
         // unreachable.
         let is_gone = self.data.as_ref().is_some_and(|data| data.is_unreachable(host));
-        if is_gone || self.silent_hosts.iter().any(|silent| silent == host) {
+        if is_gone || self.silent_hosts.iter().any(|unresponsive| unresponsive == host) {
             let instead = if !self.has_data {
                 "try again in a minute, after another node has taken over".to_owned()
             } else if self.data.as_ref().is_some_and(|data| data.promotable().is_some()) {
@@ -254,10 +254,10 @@ mod tests {
     #[test]
     fn stale_copy_message_mentions_a_backup_running_on_the_standby() {
         let data = json!({ "owner": "a", "standby": "b", "copy": {}, "is_stale": true });
-        for (node, is_said) in [("b", true), ("a", false)] {
+        for (node, is_shown) in [("b", true), ("a", false)] {
             let status = workload(&json!({ "data": data, "backup": { "running": { "node": node } } }));
             let (message, _) = status.stale_copy().unwrap();
-            assert_eq!(message.ends_with("copies are paused while b backs up its current copy"), is_said, "{message}");
+            assert_eq!(message.ends_with("copies are paused while b backs up its current copy"), is_shown, "{message}");
         }
     }
 }

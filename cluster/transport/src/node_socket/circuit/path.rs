@@ -277,7 +277,7 @@ impl Inner {
             }
         }
         loop {
-            let begun = rest.contents.len() < transmit.contents.len();
+            let is_partly_sent = rest.contents.len() < transmit.contents.len();
             let mut entry = Entry::like(&rest, now, self.resend_buffer.buffer());
             rest.contents = entry.fill(&rest, number, segments_max);
             self.held = Some(entry);
@@ -288,7 +288,7 @@ impl Inner {
                 self.withdraw();
                 // If a part was already sent, drop the rest as a network would. An error would make quinn resend all of
                 // it.
-                return if begun { Ok(()) } else { Err(error) };
+                return if is_partly_sent { Ok(()) } else { Err(error) };
             }
             if rest.contents.is_empty() {
                 return Ok(());
@@ -410,18 +410,18 @@ impl Inner {
     /// Returns the path that the peer claims in a header, if it differs from ours and should be followed.
     pub(super) fn claim(&mut self, now: MonotonicTime, relay: NodeId, header: &Header, max: u32) -> Option<Path> {
         let after_silence = header.flags & FLAG_RESEND != 0;
-        let present = self.circuit.path();
+        let current = self.circuit.path();
         let Some(key) = &self.key else {
             // Without a key, follow the relay that the peer's data arrives on. The data is either a handshake or
             // belongs to a circuit from before this node restarted.
             let data = header.packet_type == PacketType::Data;
             return data.then_some(Path { relay: Some(relay), generation: Generation(0), after_silence: false });
         };
-        let generation = expand_generation(present.generation, header.generation);
-        if generation.0 == 0 || generation < present.generation {
+        let generation = expand_generation(current.generation, header.generation);
+        if generation.0 == 0 || generation < current.generation {
             return None;
         }
-        if generation == present.generation && (present.relay == Some(relay) || self.spec.me < self.spec.key.peer) {
+        if generation == current.generation && (current.relay == Some(relay) || self.spec.me < self.spec.key.peer) {
             return None;
         }
         let flags = header.flags & FLAG_RESEND;

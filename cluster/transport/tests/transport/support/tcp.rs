@@ -157,14 +157,14 @@ impl TcpWrite for Writer {
         if pipe.is_broken {
             return Poll::Ready(Err(pipe.error.take().unwrap_or(io::ErrorKind::BrokenPipe).into()));
         }
-        let room = PIPE_BYTES - pipe.bytes.len();
-        if room == 0 {
+        let available = PIPE_BYTES - pipe.bytes.len();
+        if available == 0 {
             pipe.wakers.push(context.waker().clone());
             return Poll::Pending;
         }
         let mut written = 0;
         for slice in slices {
-            let part = slice.len().min(room - written);
+            let part = slice.len().min(available - written);
             pipe.bytes.extend(&slice[..part]);
             written += part;
         }
