@@ -57,8 +57,8 @@ pub fn describe(status: &WorkloadStatus, lost: &LostHosts, now: WallTime) -> Vec
     let mut sentences = vec![match unreported {
         Some(standby) => format!(
             "{name} will use the newest good copy on {standby} and the revision that wrote it, and lose everything \
-             written since. Promoting the newest copy discards the earlier ones. If that copy is missing or older, it will \
-             use the {used}. It will then run {revision}."
+             written since. Promoting the newest copy discards the earlier ones. If that copy is missing or older, \
+             it will use the {used}. It will then run {revision}."
         ),
         None => format!("{name} will use the {used}, and lose everything written since. It will run {revision}."),
     }];
