@@ -157,20 +157,9 @@ pub type PublicKeyBytes = [u8; 32];
 pub struct Name(String);
 
 /// Why a text is not a valid [`Name`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a valid name: use 1 to 63 characters from a-z, 0-9 and -, not starting or ending with -")]
 pub struct NameError(String);
-
-impl fmt::Display for NameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:?} is not a valid name: use 1 to 63 characters from a-z, 0-9 and -, not starting or ending with -",
-            self.0
-        )
-    }
-}
-
-impl std::error::Error for NameError {}
 
 impl Name {
     /// The name as text.

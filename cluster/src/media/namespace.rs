@@ -16,16 +16,9 @@ use super::limits::FIELDS_MAX;
 pub struct Namespace(String);
 
 /// The error for an invalid namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a namespace has up to {FIELDS_MAX} fields separated by /, such as live/final; write % as %25")]
 pub struct NamespaceError;
-
-impl fmt::Display for NamespaceError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a namespace has up to {FIELDS_MAX} fields separated by /, such as live/final; write % as %25")
-    }
-}
-
-impl std::error::Error for NamespaceError {}
 
 impl Namespace {
     /// Creates a namespace from its fields.

@@ -15,9 +15,18 @@ pub struct Hsts {
     preload: bool,
 }
 
+/// Why an `#hsts` option is invalid. The message completes a sentence about the address.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ParseHstsError {
+    #[error("#hsts accepts only one duration in seconds, subdomains and preload")]
+    UnexpectedValue,
+    #[error("preload requires subdomains and a duration of at least one year")]
+    IneligibleForPreload,
+}
+
 impl Hsts {
-    /// Parses the value after `#hsts=`. The error completes a sentence about the address.
-    pub(super) fn parse(value: Option<&str>) -> Result<Self, &'static str> {
+    /// Parses the value after `#hsts=`.
+    pub(super) fn parse(value: Option<&str>) -> Result<Self, ParseHstsError> {
         let mut seconds = None;
         let mut subdomains = false;
         let mut preload = false;
@@ -26,12 +35,12 @@ impl Hsts {
                 ("subdomains", _) => subdomains = true,
                 ("preload", _) => preload = true,
                 (_, Ok(number)) if seconds.is_none() => seconds = Some(number),
-                _ => return Err("#hsts accepts only one duration in seconds, subdomains and preload"),
+                _ => return Err(ParseHstsError::UnexpectedValue),
             }
         }
         let seconds = seconds.unwrap_or(YEAR_SECONDS);
         if preload && (!subdomains || seconds < YEAR_SECONDS) {
-            return Err("preload requires subdomains and a duration of at least one year");
+            return Err(ParseHstsError::IneligibleForPreload);
         }
         Ok(Self { seconds, subdomains, preload })
     }

@@ -278,7 +278,7 @@ impl HttpAddress {
                     if !address.is_secure || is_ip {
                         return Err(refuse("browsers accept HSTS only with https:// and a host name"));
                     }
-                    address.hsts = Some(Hsts::parse(value).map_err(refuse)?);
+                    address.hsts = Some(Hsts::parse(value).map_err(|error| refuse(&error.to_string()))?);
                 }
                 ("redirect", Some(url)) if address.redirect.is_none() => {
                     let to = Self::parse_url(url)?;
