@@ -53,7 +53,7 @@ fn nodes_consistent(state: &ClusterState) -> Result<(), String> {
     for (node, record) in nodes {
         holds(*node <= state.last_node, || format!("{node} is beyond {}", state.last_node))?;
         holds(!state.revoked_nodes.contains(node), || format!("{node} is revoked and still there"))?;
-        holds(implied_roles(&record.roles) == record.roles, || format!("{node} lacks an implied role"))?;
+        holds(implied_roles(&record.roles) == record.roles, || format!("{node} is missing an implied role"))?;
         let relay = record.roles.contains(&Role::Relay);
         holds(!relay || record.advertised.is_some(), || format!("relay {node} advertises nothing"))?;
         holds(relay || !(record.ready || record.drain.is_some()), || format!("{node} is ready without being a relay"))?;
@@ -67,7 +67,7 @@ fn nodes_consistent(state: &ClusterState) -> Result<(), String> {
         holds(control, || format!("{node} signs and is no control node"))?;
         holds(!nodes[node].awaits_promotion, || format!("{node} signs and awaits its promotion"))?;
     }
-    holds(state.cluster.is_none() || !state.issuers.is_empty(), || "nobody can sign".to_owned())
+    holds(state.cluster.is_none() || !state.issuers.is_empty(), || "the cluster has no issuer".to_owned())
 }
 
 fn links_consistent(state: &ClusterState) -> Result<(), String> {

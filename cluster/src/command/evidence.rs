@@ -62,7 +62,8 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// The end of a new link, if the finding is about one.
+    /// The end of a new link, if the finding is about one. This parses the finding's text, because findings are stored
+    /// in the log as text, including those that older releases wrote.
     #[doc(hidden)]
     #[must_use]
     pub fn added_link_end(&self) -> Option<AddedLinkEnd<'_>> {

@@ -11,7 +11,7 @@ use crate::{
     limits::{RETURN_RETRY_MAX, RETURN_RETRY_MIN},
 };
 
-/// The byte counts of one end of a flow, in both directions.
+/// The byte counts at one end of a flow, in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     /// Bytes read from the local application.

@@ -32,7 +32,7 @@ pub mod keeper;
 pub mod promises;
 pub mod voter;
 
-/// The fencing token of one start of a replica. Later starts have higher epochs.
+/// The fencing token for one replica start. Later starts have higher epochs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 

@@ -10,7 +10,7 @@ use super::{
 /// A snapshot of the balancer's routing decisions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The generation of the current choice of a primary.
+    /// The generation of the current primary selection.
     pub generation: u64,
     /// The destination of writes.
     pub primary: Option<Target>,

@@ -60,7 +60,7 @@ pub struct Voter {
     pub changed: MonotonicTime,
     /// Whether the promised epoch is over, for example because its holder reported that the replica is gone.
     pub is_ended: bool,
-    /// The number of the newest write of the record. Writes are numbered from 1.
+    /// The sequence number of the record's latest write. Writes are numbered from 1.
     pub written: u64,
     /// The number of the newest write that has reached the disk.
     pub stored: u64,

@@ -25,7 +25,7 @@ pub const VERSIONS_FOR_HISTORY: usize = 3;
 /// Maximum number of secrets per workload. Each reference to a secret is stored in every revision of the workload.
 pub const USES_MAX: usize = 32;
 
-/// Maximum length of the name of a file or variable that holds a secret.
+/// Maximum name length for a file or variable that holds a secret.
 pub const TARGET_BYTES_MAX: usize = 100;
 
 /// How long a node keeps an unreferenced key. A key arrives before the log entry that refers to it, and an election can
