@@ -37,7 +37,7 @@ pub fn host_and_port(what: &str, text: &str) -> Result<(String, u16), Refusal> {
         None => host.parse::<Ipv4Addr>().ok().map(IpAddr::V4),
     };
     match ip {
-        Some(ip) if ip.is_unspecified() || ip.is_multicast() => Err(refuse("which nobody can reach")),
+        Some(ip) if ip.is_unspecified() || ip.is_multicast() => Err(refuse("which no node can connect to")),
         Some(ip) => Ok((ip.to_string(), port)),
         None if is_dns_name(host) => Ok((host.to_ascii_lowercase(), port)),
         None => Err(refuse("whose host is neither a name nor an address")),
@@ -102,7 +102,7 @@ pub fn listeners_conflict(one: SocketAddr, other: SocketAddr) -> bool {
 }
 
 /// Rejects an address that `node` already listens on. `taken` lists the current listeners as (kind, name, address).
-pub(crate) fn listener_free<'a>(
+pub(crate) fn check_address_unused<'a>(
     node: &str,
     address: SocketAddr,
     taken: impl Iterator<Item = (&'static str, &'a Name, &'a String)>,

@@ -103,7 +103,7 @@ impl Capability for Certificate {
         if hosts.is_empty() || cluster.check_level(Level(2)).is_err() {
             return CertificateView::default();
         }
-        CertificateView::of(records, hosts.into_keys())
+        CertificateView::from_records(records, hosts.into_keys())
     }
 
     fn check(records: &CertificateRecords, _cluster: &dyn ClusterInfo) -> Result<(), String> {

@@ -146,7 +146,7 @@ pub struct Membership {
 pub fn groups(domains: &[&FailureDomain]) -> Vec<Membership> {
     let shared = SharedNames::new(domains);
     let is_link: Vec<bool> = (0..domains.len()).map(|domain| shared.is_link(domain)).collect();
-    let roots = shared.joined(|domain| !is_link[domain]);
+    let roots = shared.connected_components(|domain| !is_link[domain]);
     let group = |domain: usize| match shared.of[domain].first() {
         Some(name) if !is_link[domain] => domains.len() + roots[*name],
         _ => domain,
@@ -194,7 +194,7 @@ impl SharedNames {
     }
 
     /// For each name, the lowest name that is connected with it through the domains for which `joins` holds.
-    fn joined(&self, joins: impl Fn(usize) -> bool) -> Vec<usize> {
+    fn connected_components(&self, joins: impl Fn(usize) -> bool) -> Vec<usize> {
         let mut lower: Vec<usize> = (0..self.holders.len()).collect();
         let lowest = |lower: &[usize], mut name: usize| {
             while lower[name] != name {
@@ -218,7 +218,7 @@ impl SharedNames {
         if names.len() < 2 {
             return false;
         }
-        let roots = self.joined(|other| other != domain);
+        let roots = self.connected_components(|other| other != domain);
         names.iter().any(|name| roots[*name] != roots[names[0]])
     }
 }
@@ -248,10 +248,10 @@ mod tests {
 
     fn groups_of(domains: &[FailureDomain]) -> Vec<Option<usize>> {
         let found = groups(&domains.iter().collect::<Vec<_>>());
-        let mut known: Vec<usize> = found.iter().filter_map(|it| it.group).collect();
+        let mut known: Vec<usize> = found.iter().filter_map(|member| member.group).collect();
         known.sort_unstable();
         known.dedup();
-        found.iter().map(|it| known.binary_search(&it.group?).ok()).collect()
+        found.iter().map(|member| known.binary_search(&member.group?).ok()).collect()
     }
 
     #[test]
@@ -274,9 +274,9 @@ mod tests {
             let mut domains = honest.to_vec();
             domains.insert(place, domain("h1", "p2", "n3"));
             let found = groups(&domains.iter().collect::<Vec<_>>());
-            let numbers: BTreeSet<_> = found.iter().filter_map(|it| it.group).collect();
+            let numbers: BTreeSet<_> = found.iter().filter_map(|member| member.group).collect();
             assert_eq!(numbers.len(), 4, "{found:?}");
-            assert!(found.iter().enumerate().all(|(at, it)| it.is_link == (at == place)), "{found:?}");
+            assert!(found.iter().enumerate().all(|(at, member)| member.is_link == (at == place)), "{found:?}");
             assert_eq!(found[place].related, numbers, "it shares something with each");
             let first = &found[usize::from(place == 0)];
             assert_eq!(first.related, [first.group, found[place].group].into_iter().flatten().collect(), "{found:?}");

@@ -386,8 +386,8 @@ impl ClusterState {
             Action::Capability(action) => self.apply_capability(entry, action),
             Action::TimeReset => Ok(self.time_reset(now)),
             Action::DatabaseEpochs { balancer, epochs } => Ok(self.raise_epochs(balancer, epochs)),
-            Action::AuditKeyUse { key, what } => self.note_key_use(by, &key, &what),
-            Action::AuditSshUse { user, what } => self.note_ssh_use(by, &user, &what),
+            Action::AuditKeyUse { key, what } => self.audit_key_use(by, &key, &what),
+            Action::AuditSshUse { user, what } => self.audit_ssh_use(by, &user, &what),
             Action::AuditNote { who, what, reason } => self.note(by, &who, &what, &reason),
             Action::AuditDrainEnded { relay, began, circuits, flows } => {
                 self.drain_ended(now, relay, began, Some((circuits, flows)))

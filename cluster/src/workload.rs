@@ -193,9 +193,9 @@ impl Capability for Workload {
                     rules::definition::Definition { sealed: definition, original: original.map(|original| *original) };
                 rules::definition::define(records, entry, name, *spec, changed, definition, cluster)
             }
-            WorkloadAction::GiveBack { name } => rules::adoption::give_back(records, entry, &name, cluster),
+            WorkloadAction::GiveBack { name } => rules::adoption::release_original(records, entry, &name, cluster),
             WorkloadAction::Exec { name, node, command } => {
-                rules::container::note_exec(records, &name, node, &command, cluster)
+                rules::container::audit_exec(records, &name, node, &command, cluster)
             }
             WorkloadAction::Data { name, order } => rules::data::order::apply(records, entry, &name, order, cluster),
             WorkloadAction::Backup(action) => rules::backup::apply(records, entry, action, cluster),

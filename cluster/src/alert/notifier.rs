@@ -286,19 +286,19 @@ impl Notifier {
         if self.begun_at.is_some_and(|at| now.duration_since(at) < after) {
             return None;
         }
-        let problems = if self.news(after).is_empty() { Vec::new() } else { self.news(after / 2) };
+        let problems = if self.new_problems(after).is_empty() { Vec::new() } else { self.new_problems(after / 2) };
         (!problems.is_empty()).then_some(AlertAction::Begin { problems })
     }
 
     /// Problems that have lasted for `after` and would open an alert.
-    fn news(&self, after: Duration) -> Vec<Problem> {
-        let items = rules::open(&mut self.agreed.open.clone(), Version::default(), self.alerting(after));
+    fn new_problems(&self, after: Duration) -> Vec<Problem> {
+        let items = rules::open(&mut self.agreed.open.clone(), Version::default(), self.alertable_problems(after));
         items.into_iter().map(|item| item.problem).collect()
     }
 
     /// Problems that have lasted for `after` and meet the severity threshold, most severe first.
-    fn alerting(&self, after: Duration) -> Vec<Problem> {
-        let mut found = self.observations.lasting(after);
+    fn alertable_problems(&self, after: Duration) -> Vec<Problem> {
+        let mut found = self.observations.persistent_problems(after);
         found.retain(|problem| problem.severity >= self.policy.severity);
         found
     }
@@ -307,7 +307,7 @@ impl Notifier {
     #[must_use]
     pub fn omitted(&self) -> BTreeMap<Option<String>, usize> {
         let mut open = self.agreed.open.clone();
-        let found = self.alerting(self.policy.begins_after);
+        let found = self.alertable_problems(self.policy.begins_after);
         rules::open(&mut open, Version::default(), found.clone());
         let mut omitted = BTreeMap::new();
         for problem in found.iter().filter(|problem| !open.contains_key(&problem.key())) {

@@ -30,7 +30,7 @@ pub(super) fn open(
     for problem in problems.into_iter().filter(Problem::is_bounded) {
         let key = problem.key();
         let was = alerts.get(&key).map(|open| open.problem.severity);
-        if was.is_some_and(|was| was >= problem.severity) || (was.is_none() && !make_room(alerts, &problem)) {
+        if was.is_some_and(|was| was >= problem.severity) || (was.is_none() && !evict_excess(alerts, &problem)) {
             continue;
         }
         alerts.insert(key, OpenAlert { problem: problem.clone(), message, notified: None });
@@ -42,7 +42,7 @@ pub(super) fn open(
 /// Returns whether an alert for `problem` fits within the limits. At a limit, the least severe alert is evicted if it
 /// is less severe than `problem`, so that many harmless problems cannot hide a serious one. If the reporting node is at
 /// its own limit, only that node's alerts can be evicted.
-fn make_room(alerts: &mut BTreeMap<String, OpenAlert>, problem: &Problem) -> bool {
+fn evict_excess(alerts: &mut BTreeMap<String, OpenAlert>, problem: &Problem) -> bool {
     let reporter = problem.reporter();
     let has_same_reporter = |open: &OpenAlert| reporter.is_some() && open.problem.reporter() == reporter;
     let is_node_full = alerts.values().filter(|open| has_same_reporter(open)).count() >= OPEN_PER_NODE_MAX;
@@ -73,8 +73,8 @@ fn notify(records: &mut AlertRecords, entry: Entry, kind: AlertKind, mut items: 
     items.stable_sort_by_key(|item| core::cmp::Reverse(item.problem.severity));
     items.truncate(ALERT_PROBLEMS_MAX);
     while records.outbox.len() >= OUTBOX_MAX {
-        let surplus = surplus(&records.outbox).and_then(|id| records.outbox.remove(&id));
-        lose(records, surplus);
+        let surplus = message_to_evict(&records.outbox).and_then(|id| records.outbox.remove(&id));
+        count_lost_message(records, surplus);
     }
     let lost = core::mem::take(&mut records.lost);
     records.outbox.insert(entry.version, AlertMessage { kind, at: entry.at, count, items, lost });
@@ -83,7 +83,7 @@ fn notify(records: &mut AlertRecords, entry: Entry, kind: AlertKind, mut items: 
 
 /// Picks the message to drop from a full outbox: the oldest message of the reporter with the most pending messages.
 /// This keeps one node from displacing messages about other nodes.
-fn surplus(outbox: &BTreeMap<Version, AlertMessage>) -> Option<Version> {
+fn message_to_evict(outbox: &BTreeMap<Version, AlertMessage>) -> Option<Version> {
     let mut waiting: BTreeMap<Option<&str>, Vec<Version>> = BTreeMap::new();
     for (id, message) in outbox {
         waiting.entry(message.reporter()).or_default().push(*id);
@@ -92,7 +92,7 @@ fn surplus(outbox: &BTreeMap<Version, AlertMessage>) -> Option<Version> {
 }
 
 /// Counts a lost message, plus the earlier losses that it would have reported.
-fn lose(records: &mut AlertRecords, message: Option<AlertMessage>) {
+fn count_lost_message(records: &mut AlertRecords, message: Option<AlertMessage>) {
     let lost = message.map_or(0, |message| message.lost.saturating_add(1));
     records.lost = records.lost.saturating_add(lost);
 }
@@ -107,7 +107,7 @@ pub(super) fn delivery_done(
 ) -> bool {
     let Some(sent) = records.outbox.remove(&message) else { return false };
     if is_lost {
-        lose(records, Some(sent));
+        count_lost_message(records, Some(sent));
     } else {
         for open in records.open.values_mut().filter(|open| open.message == message) {
             open.notified = Some((entry.at, by));

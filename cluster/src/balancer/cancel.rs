@@ -3,7 +3,7 @@
 
 use core::ops::RangeInclusive;
 
-use super::client_error::{BEGINNING_BYTES, CANCEL};
+use super::client_error::{CANCEL, PREFIX_BYTES};
 
 /// Valid lengths of a cancel request: 12 bytes plus the key. The key is 4 bytes long, or up to 256 bytes since protocol
 /// version 3.2.
@@ -28,7 +28,7 @@ impl Beginning {
             return Self::Other;
         }
         let ([length, code, ..], _) = bytes.as_chunks::<4>() else {
-            return Self::Incomplete(BEGINNING_BYTES - bytes.len());
+            return Self::Incomplete(PREFIX_BYTES - bytes.len());
         };
         let length = u32::from_be_bytes(*length) as usize;
         if u32::from_be_bytes(*code) != CANCEL || !LENGTHS.contains(&length) {

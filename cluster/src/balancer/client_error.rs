@@ -21,7 +21,7 @@ const SSL: u32 = 80_877_103;
 const GSS_ENCRYPTION: u32 = 80_877_104;
 
 /// The size of the length and code fields that start each of these messages.
-pub(super) const BEGINNING_BYTES: usize = 8;
+pub(super) const PREFIX_BYTES: usize = 8;
 
 /// Returns the human-readable error message.
 #[must_use]
@@ -50,7 +50,7 @@ pub enum Step {
 pub struct ClientError {
     protocol: Protocol,
     message: String,
-    /// The bytes read so far of the client's current message. At most [`BEGINNING_BYTES`] are kept.
+    /// The bytes read so far of the client's current message. At most [`PREFIX_BYTES`] are kept.
     beginning: Vec<u8>,
     /// The number of unread bytes in the startup message.
     rest: usize,
@@ -82,7 +82,7 @@ impl ClientError {
         match () {
             () if self.ended => 0,
             () if self.rest > 0 => self.rest,
-            () => BEGINNING_BYTES - self.beginning.len(),
+            () => PREFIX_BYTES - self.beginning.len(),
         }
     }
 
@@ -100,14 +100,14 @@ impl ClientError {
         let Some((length, code)) = self.message() else { return Step::Read };
         self.beginning.clear();
         match code {
-            SSL if length == BEGINNING_BYTES && !self.declined[0] => self.decline(0),
-            GSS_ENCRYPTION if length == BEGINNING_BYTES && !self.declined[1] => self.decline(1),
+            SSL if length == PREFIX_BYTES && !self.declined[0] => self.decline(0),
+            GSS_ENCRYPTION if length == PREFIX_BYTES && !self.declined[1] => self.decline(1),
             // The protocol defines no reply to a cancel request or to a repeated encryption request.
             SSL | GSS_ENCRYPTION | CANCEL => self.end(Vec::new()),
-            _ if !(BEGINNING_BYTES..=STARTUP_BYTES_MAX).contains(&length) => self.end(Vec::new()),
-            _ if length == BEGINNING_BYTES => self.end(postgres_error(&self.message)),
+            _ if !(PREFIX_BYTES..=STARTUP_BYTES_MAX).contains(&length) => self.end(Vec::new()),
+            _ if length == PREFIX_BYTES => self.end(postgres_error(&self.message)),
             _ => {
-                self.rest = length - BEGINNING_BYTES;
+                self.rest = length - PREFIX_BYTES;
                 Step::Read
             }
         }
@@ -117,7 +117,7 @@ impl ClientError {
     fn message(&self) -> Option<(usize, u32)> {
         let number = |bytes: &[u8]| u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
         let bytes = &self.beginning;
-        (bytes.len() == BEGINNING_BYTES).then(|| (number(bytes) as usize, number(&bytes[4..])))
+        (bytes.len() == PREFIX_BYTES).then(|| (number(bytes) as usize, number(&bytes[4..])))
     }
 
     fn decline(&mut self, which: usize) -> Step {
@@ -238,7 +238,7 @@ mod tests {
             let mut refusal = postgres();
             let steps = give(&mut refusal, &bytes, size);
             prop_assert!(steps.len() <= 3);
-            prop_assert!(refusal.beginning.len() < BEGINNING_BYTES && refusal.wanted() <= STARTUP_BYTES_MAX);
+            prop_assert!(refusal.beginning.len() < PREFIX_BYTES && refusal.wanted() <= STARTUP_BYTES_MAX);
         }
     }
 }

@@ -176,7 +176,7 @@ impl DatabaseBalancer {
     pub fn unagreed(&self, now: MonotonicTime) -> KnownEpochs {
         let facts = self.facts(now);
         let found = self.listed.iter().filter_map(|(node, listed)| {
-            let cluster = facts.known(node).ok()?.cluster.clone();
+            let cluster = facts.valid_response(node).ok()?.cluster.clone();
             let evidence = self.evidence.get(node).filter(|evidence| !evidence.assumed && evidence.epoch_max > 0)?;
             let found = KnownEpoch { listed: listed.clone(), cluster, epoch: evidence.epoch_max };
             found.is_news(self.agreed.get(node)).then(|| (node.clone(), found))
@@ -206,9 +206,9 @@ impl DatabaseBalancer {
         }
     }
 
-    fn probed(&mut self, now: MonotonicTime, node: &str, outcome: ProbeResult) {
+    fn on_probe_result(&mut self, now: MonotonicTime, node: &str, outcome: ProbeResult) {
         let facts = self.facts(now);
-        let known = facts.known(node).is_ok();
+        let known = facts.valid_response(node).is_ok();
         let ours = outcome.as_ref().is_ok_and(|answer| facts.check_identity(node, answer).is_ok());
         let is_behind = outcome.is_err()
             && matches!(
@@ -278,17 +278,17 @@ impl DatabaseBalancer {
     }
 
     /// Logs each node's changes since its last log line.
-    fn say(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+    fn log_changes(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         for node in self.listed.keys() {
             let standing = self.facts(now).healthy(node);
             let before = self.said.get(node);
-            let (says, lines) = match standing {
+            let (logged_state, lines) = match standing {
                 Err(choice::NodeExclusion::NeverProbed) => continue,
                 // If a node has never responded, its first failure is logged immediately.
                 Err(why) => {
                     let same = matches!(before, Some(Said::Aside(code)) if code == why.code());
-                    let says = Said::Aside(why.code().to_owned());
-                    (says, if same { vec![] } else { vec![LogEvent::Aside { node: node.clone(), why }] })
+                    let logged_state = Said::Aside(why.code().to_owned());
+                    (logged_state, if same { vec![] } else { vec![LogEvent::Aside { node: node.clone(), why }] })
                 }
                 Ok(answer) => {
                     let failure = self.evidence.get(node).and_then(|evidence| evidence.failure.as_ref());
@@ -306,13 +306,13 @@ impl DatabaseBalancer {
                 }
             };
             effects.extend(lines.into_iter().map(|line| Effect::Log { line }));
-            self.said.insert(node.clone(), says);
+            self.said.insert(node.clone(), logged_state);
         }
     }
 
     /// Recomputes the routing. Returns whether the write target changed, appeared or disappeared.
     fn decide(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) -> bool {
-        self.say(now, effects);
+        self.log_changes(now, effects);
         let write = self.primary(now);
         let moved = place(&self.routing.write) != place(&write);
         let reworded = self.routing.write != write;
@@ -445,7 +445,7 @@ impl Behavior for DatabaseBalancer {
                         evidence.lock.update(lock);
                     }
                     let was_starting = !self.unheard.is_empty();
-                    self.probed(now, &node, *outcome);
+                    self.on_probe_result(now, &node, *outcome);
                     self.follow(now, &node);
                     let before = self.routed_primary();
                     if self.decide(now, effects) {

@@ -67,7 +67,7 @@ impl Header {
         match *self {
             Self::Local => bytes.extend([LOCAL, UNSPECIFIED, 0, 0]),
             Self::Proxied { source, destination } => {
-                let (family, addresses) = match (plain(source), plain(destination)) {
+                let (family, addresses) = match (canonical_ip(source), canonical_ip(destination)) {
                     (IpAddr::V4(from), IpAddr::V4(to)) => (TCP_OVER_V4, [from.octets(), to.octets()].concat()),
                     (from, to) => (TCP_OVER_V6, [mapped(from).octets(), mapped(to).octets()].concat()),
                 };
@@ -83,7 +83,7 @@ impl Header {
 }
 
 /// Returns the canonical IP address. A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
-fn plain(address: SocketAddr) -> IpAddr {
+fn canonical_ip(address: SocketAddr) -> IpAddr {
     address.ip().to_canonical()
 }
 
@@ -163,7 +163,7 @@ impl Parser {
             return Err(ProxyHeaderError::Extension);
         }
         self.bytes.extend_from_slice(bytes);
-        self.check_beginning()?;
+        self.check_prefix()?;
         if self.bytes.len() < FIXED_BYTES || self.wanted() > 0 {
             return Ok(None);
         }
@@ -175,7 +175,7 @@ impl Parser {
     }
 
     /// Checks that the bytes read so far are the prefix of a valid header.
-    fn check_beginning(&self) -> Result<(), ProxyHeaderError> {
+    fn check_prefix(&self) -> Result<(), ProxyHeaderError> {
         let bytes = &self.bytes;
         let signature = bytes.len().min(SIGNATURE.len());
         if bytes[..signature] != SIGNATURE[..signature] {

@@ -128,7 +128,7 @@ fn check_spec(records: &Records, name: &Name, spec: &BalancerSpec, cluster: &dyn
             "Use one balancer for each database cluster",
         ));
     }
-    check_room(records, name, spec)?;
+    check_capacity(records, name, spec)?;
     for (database, address) in &spec.databases {
         if let Err(wrong) = check_node_id(database) {
             let shown: String = database.chars().take(80).collect();
@@ -152,7 +152,7 @@ fn check_spec(records: &Records, name: &Name, spec: &BalancerSpec, cluster: &dyn
 }
 
 /// Checks that the cluster-wide and per-node limits still hold if this balancer gets `spec`.
-fn check_room(records: &Records, name: &Name, spec: &BalancerSpec) -> Result<(), Refusal> {
+fn check_capacity(records: &Records, name: &Name, spec: &BalancerSpec) -> Result<(), Refusal> {
     let others = || records.iter().filter(|(other, _)| *other != name).map(|(_, record)| &record.spec);
     let databases = others().map(|other| other.databases.len()).sum::<usize>() + spec.databases.len();
     if databases > BALANCER_DATABASES_MAX {
@@ -186,7 +186,7 @@ pub(super) fn check(records: &Records, cluster: &dyn ClusterInfo) -> Result<(), 
     for (name, record) in records {
         let spec = &record.spec;
         let led = (1..=NODES_MAX).contains(&spec.databases.len());
-        holds(led && !spec.on.is_empty(), || format!("balancer {name} has no database node, or nobody runs it"))?;
+        holds(led && !spec.on.is_empty(), || format!("balancer {name} has no database node, or runs on no node"))?;
         for (database, address) in &spec.databases {
             check_node_id(database).map_err(|wrong| format!("balancer {name}: {database:?} {wrong}"))?;
             host_and_port("the database node's address", address).map_err(|refusal| refusal.to_string())?;

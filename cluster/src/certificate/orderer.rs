@@ -220,15 +220,15 @@ impl Behavior for Orderer {
                 // The deadline counts from before the log entry, so this node aborts before another node may take over.
                 effects.push(Effect::SetDeadline(at.saturating_add(ORDER_TIMEOUT)));
                 let run = Run::new(order, host.clone(), *at);
-                let next = run.surveyed(self.version, &self.survey);
+                let next = run.on_survey(self.version, &self.survey);
                 self.phase = Phase::Running(Box::new(run));
                 next
             }
             (Phase::Beginning { .. }, Event::Failed { setback: Setback::Cluster(refusal), .. }) => {
                 return self.pause(refusal, effects);
             }
-            (Phase::Running(run), Event::Surveyed { .. }) => run.surveyed(self.version, &self.survey),
-            (Phase::Running(run), Event::Answered { answer, .. }) => run.answered(answer, &self.survey, effects),
+            (Phase::Running(run), Event::Surveyed { .. }) => run.on_survey(self.version, &self.survey),
+            (Phase::Running(run), Event::Answered { answer, .. }) => run.on_response(answer, &self.survey, effects),
             (Phase::Running(run), Event::Failed { setback, retry_after, .. }) => {
                 run.failed(turn.now, setback, retry_after, effects)
             }

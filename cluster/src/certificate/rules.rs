@@ -126,10 +126,10 @@ pub(super) fn begin(
     if others.clone().filter(|known| served.contains_key(*known)).count() >= ACME_NAMES_MAX {
         return Err(Obstacle::Full.refusal(&host));
     }
-    let has_room = others.count() < ACME_NAMES_MAX;
+    let has_capacity = others.count() < ACME_NAMES_MAX;
     records.hosts.retain(|known, record| {
         let expires = record.issued.as_ref().map(|issued| issued.validity.expires);
-        served.contains_key(known) || has_room && expires.unwrap_or_default().max(record.retry_at) > entry.at
+        served.contains_key(known) || has_capacity && expires.unwrap_or_default().max(record.retry_at) > entry.at
     });
     records.hosts.entry(host.clone()).or_default();
     let order = Order { id: entry.version, host, by, began: entry.at, is_accepted: false, challenge: None };
@@ -225,6 +225,6 @@ pub(super) fn failed(
 
 pub(super) fn check(records: &CertificateRecords) -> Result<(), String> {
     holds(records.hosts.len() <= ACME_NAMES_MAX, || format!("{} names have certificates", records.hosts.len()))?;
-    let is_sound = |order: &Order| records.enabled().is_some() && records.hosts.contains_key(&order.host);
-    holds(records.order.as_deref().is_none_or(is_sound), || "an order lacks its authority or its name".to_owned())
+    let is_valid_order = |order: &Order| records.enabled().is_some() && records.hosts.contains_key(&order.host);
+    holds(records.order.as_deref().is_none_or(is_valid_order), || "an order has no CA or no host name".to_owned())
 }

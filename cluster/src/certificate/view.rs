@@ -25,7 +25,7 @@ impl Message for CertificateView {
 }
 
 impl CertificateView {
-    pub(super) fn of(records: &CertificateRecords, hosts: impl Iterator<Item = String>) -> Self {
+    pub(super) fn from_records(records: &CertificateRecords, hosts: impl Iterator<Item = String>) -> Self {
         let with_certificate = |host: String| {
             let issued = records.hosts.get(&host).and_then(|record| record.issued.as_ref());
             (host, issued.map(|issued| issued.sealed.clone()))

@@ -334,19 +334,19 @@ mod tests {
 
     #[test]
     fn node_stops_once_most_control_nodes_report_it_removed() {
-        let says = |control: &mut ControlConnections, node: u64, removed: bool| {
+        let report_removed = |control: &mut ControlConnections, node: u64, removed: bool| {
             let reason = "refused".to_owned();
             on(control, Event::Retry { node: NodeId(node) });
             on(control, Event::DialFailed { node: NodeId(node), reason, removed }).contains(&Effect::Removed)
         };
         let mut control = ControlConnections::new(NodeId(20));
         on(&mut control, Event::ControlNodes { addresses: addresses(1..=3) });
-        assert!(!says(&mut control, 1, true), "one of three");
-        assert!(!says(&mut control, 2, false));
-        assert!(says(&mut control, 3, true));
+        assert!(!report_removed(&mut control, 1, true), "one of three");
+        assert!(!report_removed(&mut control, 2, false));
+        assert!(report_removed(&mut control, 3, true));
         let mut removed = ControlConnections::new(NodeId(1));
         on(&mut removed, Event::ControlNodes { addresses: addresses(1..=2) });
-        assert!(says(&mut removed, 2, true), "a removed control node does not ask itself");
+        assert!(report_removed(&mut removed, 2, true), "a removed control node does not ask itself");
     }
 
     #[test]

@@ -169,7 +169,7 @@ impl Leader {
 impl Leader {
     /// Adds a missing control node as a Raft learner, one at a time. The node must have sent a report, which shows that
     /// it is alive.
-    fn teach(&mut self, effects: &mut Vec<Effect>) {
+    fn add_next_learner(&mut self, effects: &mut Vec<Effect>) {
         if self.term.is_none() || self.adding_learner.is_some() {
             return;
         }
@@ -252,14 +252,14 @@ impl Behavior for Leader {
                 self.reports.retain(|from, _| nodes.binary_search(from).is_ok());
                 self.heard.retain(|from, _| nodes.binary_search(from).is_ok());
                 self.verify(effects);
-                self.teach(effects);
+                self.add_next_learner(effects);
             }
             Event::Reported { from, report } => {
                 if self.nodes.binary_search(&from).is_ok() {
                     self.reports.insert(from, Shared::from(*report));
                     self.heard.insert(from, turn.now);
                     self.verify(effects);
-                    self.teach(effects);
+                    self.add_next_learner(effects);
                 }
             }
             Event::ProposalDone { relay } => {
@@ -378,7 +378,7 @@ mod tests {
         on(&mut leader, agreed(&[(2, false)]));
         assert_eq!(on(&mut leader, Event::Reported { from: NodeId(1), report: Box::new(report(2, Ok(900))) }), []);
         let effects = on(&mut leader, Event::LeadershipChanged { term: Some(4) });
-        assert_eq!(effects.len(), 2, "a lease at once, and the timer for the next: {effects:?}");
+        assert_eq!(effects.len(), 2, "expected an immediate lease and a renewal timer: {effects:?}");
         assert_eq!(
             on(&mut leader, Event::Reported { from: NodeId(1), report: Box::new(report(2, Err("no answer"))) }),
             []
@@ -402,7 +402,7 @@ mod tests {
         assert_eq!(
             on(&mut leader, Event::Reported { from: NodeId(3), report: Box::new(report(2, Ok(4_000))) }),
             [],
-            "under way"
+            "in progress"
         );
     }
 

@@ -144,10 +144,10 @@ pub fn replacement_hint(cluster: &str, unreachable: &[&str]) -> String {
 
 /// The announcements that one control node has received.
 #[derive(Debug, Default)]
-pub struct Releases(BTreeMap<NodeId, Heard>);
+pub struct Releases(BTreeMap<NodeId, ReleaseReport>);
 
 #[derive(Debug)]
-struct Heard {
+struct ReleaseReport {
     release: Release,
     /// When the node first announced this release. `None` from a restart of the wait until the next announcement.
     since: Option<MonotonicTime>,
@@ -164,7 +164,7 @@ impl Releases {
                 known.last = now;
             }
             _ => {
-                self.0.insert(node, Heard { release, since: Some(now), last: now });
+                self.0.insert(node, ReleaseReport { release, since: Some(now), last: now });
                 self.0.retain(|node, _| state.nodes.contains_key(node));
             }
         }
@@ -180,7 +180,7 @@ impl Releases {
 
     #[must_use]
     pub fn announced(&self, now: MonotonicTime) -> Announcements {
-        let announced = |heard: &Heard| Announced {
+        let announced = |heard: &ReleaseReport| Announced {
             release: heard.release.clone(),
             age_ms: now.duration_since(heard.last).as_millis() as u64,
         };
@@ -191,7 +191,7 @@ impl Releases {
     /// for `wait`, and no update is awaiting confirmation.
     #[must_use]
     pub fn may_raise(&self, state: &ClusterState, wait: Duration, now: MonotonicTime) -> bool {
-        let waited = |heard: &Heard| heard.since.is_some_and(|since| heard.last.duration_since(since) >= wait);
+        let waited = |heard: &ReleaseReport| heard.since.is_some_and(|since| heard.last.duration_since(since) >= wait);
         let has_waited = |node| self.0.get(node).is_some_and(waited);
         !state.updates.holds_level()
             && state.nodes.keys().all(has_waited)

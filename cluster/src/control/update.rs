@@ -17,12 +17,12 @@ use crate::{
 };
 
 /// The maximum time since a control node last responded to the leader, in milliseconds. It spans several heartbeats.
-const ANSWERED_MS_MAX: u64 = 2_000;
+const RESPONSE_AGE_MS_MAX: u64 = 2_000;
 
 /// Whether a follower is responsive and caught up enough to count toward quorum.
 #[must_use]
 pub fn follows(silent_ms: Option<u64>, lag_entries: u64) -> bool {
-    silent_ms.is_some_and(|ms| ms <= ANSWERED_MS_MAX) && lag_entries <= RAFT_PROMOTE_LAG_MAX
+    silent_ms.is_some_and(|ms| ms <= RESPONSE_AGE_MS_MAX) && lag_entries <= RAFT_PROMOTE_LAG_MAX
 }
 
 #[must_use]

@@ -144,7 +144,7 @@ pub(super) fn replace(nodes: &mut DnsNodes, found: DnsNodes, cluster: &dyn Clust
     if *nodes == found {
         return Applied::Unchanged;
     }
-    let mut news = Vec::new();
+    let mut audit_lines = Vec::new();
     for (id, node) in &found {
         let Some(name) = cluster.node_name(*id) else { continue };
         for (address, state) in &node.addresses {
@@ -152,12 +152,12 @@ pub(super) fn replace(nodes: &mut DnsNodes, found: DnsNodes, cluster: &dyn Clust
             let is_reached = *state == AddressState::Reached;
             if is_reached != (*before == AddressState::Reached) {
                 let what = if is_reached { "reached" } else { "not reached" };
-                news.push(format!("the ingress of {name} is {what} at {address}"));
+                audit_lines.push(format!("the ingress of {name} is {what} at {address}"));
             }
         }
     }
     *nodes = found;
-    if news.is_empty() { Applied::Changed { audit: None } } else { Applied::Found { audit: some(news) } }
+    if audit_lines.is_empty() { Applied::Changed { audit: None } } else { Applied::Found { audit: some(audit_lines) } }
 }
 
 #[cfg(test)]

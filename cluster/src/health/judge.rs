@@ -15,7 +15,7 @@ use postroad_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use self::{addresses::AddressVote, change::News, memory::ProberMemory};
+use self::{addresses::AddressVote, change::PendingChanges, memory::ProberMemory};
 use super::{
     HealthAction,
     limits::{FRAME_INTERVAL, JUDGE_INTERVAL},
@@ -226,7 +226,7 @@ impl Judge {
         }
     }
 
-    fn hear(&mut self, now: MonotonicTime, from: NodeId, mut report: HealthReport, sessions: BTreeSet<NodeId>) {
+    fn on_report(&mut self, now: MonotonicTime, from: NodeId, mut report: HealthReport, sessions: BTreeSet<NodeId>) {
         if self.term.is_none() || !self.agreed.nodes.contains_key(&from) {
             return;
         }
@@ -247,7 +247,7 @@ impl Judge {
             return;
         }
         effects.push(Effect::VoteAfter { after_ms: JUDGE_INTERVAL.as_millis() as u64 });
-        let numbers = ballot::Numbers::new(&self.agreed);
+        let numbers = ballot::VoteIndex::new(&self.agreed);
         let ballots = self.ballots(turn, &numbers);
         let subjects = self.subjects(turn.now, &numbers);
         let mut judgement = vote::judge(&ballots, &subjects, &self.agreed.rules);
@@ -262,7 +262,7 @@ impl Judge {
         let bad_addresses = addresses.count().amend(&mut judgement);
         let last = LastVote { bad_addresses, ..numbers.describe(&ballots, &judgement) };
         let marked_at = self.marks(turn.now, &numbers, &judgement, &last);
-        let News { results, held } = self.news(turn.now, &numbers, &judgement, &last, &marked_at);
+        let PendingChanges { results, held } = self.pending_changes(turn.now, &numbers, &judgement, &last, &marked_at);
         self.last = last;
         self.marked_at = marked_at;
         self.holding_since = held.then(|| self.holding_since.unwrap_or(turn.now));
@@ -302,7 +302,7 @@ impl Behavior for Judge {
         match event {
             Event::LeadershipChanged { term } => self.lead(turn.now, term, effects),
             Event::StateChanged { agreed } => self.follow(*agreed),
-            Event::Reported { from, report, sessions } => self.hear(turn.now, from, report, sessions),
+            Event::Reported { from, report, sessions } => self.on_report(turn.now, from, report, sessions),
             Event::VoteTimer => self.vote(turn, effects),
             Event::ProposalDone => self.is_proposing = false,
         }

@@ -163,7 +163,7 @@ fn is_same_check(one: &Target, other: &Target) -> bool {
 /// Turns a successful local check into a failure if the client-facing address, which responded before, refuses the
 /// connection or fails the handshake. Other errors are left to the vote, because a host may be unable to resolve or
 /// reach its own public address.
-fn with_front(success: ProbeSuccess) -> Result<ProbeSuccess, ProbeError> {
+fn apply_public_probe(success: ProbeSuccess) -> Result<ProbeSuccess, ProbeError> {
     match &success.front {
         Some(Err(error)) if error.step == ProbeStep::Handshake || error.is_connection_refused() => {
             Err(ProbeError { step: error.step, detail: format!("at the clients' address: {}", error.detail) })
@@ -272,7 +272,7 @@ impl Prober {
         effects.push(Effect::Probe { server: name, target: server.target.clone(), timeout_ms });
     }
 
-    fn probed(
+    fn on_probe_result(
         &mut self,
         turn: Turn,
         name: Name,
@@ -293,7 +293,7 @@ impl Prober {
         let known = self.answered.get(&name);
         let knows_front = known.is_some_and(|known| known.front == server.target.front);
         let front_answers = outcome.as_ref().is_ok_and(|success| success.front == Some(Ok(())));
-        server.note(if knows_front { outcome.and_then(with_front) } else { outcome });
+        server.record_result(if knows_front { outcome.and_then(apply_public_probe) } else { outcome });
         if server.target.is_own && server.has_answered && (known.is_none() || front_answers && !knows_front) {
             let front = if front_answers { server.target.front.clone() } else { None };
             self.answered.insert(name.clone(), Target { front, ..server.target.clone() });
@@ -311,7 +311,7 @@ impl Prober {
 }
 
 impl ProbedServer {
-    fn note(&mut self, outcome: Result<ProbeSuccess, ProbeError>) {
+    fn record_result(&mut self, outcome: Result<ProbeSuccess, ProbeError>) {
         self.count += 1;
         self.failed = ((self.failed << 1) | u16::from(outcome.is_err())) & KEPT;
         // If the first probe of an address fails, its entire history counts as failed. This way, restarting the prober
@@ -349,7 +349,7 @@ impl Behavior for Prober {
         match event {
             Event::View { view } => self.follow(turn, view, effects),
             Event::ProbeTimer { server, timer } => self.probe(turn, server, timer, effects),
-            Event::Probed { server, changed, outcome } => self.probed(turn, server, changed, outcome, effects),
+            Event::Probed { server, changed, outcome } => self.on_probe_result(turn, server, changed, outcome, effects),
             Event::Measured { host } => self.host = Some(host),
         }
     }

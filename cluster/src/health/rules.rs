@@ -116,7 +116,7 @@ pub(super) fn remove(records: &mut HealthRecords, name: &Name) -> Result<Applied
 /// Applies the results of a vote. Results for a server that has changed since the vote are ignored.
 pub(super) fn judge(records: &mut HealthRecords, entry: Entry, results: BTreeMap<Name, Judged>) -> Applied {
     let mut has_changed = false;
-    let mut news = BTreeMap::<_, Vec<_>>::new();
+    let mut new_verdicts = BTreeMap::<_, Vec<_>>::new();
     for (name, judged) in results {
         let Some(record) = records.servers.get_mut(&name).filter(|record| record.changed == judged.changed) else {
             continue;
@@ -126,25 +126,25 @@ pub(super) fn judge(records: &mut HealthRecords, entry: Entry, results: BTreeMap
         }
         let before = record.verdict.as_ref().map(|verdict| verdict.verdict);
         let after = judged.verdict.as_ref().map(|(verdict, _)| *verdict);
-        has_changed |= take(record, entry, &judged);
+        has_changed |= apply_judgement(record, entry, &judged);
         if before != after {
-            news.entry(after).or_default().push((name.clone(), judged.evidence.clone()));
+            new_verdicts.entry(after).or_default().push((name.clone(), judged.evidence.clone()));
             let event = VerdictEvent { at: entry.at, server: name, verdict: after, evidence: judged.evidence };
             records.events.push(event);
         }
     }
     let surplus = records.events.len().saturating_sub(EVENTS_MAX);
     records.events.drain(..surplus);
-    match (has_changed, news.is_empty()) {
+    match (has_changed, new_verdicts.is_empty()) {
         (false, _) => Applied::Unchanged,
         (true, true) => Applied::Changed { audit: None },
-        (true, false) => Applied::Found { audit: news.iter().map(tell).collect::<Vec<_>>().join(". ") },
+        (true, false) => Applied::Found { audit: new_verdicts.iter().map(audit_line).collect::<Vec<_>>().join(". ") },
     }
 }
 
 /// Builds one audit line for the servers that have the same new verdict. If there are several servers, the evidence
 /// appears only in the events.
-fn tell((verdict, servers): (&Option<Verdict>, &Vec<(Name, String)>)) -> String {
+fn audit_line((verdict, servers): (&Option<Verdict>, &Vec<(Name, String)>)) -> String {
     let state = verdict.map_or("gets connections again", |verdict| match verdict {
         Verdict::Blocked => "is blocked",
         Verdict::Unreachable => "is unreachable",
@@ -161,7 +161,7 @@ fn tell((verdict, servers): (&Option<Verdict>, &Vec<(Name, String)>)) -> String 
 }
 
 /// Returns whether anything has changed.
-fn take(record: &mut ServerRecord, entry: Entry, judged: &Judged) -> bool {
+fn apply_judgement(record: &mut ServerRecord, entry: Entry, judged: &Judged) -> bool {
     let before = (record.verdict.clone(), record.mark.clone());
     let was_hidden = record.verdict.is_some();
     record.verdict = judged.verdict.clone().map(|(verdict, accusers)| {

@@ -233,8 +233,8 @@ impl ServerRecord {
     /// How often the server was taken out of its routes in the last hour; 0 while it gets connections.
     #[must_use]
     pub fn times_hidden(&self, now: WallTime) -> usize {
-        let lately = self.hidden.iter().filter(|at| now.since(**at) < HIDDEN_WINDOW).count();
-        if self.verdict.is_some() { lately.clamp(1, HIDDEN_MAX) } else { 0 }
+        let recent_count = self.hidden.iter().filter(|at| now.since(**at) < HIDDEN_WINDOW).count();
+        if self.verdict.is_some() { recent_count.clamp(1, HIDDEN_MAX) } else { 0 }
     }
 
     /// Returns the server's failure domain, which is its node's domain if it has a node.

@@ -213,7 +213,7 @@ pub(super) fn view(records: &HealthRecords, node: NodeId, cluster: &dyn ClusterI
         let address = if is_own { spec.local.clone() } else { spec.address.clone() };
         let probes = is_own || is_checker || sampler.is_prober(node, name, spec.node);
         let probe = if is_own { own_probe(spec) } else { spec.probe.clone() };
-        let front = if is_own && cluster.check_level(Level(3)).is_ok() { front(spec) } else { None };
+        let front = if is_own && cluster.check_level(Level(3)).is_ok() { public_address(spec) } else { None };
         Some((
             name.clone(),
             Target { changed: record.changed, address: address.filter(|_| probes)?, probe, is_own, front },
@@ -229,7 +229,7 @@ pub(super) fn view(records: &HealthRecords, node: NodeId, cluster: &dyn ClusterI
 
 /// Returns the client-facing address if it needs a separate probe. It does not if the local check uses the same port,
 /// which covers the listener too, or if the server is a relay, which is its own listener.
-fn front(spec: &ServerSpec) -> Option<String> {
+fn public_address(spec: &ServerSpec) -> Option<String> {
     let address = spec.address.as_ref()?;
     let local = spec.local.as_ref()?;
     let is_apart = address.rsplit(':').next() != local.rsplit(':').next();

@@ -201,16 +201,16 @@ impl Agent {
 
     /// Returns, for each balancer, the time from which the age of the findings is measured. Half of the reports decide
     /// the findings, so they are no newer than the median report, even if the balancer's own report is newer.
-    fn confirmed_moments(&self, now: MonotonicTime, table: &Table) -> BTreeMap<Name, Timestamp> {
+    fn confirmation_times(&self, now: MonotonicTime, table: &Table) -> BTreeMap<Name, Timestamp> {
         let mut fresh: Vec<_> = self.heard.iter().filter(|(_, heard)| heard.is_fresh(now, table)).collect();
         fresh.stable_sort_by_key(|(_, heard)| heard.at);
-        let moments = fresh.iter().map(|&(balancer, heard)| {
+        let confirmed_at = fresh.iter().map(|&(balancer, heard)| {
             let made = heard.report.made;
             let ahead = heard.at.duration_since(fresh[fresh.len() / 2].1.at);
             let at = MonotonicTime(made.at.0.saturating_sub(ahead.as_nanos() as u64));
             (balancer.clone(), Timestamp { at, ..made })
         });
-        moments.collect_map()
+        confirmed_at.collect_map()
     }
 
     /// Returns a confirmation if one is due or something has changed.
@@ -244,7 +244,7 @@ impl Agent {
         Some(Confirmation {
             based_on: agreed.version,
             findings,
-            reports: self.confirmed_moments(now, table),
+            reports: self.confirmation_times(now, table),
             arrived: self
                 .rollouts
                 .iter()

@@ -324,7 +324,7 @@ impl MediaBalancer {
         self.routing.local.insert(relay, health);
     }
 
-    fn time_returns(&mut self, now: MonotonicTime) {
+    fn schedule_recoveries(&mut self, now: MonotonicTime) {
         let before = core::mem::take(&mut self.returns);
         for (relay, health) in self.routing.local.iter_mut().filter(|(_, health)| health.state == RelayState::Returning)
         {
@@ -355,7 +355,7 @@ impl Behavior for MediaBalancer {
             }
             Event::ReturnTimer | Event::ReportTimer => {}
         }
-        self.time_returns(turn.now);
+        self.schedule_recoveries(turn.now);
         self.routing.merge();
         let after = &self.routing;
         if *after != before {
@@ -364,9 +364,9 @@ impl Behavior for MediaBalancer {
         let changed = after.local.iter().filter(|(relay, health)| before.local.get(relay) != Some(health));
         effects.extend(changed.map(|(relay, health)| Effect::LogRelay(relay.clone(), health.clone())));
         effects.extend(self.returns.values().min().copied().map(Effect::ReturnAt));
-        let has_news = is_report_due || !after.places_like(&before, turn.now);
+        let needs_report = is_report_due || !after.places_like(&before, turn.now);
         if let Some(table) = after.table()
-            && has_news
+            && needs_report
             && after.source != Source::File
         {
             let interval = table.max_age() / REPORTS_PER_MAX_AGE;

@@ -77,7 +77,10 @@ fn health(states: &str) -> impl Iterator<Item = (Name, RelayHealth)> {
 }
 
 fn findings(states: &str) -> Findings {
-    Findings { health: health(states).filter(|(_, it)| it.state != RelayState::Up).collect(), ..Findings::default() }
+    Findings {
+        health: health(states).filter(|(_, health)| health.state != RelayState::Up).collect(),
+        ..Findings::default()
+    }
 }
 
 struct Cluster {

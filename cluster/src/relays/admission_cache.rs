@@ -62,7 +62,7 @@ struct LinkAdmissions {
     /// The size of the last requested batch.
     ordered: usize,
     /// No new request is made before this time, because the last one is pending or was rejected.
-    rests_until: MonotonicTime,
+    next_request_at: MonotonicTime,
 }
 
 impl LinkAdmissions {
@@ -74,7 +74,7 @@ impl LinkAdmissions {
             last: now,
             since: now,
             ordered: 0,
-            rests_until: MonotonicTime::ZERO,
+            next_request_at: MonotonicTime::ZERO,
         }
     }
 
@@ -84,7 +84,7 @@ impl LinkAdmissions {
 
     /// Estimates how many flows will open while the next batch is valid. The count since the last request is doubled if
     /// that request was recent. It is halved if the request was long ago, because the rest of that batch went unused.
-    fn expects(&self, now: MonotonicTime) -> usize {
+    fn expected_flows(&self, now: MonotonicTime) -> usize {
         match now.duration_since(self.since) {
             soon if soon < ADMISSION_CACHE_TTL / 3 => 2 * self.opened,
             late if late > ADMISSION_CACHE_TTL * 2 / 3 => self.opened / 2,
@@ -93,8 +93,8 @@ impl LinkAdmissions {
     }
 
     /// The number of tunnels that are cached or requested.
-    fn holds(&self, now: MonotonicTime) -> usize {
-        self.tunnels.len() + if self.rests_until > now { self.ordered } else { 0 }
+    fn tunnel_count(&self, now: MonotonicTime) -> usize {
+        self.tunnels.len() + if self.next_request_at > now { self.ordered } else { 0 }
     }
 }
 
@@ -115,12 +115,13 @@ impl AdmissionCache {
     /// Returns the next batch to request. Nothing is requested before the second flow, or while more than half of the
     /// last batch remains.
     fn order(&mut self, now: MonotonicTime, link: LinkId) -> Option<AdmissionRequest> {
-        let room = ADMISSION_CACHE_MAX.saturating_sub(self.0.values().map(|admissions| admissions.holds(now)).sum());
+        let room =
+            ADMISSION_CACHE_MAX.saturating_sub(self.0.values().map(|admissions| admissions.tunnel_count(now)).sum());
         let admissions = self.0.get_mut(&link)?;
-        let tunnels = admissions.expects(now).min(ADMISSION_BATCH_MAX).min(room);
+        let tunnels = admissions.expected_flows(now).min(ADMISSION_BATCH_MAX).min(room);
         if admissions.opened < 2
             || tunnels == 0
-            || admissions.rests_until > now
+            || admissions.next_request_at > now
             || admissions.tunnels.len() > admissions.ordered / 2
         {
             return None;
@@ -129,7 +130,7 @@ impl AdmissionCache {
         admissions.opened = 0;
         admissions.since = now;
         admissions.ordered = tunnels;
-        admissions.rests_until = until;
+        admissions.next_request_at = until;
         // A link that has been idle for a full TTL has no valid tunnels left.
         self.0.retain(|_, admissions| admissions.is_busy(now));
         Some(AdmissionRequest { tunnels, until })
@@ -140,7 +141,7 @@ impl AdmissionCache {
         // The batch is useless if the route or the relay changed in the meantime.
         if let Some(admissions) = self.0.get_mut(&via.link).filter(|admissions| admissions.key == via) {
             admissions.tunnels.extend(tunnels.into_iter().map(|tunnel| (tunnel, until)));
-            admissions.rests_until = MonotonicTime::ZERO;
+            admissions.next_request_at = MonotonicTime::ZERO;
         }
     }
 }
@@ -205,7 +206,7 @@ mod tests {
         assert!(kept > 0, "and something is kept");
         cache.take(at(5_000), VIA);
         cache.take(at(5_000), VIA);
-        assert_eq!(cache.0.len(), 1, "links that nobody uses are forgotten");
+        assert_eq!(cache.0.len(), 1, "unused links are evicted");
     }
 
     #[test]

@@ -17,11 +17,11 @@ use crate::{
 
 /// The relays that have rejected tunnels, tracked per link.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RelayBackoff(BTreeMap<(NodeId, LinkId), Refusing>);
+pub struct RelayBackoff(BTreeMap<(NodeId, LinkId), RejectionBackoff>);
 
 /// The backoff state of a relay that rejects a link's tunnels.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Refusing {
+struct RejectionBackoff {
     /// Other relays are preferred until this time.
     until: MonotonicTime,
     /// The number of consecutive backoff periods.
@@ -31,7 +31,7 @@ struct Refusing {
     /// When the next tunnel may try it.
     next: MonotonicTime,
     /// When this was last logged.
-    told: MonotonicTime,
+    logged_at: MonotonicTime,
 }
 
 /// The log line to write for a rejection (RP-22).
@@ -57,16 +57,16 @@ impl RelayBackoff {
         known.code = code;
         if known.until <= now {
             let duration = RELAY_BACKOFF_MIN.saturating_mul(1 << known.times.min(16)).min(RELAY_BACKOFF_MAX);
-            *known = Refusing {
+            *known = RejectionBackoff {
                 until: now.saturating_add(duration),
                 times: known.times + 1,
                 next: now.saturating_add(RELAY_BACKOFF_RETRY),
                 ..*known
             };
         }
-        let is_due = known.told.saturating_add(RELAY_BACKOFF_LOG_INTERVAL) <= now;
+        let is_due = known.logged_at.saturating_add(RELAY_BACKOFF_LOG_INTERVAL) <= now;
         is_due.then(|| {
-            known.told = now;
+            known.logged_at = now;
             RefusalLog::Reminder
         })
     }
@@ -77,7 +77,7 @@ impl RelayBackoff {
         if self.0.len() >= RELAY_BACKOFFS_MAX && !self.0.contains_key(&(relay, link)) {
             return None;
         }
-        self.0.insert((relay, link), Refusing { until, times: 1, code, next, told: now });
+        self.0.insert((relay, link), RejectionBackoff { until, times: 1, code, next, logged_at: now });
         Some(RefusalLog::First)
     }
 
@@ -112,7 +112,7 @@ impl RelayBackoff {
     }
 }
 
-impl Refusing {
+impl RejectionBackoff {
     /// Whether the next rejection would count as consecutive.
     fn is_remembered(&self, now: MonotonicTime) -> bool {
         self.until.saturating_add(RELAY_BACKOFF_MAX) > now
@@ -184,10 +184,10 @@ mod tests {
     #[test]
     fn rejections_are_logged_first_and_then_once_a_minute() {
         let mut refusals = RelayBackoff::default();
-        let said: Vec<(u64, RefusalLog)> = (0..180)
+        let logged: Vec<(u64, RefusalLog)> = (0..180)
             .filter_map(|second| Some((second, refusals.refused(at(second * 1_000), RELAY, LINK, code::RELAY_STALE)?)))
             .collect();
-        assert_eq!(said, [(0, RefusalLog::First), (60, RefusalLog::Reminder), (120, RefusalLog::Reminder)]);
+        assert_eq!(logged, [(0, RefusalLog::First), (60, RefusalLog::Reminder), (120, RefusalLog::Reminder)]);
         assert_eq!(
             refusals.refused(at(3_600_000), RELAY, LINK, code::RELAY_STALE),
             Some(RefusalLog::First),
@@ -203,6 +203,6 @@ mod tests {
         }
         assert_eq!(refusals.0.len(), RELAY_BACKOFFS_MAX);
         refusals.refused(at(1_000_000), RELAY, LINK, code::RELAY_DRAINING);
-        assert_eq!(refusals.0.len(), 1, "the old ones make room");
+        assert_eq!(refusals.0.len(), 1, "old entries are evicted");
     }
 }

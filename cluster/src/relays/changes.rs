@@ -235,8 +235,9 @@ mod tests {
     fn a_drain_is_reported_when_it_begins_and_when_it_ends() {
         let (calm, drained, none) = (relays("fra:9443", false), relays("fra:9443", true), BTreeMap::new());
         let of = |relays| Wanted { relays, links: &none };
-        let told = |before, after| changes(ME, before, of(after)).contains(&Change::Drain { relay: NodeId(2) });
-        assert!(!told(None, &calm) && told(Some(of(&calm)), &drained));
-        assert!(!told(Some(of(&drained)), &drained) && told(Some(of(&drained)), &calm));
+        let reports_drain =
+            |before, after| changes(ME, before, of(after)).contains(&Change::Drain { relay: NodeId(2) });
+        assert!(!reports_drain(None, &calm) && reports_drain(Some(of(&calm)), &drained));
+        assert!(!reports_drain(Some(of(&drained)), &drained) && reports_drain(Some(of(&drained)), &calm));
     }
 }

@@ -108,7 +108,7 @@ impl Circuit {
     /// Extends the timeouts by `grace` because the node is lagging. The circuit also ticks and probes less often.
     #[doc(hidden)]
     pub fn set_grace(&mut self, grace: Duration) {
-        self.graces.of_node = grace;
+        self.graces.node_grace = grace;
         self.apply_graces();
     }
 
@@ -156,7 +156,7 @@ impl Circuit {
 
     /// Whether the next round probes only suspect channels. An overloaded node postpones its full rounds, because they
     /// would only measure its own queues.
-    const fn rests(&self) -> bool {
+    const fn skips_full_probes(&self) -> bool {
         (self.rounds_left == 0 || self.is_overloaded()) && self.connected && !self.has_no_relay()
     }
 
@@ -166,7 +166,8 @@ impl Circuit {
 
     /// When the next round of probes is due.
     fn round_due(&self) -> MonotonicTime {
-        let due = |channel: &Channel| if self.rests() { channel.next_recheck() } else { MonotonicTime::ZERO };
+        let due =
+            |channel: &Channel| if self.skips_full_probes() { channel.next_recheck() } else { MonotonicTime::ZERO };
         self.channels.values().map(due).min().unwrap_or(MonotonicTime::NEVER).max(self.round_at)
     }
 
@@ -218,7 +219,7 @@ impl Circuit {
             }
             Event::RelayInDoubt { relay } => {
                 if let Some(channel) = self.channels.get_mut(&relay) {
-                    channel.burst(now);
+                    channel.start_burst(now);
                     self.probe_due(now, effects);
                 }
             }
@@ -236,15 +237,15 @@ impl Circuit {
                 self.rounds_left = PATH_PROBE_ROUNDS_AFTER_CHANGE;
             }
             Event::Tick(counters) => self.tick(now, counters, effects),
-            Event::ProbeAnswered { relay, sequence } => self.echoed(now, relay, sequence, effects),
-            Event::PeerPath { path } => self.heard(now, path, effects),
+            Event::ProbeAnswered { relay, sequence } => self.on_echo(now, relay, sequence, effects),
+            Event::PeerPath { path } => self.on_packet_from_other_path(now, path, effects),
             Event::MoveTo { relay, reason } => {
                 if self.path.relay != Some(relay) && self.can_move_to(relay) {
-                    self.take(now, relay, reason, effects);
+                    self.initiate_move(now, relay, reason, effects);
                 }
             }
         }
-        self.tell(effects);
+        self.report_candidates(effects);
     }
 
     fn channel_added(
@@ -258,7 +259,7 @@ impl Circuit {
         self.channels.insert(relay, Channel::new(now, shares).with_grace(self.grace));
         self.rounds_left = PATH_PROBE_ROUNDS_AFTER_CHANGE;
         if self.path.relay.is_none() && !self.connected {
-            self.take(now, relay, MoveReason::First, effects);
+            self.initiate_move(now, relay, MoveReason::First, effects);
         }
         self.probe_due(now, effects);
     }
@@ -267,7 +268,7 @@ impl Circuit {
     /// is available.
     fn relay_down(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
         if self.path.relay == Some(relay) {
-            if self.chooses() && self.best(now, Some(relay)).is_some() {
+            if self.may_choose_relay() && self.best(now, Some(relay)).is_some() {
                 self.fail_over(now, MoveReason::Down, effects);
             }
         } else if let Some(channel) = self.channels.get_mut(&relay) {
@@ -287,8 +288,8 @@ impl Circuit {
             return;
         }
         match self.best(now, Some(relay)) {
-            Some(to) => self.take(now, to, reason, effects),
-            None => self.strand(now, reason, effects),
+            Some(to) => self.initiate_move(now, to, reason, effects),
+            None => self.mark_no_relay(now, reason, effects),
         }
         if self.path.relay == Some(relay) && !self.channels.contains_key(&relay) {
             self.path.relay = None;
@@ -309,7 +310,7 @@ impl Circuit {
             let lost = channel.expire(now, self.packet_bytes, self.data_round_trip);
             unanswered |= lost && self.path.relay == Some(*relay) && channel.missed_in_row() >= PATH_PROBE_MISSES_MAX;
         }
-        if unanswered && self.chooses() && !self.has_no_relay {
+        if unanswered && self.may_choose_relay() && !self.has_no_relay {
             self.fail_over(now, MoveReason::Unanswered, effects);
         }
         if self.duplicate.as_ref().is_some_and(|double| double.until <= now) {
@@ -319,11 +320,11 @@ impl Circuit {
     }
 
     /// Whether this end may choose the relay. Both ends may once there is a key. Before that, only the dialing end may.
-    fn chooses(&self) -> bool {
+    fn may_choose_relay(&self) -> bool {
         self.connected || self.me < self.peer
     }
 
-    fn strand(&mut self, now: MonotonicTime, reason: MoveReason, effects: &mut Vec<Effect>) {
+    fn mark_no_relay(&mut self, now: MonotonicTime, reason: MoveReason, effects: &mut Vec<Effect>) {
         self.time_without_acks(now);
         self.stalls(reason);
         if !self.has_no_relay {
@@ -332,10 +333,10 @@ impl Circuit {
         }
     }
 
-    fn echoed(&mut self, now: MonotonicTime, relay: NodeId, sequence: u64, effects: &mut Vec<Effect>) {
+    fn on_echo(&mut self, now: MonotonicTime, relay: NodeId, sequence: u64, effects: &mut Vec<Effect>) {
         let Some(channel) = self.channels.get_mut(&relay) else { return };
         let before = channel.proven();
-        if !channel.probe_answered(now, sequence, self.packet_bytes) {
+        if !channel.on_probe_reply(now, sequence, self.packet_bytes) {
             return;
         }
         let sent_in_silence = channel.proven() > before && channel.proven() >= Some(self.failure_detector.since);
@@ -344,14 +345,14 @@ impl Circuit {
             return self.recover(now, relay, effects);
         }
         if self.path.relay == Some(relay) && self.failure_detector.checks > 0 && sent_in_silence {
-            self.contradicted(now, relay, effects);
+            self.on_probe_success_without_acks(now, relay, effects);
         }
         self.leave_last_resort(now, effects);
     }
 
     /// Handles a probe reply that arrives while the circuit has no working relay.
     fn recover(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
-        if !self.candidate(relay) || !self.chooses() {
+        if !self.candidate(relay) || !self.may_choose_relay() {
             return;
         }
         if self.path.relay == Some(relay) {
@@ -359,12 +360,12 @@ impl Circuit {
             self.time_without_acks(now);
             effects.push(Effect::Resend { relay });
         } else {
-            self.take(now, relay, MoveReason::Recovered, effects);
+            self.initiate_move(now, relay, MoveReason::Recovered, effects);
         }
     }
 
     /// Handles a packet that the other end sent on a different path. The caller has already authenticated it.
-    fn heard(&mut self, now: MonotonicTime, path: Path, effects: &mut Vec<Effect>) {
+    fn on_packet_from_other_path(&mut self, now: MonotonicTime, path: Path, effects: &mut Vec<Effect>) {
         let Some(relay) = path.relay else { return };
         if !self.channels.contains_key(&relay) {
             return;
@@ -388,7 +389,7 @@ impl Circuit {
     }
 
     /// Moves the circuit to `to` on this end's initiative.
-    fn take(&mut self, now: MonotonicTime, to: NodeId, reason: MoveReason, effects: &mut Vec<Effect>) {
+    fn initiate_move(&mut self, now: MonotonicTime, to: NodeId, reason: MoveReason, effects: &mut Vec<Effect>) {
         // Without the key, a generation cannot be verified. The other end then follows the path on which packets
         // arrive.
         let generation = if self.connected { self.path.generation.next() } else { self.path.generation };
@@ -420,7 +421,7 @@ impl Circuit {
             self.moves += 1;
         }
         self.has_no_relay = false;
-        self.failure_detector.patience = 0;
+        self.failure_detector.timeout_doublings = 0;
         self.time_without_acks(now);
         if path.after_silence {
             self.stalls(reason);
@@ -430,7 +431,7 @@ impl Circuit {
 
     /// Sends the probes that are due, both for the regular round and for bursts.
     fn probe_due(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
-        let rests = self.rests();
+        let rests = self.skips_full_probes();
         let round = (self.round_due() <= now).then(|| {
             self.round += 1;
             self.rounds_left = self.rounds_left.saturating_sub(u8::from(!self.is_overloaded()));
@@ -444,7 +445,7 @@ impl Circuit {
         for relay in relays {
             let Some(channel) = self.channels.get_mut(&relay) else { continue };
             if stranded && self.failure_detector.in_flight {
-                channel.burst(now);
+                channel.start_burst(now);
             }
             let quick = channel.burst_due(now) && (!stranded || channel.awaited() < PATH_PROBES_AWAITED_MAX);
             let in_round = round.is_some() && (!rests || channel.recheck_due(now));
@@ -465,11 +466,11 @@ impl Circuit {
     }
 
     /// Reports the relays that became candidates or stopped being candidates.
-    fn tell(&mut self, effects: &mut Vec<Effect>) {
+    fn report_candidates(&mut self, effects: &mut Vec<Effect>) {
         for (relay, channel) in &mut self.channels {
             let candidate = channel.candidate();
-            if candidate != channel.told {
-                channel.told = candidate;
+            if candidate != channel.is_reported {
+                channel.is_reported = candidate;
                 effects.push(match (candidate, channel.round_trip) {
                     (true, Some(round_trip)) => Effect::RelayUsable { relay: *relay, round_trip },
                     _ => Effect::RelaySuspected { relay: *relay },

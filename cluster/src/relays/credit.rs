@@ -98,7 +98,7 @@ const CLASSES: [Class; CLASS_COUNT] = [
 
 impl Class {
     /// Returns the window when the other flows have `others_bytes` in flight. It decreases linearly between halvings.
-    fn window_beside(&self, others_bytes: u64) -> u64 {
+    fn window_given(&self, others_bytes: u64) -> u64 {
         let halvings = (others_bytes / self.halving).min(32);
         let window = self.window >> halvings;
         window - window * (others_bytes % self.halving) / (2 * self.halving)
@@ -133,7 +133,7 @@ impl Conditions {
     /// Returns how many bytes a slow reader consumes in the time that a window should last, given that it took from
     /// `since` until now to consume `bytes`. Returns `None` if the reader was faster than that, or if the path caused
     /// the delay.
-    fn late_pace(&self, bytes: u64, since: MonotonicTime) -> Option<u64> {
+    fn slow_reader_window(&self, bytes: u64, since: MonotonicTime) -> Option<u64> {
         let allowed = CREDIT_DURATION + self.round_trip * CREDIT_ROUND_TRIPS;
         let needed = self.now.duration_since(since);
         if needed <= allowed || !self.is_reader_slow {
@@ -161,14 +161,14 @@ pub struct Window {
     /// The number of writes to the circuit since the last `Ask`.
     writes: u32,
     /// The window that the reader's speed justifies.
-    pace: u64,
+    reader_limit: u64,
     /// The bytes that the reader has consumed since its last pause.
     streak: u64,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self { sent: 0, taken: 0, asks: VecDeque::new(), writes: 0, pace: CREDIT_BYTES_FIRST, streak: 0 }
+        Self { sent: 0, taken: 0, asks: VecDeque::new(), writes: 0, reader_limit: CREDIT_BYTES_FIRST, streak: 0 }
     }
 }
 
@@ -207,14 +207,14 @@ impl Window {
         let free_bytes = FLOW_BUDGET_BYTES.saturating_sub(conditions.used_bytes);
         let scale = |bytes: u64| bytes * free_bytes / FLOW_BUDGET_BYTES;
         let weight = if conditions.is_near && self.class() == 0 { NEAR_DIVISOR as u64 } else { 1 };
-        let share = scale(CLASSES[self.class()].window_beside(conditions.others_bytes * weight));
-        let mut size = share.min(self.pace);
+        let share = scale(CLASSES[self.class()].window_given(conditions.others_bytes * weight));
+        let mut size = share.min(self.reader_limit);
         if carrier == Carrier::Circuit {
             size = size.min(FLOW_WINDOW_BYTES.into());
         }
         // A reader that has stopped sends no reply, so its pace must be lowered without one.
-        if let Some(pace) = self.asks.front().and_then(|ask| conditions.late_pace(ask.bytes, ask.at)) {
-            size = size.min(pace);
+        if let Some(window) = self.asks.front().and_then(|ask| conditions.slow_reader_window(ask.bytes, ask.at)) {
+            size = size.min(window);
         }
         size.max(scale(CREDIT_BYTES_SLOW)).max(CREDIT_BYTES_MIN)
     }
@@ -271,15 +271,15 @@ impl Window {
         let bytes = offset - self.taken;
         self.taken = offset;
         self.streak += bytes;
-        if let Some(pace) = conditions.late_pace(oldest.bytes, oldest.at) {
-            self.pace = pace;
-            if pace < CREDIT_BYTES_SLOW {
+        if let Some(window) = conditions.slow_reader_window(oldest.bytes, oldest.at) {
+            self.reader_limit = window;
+            if window < CREDIT_BYTES_SLOW {
                 self.streak = 0;
             }
         } else {
             // A slow reader's socket accepts bytes in bursts, which must not earn it a large window.
             let growth = if self.class() == 0 { bytes / 4 } else { bytes };
-            self.pace = (self.pace + growth).min(WINDOW_BYTES_MAX);
+            self.reader_limit = (self.reader_limit + growth).min(WINDOW_BYTES_MAX);
         }
     }
 }

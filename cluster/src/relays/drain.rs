@@ -113,10 +113,10 @@ pub trait LoadReport {
 /// halved.
 #[must_use]
 pub fn relay_load<R: LoadReport>(relay: NodeId, reports: &BTreeMap<NodeId, R>) -> (u64, u64) {
-    summed(relay, reports.values())
+    sum_reports(relay, reports.values())
 }
 
-fn summed<'a, R: LoadReport + 'a>(relay: NodeId, reports: impl Iterator<Item = &'a R>) -> (u64, u64) {
+fn sum_reports<'a, R: LoadReport + 'a>(relay: NodeId, reports: impl Iterator<Item = &'a R>) -> (u64, u64) {
     let loads = reports.map(|report| report.load(relay));
     // A compromised node may report any number.
     let (circuits, flows) = loads.fold((0_u64, 0_u64), |(circuits, flows), load| {
@@ -138,7 +138,7 @@ pub fn progress<R: LoadReport>(
         reports.iter().filter(|(node, _)| present.contains(node)).map(|(node, report)| (*node, report)).collect_map();
     let unreported: BTreeSet<NodeId> =
         there.iter().filter(|(_, report)| report.snapshot() < drain.version).map(|(node, _)| *node).collect_set();
-    let (circuits, flows) = summed(relay, there.values().copied());
+    let (circuits, flows) = sum_reports(relay, there.values().copied());
     let phase = if !there.contains_key(&relay) || unreported.contains(&relay) {
         Phase::Pending
     } else if flows == 0 && unreported.is_empty() {

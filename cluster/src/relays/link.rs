@@ -262,7 +262,7 @@ mod tests {
         let effects = on(&mut link, Event::Changed { view: view(1, Some("127.0.0.1:1")) });
         assert_eq!(effects, [Effect::StopListening, Effect::Listen { address: "127.0.0.1:1".into() }]);
         on(&mut link, Event::Listening { address: "127.0.0.1:5432".into() });
-        assert_eq!(link.listener, Listener::Opening, "an answer for the old address does not count");
+        assert_eq!(link.listener, Listener::Opening, "a response for the old address is ignored");
     }
 
     // A retargeted link ends the flows of its old route.

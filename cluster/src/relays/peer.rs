@@ -110,7 +110,7 @@ impl Peer {
         self.circuits
             .insert(circuit, PairCircuit { assigned_relay, waits: assigned_relay.is_some(), ..PairCircuit::default() });
         effects.push(Effect::CircuitAdd { circuit });
-        self.ask_all(circuit, effects);
+        self.request_channels(circuit, effects);
     }
 
     /// Ensures that at least one circuit exists, through any relay. This opens the first circuit or replaces the last
@@ -127,7 +127,7 @@ impl Peer {
             return;
         }
         for circuit in self.circuits.keys().copied().collect::<Vec<_>>() {
-            self.ask(relay, circuit, effects);
+            self.request_channel(relay, circuit, effects);
         }
         self.open_if_none(turn, effects);
         // A relay that takes new connections may have lost its circuit meanwhile.
@@ -141,17 +141,17 @@ impl Peer {
             let Some(known) = self.circuits.get_mut(&circuit) else { continue };
             known.channels.remove(&relay);
             if known.waits && known.assigned_relay == Some(relay) {
-                self.give_up(turn, circuit, "the session with its relay ended", effects);
+                self.abandon_circuit(turn, circuit, "the session with its relay ended", effects);
             } else if self.is_dialer() {
                 // If there are more relays than channels per circuit, another relay can take this one's place.
-                self.ask_all(circuit, effects);
+                self.request_channels(circuit, effects);
             }
         }
     }
 
     /// Removes an additional circuit that could not be established. Another circuit carries the flows until a timer
     /// retries the relay.
-    fn give_up(&mut self, turn: Turn, circuit: CircuitId, reason: &str, effects: &mut Vec<Effect>) {
+    fn abandon_circuit(&mut self, turn: Turn, circuit: CircuitId, reason: &str, effects: &mut Vec<Effect>) {
         self.remove(circuit, reason, effects);
         self.refusals = self.refusals.saturating_add(1);
         let wait = retry::backoff(&turn, self.refusals, SPREAD_RETRY_MIN, SPREAD_RETRY_MAX);
@@ -172,7 +172,7 @@ impl Peer {
         self.channel_add(relay, circuit, tokens, effects);
         self.dial(circuit, effects);
         if waited {
-            self.ask_all(circuit, effects);
+            self.request_channels(circuit, effects);
         }
     }
 
@@ -192,7 +192,7 @@ impl Peer {
         }
         if !self.circuits.contains_key(&circuit) {
             if self.circuits.len() >= CIRCUITS_TAKEN_MAX {
-                let Some(spare) = self.spare(circuit) else {
+                let Some(spare) = self.circuit_to_evict(circuit) else {
                     return effects.push(Effect::ChannelClose { relay, circuit });
                 };
                 self.remove(spare, "the peer opened another circuit", effects);
@@ -205,7 +205,7 @@ impl Peer {
 
     /// Returns the circuit to evict in favor of an offered one. Established circuits are never evicted, and circuits
     /// from another incarnation of the dialing end go first.
-    fn spare(&self, offered: CircuitId) -> Option<CircuitId> {
+    fn circuit_to_evict(&self, offered: CircuitId) -> Option<CircuitId> {
         let free = self.circuits.iter().filter(|(_, known)| known.connection.is_none());
         free.map(|(circuit, _)| *circuit)
             .min_by_key(|circuit| (incarnation_of(*circuit) == incarnation_of(offered), *circuit))
@@ -291,7 +291,7 @@ impl Peer {
 
     /// Returns an idle circuit that is not needed on its current relay.
     fn idle_elsewhere(&self) -> Option<CircuitId> {
-        let needed = self.needed();
+        let needed = self.needed_circuits();
         let idle = self.circuits.iter().filter(|(circuit, known)| known.serves() && !needed.contains(circuit));
         let empty = |summary: &CircuitSummary| !summary.busy;
         idle.map(|(circuit, _)| *circuit).find(|circuit| self.reported_circuits.get(circuit).is_some_and(empty))
@@ -299,7 +299,7 @@ impl Peer {
 
     /// Returns the circuits to keep open: one on each assigned relay, or a single other circuit if no assigned relay
     /// has one.
-    fn needed(&self) -> BTreeSet<CircuitId> {
+    fn needed_circuits(&self) -> BTreeSet<CircuitId> {
         let serves = |circuit: &CircuitId| self.circuits.get(circuit).is_some_and(PairCircuit::serves);
         let busy = |circuit: &CircuitId| self.reported_circuits.get(circuit).is_some_and(|summary| summary.busy);
         let best = |circuit: &CircuitId| (!busy(circuit), *circuit);
@@ -312,7 +312,7 @@ impl Peer {
     }
 
     fn mark_surplus(&mut self, effects: &mut Vec<Effect>) {
-        let needed = self.needed();
+        let needed = self.needed_circuits();
         for (circuit, known) in &mut self.circuits {
             let idle = self.reported_circuits.get(circuit).is_some_and(|summary| !summary.busy);
             let surplus = known.serves() && idle && !needed.contains(circuit);
@@ -326,7 +326,7 @@ impl Peer {
 
     /// At the accepting end, removes a circuit that was never established and has no channels left. The dialing end has
     /// abandoned it.
-    fn forsaken(&mut self, circuit: CircuitId, effects: &mut Vec<Effect>) {
+    fn remove_if_abandoned(&mut self, circuit: CircuitId, effects: &mut Vec<Effect>) {
         let known = if self.is_dialer() { None } else { self.circuits.get(&circuit) };
         if known.is_some_and(|known| known.connection.is_none() && known.added().next().is_none()) {
             self.remove(circuit, "the peer abandoned it", effects);
@@ -359,7 +359,7 @@ impl Peer {
             Timer::Channel(relay, circuit) => {
                 let channel = known(circuit).and_then(|known| known.channels.get(&relay));
                 if channel.is_some_and(|channel| channel.phase == ChannelPhase::Waiting) {
-                    self.ask(relay, circuit, effects);
+                    self.request_channel(relay, circuit, effects);
                 }
             }
             Timer::Stranded(circuit) => {
@@ -368,7 +368,7 @@ impl Peer {
                 }
             }
             Timer::Surplus(circuit) if self.is_dialer() => self.retire(circuit, effects),
-            Timer::Surplus(circuit) => self.forsaken(circuit, effects),
+            Timer::Surplus(circuit) => self.remove_if_abandoned(circuit, effects),
             Timer::Dial(circuit) => self.dial(circuit, effects),
             Timer::Spread => self.level(turn, effects),
         }
@@ -387,16 +387,16 @@ impl Behavior for Peer {
             Event::ChannelOpened { relay, circuit, tokens } => self.opened(relay, circuit, tokens, effects),
             Event::ChannelRefused { relay, circuit, reason } => {
                 if self.circuits.get(&circuit).is_some_and(|known| known.waits) {
-                    self.give_up(turn, circuit, &reason, effects);
+                    self.abandon_circuit(turn, circuit, &reason, effects);
                 } else {
-                    self.ask_later(turn, relay, circuit, reason, effects);
+                    self.schedule_channel_request(turn, relay, circuit, reason, effects);
                 }
             }
             Event::ChannelOffered { relay, circuit, tokens } => self.offered(relay, circuit, tokens, effects),
             Event::ChannelClosed { relay, circuit, reason } => {
                 self.channel_remove(relay, circuit, effects);
                 if self.is_dialer() {
-                    self.ask_later(turn, relay, circuit, reason, effects);
+                    self.schedule_channel_request(turn, relay, circuit, reason, effects);
                 }
             }
             Event::Connected { circuit, connection } => self.connected(circuit, connection, effects),

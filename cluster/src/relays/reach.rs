@@ -131,7 +131,7 @@ mod tests {
     fn relay_is_unreachable_if_a_majority_of_at_least_two_observers_agree() {
         let cases: [Case; 7] = [
             ("one observer", &["-+++"], &[], &[]),
-            ("its own node is silent too", &["-+++"], &[1], &[1]),
+            ("its own node is unreachable too", &["-+++"], &[1], &[1]),
             ("its node is cut off from control nodes alone", &["-+++", "++++"], &[1], &[]),
             ("two observers", &["-+++", "-+++"], &[], &[1]),
             ("as many reach it", &["-+++", "-+++", "++++", "++++"], &[], &[]),

@@ -68,7 +68,7 @@ impl RelayTopology {
 
     /// Returns the round-trip time through `relay`, or `None` if the circuit would automatically leave that relay for a
     /// much closer one.
-    fn holds(&self, circuit: &CircuitLoad, relay: NodeId) -> Option<u64> {
+    fn stable_round_trip_us(&self, circuit: &CircuitLoad, relay: NodeId) -> Option<u64> {
         let to = self.round_trip_us(circuit, relay)?;
         let nearest = self.usable.iter().filter_map(|other| self.round_trip_us(circuit, *other)).min()?;
         let bearable = (to * u64::from(NEARER_PERCENT) / 100).max(Duration::as_micros(&NEARER_DURATION) as u64);
@@ -115,7 +115,7 @@ fn best(
         if to == circuit.relay || larger + 1 > from_weight {
             return None;
         }
-        let to_round_trip_us = relays.holds(circuit, to)?;
+        let to_round_trip_us = relays.stable_round_trip_us(circuit, to)?;
         let next = CircuitMove {
             circuit: circuit.clone(),
             to,
@@ -151,7 +151,7 @@ mod tests {
     }
 
     fn moved(circuits: &[CircuitLoad], relays: &RelayTopology) -> Vec<(u64, u64)> {
-        plan(circuits, relays).iter().map(|it| (it.circuit.circuit.0, it.to.0)).collect()
+        plan(circuits, relays).iter().map(|step| (step.circuit.circuit.0, step.to.0)).collect()
     }
 
     #[test]
@@ -170,7 +170,11 @@ mod tests {
     #[test]
     fn does_not_move_circuits_to_distant_unreachable_or_draining_relays() {
         let circuits = [carried(1, 1, 10), carried(2, 1, 10)];
-        assert_eq!(moved(&circuits, &relays(&[(1, 2), (2, 40)])), [], "a relay 76 ms farther is left again at once");
+        assert_eq!(
+            moved(&circuits, &relays(&[(1, 2), (2, 40)])),
+            [],
+            "a relay 76 ms farther would be left immediately"
+        );
         assert_eq!(moved(&circuits, &relays(&[(1, 20), (2, 25)])), [(1, 2)], "one 10 ms farther is not");
         let mut unreached = relays(&[(1, 2), (2, 2)]);
         unreached.round_trips_us.remove(&(NodeId(11), NodeId(2)));
@@ -191,16 +195,18 @@ mod tests {
             let moves = plan(&circuits, &near);
             assert!(moves.len() <= REBALANCE_MOVES_MAX);
             let fullest = |circuits: &[CircuitLoad]| {
-                let on = |relay| circuits.iter().filter(|it| it.relay.0 == relay).map(CircuitLoad::weight).sum::<u64>();
+                let on = |relay| {
+                    circuits.iter().filter(|load| load.relay.0 == relay).map(CircuitLoad::weight).sum::<u64>()
+                };
                 (1..5).map(on).max().unwrap_or(0)
             };
             let mut after = circuits.clone();
             for next in &moves {
-                let found = after.iter_mut().find(|it| it.circuit == next.circuit.circuit).unwrap();
+                let found = after.iter_mut().find(|load| load.circuit == next.circuit.circuit).unwrap();
                 assert_eq!(found.relay, next.circuit.relay);
                 found.relay = next.to;
             }
-            let ids: std::collections::BTreeSet<_> = moves.iter().map(|it| it.circuit.circuit).collect();
+            let ids: std::collections::BTreeSet<_> = moves.iter().map(|step| step.circuit.circuit).collect();
             assert_eq!(ids.len(), moves.len());
             assert!(fullest(&after) <= fullest(&circuits));
         }

@@ -84,8 +84,8 @@ mod session;
 mod tests;
 
 pub use event::{ChannelEnd, Effect, Event, GrantVerification, Timer};
-use records::{Asked, AskedFor, Asker, PendingRequest};
 pub use records::{Channel, ChannelKey, Connection, Registration};
+use records::{OutgoingRequest, PendingRequest, ReplyTarget, RequestPurpose};
 
 /// The relay service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -107,7 +107,7 @@ pub struct Relay {
     links_of: Shared<BTreeMap<NodeId, BTreeSet<LinkId>>>,
     channels_of: Shared<BTreeMap<NodeId, BTreeSet<ChannelKey>>>,
     tokens: Shared<BTreeSet<ChannelToken>>,
-    asks: BTreeMap<u64, Asked>,
+    asks: BTreeMap<u64, OutgoingRequest>,
     last_ask: u64,
     waiting: BTreeMap<u64, PendingRequest>,
     last_waiting: u64,
@@ -189,11 +189,11 @@ pub struct RelayGauges {
 
 /// The next step of a request.
 enum Step {
-    Answer(NodeResponse),
+    Respond(NodeResponse),
     /// Retry when the state changes, or reply with this error once the timeout has passed since the request arrived.
     Wait(Duration, Refusal),
     /// The request was passed to a node, whose response decides the outcome.
-    Asked,
+    Requested,
 }
 
 impl Behavior for Relay {
@@ -212,7 +212,7 @@ impl Behavior for Relay {
                 let disconnects = policy.drain.map(|drain| turn.now.saturating_add(drain.ends.since(turn.wall)));
                 let held =
                     ActivePolicy { cluster, version, issued, until, policy: (*policy).into(), disconnects, pairs };
-                self.policy_came(turn, held, effects);
+                self.on_new_policy(turn, held, effects);
             }
             Event::Revoked { revocations } => {
                 self.revoked(revocations.map(Verified::into_inner).unwrap_or_default(), effects);
@@ -222,15 +222,15 @@ impl Behavior for Relay {
             Event::Activity { connection } => self.record_activity(turn, connection),
             Event::Request { connection, reply, request, grant, draws } => {
                 self.record_activity(turn, connection);
-                self.request(turn, Asker { connection, reply }, request, grant, draws, effects);
+                self.request(turn, ReplyTarget { connection, reply }, request, grant, draws, effects);
             }
-            Event::Answered { ask, response } => self.answered(turn, ask, response, effects),
+            Event::Answered { ask, response } => self.on_response(turn, ask, response, effects),
             Event::GrantVerified { waiting, grant } => self.checked(turn, waiting, grant, effects),
             Event::Timer(Timer::Sweep) => self.sweep(turn, effects),
             Event::Resources { resources, is_alone } => self.shedding.measured(turn.now, resources, is_alone),
             Event::Grace { ms } => self.grace = Duration::from_millis(ms),
         }
-        self.note_ends(turn.now);
+        self.record_ended_sessions(turn.now);
         self.sweep_in_time(turn.now, effects);
     }
 }
@@ -263,8 +263,8 @@ impl Relay {
     #[must_use]
     pub fn unanswered(&self) -> BTreeSet<ReplyId> {
         let asks = self.asks.values().filter_map(|asked| match asked.what {
-            AskedFor::Admission { reply, .. } => Some(reply),
-            AskedFor::Offer { .. } => None,
+            RequestPurpose::Admission { reply, .. } => Some(reply),
+            RequestPurpose::Offer { .. } => None,
         });
         let channels = self.channels.values().flat_map(Channel::waiters);
         asks.chain(channels).chain(self.waiting.values().map(PendingRequest::reply)).collect_set()
@@ -279,7 +279,7 @@ impl Relay {
     fn request(
         &mut self,
         turn: Turn,
-        asker: Asker,
+        asker: ReplyTarget,
         request: NodeRequest,
         grant: GrantVerification,
         draws: [ChannelToken; 4],
@@ -347,9 +347,15 @@ impl Relay {
         }
     }
 
-    fn answered(&mut self, turn: Turn, ask: u64, response: Result<RelayResponse, String>, effects: &mut Vec<Effect>) {
+    fn on_response(
+        &mut self,
+        turn: Turn,
+        ask: u64,
+        response: Result<RelayResponse, String>,
+        effects: &mut Vec<Effect>,
+    ) {
         // Requests to a session that has ended were settled when it ended.
-        let Some(Asked { connection, what }) = self.asks.remove(&ask) else { return };
+        let Some(OutgoingRequest { connection, what }) = self.asks.remove(&ask) else { return };
         let refusal = match response {
             Ok(RelayResponse::Done) => None,
             Ok(RelayResponse::Refused(refusal)) => {
@@ -360,23 +366,29 @@ impl Relay {
                     refusal.hint,
                 ))
             }
-            Err(reason) => Some(absent(&format!("the other node did not respond: {reason}"))),
+            Err(reason) => Some(absent_error(&format!("the other node did not respond: {reason}"))),
         };
         if refusal.as_ref().is_none_or(|refusal| refusal.code == code::PEER_REFUSED) {
             self.record_activity(turn, connection);
         }
         match what {
-            AskedFor::Offer { key } => self.offer_answered(key, refusal.as_ref(), effects),
-            AskedFor::Admission { connection, reply, target, tunnels } => {
-                self.admission_answered(Asker { connection, reply }, target, tunnels, refusal, effects);
+            RequestPurpose::Offer { key } => self.on_offer_response(key, refusal.as_ref(), effects),
+            RequestPurpose::Admission { connection, reply, target, tunnels } => {
+                self.on_admission_response(ReplyTarget { connection, reply }, target, tunnels, refusal, effects);
             }
         }
     }
 
-    fn ask(&mut self, connection: u64, what: AskedFor, request: RelayRequest, effects: &mut Vec<Effect>) -> u64 {
+    fn send_request(
+        &mut self,
+        connection: u64,
+        what: RequestPurpose,
+        request: RelayRequest,
+        effects: &mut Vec<Effect>,
+    ) -> u64 {
         self.last_ask += 1;
         let ask = self.last_ask;
-        self.asks.insert(ask, Asked { connection, what });
+        self.asks.insert(ask, OutgoingRequest { connection, what });
         effects.push(Effect::Ask { connection, ask, request });
         ask
     }
@@ -390,7 +402,7 @@ impl Relay {
     }
 
     /// Replies to a pending request.
-    fn settle(&mut self, asker: Asker, response: NodeResponse, effects: &mut Vec<Effect>) {
+    fn settle(&mut self, asker: ReplyTarget, response: NodeResponse, effects: &mut Vec<Effect>) {
         if let Some(connection) = self.connections.get_mut(&asker.connection) {
             connection.owed = connection.owed.saturating_sub(1);
         }
@@ -398,14 +410,14 @@ impl Relay {
     }
 
     /// Records that a request will get its reply later.
-    fn owe(&mut self, asker: Asker) {
+    fn defer_reply(&mut self, asker: ReplyTarget) {
         if let Some(connection) = self.connections.get_mut(&asker.connection) {
             connection.owed += 1;
         }
     }
 
     /// Rejects a request that would have to wait if too many are already pending.
-    fn check_room(&self, asker: Asker) -> Result<(), Refusal> {
+    fn check_capacity(&self, asker: ReplyTarget) -> Result<(), Refusal> {
         use crate::limits::{RELAY_ASKS_MAX, RELAY_PENDING_PER_SESSION_MAX, RELAY_WAITING_MAX};
         let owed = self.connections.get(&asker.connection).map_or(0, |connection| connection.owed);
         if owed >= RELAY_PENDING_PER_SESSION_MAX
@@ -436,7 +448,7 @@ fn ended(found: &str) -> Refusal {
     Refusal::new(code::SESSION_REPLACED, found, "The node reconnects automatically")
 }
 
-fn absent(found: &str) -> Refusal {
+fn absent_error(found: &str) -> Refusal {
     Refusal::new(code::PEER_ABSENT, found, "Another relay may be able to reach it. For details: postroad status")
 }
 

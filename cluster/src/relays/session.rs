@@ -181,7 +181,11 @@ impl Session {
         }
     }
 
-    fn want(&mut self, wanted: BTreeMap<LinkId, (Generation, SignedGrant)>, effects: &mut Vec<Effect>) {
+    fn set_desired_registrations(
+        &mut self,
+        wanted: BTreeMap<LinkId, (Generation, SignedGrant)>,
+        effects: &mut Vec<Effect>,
+    ) {
         let gone: Vec<LinkId> = self.endpoints.keys().filter(|link| !wanted.contains_key(link)).copied().collect();
         for link in gone {
             if let Some(Endpoint { registered: Some(generation), .. }) = self.endpoints.remove(&link)
@@ -228,7 +232,7 @@ impl Session {
 
     /// Starts the timer that forwards revocations to the relay. The delay gives the relay a chance to receive them
     /// directly first.
-    fn pass_on_later(&self, turn: Turn, effects: &mut Vec<Effect>) {
+    fn schedule_revocation_forwarding(&self, turn: Turn, effects: &mut Vec<Effect>) {
         if self.is_up() && self.applied < self.revocations {
             let spread = turn.random_below(3, REVOCATION_FORWARD_JITTER.as_millis() as u64);
             let after_ms = REVOCATION_FORWARD_DELAY_MIN.as_millis() as u64 + spread;
@@ -245,7 +249,7 @@ impl Session {
         if revocations > self.revocations {
             effects.push(Effect::FetchRevocations { connection });
         }
-        self.pass_on_later(turn, effects);
+        self.schedule_revocation_forwarding(turn, effects);
     }
 
     fn leave(&mut self, effects: &mut Vec<Effect>) {
@@ -316,7 +320,7 @@ impl Behavior for Session {
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
         match event {
             Event::Target { address } => self.retarget(address, effects),
-            Event::Endpoints { wanted } => self.want(wanted, effects),
+            Event::Endpoints { wanted } => self.set_desired_registrations(wanted, effects),
             Event::Connected { connection } => {
                 if self.phase == Phase::Dialling {
                     self.phase = Phase::Greeting { connection };
@@ -375,7 +379,7 @@ impl Behavior for Session {
             }
             Event::Revocations { version } => {
                 self.revocations = version;
-                self.pass_on_later(turn, effects);
+                self.schedule_revocation_forwarding(turn, effects);
             }
             Event::Applied { version, revocations } => self.applied(turn, version, revocations, effects),
             Event::Leave => self.leave(effects),

@@ -68,14 +68,15 @@ enum Demand {
 pub struct Shedding {
     shortage: Option<Shortage>,
     /// When each consumer of a link was turned away because of a CPU shortage. The policy bounds the size of this map.
-    sent_away: BTreeMap<LinkId, BTreeMap<NodeId, MonotonicTime>>,
+    #[serde(rename = "sent_away")]
+    rejected_at: BTreeMap<LinkId, BTreeMap<NodeId, MonotonicTime>>,
 }
 
 impl Shedding {
     /// Records a measurement. `is_alone` means that the pool has no other relay in service.
     pub fn measured(&mut self, now: MonotonicTime, resources: Resources, is_alone: bool) {
-        self.shortage = Shortage::of(now, resources, is_alone);
-        self.sent_away.retain(|_, consumers| {
+        self.shortage = Shortage::detect(now, resources, is_alone);
+        self.rejected_at.retain(|_, consumers| {
             consumers.retain(|_, since| now.duration_since(*since) < RELAY_BACKOFF_MIN);
             !consumers.is_empty()
         });
@@ -97,7 +98,7 @@ impl Shedding {
         if shortage.resource != Resource::Cpu {
             return Some(refusal);
         }
-        let since = self.sent_away.entry(link).or_default().entry(consumer).or_insert(now);
+        let since = self.rejected_at.entry(link).or_default().entry(consumer).or_insert(now);
         if now.duration_since(*since) >= RELAY_BACKOFF_MIN {
             *since = now;
         }
@@ -110,7 +111,7 @@ impl Shortage {
     /// Returns the worst shortage in a measurement. A CPU shortage slows flows down but does not break them, so it
     /// never rejects a reserved link. It is ignored on a relay that `is_alone` in its pool, where a rejection would
     /// only delay the connection.
-    fn of(now: MonotonicTime, resources: Resources, is_alone: bool) -> Option<Self> {
+    fn detect(now: MonotonicTime, resources: Resources, is_alone: bool) -> Option<Self> {
         let found = [
             (Resource::Cpu, (resources.cpu_percent >= SHORTAGE_CPU_PERCENT && !is_alone).then_some(false)),
             (Resource::Memory, resources.memory_bytes.shortage(SHORTAGE_MEMORY_BYTES_MAX)),
@@ -156,7 +157,7 @@ mod tests {
 
     /// Returns whether an ordinary tunnel, a reserved tunnel and a lane are rejected.
     fn refused(resources: Resources, is_alone: bool, age: Duration) -> [bool; 3] {
-        let (shortage, now) = (Shortage::of(NOW, resources, is_alone), NOW.saturating_add(age));
+        let (shortage, now) = (Shortage::detect(NOW, resources, is_alone), NOW.saturating_add(age));
         [Demand::Tunnel, Demand::ReservedTunnel, Demand::Lane]
             .map(|demand| shortage.is_some_and(|shortage| shortage.refusal(now, demand).is_some()))
     }
@@ -190,7 +191,7 @@ mod tests {
             assert_eq!(refused(resources, false, RESOURCES_INTERVAL), expected, "{resources:?}");
             assert_eq!(refused(resources, false, RESOURCES_INTERVAL * 3), none, "outdated: {resources:?}");
         }
-        assert_eq!([cpu(100), memory(0, 128)].map(|it| refused(it, true, Duration::ZERO)), [none, all]);
+        assert_eq!([cpu(100), memory(0, 128)].map(|resources| refused(resources, true, Duration::ZERO)), [none, all]);
     }
 
     #[test]

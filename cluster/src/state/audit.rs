@@ -64,13 +64,13 @@ impl ClusterState {
         Ok(Change::made(format!("{who} by the console of {}: {what}, since {reason}", record.name)))
     }
 
-    pub(super) fn note_key_use(&self, by: NodeId, key: &Name, what: &str) -> Result<Change, Refusal> {
+    pub(super) fn audit_key_use(&self, by: NodeId, key: &Name, what: &str) -> Result<Change, Refusal> {
         let node = &self.node(by)?.name;
         let what = cleaned(what, REASON_BYTES_MAX);
         Ok(Change::made(format!("the deploy key {key} asks {node} to {what}")))
     }
 
-    pub(super) fn note_ssh_use(&self, by: NodeId, user: &str, what: &str) -> Result<Change, Refusal> {
+    pub(super) fn audit_ssh_use(&self, by: NodeId, user: &str, what: &str) -> Result<Change, Refusal> {
         let user = cleaned(user, REASON_BYTES_MAX);
         let what = cleaned(what, REASON_BYTES_MAX);
         Ok(Change::made(format!("{user} has asked {} over ssh for {what}", self.node(by)?.name)))
@@ -79,20 +79,20 @@ impl ClusterState {
     /// Adds a line about the entry that was just applied. An author is `bounded` if it may change only itself.
     pub(super) fn add_to_audit(&mut self, author: NodeId, bounded: bool, what: String) {
         if author == THE_CLUSTER {
-            self.make_room(AUDIT_LINES_FOUND_MAX, |_, by| by == THE_CLUSTER);
+            self.evict_audit_line(AUDIT_LINES_FOUND_MAX, |_, by| by == THE_CLUSTER);
         } else if bounded {
-            self.make_room(AUDIT_LINES_OF_A_NODE_MAX, |_, by| by == author);
+            self.evict_audit_line(AUDIT_LINES_OF_A_NODE_MAX, |_, by| by == author);
             // A removed node does not count as bounded, because it may have been an operator.
             let is_bounded = |state: &Self, by| state.nodes.contains_key(&by) && !state.may_change_all(by);
-            self.make_room(AUDIT_LINES_OF_NODES_MAX, is_bounded);
+            self.evict_audit_line(AUDIT_LINES_OF_NODES_MAX, is_bounded);
         }
-        self.make_room(AUDIT_LINES_MAX, |_, _| true);
+        self.evict_audit_line(AUDIT_LINES_MAX, |_, _| true);
         self.audit.push(AuditEntry { version: self.version, at: self.time, by: author, what });
     }
 
     /// Removes the oldest lines of the authors that match `meant`, until they have fewer than `max`. This keeps a
     /// compromised node from displacing the lines of other authors.
-    fn make_room(&mut self, max: usize, meant: impl Fn(&Self, NodeId) -> bool) {
+    fn evict_audit_line(&mut self, max: usize, meant: impl Fn(&Self, NodeId) -> bool) {
         let mut audit = core::mem::take(&mut self.audit);
         let count = audit.iter().filter(|line| meant(self, line.by)).count();
         let mut surplus = (count + 1).saturating_sub(max);

@@ -46,7 +46,7 @@ macro_rules! capability_calls {
                     })+
                 };
                 if spreads_keys && !matches!(applied, Applied::Unchanged) {
-                    self.note_certificate_readers();
+                    self.record_certificate_readers();
                 }
                 Ok(match applied {
                     Applied::Unchanged => Change::None(None),
@@ -92,7 +92,7 @@ impl ClusterState {
 
     /// Records which nodes receive each certificate's key, because a stolen host may lose its addresses before it is
     /// removed.
-    pub(super) fn note_certificate_readers(&mut self) {
+    pub(super) fn record_certificate_readers(&mut self) {
         if self.certificates.hosts.is_empty() {
             return;
         }

@@ -30,13 +30,13 @@ pub struct LastChanges {
 }
 
 /// Whose snapshots an action may change.
-enum Reach {
-    Nobody,
+enum AffectedNodes {
+    None,
     RelaysAnd(Vec<NodeId>),
-    Everybody,
+    All,
 }
 
-fn reach(action: &Action) -> Reach {
+fn affected_nodes(action: &Action) -> AffectedNodes {
     match action {
         Action::TokenCreate { .. }
         | Action::TokenCreateFor { .. }
@@ -48,11 +48,15 @@ fn reach(action: &Action) -> Reach {
         | Action::AuditKeysPinned { .. }
         | Action::RelayOffline { .. }
         | Action::Capability(CapabilityAction::Alert(_))
-        | Action::PolicyLeaseRenew => Reach::Nobody,
+        | Action::PolicyLeaseRenew => AffectedNodes::None,
         // Any node may respond to DNS queries for the name in an HTTP address.
-        Action::LinkAdd { link, .. } if link.consumers.values().any(|text| Ingress::is_http(text)) => Reach::Everybody,
-        Action::LinkAdd { link, .. } => Reach::RelaysAnd(link.consumers.keys().copied().chain([link.target]).collect()),
-        _ => Reach::Everybody,
+        Action::LinkAdd { link, .. } if link.consumers.values().any(|text| Ingress::is_http(text)) => {
+            AffectedNodes::All
+        }
+        Action::LinkAdd { link, .. } => {
+            AffectedNodes::RelaysAnd(link.consumers.keys().copied().chain([link.target]).collect())
+        }
+        _ => AffectedNodes::All,
     }
 }
 
@@ -65,7 +69,7 @@ impl Changes {
 
     /// Applies a command like [`ClusterState::apply`], and records which nodes it affects.
     pub fn apply(&mut self, state: &mut ClusterState, index: u64, command: Command) -> Outcome {
-        let reach = reach(&command.action);
+        let reach = affected_nodes(&command.action);
         let renews = matches!(command.action, Action::PolicyLeaseRenew | Action::TimeReset | Action::SettingSet { .. });
         // Occasionally a renewal also reissues the grants or prunes revocations.
         let ageing = |state: &ClusterState| (state.grants_issued, state.revocations.routes.len());
@@ -79,13 +83,13 @@ impl Changes {
         if renews {
             self.lease = version;
         }
-        match if aged == ageing(state) { reach } else { Reach::Everybody } {
-            Reach::Nobody => {}
-            Reach::RelaysAnd(nodes) => {
+        match if aged == ageing(state) { reach } else { AffectedNodes::All } {
+            AffectedNodes::None => {}
+            AffectedNodes::RelaysAnd(nodes) => {
                 self.relays = version;
                 self.nodes.extend(nodes.into_iter().map(|node| (node, version)));
             }
-            Reach::Everybody => {
+            AffectedNodes::All => {
                 self.everybody = version;
                 self.nodes.clear();
             }

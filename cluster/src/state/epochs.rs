@@ -32,7 +32,7 @@ impl ClusterState {
     pub(super) fn raise_epochs(&mut self, balancer: Name, epochs: KnownEpochs) -> Change {
         let Some(record) = self.balancers.get(&balancer) else { return Change::None(None) };
         let before = self.database_epochs.get(&balancer);
-        let news: KnownEpochs = epochs
+        let higher_epochs: KnownEpochs = epochs
             .into_iter()
             .filter(|(node, found)| {
                 let valid = found.cluster.as_ref().is_none_or(|cluster| check_node_id(cluster).is_ok());
@@ -40,10 +40,10 @@ impl ClusterState {
                 valid && listed && found.is_news(before.and_then(|known| known.get(node)))
             })
             .collect_map();
-        if news.is_empty() {
+        if higher_epochs.is_empty() {
             return Change::None(None);
         }
-        self.database_epochs.entry(balancer).or_default().extend(news);
+        self.database_epochs.entry(balancer).or_default().extend(higher_epochs);
         Change::Made { what: None, outcome: None }
     }
 }

@@ -57,7 +57,7 @@ impl ClusterState {
     /// Removes and revokes a node, and returns the side effects.
     pub(super) fn remove_with_dependants(&mut self, entry: Entry, node: NodeId) -> Vec<String> {
         let was_control = self.counts_as_control(node);
-        let mut changes = self.take_off_links(entry, node);
+        let mut changes = self.remove_from_links(entry, node);
         for hooks in hooks_by_stage() {
             changes.append(&mut hooks.take_node_off(self, entry, node));
         }
@@ -73,7 +73,7 @@ impl ClusterState {
     }
 
     /// The routes of other consumers keep their generation, so their flows continue.
-    fn take_off_links(&mut self, entry: Entry, node: NodeId) -> Vec<String> {
+    fn remove_from_links(&mut self, entry: Entry, node: NodeId) -> Vec<String> {
         let mut changes = Vec::new();
         let mut useless = Vec::new();
         let end = |node: NodeId, address: &str| {

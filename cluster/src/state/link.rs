@@ -6,7 +6,7 @@ use postroad_core::{level::Level, time::WallTime};
 
 use super::{Change, ClusterState, LinkRecord};
 use crate::{
-    address::{host_and_port, listen_addresses, listener_free},
+    address::{check_address_unused, host_and_port, listen_addresses},
     command::{LinkChange, LinkSpec, Outcome},
     id::{Generation, LinkId, Name, NodeId, Role, Version},
     limits::{CONSUMERS_PER_LINK_MAX, LINK_CONSUMERS_MAX, LINKS_MAX, SPREAD_MAX},
@@ -74,7 +74,7 @@ impl ClusterState {
                 "Specify a consumer: postroad link add NAME --from NODE=127.0.0.1:5432 --to NODE=HOST:PORT",
             ));
         }
-        self.check_room(None, &spec)?;
+        self.check_capacity(None, &spec)?;
         check_spread(spec.spread)?;
         self.check_target(&spec)?;
         for (consumer, listen) in &spec.consumers {
@@ -86,12 +86,12 @@ impl ClusterState {
         let what = format!("link {name} to {} created", spec.target_address);
         self.last_link = link;
         self.links.insert(link, LinkRecord { name, spec, generation, made: now, is_reserved: false });
-        self.note_certificate_readers();
+        self.record_certificate_readers();
         Ok(Change::Made { what: Some(what), outcome: Some(Outcome::LinkAdded { link, generation }) })
     }
 
     /// Rejects a `spec` that exceeds a limit. `link` is the link being changed, or `None` for a new link.
-    fn check_room(&self, link: Option<LinkId>, spec: &LinkSpec) -> Result<(), Refusal> {
+    fn check_capacity(&self, link: Option<LinkId>, spec: &LinkSpec) -> Result<(), Refusal> {
         let remove_hint = "Remove unused links: postroad link list, postroad link remove";
         if link.is_none() && self.links.len() >= LINKS_MAX {
             return Err(Refusal::new(
@@ -177,7 +177,7 @@ impl ClusterState {
                 taken.push(("workload", name, listen));
             }
         }
-        listener_free(&self.name_or_number(node), address, taken.into_iter())
+        check_address_unused(&self.name_or_number(node), address, taken.into_iter())
     }
 
     /// Lists a node's listeners for links other than `excluded`. Each entry has the parts of an error message: the word
@@ -229,7 +229,7 @@ impl ClusterState {
                 ),
             ));
         }
-        self.check_room(Some(link), &spec)?;
+        self.check_capacity(Some(link), &spec)?;
         check_spread(spec.spread)?;
         self.check_target(&spec)?;
         for (consumer, listen) in &spec.consumers {
@@ -252,7 +252,7 @@ impl ClusterState {
             self.revocations.revoke(link, Revocation { below_generation: generation, version, at: now });
         }
         self.links.insert(link, changed);
-        self.note_certificate_readers();
+        self.record_certificate_readers();
         Ok(Change::made(what))
     }
 

@@ -58,19 +58,19 @@ impl ClusterState {
     pub fn leave_behind(&mut self, by: NodeId, index: u64, at: WallTime, lost: NodeId) {
         let Ok(name) = self.check_not_last(lost).and_then(|()| Ok(self.node(lost)?.name.clone())) else { return };
         let entry = Entry { version: Version(index), at: self.time.max(at) };
-        let successor = self.vacate(entry, lost);
+        let successor = self.replace_with_placeholder(entry, lost);
         self.version = entry.version;
         self.time = entry.at;
         self.add_to_audit(by, false, format!("{name} ({lost}) is revoked, and waits for a host as {successor}"));
     }
 
     /// Revokes a node, and returns the ID of the placeholder that waits for a new host.
-    pub(super) fn vacate(&mut self, entry: Entry, lost: NodeId) -> NodeId {
+    pub(super) fn replace_with_placeholder(&mut self, entry: Entry, lost: NodeId) -> NodeId {
         let mut public = PublicKeyBytes::default();
         let (words, number) = public.split_at_mut(NO_HOST.len());
         words.copy_from_slice(NO_HOST);
         number.copy_from_slice(&lost.0.to_le_bytes());
-        self.succeed(entry, lost, public)
+        self.transfer_to_successor(entry, lost, public)
     }
 
     /// The ID of the lost node that a placeholder replaces.
@@ -83,7 +83,7 @@ impl ClusterState {
     }
 
     /// Revokes a node, and transfers its record and all references to a new, unpromoted ID.
-    fn succeed(&mut self, entry: Entry, old: NodeId, public: PublicKeyBytes) -> NodeId {
+    fn transfer_to_successor(&mut self, entry: Entry, old: NodeId, public: PublicKeyBytes) -> NodeId {
         let new = NodeId(self.last_node.0 + 1);
         let Some(mut record) = self.nodes.remove(&old) else { return old };
         self.last_node = new;
@@ -92,7 +92,7 @@ impl ClusterState {
         }
         self.replace_node(old, new, &record.name);
         // No spec refers to the old ID anymore, so this only removes it from the leases.
-        removal::take_off(&mut self.workloads, entry, old);
+        removal::remove_node(&mut self.workloads, entry, old);
         self.issuers.remove(&old);
         self.revoke_node(old);
         record.public = public;
@@ -141,7 +141,8 @@ impl ClusterState {
             ));
         }
         self.check_key_free(&public)?;
-        let node = if self.issuers.contains_key(&node) { self.succeed(entry, node, public) } else { node };
+        let node =
+            if self.issuers.contains_key(&node) { self.transfer_to_successor(entry, node, public) } else { node };
         let record = self.node_mut(node)?;
         record.public = public;
         let roles = record.roles.clone();

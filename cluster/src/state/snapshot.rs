@@ -36,7 +36,7 @@ pub trait SnapshotSigner {
 /// An index of links by node for one state, so that building a snapshot visits only that node's links.
 #[derive(Clone, Debug, Default)]
 pub struct LinkIndex {
-    of_node: BTreeMap<NodeId, Vec<LinkId>>,
+    by_node: BTreeMap<NodeId, Vec<LinkId>>,
     /// The records that [`ClusterState::all_links`] has built: the links of workloads, and links whose consumers differ
     /// from the stored ones.
     derived: BTreeMap<LinkId, LinkRecord>,
@@ -64,7 +64,7 @@ impl ClusterState {
         let mut index = LinkIndex::default();
         for (link, record) in self.all_links() {
             for end in record.spec.consumers.keys().chain([&record.spec.target]) {
-                index.of_node.entry(*end).or_default().push(link);
+                index.by_node.entry(*end).or_default().push(link);
             }
             if let Cow::Owned(record) = record {
                 index.derived.insert(link, record);
@@ -86,7 +86,7 @@ impl ClusterState {
         let me = self.nodes.get(&recipient)?;
         let mut peers = BTreeMap::new();
         let mut links = BTreeMap::new();
-        for link in index.of_node.get(&recipient).into_iter().flatten() {
+        for link in index.by_node.get(&recipient).into_iter().flatten() {
             let record = index.derived.get(link).or_else(|| self.links.get(link))?;
             for peer in circuit_peers(record, recipient) {
                 if let Some(peer_record) = self.nodes.get(&peer) {

@@ -42,7 +42,7 @@ impl ClusterState {
                 hosts.successors.insert(node);
             } else if self.nodes.contains_key(&node) {
                 hosts.numbers.insert(node);
-                hosts.successors.insert(self.vacate(entry, node));
+                hosts.successors.insert(self.replace_with_placeholder(entry, node));
             } else if let Some(restore) = self.restore.as_ref().filter(|restore| restore.signers.contains(&node)) {
                 hosts.numbers.insert(node);
                 hosts.successors.extend(restore.successors.get(&node));

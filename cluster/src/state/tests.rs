@@ -378,8 +378,9 @@ fn changing_a_relay_address_makes_the_relay_pending_again() {
         assert_eq!(fleet.state.audit.len(), lines + 1, "what is cut is recorded once");
     }
     assert_eq!(fleet.state.nodes[&NodeId(2)].drain.map(|drain| drain.audited), Some(true));
-    let said = "relay fra-1 was drained and its time has run out: it cuts 4 flows on 2 circuits that could not move";
-    assert_eq!(fleet.state.audit.last().unwrap().what, said);
+    let expected_line =
+        "relay fra-1 was drained and its time has run out: it cuts 4 flows on 2 circuits that could not move";
+    assert_eq!(fleet.state.audit.last().unwrap().what, expected_line);
     fleet.done(Action::RelayDrain { relay: NodeId(2), draining: false });
     assert_eq!(fleet.state.nodes[&NodeId(2)].drain, None);
     assert_eq!(fleet.code(Action::RelayDisconnect { relay: NodeId(2) }), code::RELAY_NOT_DRAINING);
@@ -396,17 +397,17 @@ fn drain_completion_is_recorded_once() {
     {
         fleet.done(Action::RelayDrain { relay, draining: true });
         let began = fleet.state.version;
-        let said = || match flows {
+        let expected_line = || match flows {
             Some(flows) => Action::AuditDrainEnded { relay, began, circuits: 1, flows },
             None => Action::AuditDrainUnreported { relay, began },
         };
-        fleet.done(said());
+        fleet.done(expected_line());
         assert!(fleet.state.nodes[&relay].drain.is_some_and(|drain| !drain.audited), "its time has not run out");
         fleet.done(Action::RelayDisconnect { relay });
         fleet.done(Action::AuditDrainUnreported { relay, began: Version(1) });
         let lines = fleet.state.audit.len();
         for _ in 0..2 {
-            fleet.done(said());
+            fleet.done(expected_line());
             assert!(fleet.state.nodes[&relay].drain.is_some_and(|drain| drain.audited));
             assert_eq!(fleet.state.audit.len(), lines + usize::from(line.is_some()));
         }
@@ -1150,7 +1151,8 @@ fn http_routes_are_typed_and_encoded_as_a_link_at_level_1() {
     let snapshot = fleet.state.snapshot_for(NodeId(3), &mut unsigned(&mut Vec::new())).unwrap();
     assert_eq!(snapshot.workloads.routes.keys().collect::<Vec<_>>(), [&name("shop")]);
     let routes = &snapshot.workloads.routes[&name("shop")];
-    let addresses: Vec<_> = routes.addresses.iter().map(|it| (it.is_secure, it.host.as_deref(), &*it.path)).collect();
+    let addresses: Vec<_> =
+        routes.addresses.iter().map(|address| (address.is_secure, address.host.as_deref(), &*address.path)).collect();
     assert_eq!(addresses, [(true, Some("example.org"), "/shop"), (false, None, "")]);
     assert_eq!(snapshot.links[&routes.own].target, NodeId(3));
     let ports: Vec<_> = snapshot.links.values().filter_map(|link| link.listen.as_deref()).collect();
@@ -1224,7 +1226,7 @@ fn workload_count_errors_report_the_exceeded_limit() {
         workload_add(&format!("w-{number}"), Box::new(spec))
     };
     let is_refused_by = |fleet: &mut Fleet, action, limit: usize| {
-        fleet.apply(FIRST, action).refusal().is_some_and(|it| it.message.contains(&limit.to_string()))
+        fleet.apply(FIRST, action).refusal().is_some_and(|refusal| refusal.message.contains(&limit.to_string()))
     };
     let mut fleet = Fleet::with_workloads();
     let newest = core::mem::replace(&mut fleet.state.level, Level::FIRST);

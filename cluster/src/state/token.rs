@@ -13,7 +13,7 @@ use crate::{
     refusal::{Refusal, code},
 };
 
-const MAKE_ANOTHER: &str = "Create a new token: postroad token create --role node";
+const NEW_TOKEN_HINT: &str = "Create a new token: postroad token create --role node";
 
 impl TokenHolder {
     /// Who used the token, and when.
@@ -28,7 +28,7 @@ impl TokenHolder {
 
 impl TokenRecord {
     /// The hint for creating a similar token. The first role implies the others.
-    fn make_another(&self) -> String {
+    fn new_token_hint(&self) -> String {
         format!("Create a new token: {}", self.create_again())
     }
 
@@ -56,7 +56,7 @@ impl ClusterState {
         match self.tokens.get(&token) {
             Some(known) if *known == record => return Ok(Change::None(None)),
             Some(_) => {
-                return Err(Refusal::new(code::TOKEN_EXISTS, format!("{token} already exists"), MAKE_ANOTHER));
+                return Err(Refusal::new(code::TOKEN_EXISTS, format!("{token} already exists"), NEW_TOKEN_HINT));
             }
             None => {}
         }
@@ -113,7 +113,7 @@ impl ClusterState {
     // A token admits exactly one joiner. A retry by that joiner gets the same response.
     pub(super) fn enrol(&mut self, entry: Entry, token: TokenId, enrolment: Enrolment) -> Result<Change, Refusal> {
         let now = entry.at;
-        let record = self.token(token, MAKE_ANOTHER)?;
+        let record = self.token(token, NEW_TOKEN_HINT)?;
         if let Some(used) = record.holder.used() {
             return self.enrolled_before(now, record, used, &enrolment).map(|outcome| Change::None(Some(outcome)));
         }
@@ -122,7 +122,7 @@ impl ClusterState {
             return Err(Refusal::new(
                 code::TOKEN_REVOKED,
                 format!("this token was revoked {ago}"),
-                self.instead_of(now, record),
+                self.replacement_token_hint(now, record),
             ));
         }
         if record.expires <= now {
@@ -130,7 +130,7 @@ impl ClusterState {
             return Err(Refusal::new(
                 code::TOKEN_EXPIRED,
                 format!("this token expired {ago}"),
-                self.instead_of(now, record),
+                self.replacement_token_hint(now, record),
             ));
         }
         if let TokenHolder::Again { node, .. } = record.holder {
@@ -163,9 +163,9 @@ impl ClusterState {
     }
 
     /// The hint for a token that expired or was revoked before it was used.
-    fn instead_of(&self, now: WallTime, ended: &TokenRecord) -> String {
-        let TokenHolder::Again { node, .. } = ended.holder else { return ended.make_another() };
-        let Some(NodeRecord { name, .. }) = self.nodes.get(&node) else { return ended.make_another() };
+    fn replacement_token_hint(&self, now: WallTime, ended: &TokenRecord) -> String {
+        let TokenHolder::Again { node, .. } = ended.holder else { return ended.new_token_hint() };
+        let Some(NodeRecord { name, .. }) = self.nodes.get(&node) else { return ended.new_token_hint() };
         let is_for_node =
             |token: &TokenRecord| matches!(token.holder, TokenHolder::Again { node: other, .. } if other == node);
         if self.tokens.values().any(|other| is_for_node(other) && other.is_open(now)) {
@@ -187,7 +187,7 @@ impl ClusterState {
             Some(record) if [used.public, record.public] == [enrolment.public; 2] && record.name == enrolment.name => {
                 Ok(Outcome::Enrolled { node: used.node, roles: record.roles.clone() })
             }
-            _ => Err(Refusal::new(code::TOKEN_USED, self.describe_use(now, used), token.make_another())),
+            _ => Err(Refusal::new(code::TOKEN_USED, self.describe_use(now, used), token.new_token_hint())),
         }
     }
 

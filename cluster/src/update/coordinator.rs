@@ -11,7 +11,7 @@ use postroad_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use self::decision::{Decision, Situation};
+use self::decision::{Decision, DecisionInputs};
 use super::{UpdateAction, fleet::Fleet, limits::CHECK_INTERVAL, record::Run};
 
 mod decision;
@@ -83,7 +83,7 @@ impl Coordinator {
     fn decide(&self, now: MonotonicTime, wall: WallTime, run: Option<&Run>, fleet: &Fleet) -> Effect {
         let leads_for = now.duration_since(self.leads_since);
         let run = if self.term.is_some() { run } else { None };
-        match run.map(|run| (run.changed, Situation { run, fleet, wall, leads_for }.decide())) {
+        match run.map(|run| (run.changed, DecisionInputs { run, fleet, wall, leads_for }.decide())) {
             Some((seen, Decision::Advance(transitions))) => {
                 Effect::Propose { action: UpdateAction::Advance { seen, transitions } }
             }

@@ -132,13 +132,14 @@ impl Member {
 
     /// Returns why a reporting node would reject a release, as a clause about the node. The node repeats these checks
     /// itself.
-    pub(super) fn obstacle(&self, target: &Target) -> Option<Refusal> {
-        let by_hand = |found| Some(Refusal::new(code::UPDATE_INVALID, found, "Upgrade it on its own host"));
+    pub(super) fn rejection_reason(&self, target: &Target) -> Option<Refusal> {
+        let manual_upgrade_error =
+            |found| Some(Refusal::new(code::UPDATE_INVALID, found, "Upgrade it on its own host"));
         if self.seen.as_ref().is_some_and(|seen| seen.is_protected) {
-            return by_hand("it is protected, so only the owner of its host installs releases");
+            return manual_upgrade_error("it is protected, so only the owner of its host installs releases");
         }
         let Some(Program { version, architecture, keys }) = self.program() else {
-            return by_hand("it cannot install releases");
+            return manual_upgrade_error("it cannot install releases");
         };
         let Some(archive) = target.archive_for(architecture) else {
             let found = format!("it needs an archive for {architecture}");
@@ -167,14 +168,14 @@ impl Fleet {
     }
 
     /// Returns the members in update order. The leader is last, so that leadership changes only once.
-    pub(super) fn in_order(&self) -> Vec<(NodeId, &Member)> {
+    pub(super) fn in_update_order(&self) -> Vec<(NodeId, &Member)> {
         let mut members: Vec<_> = self.members.iter().map(|(node, member)| (*node, member)).collect();
         members.stable_sort_by_key(|(node, member)| (member.kind, self.leader == Some(*node)));
         members
     }
 
     /// Whether the control nodes keep quorum without this node, assuming that all others respond.
-    pub(super) fn keeps_majority_without(&self, node: NodeId) -> bool {
+    pub(super) fn keeps_quorum_without(&self, node: NodeId) -> bool {
         !self.control_voters.contains_key(&node) || self.control_voters.len() > 2
     }
 
@@ -185,7 +186,7 @@ impl Fleet {
 
     /// Returns why a relay or control node must not be taken out of service now (RP-45). The run does not wait for an
     /// absent lease candidate for which `is_skipped` is true, but it always waits for voters.
-    pub(super) fn hold(&self, node: NodeId, is_skipped: impl Fn(NodeId) -> bool) -> Option<String> {
+    pub(super) fn reason_to_hold(&self, node: NodeId, is_skipped: impl Fn(NodeId) -> bool) -> Option<String> {
         let others_missing = |voters: &BTreeMap<NodeId, bool>| -> Vec<NodeId> {
             voters.iter().filter(|(other, votes)| **other != node && !**votes).map(|(other, _)| *other).collect()
         };
@@ -220,19 +221,19 @@ impl Fleet {
         if others.is_empty() {
             return Some("no other relay is ready and connected".to_owned());
         }
-        let parted = self.parted_pair(relay, &others);
+        let parted = self.disconnected_pair(relay, &others);
         others.retain(|(_, member)| !is_local || member.kind == Kind::Relay);
         let is_stranded = |member: &Member| {
             member.seen.as_ref().is_some_and(|seen| seen.uses.contains(&relay))
                 && !others.iter().any(|(other, _)| member.reaches(*other) == Some(true))
         };
         let stranded = self.names(self.present().filter(|(_, member)| is_stranded(member)).map(|(node, _)| node));
-        let lacking = if is_local { "no relay off the control nodes" } else { "no other relay" };
-        (!stranded.is_empty()).then(|| format!("{lacking} is reachable from {stranded}")).or(parted)
+        let shortfall = if is_local { "no relay off the control nodes" } else { "no other relay" };
+        (!stranded.is_empty()).then(|| format!("{shortfall} is reachable from {stranded}")).or(parted)
     }
 
     /// Describes two nodes that have flows on `relay` and cannot both reach any of the `others`.
-    fn parted_pair(&self, relay: NodeId, others: &[(NodeId, &Member)]) -> Option<String> {
+    fn disconnected_pair(&self, relay: NodeId, others: &[(NodeId, &Member)]) -> Option<String> {
         self.members.values().find_map(|one| {
             let peers = one.seen.as_ref()?.peers.iter().filter(|(carrier, _)| *carrier == relay);
             let mut peers = peers.filter_map(|(_, peer)| self.members.get(peer).filter(|member| member.seen.is_some()));
@@ -258,7 +259,7 @@ impl Fleet {
 
     /// Returns a clause that describes which duty an updated relay has not resumed yet. `entry` is the log entry that
     /// recorded its return. Only reports from after that entry prove that the relay is reachable and voting.
-    pub(super) fn missing_duty(&self, relay: NodeId, entry: Version) -> Option<String> {
+    pub(super) fn missing_role(&self, relay: NodeId, entry: Version) -> Option<String> {
         let Some(member) = self.members.get(&relay).filter(|member| member.seen.is_some()) else {
             return Some("it does not report".to_owned());
         };

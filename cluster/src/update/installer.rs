@@ -38,7 +38,7 @@ pub struct Installer {
 }
 
 /// Builds the note for a node whose new worker did not keep running.
-pub(super) fn restarted(version: &str, reason: &str) -> String {
+pub(super) fn restart_note(version: &str, reason: &str) -> String {
     format!("its worker of release {version} was restarted, because {reason}")
 }
 
@@ -145,7 +145,7 @@ impl Installer {
         Progress::Replacing
     }
 
-    fn refused(&self, refusal: &Refusal, effects: &mut Vec<Effect>) -> Progress {
+    fn on_rejected(&self, refusal: &Refusal, effects: &mut Vec<Effect>) -> Progress {
         if refusal.code == code::RELEASE_DEFERRED && self.tries < HANDOVER_TRIES_MAX {
             effects.push(Effect::RetryAfter { after: HANDOVER_PAUSE });
             return Progress::Replacing;
@@ -161,10 +161,10 @@ impl Installer {
         effects: &mut Vec<Effect>,
     ) -> Progress {
         match standing {
-            Some(Standing::Failed(refusal)) => self.refused(&refusal, effects),
+            Some(Standing::Failed(refusal)) => self.on_rejected(&refusal, effects),
             Some(Standing::Done) | None if order.version == self.version => match &self.restart {
                 Some((attempt, reason)) if *attempt == order.attempt && order.archives.is_some() => {
-                    Progress::Failed(restarted(&self.version, reason))
+                    Progress::Failed(restart_note(&self.version, reason))
                 }
                 _ => Progress::Replaced,
             },
@@ -193,7 +193,7 @@ impl Installer {
                 self.checked(order, standing, previous.as_deref(), effects)
             }
             (Progress::Replacing, Event::Begun { attempt, result: Err(refusal) }) if attempt == order.attempt => {
-                self.refused(&refusal, effects)
+                self.on_rejected(&refusal, effects)
             }
             (Progress::Replacing, Event::Begun { .. } | Event::CheckTimer) => {
                 effects.push(Effect::Check);

@@ -76,7 +76,7 @@ pub(super) const ABSENT: &str =
     "it is not connected, and is updated on reconnect; once the update is over, by postroad update retry";
 
 /// Builds the note for a relay that is updated without a drain.
-pub(super) fn undrained(reason: &str) -> String {
+pub(super) fn undrained_note(reason: &str) -> String {
     format!("connections through its relay pause for a moment, without a drain: {reason}")
 }
 
@@ -86,8 +86,8 @@ impl Plan {
     #[must_use]
     pub fn of(target: &Target, fleet: &Fleet, level: Level, latest: Option<&Run>, batch: Option<u32>) -> Self {
         let plan = |(node, member)| planned(target, fleet, node, member);
-        let nodes: Vec<PlannedNode> = fleet.in_order().into_iter().map(plan).collect();
-        let latest = latest.map(|run| Latest::of(run, fleet, level));
+        let nodes: Vec<PlannedNode> = fleet.in_update_order().into_iter().map(plan).collect();
+        let latest = latest.map(|run| Latest::from_run(run, fleet, level));
         let refusal = target.check_level(level).and_then(|()| check(target, fleet, &nodes)).err();
         let is_started = nodes.iter().any(|node| node.action.replaces());
         Self {
@@ -111,7 +111,7 @@ struct Latest<'a> {
 }
 
 impl<'a> Latest<'a> {
-    fn of(run: &'a Run, fleet: &Fleet, level: Level) -> Self {
+    fn from_run(run: &'a Run, fleet: &Fleet, level: Level) -> Self {
         let changed = run.steps.iter().filter(|(_, step)| step.is_changed);
         let members = changed.filter_map(|(node, _)| fleet.members.get(node));
         let changed =
@@ -171,18 +171,18 @@ impl<'a> Latest<'a> {
 
 fn planned(target: &Target, fleet: &Fleet, id: NodeId, member: &Member) -> PlannedNode {
     let not_to_drain = (member.kind != Kind::Node).then(|| fleet.reason_not_to_drain(id));
-    let (action, reason) = match member.obstacle(target) {
+    let (action, reason) = match member.rejection_reason(target) {
         _ if member.seen.is_none() => (PlannedAction::Skip, Some(ABSENT.to_owned())),
         _ if member.runs(&target.version) => (PlannedAction::Keep, None),
         Some(obstacle) => (PlannedAction::Skip, Some(obstacle.message)),
-        None if not_to_drain == Some(None) => (PlannedAction::DrainAndReplace, fleet.hold(id, |_| true)),
-        None => (PlannedAction::Replace, fleet.hold(id, |_| true)),
+        None if not_to_drain == Some(None) => (PlannedAction::DrainAndReplace, fleet.reason_to_hold(id, |_| true)),
+        None => (PlannedAction::Replace, fleet.reason_to_hold(id, |_| true)),
     };
     let seen = member.seen.as_ref();
     let reset = seen.map_or(0, |seen| seen.update.flows_without_handover);
     let interruptions = [
-        not_to_drain.flatten().map(|reason| undrained(&reason)),
-        (!fleet.keeps_majority_without(id))
+        not_to_drain.flatten().map(|reason| undrained_note(&reason)),
+        (!fleet.keeps_quorum_without(id))
             .then(|| "commands pause briefly, because there are fewer than three voting control nodes".to_owned()),
         (reset > 0).then(|| format!("connections to nodes on an older release are reset (currently {reset})")),
         member.has_ingress.then(|| "WebSockets and event streams on its HTTP ingress are closed".to_owned()),
@@ -223,13 +223,14 @@ fn check(target: &Target, fleet: &Fleet, nodes: &[PlannedNode]) -> Result<(), Re
     let version = &target.version;
     let outdated = || {
         fleet
-            .in_order()
+            .in_update_order()
             .into_iter()
             .map(|(_, member)| member)
             .filter(|member| member.seen.is_some() && !member.runs(version))
     };
     if !nodes.iter().any(|node| node.action.replaces()) {
-        let Some((member, obstacle)) = outdated().find_map(|member| Some((member, member.obstacle(target)?))) else {
+        let Some((member, obstacle)) = outdated().find_map(|member| Some((member, member.rejection_reason(target)?)))
+        else {
             return Ok(());
         };
         let message = format!("no node can be updated to {version}; {}: {}", member.name, obstacle.message);
@@ -254,7 +255,7 @@ fn check(target: &Target, fleet: &Fleet, nodes: &[PlannedNode]) -> Result<(), Re
         let name = &control.name;
         let behind = control.program().map_or(1, |program| minors_behind(&program.version, version));
         // RP-64. Control nodes are updated last, so the run must be able to bring them to the relays' minor version.
-        if let Some(Refusal { message, hint, .. }) = control.obstacle(target)
+        if let Some(Refusal { message, hint, .. }) = control.rejection_reason(target)
             && behind > 0
         {
             let found = format!(

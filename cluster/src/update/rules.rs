@@ -55,7 +55,7 @@ fn stop(run: &mut Run, entry: Entry, state: RunState) {
     }
 }
 
-fn check_at_rest(run: &Run, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
+fn check_idle(run: &Run, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     let mut replacing = run.steps.iter().filter(|(_, step)| step.phase.is_committed());
     let (found, hint) = match replacing.next() {
         _ if run.state == RunState::Running => (format!("{} is running", run.title()), WAIT),
@@ -98,7 +98,7 @@ pub(super) fn start(
         if run.state == RunState::Running && !run.is_restore && run.target == target {
             return Ok(Applied::Unchanged);
         }
-        check_at_rest(run, cluster)?;
+        check_idle(run, cluster)?;
     }
     // A second run of the same release must remember the nodes' previous versions from the first run.
     let is_continued = |run: &Run| run.target.version == target.version && !run.is_restore && !run.is_confirmed;
@@ -146,7 +146,7 @@ pub(super) fn retry(
     match run.state {
         RunState::Abandoned => return Err(has_ended(run)),
         RunState::Running if skip.is_empty() && (run.options.force || !force) => return Ok(Applied::Unchanged),
-        RunState::Running => check_at_rest(run, cluster)?,
+        RunState::Running => check_idle(run, cluster)?,
         RunState::Paused | RunState::Failed | RunState::Finished => {}
     }
     add_new_nodes(run, entry, cluster);
@@ -199,7 +199,7 @@ pub(super) fn restore(run: &mut Run, entry: Entry, force: bool, cluster: &dyn Cl
     if run.is_restore && matches!(run.state, RunState::Running | RunState::Finished) {
         return Ok(Applied::Unchanged);
     }
-    check_at_rest(run, cluster)?;
+    check_idle(run, cluster)?;
     let has_risen = cluster.check_level(run.level_before.next()).is_ok();
     if run.is_confirmed || has_risen {
         let why = if has_risen { "the format level has since been raised" } else { "it was confirmed" };
@@ -226,7 +226,7 @@ pub(super) fn confirm(run: &mut Run, cluster: &dyn ClusterInfo) -> Result<Applie
         let found = format!("there is no update to confirm: the update to {} was rolled back", run.target.version);
         return Err(Refusal::new(code::UPDATE_NONE, found, START));
     }
-    check_at_rest(run, cluster)?;
+    check_idle(run, cluster)?;
     if matches!(run.state, RunState::Paused | RunState::Failed) {
         let found = format!("{} stopped before it finished", run.title());
         let hint = "Finish it: postroad update retry; or abandon it: postroad update abandon";

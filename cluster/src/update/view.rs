@@ -34,7 +34,7 @@ impl Message for UpdateView {
 }
 
 impl UpdateView {
-    pub(super) fn of(run: &Run, node: NodeId) -> Self {
+    pub(super) fn for_node(run: &Run, node: NodeId) -> Self {
         let step = run.steps.get(&node).filter(|step| step.phase.is_under_way());
         let order = step.map(|step| Order {
             attempt: step.attempt,

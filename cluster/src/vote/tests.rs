@@ -31,12 +31,12 @@ impl Mesh {
         }
     }
 
-    fn say(&mut self, from: &[usize], about: &[usize], said: Opinion) {
+    fn set_opinion(&mut self, from: &[usize], about: &[usize], new_opinion: Opinion) {
         for prober in from {
             let Some(prober) = self.probers.get_mut(*prober) else { break };
             for (subject, opinion) in &mut prober.opinions {
                 if about.contains(subject) {
-                    *opinion = said;
+                    *opinion = new_opinion;
                 }
             }
         }
@@ -92,9 +92,9 @@ fn only_consecutive_probe_failures_count_as_a_miss() {
 #[test]
 fn only_a_quorum_of_independent_probers_hides_a_server() {
     let mut mesh = Mesh::new(&[0; 5]);
-    mesh.say(&[0], &[4], Opinion::Missed);
+    mesh.set_opinion(&[0], &[4], Opinion::Missed);
     assert_eq!((mesh.hidden(), &mesh.judge().findings[4].unseen_by), (vec![], &vec![0]), "a mark");
-    mesh.say(&[1, 2, 3], &[4], Opinion::Missed);
+    mesh.set_opinion(&[1, 2, 3], &[4], Opinion::Missed);
     mesh.silence(&[4]);
     assert_eq!(mesh.hidden(), [4]);
     mesh.silence(&[2, 3]);
@@ -103,7 +103,7 @@ fn only_a_quorum_of_independent_probers_hides_a_server() {
     // Probers behind one uplink share one vote, and probers without a complete failure domain have none.
     for domain in [Some(0), None] {
         let mut mesh = Mesh::new(&[0; 5]);
-        mesh.say(&ALL, &[4], Opinion::Missed);
+        mesh.set_opinion(&ALL, &[4], Opinion::Missed);
         mesh.probers[..4].iter_mut().for_each(|prober| prober.domain = domain);
         assert_eq!(mesh.hidden(), [] as [usize; 0]);
     }
@@ -114,15 +114,15 @@ fn only_a_quorum_of_independent_probers_hides_a_server() {
 fn prober_cannot_cancel_another_vote_by_claiming_its_failure_domain() {
     for (domain, links_domains) in [(3, false), (0, false), (1, false), (3, true)] {
         let mut mesh = Mesh::new(&[0; 5]);
-        mesh.say(&[0, 1, 2], &[4], Opinion::Missed);
+        mesh.set_opinion(&[0, 1, 2], &[4], Opinion::Missed);
         mesh.silence(&[4]);
         (mesh.probers[3].domain, mesh.probers[3].links_domains) = (Some(domain), links_domains);
-        assert_eq!(mesh.hidden(), [4], "it says that it reaches the dead server");
+        assert_eq!(mesh.hidden(), [4], "it claims to reach the dead server");
 
         let mut mesh = Mesh::new(&[0; 5]);
-        mesh.say(&[2, 3], &[4], Opinion::Missed);
+        mesh.set_opinion(&[2, 3], &[4], Opinion::Missed);
         (mesh.probers[3].domain, mesh.probers[3].links_domains) = (Some(domain), links_domains);
-        assert_eq!(mesh.hidden(), [] as [usize; 0], "it accuses one beside a broken pair");
+        assert_eq!(mesh.hidden(), [] as [usize; 0], "it accuses a server while another path is broken");
     }
 }
 
@@ -134,8 +134,8 @@ fn the_last_two_probers_decide_if_they_reach_each_other() {
     let cases: [Case; 9] = [
         ("they have a session", |_| {}, true),
         ("nothing shows that they reach each other", |mesh| mesh.probers[0].sessions.clear(), false),
-        ("probes fail beside the session", |mesh| mesh.probers[1].hosts = [(0, false)].into(), false),
-        ("one is unsure", |mesh| mesh.say(&[1], &[3], Opinion::Unsure), false),
+        ("probes fail while the session is up", |mesh| mesh.probers[1].hosts = [(0, false)].into(), false),
+        ("one is unsure", |mesh| mesh.set_opinion(&[1], &[3], Opinion::Unsure), false),
         ("one is silent", |mesh| mesh.silence(&[1]), false),
         ("one is late", |mesh| mesh.probers[1].is_late = true, false),
         ("they share a domain", |mesh| mesh.probers[1].domain = Some(0), false),
@@ -144,7 +144,7 @@ fn the_last_two_probers_decide_if_they_reach_each_other() {
     ];
     for (what, change, is_hidden) in cases {
         let mut mesh = Mesh::new(&[0, 1, 2, 3]);
-        mesh.say(&[0, 1], &[3], Opinion::Missed);
+        mesh.set_opinion(&[0, 1], &[3], Opinion::Missed);
         mesh.silence(&[2, 3]);
         mesh.probers[0].sessions.insert(1);
         change(&mut mesh);
@@ -159,7 +159,7 @@ fn the_last_two_probers_decide_if_they_reach_each_other() {
 #[test]
 fn all_servers_of_a_dead_site_are_hidden() {
     let mut mesh = Mesh::new(&[0, 0, 0, 0, 0, 1, 1, 1, 1, 1]);
-    mesh.say(&ALL, &[0, 1, 2, 3, 4], Opinion::Missed);
+    mesh.set_opinion(&ALL, &[0, 1, 2, 3, 4], Opinion::Missed);
     mesh.silence(&[0, 1, 2, 3, 4]);
     assert_eq!(mesh.hidden(), [0, 1, 2, 3, 4]);
     assert_eq!(mesh.judge().discarded, []);
@@ -172,8 +172,8 @@ fn probers_behind_a_dead_uplink_cannot_hide_other_servers() {
     for at in 0..3 {
         (mesh.probers[at].domain, mesh.subjects[at].related) = (Some(0), [0].into());
     }
-    mesh.say(&[0, 1, 2], &[3, 4, 5], Opinion::Missed);
-    mesh.say(&[3, 4, 5], &[0, 1, 2], Opinion::Missed);
+    mesh.set_opinion(&[0, 1, 2], &[3, 4, 5], Opinion::Missed);
+    mesh.set_opinion(&[3, 4, 5], &[0, 1, 2], Opinion::Missed);
     assert_eq!(mesh.hidden(), [0, 1, 2]);
 }
 
@@ -183,8 +183,8 @@ fn probers_behind_a_dead_uplink_cannot_hide_other_servers() {
 #[test]
 fn votes_of_a_faulty_prober_are_discarded() {
     let mut mesh = Mesh::new(&[0, 0, 0, 1, 1, 1]);
-    mesh.say(&[0], &ALL, Opinion::Missed);
-    mesh.say(&[1], &[2], Opinion::Missed);
+    mesh.set_opinion(&[0], &ALL, Opinion::Missed);
+    mesh.set_opinion(&[1], &[2], Opinion::Missed);
     assert_eq!(mesh.hidden(), [] as [usize; 0], "with a broken pair these are two claims of one zone");
     assert_eq!(mesh.judge().discarded, [(0, Doubt::Contradicted { missed: 4, reached: 0 })]);
     assert_eq!(mesh.judge().findings[2].unseen_by, [0, 1]);
@@ -196,7 +196,7 @@ fn votes_of_a_faulty_prober_are_discarded() {
 #[test]
 fn reports_the_zone_that_blocks_a_server() {
     let mut mesh = Mesh::new(&[0, 0, 0, 0, 1, 1, 1, 1, 2, 2, 2, 2]);
-    mesh.say(&[0, 1, 2, 3], &[5], Opinion::Missed);
+    mesh.set_opinion(&[0, 1, 2, 3], &[5], Opinion::Missed);
     let finding = &mesh.judge().findings[5];
     assert_eq!(finding.verdict, Some(Verdict::Unreachable));
     assert_eq!(finding.accusers, [(Group::Zone(0), Count { voices: 4, missing: 4, reaching: 0, steady: 0 })]);
@@ -233,15 +233,15 @@ fn server_is_blocked_if_a_checker_cannot_reach_it() {
     let mut mesh = Mesh::new(&[0, 0, 0, 0, 0]);
     mesh.probers[0].is_checker = true;
     mesh.subjects[0].is_checker = true;
-    mesh.say(&[4], &[0], Opinion::Missed);
+    mesh.set_opinion(&[4], &[0], Opinion::Missed);
     assert_eq!(mesh.hidden(), [] as [usize; 0], "the reverse means nothing");
-    mesh.say(&[0], &[4], Opinion::Missed);
+    mesh.set_opinion(&[0], &[4], Opinion::Missed);
     assert_eq!(mesh.judge().findings[4].verdict, Some(Verdict::Blocked));
     mesh.probers[1].is_checker = true;
     let finding = &mesh.judge().findings[4];
     assert_eq!((finding.verdict, finding.checkers_disagree), (None, true));
     mesh.probers[1].is_checker = false;
-    mesh.say(&[0], &[3, 2], Opinion::Missed);
+    mesh.set_opinion(&[0], &[3, 2], Opinion::Missed);
     assert_eq!(mesh.hidden(), [] as [usize; 0]);
     assert!(mesh.judge().discarded.contains(&(0, Doubt::CheckerMissesHalf)));
 }
@@ -251,13 +251,13 @@ fn block_is_lifted_if_the_checker_is_suspended_but_not_if_it_is_unresponsive() {
     type Case = (&'static str, fn(&mut Mesh), bool);
     let cases: [Case; 6] = [
         ("it is silent", |mesh| mesh.silence(&[0]), true),
-        ("it is unsure, as for a new leader", |mesh| mesh.say(&[0], &[5], Opinion::Unsure), true),
-        ("it misses half of all servers", |mesh| mesh.say(&[0], &ALL, Opinion::Missed), false),
+        ("it is unsure, as for a new leader", |mesh| mesh.set_opinion(&[0], &[5], Opinion::Unsure), true),
+        ("it misses half of all servers", |mesh| mesh.set_opinion(&[0], &ALL, Opinion::Missed), false),
         ("it is late", |mesh| mesh.probers[0].is_late = true, false),
         (
-            "it is suspended beside a silent one",
+            "it is suspended while another is unresponsive",
             |mesh| {
-                mesh.say(&[0], &ALL, Opinion::Missed);
+                mesh.set_opinion(&[0], &ALL, Opinion::Missed);
                 mesh.probers[1].is_checker = true;
                 mesh.silence(&[1]);
             },
@@ -268,7 +268,7 @@ fn block_is_lifted_if_the_checker_is_suspended_but_not_if_it_is_unresponsive() {
     for (what, change, stays) in cases {
         let mut mesh = Mesh::new(&[0; 6]);
         (mesh.probers[0].is_checker, mesh.subjects[5].verdict) = (true, Some(Verdict::Blocked));
-        mesh.say(&[0], &[5], Opinion::Missed);
+        mesh.set_opinion(&[0], &[5], Opinion::Missed);
         change(&mut mesh);
         assert_eq!(mesh.hidden() == [5], stays, "{what}");
     }

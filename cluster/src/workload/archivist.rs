@@ -23,11 +23,11 @@ pub(super) mod stray_link;
 pub mod view;
 
 /// How often to look for expired copies. Copies are kept for days, so a precision of hours is enough.
-const TIDY_INTERVAL: Duration = Duration::from_hours(6);
+const CLEANUP_INTERVAL: Duration = Duration::from_hours(6);
 
 /// The backoff range after a failed cleanup. A half-restored workload cannot start until the cleanup succeeds.
-const TIDY_RETRY_MIN: Duration = Duration::from_secs(1);
-const TIDY_RETRY_MAX: Duration = Duration::from_mins(1);
+const CLEANUP_RETRY_MIN: Duration = Duration::from_secs(1);
+const CLEANUP_RETRY_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Archivist {
@@ -108,9 +108,9 @@ impl Behavior for Archivist {
         let trouble_before = self.trouble.clone();
         match event {
             Event::ViewChanged { errand, released } => self.replace_view(turn.now, errand, released),
-            Event::Progressed { state } => self.note_state(state),
-            Event::ErrandEnded { state } => self.end_errand(turn.now, state),
-            Event::Tidied { failure } => self.end_tidying(turn, failure),
+            Event::Progressed { state } => self.record_state(state),
+            Event::ErrandEnded { state } => self.finish_task(turn.now, state),
+            Event::Tidied { failure } => self.finish_cleanup(turn, failure),
             Event::Timer => {}
         }
         self.advance(turn.now, effects);
@@ -133,34 +133,34 @@ impl Archivist {
     }
 
     /// Whether the running task is still the one that the cluster has assigned.
-    fn is_working_on_errand(&self) -> bool {
+    fn is_working_on_task(&self) -> bool {
         let has_begun = self.report.as_ref().is_some_and(|report| report.state != ErrandState::Waiting);
         has_begun && matches!(self.state, State::Working | State::Writing)
     }
 
-    fn note_state(&mut self, state: ErrandState) {
-        if self.is_working_on_errand()
+    fn record_state(&mut self, state: ErrandState) {
+        if self.is_working_on_task()
             && let Some(report) = &mut self.report
         {
             report.state = state;
         }
     }
 
-    fn end_errand(&mut self, now: MonotonicTime, state: Option<ErrandState>) {
+    fn finish_task(&mut self, now: MonotonicTime, state: Option<ErrandState>) {
         if let Some(state) = state {
-            self.note_state(state);
+            self.record_state(state);
         }
         self.state = State::Idle;
         // The task may have left scratch files or a partial restore behind.
         self.tidy_at = now;
     }
 
-    fn end_tidying(&mut self, turn: Turn, failure: Option<String>) {
+    fn finish_cleanup(&mut self, turn: Turn, failure: Option<String>) {
         self.state = State::Idle;
         self.tidy_failures = if failure.is_some() { self.tidy_failures.saturating_add(1) } else { 0 };
         let wait = match &failure {
-            Some(_) => backoff(&turn, self.tidy_failures, TIDY_RETRY_MIN, TIDY_RETRY_MAX),
-            None => TIDY_INTERVAL,
+            Some(_) => backoff(&turn, self.tidy_failures, CLEANUP_RETRY_MIN, CLEANUP_RETRY_MAX),
+            None => CLEANUP_INTERVAL,
         };
         self.trouble = failure;
         // Keep an earlier deadline, because a copy may have been released during the cleanup.
@@ -170,7 +170,7 @@ impl Archivist {
     fn advance(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         match self.state {
             State::Idle => self.start_next_job(now, effects),
-            State::Working | State::Writing if !self.is_working_on_errand() => {
+            State::Working | State::Writing if !self.is_working_on_task() => {
                 self.state = State::Cancelling;
                 effects.push(Effect::Cancel);
             }

@@ -19,7 +19,7 @@ pub struct Amount {
 
 impl Amount {
     /// Creates an amount, treating unknown values as zero.
-    pub(super) fn of(memory_bytes: Option<u64>, cpu_percent: Option<u32>) -> Self {
+    pub(super) fn from_optional(memory_bytes: Option<u64>, cpu_percent: Option<u32>) -> Self {
         Self { memory_bytes: memory_bytes.unwrap_or(0).min(AMOUNT_MAX), cpu_percent: cpu_percent.unwrap_or(0).into() }
     }
 

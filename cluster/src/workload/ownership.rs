@@ -48,7 +48,7 @@ impl fmt::Display for DataRoot {
 }
 
 /// Sorts the roots, and removes any root that is nested inside another.
-fn folded(roots: impl Iterator<Item = DataRoot>) -> Vec<DataRoot> {
+fn outermost_roots(roots: impl Iterator<Item = DataRoot>) -> Vec<DataRoot> {
     let mut outer: Vec<DataRoot> = Vec::new();
     let sorted: BTreeSet<DataRoot> = roots.collect_set();
     for root in sorted {
@@ -65,7 +65,7 @@ impl ProgramSpec {
     #[must_use]
     pub fn data_roots(&self) -> Vec<DataRoot> {
         let mounts = self.containers.iter().flat_map(|containers| &containers.mounts);
-        folded(mounts.filter(|mount| mount.kind == MountKind::Data).map(|mount| match mount.origin {
+        outermost_roots(mounts.filter(|mount| mount.kind == MountKind::Data).map(|mount| match mount.origin {
             MountOrigin::Bind => DataRoot::of_path(&mount.source),
             MountOrigin::Volume | MountOrigin::Anonymous => DataRoot::Volume(mount.source.clone()),
         }))
@@ -77,7 +77,9 @@ impl WorkloadSpec {
     #[doc(hidden)]
     #[must_use]
     pub fn data_roots(&self) -> Vec<DataRoot> {
-        folded(self.data.directories.iter().map(|path| DataRoot::of_path(path)).chain(self.program.data_roots()))
+        outermost_roots(
+            self.data.directories.iter().map(|path| DataRoot::of_path(path)).chain(self.program.data_roots()),
+        )
     }
 
     #[doc(hidden)]
@@ -112,7 +114,7 @@ impl WorkloadRecord {
     #[doc(hidden)]
     #[must_use]
     pub fn data_roots(&self) -> Vec<DataRoot> {
-        folded(self.programs_in_use().flat_map(ProgramSpec::data_roots).chain(self.spec.data_roots()))
+        outermost_roots(self.programs_in_use().flat_map(ProgramSpec::data_roots).chain(self.spec.data_roots()))
     }
 
     #[doc(hidden)]
@@ -212,7 +214,7 @@ impl Ownership {
     }
 
     /// Whether this node is the owner, and nothing that needs a lease is in progress.
-    pub(super) fn rests_on(&self, node: NodeId) -> bool {
+    pub(super) fn is_settled_on(&self, node: NodeId) -> bool {
         self.owner == node && self.change.is_none() && !self.is_doubted
     }
 

@@ -287,7 +287,7 @@ impl Placement {
         // node that gets a replica after another node therefore has a higher epoch.
         let version = self.view.replica.version;
         let lowest = Epoch::of_voters(self.view.revision.max(version.0).try_into().unwrap_or(u32::MAX));
-        let epoch = self.last.max(self.raised(lowest)).next();
+        let epoch = self.last.max(self.raised_epoch(lowest)).next();
         self.phase = Phase::Writing { epoch, version };
         self.last = epoch;
         effects.push(Effect::Write { epoch, version });

@@ -31,7 +31,7 @@ mod event;
 mod volumes;
 
 /// The interval for rechecking something that was in the desired state. Health checks have the same default.
-const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The recheck interval for an original that is being taken over. The operator's command is waiting for the takeover.
 const TAKEOVER_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,7 +49,7 @@ const RETRY_ENGINE_MAX: Duration = Duration::from_secs(8);
 const RETRY_REFUSED_MAX: Duration = Duration::from_mins(5);
 
 /// The maximum number of concurrent workload jobs that do not pull, so that a starting node does not flood its engine.
-const LOOKS_MAX: usize = 4;
+const INSPECTIONS_MAX: usize = 4;
 
 /// The maximum number of concurrent pulls. More pulls would only compete for the same network and disk.
 const PULLS_MAX: usize = 2;
@@ -123,7 +123,7 @@ impl Findings {
         }
     }
 
-    fn note(&mut self, job: &Job, outcome: Outcome) {
+    fn record_outcome(&mut self, job: &Job, outcome: Outcome) {
         match (job, outcome) {
             (Job::Engine, Outcome::Engine(engine)) => self.engine = engine,
             (Job::Engine, Outcome::Delayed { reason } | Outcome::Failed { reason }) => {
@@ -160,7 +160,7 @@ impl Scheduled {
         let longest = match outcome {
             Outcome::Delayed { .. } | Outcome::Failed { .. } if self.job == Job::Engine => Some(RETRY_ENGINE_MAX),
             Outcome::Failed { .. } => Some(RETRY_REFUSED_MAX),
-            Outcome::Delayed { .. } | Outcome::Original(OriginalReport { problem: Some(_), .. }) => Some(LOOK_INTERVAL),
+            Outcome::Delayed { .. } | Outcome::Original(OriginalReport { problem: Some(_), .. }) => Some(POLL_INTERVAL),
             _ => None,
         };
         self.must_pull = *outcome == Outcome::Lacking;
@@ -169,7 +169,7 @@ impl Scheduled {
             Some(longest) => RETRY_FIRST.saturating_mul(2_u32.saturating_pow(self.errors)).min(longest),
             None if self.job == Job::CleanUp => CLEAN_UP_INTERVAL,
             None if matches!(self.job, Job::Original { .. }) && order != Some(OriginalOrder::Keep) => TAKEOVER_INTERVAL,
-            None => LOOK_INTERVAL,
+            None => POLL_INTERVAL,
         };
         if !self.must_pull {
             self.errors = longest.map_or(0, |_| self.errors.saturating_add(1));
@@ -183,20 +183,20 @@ impl Preparer {
         self.duties.workloads.get(job.workload()?)?.order
     }
 
-    fn hasten(&mut self, now: MonotonicTime, is_meant: impl Fn(&Job) -> bool) {
+    fn expedite(&mut self, now: MonotonicTime, is_meant: impl Fn(&Job) -> bool) {
         for scheduled in self.schedule.iter_mut().filter(|scheduled| is_meant(&scheduled.job)) {
             scheduled.due = scheduled.due.min(now);
         }
     }
 
-    fn note_engine_change(&mut self, now: MonotonicTime) {
-        self.hasten(now, |job| matches!(job, Job::Engine | Job::Original { .. }));
+    fn on_engine_change(&mut self, now: MonotonicTime) {
+        self.expedite(now, |job| matches!(job, Job::Engine | Job::Original { .. }));
         // Someone may have stopped the container that holds the volumes. A holder that fails to start triggers this
         // event itself, so it waits for its normal retry.
         let has_failed =
             self.schedule.iter().any(|scheduled| scheduled.job == Job::HoldVolumes && scheduled.errors > 0);
         if !has_failed {
-            self.hasten(now, |job| *job == Job::HoldVolumes);
+            self.expedite(now, |job| *job == Job::HoldVolumes);
         }
     }
 
@@ -209,7 +209,7 @@ impl Preparer {
         let had = core::mem::replace(&mut self.duties, duties.clone());
         let has = duties;
         let order = |duties: &Duties, name: &Name| duties.workloads.get(name).and_then(|duty| duty.order);
-        self.hasten(now, |job| match job {
+        self.expedite(now, |job| match job {
             Job::Original { workload, .. } => order(&had, workload) != order(&has, workload),
             Job::CleanUp => {
                 let is_removed = |name: &Name| !has.workloads.contains_key(name);
@@ -231,16 +231,16 @@ impl Preparer {
         let Some(scheduled) = self.schedule.iter_mut().find(|scheduled| scheduled.job == *job) else { return };
         scheduled.plan(now, &outcome, order);
         let doubts_engine = had_engine && *job != Job::Engine && matches!(outcome, Outcome::Delayed { .. });
-        self.findings.note(job, outcome);
+        self.findings.record_outcome(job, outcome);
         if doubts_engine {
-            self.hasten(now, |job| *job == Job::Engine);
+            self.expedite(now, |job| *job == Job::Engine);
         } else if !had_engine && self.findings.has_engine() {
-            self.hasten(now, |job| *job != Job::Engine);
+            self.expedite(now, |job| *job != Job::Engine);
         }
     }
 
     /// Whether a job may start once it is due. This changes only with an event, never just with time.
-    fn may_begin(&self, scheduled: &Scheduled) -> bool {
+    fn may_start_job(&self, scheduled: &Scheduled) -> bool {
         let is_same = |other: &Job| match (other, &scheduled.job) {
             // A job for an earlier workload with the same name also counts, because both may operate on the same
             // container.
@@ -260,12 +260,14 @@ impl Preparer {
             Job::Revision { .. } if scheduled.must_pull => {
                 has_engine && alike < PULLS_MAX && self.under_way.iter().all(|(job, _)| *job != Job::CleanUp)
             }
-            Job::Revision { .. } => has_engine && alike < LOOKS_MAX,
-            Job::Original { workload, .. } => alike < LOOKS_MAX && self.may_tend(workload, self.order(&scheduled.job)),
+            Job::Revision { .. } => has_engine && alike < INSPECTIONS_MAX,
+            Job::Original { workload, .. } => {
+                alike < INSPECTIONS_MAX && self.may_maintain(workload, self.order(&scheduled.job))
+            }
         }
     }
 
-    fn may_tend(&self, workload: &Name, order: Option<OriginalOrder>) -> bool {
+    fn may_maintain(&self, workload: &Name, order: Option<OriginalOrder>) -> bool {
         let Findings { preparations, originals, .. } = &self.findings;
         if order == Some(OriginalOrder::TakeOver) {
             // The original keeps its restart policy until this host could replace it.
@@ -280,7 +282,7 @@ impl Preparer {
     /// Starts the jobs that are due, most overdue first, and sets the timer for the others.
     fn advance(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         loop {
-            let possible = self.schedule.iter().enumerate().filter(|(_, scheduled)| self.may_begin(scheduled));
+            let possible = self.schedule.iter().enumerate().filter(|(_, scheduled)| self.may_start_job(scheduled));
             let Some((due, next)) = possible.map(|(index, scheduled)| (scheduled.due, index)).min() else { return };
             if due > now {
                 if self.wakes_at.replace(due) != Some(due) {
@@ -306,12 +308,12 @@ impl Behavior for Preparer {
         let before = self.findings.clone();
         match event {
             Event::Changed { duties } => self.follow(now, *duties),
-            Event::EngineChanged => self.note_engine_change(now),
+            Event::EngineChanged => self.on_engine_change(now),
             Event::ReplicaChanged { workload } if self.duties.workloads.contains_key(&workload) => {
-                self.hasten(now, |job| job.workload() == Some(&workload));
+                self.expedite(now, |job| job.workload() == Some(&workload));
             }
             // The replica of a removed workload kept its images and its seal in use, and they may be unused now.
-            Event::ReplicaChanged { .. } => self.hasten(now, |job| *job == Job::CleanUp),
+            Event::ReplicaChanged { .. } => self.expedite(now, |job| *job == Job::CleanUp),
             Event::Ended { job, outcome } => self.ended(now, &job, outcome),
             Event::Timer => self.wakes_at = None,
         }

@@ -17,7 +17,7 @@ use crate::{
 ///
 /// A voter stays in its leases, as an unresponsive voter, until the leader replaces it. Changing the voters immediately
 /// could create two majorities. The leader also replaces the replicas.
-pub(crate) fn take_off(records: &mut WorkloadRecords, entry: Entry, node: NodeId) -> Vec<String> {
+pub(crate) fn remove_node(records: &mut WorkloadRecords, entry: Entry, node: NodeId) -> Vec<String> {
     let mut changes = Vec::new();
     records.drained.remove(&node);
     for (name, record) in &mut records.workloads {
@@ -28,7 +28,7 @@ pub(crate) fn take_off(records: &mut WorkloadRecords, entry: Entry, node: NodeId
         if record.spec.on.contains(&node) {
             changes.push(format!("workload {name} {}", disallow(record, node)));
         }
-        changes.extend(data::take_off(record, entry, name, node));
+        changes.extend(data::remove_node(record, entry, name, node));
         record.standbys.retain(|standby| *standby != node);
         record.moves_to.take_if(|to| *to == node);
         record.lease.candidates.retain(|candidate| *candidate != node);
@@ -98,7 +98,7 @@ pub(crate) fn forget_switched_off(records: &mut WorkloadRecords, entry: Entry, h
         if matches!(record.lease.wanted, Wanted::OnlyOn(only) if hosts.numbers.contains(&only)) {
             record.lease.wanted = Wanted::Running;
         }
-        data::switched_off::note_lost_disks(record, entry, &hosts.successors);
+        data::switched_off::record_lost_disks(record, entry, &hosts.successors);
         if *record != before {
             record.lease.revision = entry.version.0;
         }
@@ -150,7 +150,7 @@ pub(crate) fn raise_placement_epochs(records: &mut WorkloadRecords, entry: Entry
 
 /// Marks the owner of every workload's data as uncertain, until the hosts have reported who owns it.
 pub(crate) fn doubt_owners(records: &mut WorkloadRecords, entry: Entry) {
-    data::doubt(records, entry);
+    data::mark_owners_uncertain(records, entry);
 }
 
 /// Ensures that new epochs exceed any epoch that a node may have lost along with its disk.

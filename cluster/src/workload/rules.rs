@@ -7,7 +7,7 @@ use postroad_core::{
     level::Level,
 };
 
-use self::refusals::{check_at_rest, name_of, unknown};
+use self::refusals::{check_idle, name_of, unknown};
 use super::{
     data::Ownership,
     lease::{LeasePolicy, VoterId, Wanted},
@@ -99,7 +99,7 @@ pub(super) fn add(
         reloaded: Version(0),
     };
     if has_revisions(cluster) {
-        history::check_room(records, &name, &record.spec)?;
+        history::check_capacity(records, &name, &record.spec)?;
         let first = Template::of(&record.spec);
         deploy::begin(&mut record, entry, first, None, cluster);
         record.choose_check_origin();
@@ -137,7 +137,7 @@ fn only_node(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Option<NodeId> {
 /// The scheduling that a spec requires.
 fn scheduling(spec: &WorkloadSpec, ownership: Option<&Ownership>, cluster: &dyn ClusterInfo) -> Scheduling {
     let is_unleased = match ownership {
-        Some(ownership) => only_node(spec, cluster).is_some_and(|only| ownership.rests_on(only)),
+        Some(ownership) => only_node(spec, cluster).is_some_and(|only| ownership.is_settled_on(only)),
         None => only_node(spec, cluster).is_some() || awaits_relays(spec, cluster),
     };
     if is_unleased { Scheduling::Placements } else { spec.policy.mode().scheduling() }
@@ -296,14 +296,14 @@ fn revise(
 ) -> Result<(), Refusal> {
     let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
     let template = Template::of(&spec);
-    check_at_rest(name, known)?;
+    check_idle(name, known)?;
     container::check_same_kind(name, &known.spec.program, &spec.program)?;
     spec::check_with_others(records, name, &spec, cluster)?;
     let is_rollout = has_revisions(cluster) && Template::of(&known.spec).needs_rollout_to(&template);
     if is_rollout {
-        history::check_room(records, name, &spec)?;
+        history::check_capacity(records, name, &spec)?;
     }
-    let fallback = deploy::fallback(records, known, cluster);
+    let fallback = deploy::rollback_target(records, known, cluster);
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     let owner = data::first_owner(Some(known), &spec);
     if known.scheduling() != scheduling(&spec, known.ownership.as_deref(), cluster) {

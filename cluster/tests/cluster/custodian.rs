@@ -54,18 +54,25 @@ const fn change(step: ChangeStep) -> OwnerChange {
 }
 
 fn at_step(step: ChangeStep) -> DataView {
-    view(|it| {
-        it.change = Some(change(step));
-        it.term = if step == ChangeStep::Fencing { 20 } else { 10 };
+    view(|ownership| {
+        ownership.change = Some(change(step));
+        ownership.term = if step == ChangeStep::Fencing { 20 } else { 10 };
     })
 }
 
 /// B has become the owner in term 20.
 fn passed(origin: Origin, more: impl FnOnce(&mut Ownership)) -> DataView {
-    view(|it| {
-        (it.owner, it.standby, it.term, it.since, it.origin, it.is_recorded) = (B, Some(A), 20, 20, origin, false);
-        it.outcome = Some(ChangeOutcome { change: change(ChangeStep::Closing), ended: START, failure: None });
-        more(it);
+    view(|ownership| {
+        (
+            ownership.owner,
+            ownership.standby,
+            ownership.term,
+            ownership.since,
+            ownership.origin,
+            ownership.is_recorded,
+        ) = (B, Some(A), 20, 20, origin, false);
+        ownership.outcome = Some(ChangeOutcome { change: change(ChangeStep::Closing), ended: START, failure: None });
+        more(ownership);
     })
 }
 
@@ -237,9 +244,9 @@ fn each_transition_reaches_the_expected_state_and_encodes_at_level_3() {
 fn host_reconciles_its_record_with_the_view_or_reports_why_it_cannot() {
     use TroubleKind::{Lost, Occupied, Superseded};
     let (moved, promoted) = (Origin::Moved(LAST), Origin::Promoted(LAST));
-    let (plain, first) = (view(|_| {}), view(|it| it.is_recorded = false));
-    let replaced = passed(promoted, |it| (it.standby, it.replaced) = (None, [(A, START)].into()));
-    let discarding = passed(promoted, |it| it.discarding = [A].into());
+    let (plain, first) = (view(|_| {}), view(|ownership| ownership.is_recorded = false));
+    let replaced = passed(promoted, |ownership| (ownership.standby, ownership.replaced) = (None, [(A, START)].into()));
+    let discarding = passed(promoted, |ownership| ownership.discarding = [A].into());
     let (former, later) = (record(10, DataRole::Replaced), record(20, DataRole::Owner { since: 20 }));
     let earlier = Recorded { added: Version(1), ..OWNER };
     let stand_by = |term, sent_for_move| Ok(Some(Job::StandBy { term, sent_for_move }));
@@ -247,7 +254,13 @@ fn host_reconciles_its_record_with_the_view_or_reports_why_it_cannot() {
     let cases = vec![
         ("a first owner", A, first.clone(), None, Ok(Some(Job::CreateOwnerRecord { since: 10 }))),
         ("an owner after a restart", A, plain.clone(), Some(OWNER), Ok(Some(Job::ConfirmOwner { term: 10 }))),
-        ("a promotion was given up", A, view(|it| it.term = 20), Some(OWNER), Ok(Some(Job::ConfirmOwner { term: 20 }))),
+        (
+            "a promotion was aborted",
+            A,
+            view(|ownership| ownership.term = 20),
+            Some(OWNER),
+            Ok(Some(Job::ConfirmOwner { term: 20 })),
+        ),
         (
             "an owner that is fenced",
             A,
@@ -257,10 +270,16 @@ fn host_reconciles_its_record_with_the_view_or_reports_why_it_cannot() {
         ),
         ("an empty disk", A, plain.clone(), None, Err(Lost)),
         ("an earlier workload's record", A, plain.clone(), Some(earlier), Err(Lost)),
-        ("a disk from before the move", B, passed(moved, |it| it.is_recorded = true), Some(STANDBY), Err(Lost)),
+        (
+            "a disk from before the move",
+            B,
+            passed(moved, |ownership| ownership.is_recorded = true),
+            Some(STANDBY),
+            Err(Lost),
+        ),
         ("an outdated view", B, plain.clone(), Some(later), Err(Superseded)),
-        ("a former owner that is named anew", A, first, Some(former), Err(Superseded)),
-        ("a doubt", A, passed(moved, |it| it.is_doubted = true), Some(OWNER), Ok(None)),
+        ("a former owner becomes the owner again", A, first, Some(former), Err(Superseded)),
+        ("a doubt", A, passed(moved, |ownership| ownership.is_doubted = true), Some(OWNER), Ok(None)),
         ("a move's target", B, passed(moved, |_| {}), Some(STANDBY), take_over),
         ("a promoted standby", B, passed(promoted, |_| {}), Some(STANDBY), take_over),
         (
@@ -330,14 +349,14 @@ fn only_a_confirmed_owner_with_all_its_roots_may_start() {
     more_roots.roots.push(DataRoot::Volume("uploads".to_owned()));
     let cases = [
         (view(|_| {}), true),
-        (view(|it| it.term = 20), true),
+        (view(|ownership| ownership.term = 20), true),
         (at_step(ChangeStep::Copying), true),
         (at_step(ChangeStep::Stopping), false),
         (at_step(ChangeStep::Closing), false),
         (at_step(ChangeStep::Fencing), false),
-        (view(|it| it.is_doubted = true), false),
-        (view(|it| it.owner = B), false),
-        (view(|it| (it.term, it.since) = (20, 20)), false),
+        (view(|ownership| ownership.is_doubted = true), false),
+        (view(|ownership| ownership.owner = B), false),
+        (view(|ownership| (ownership.term, ownership.since) = (20, 20)), false),
         (more_roots, false),
     ];
     let standing = Host::owner().custodian.standing;
@@ -362,7 +381,7 @@ fn without_a_view_only_a_non_owner_record_of_this_workload_blocks_a_start() {
 #[test]
 fn unreadable_record_is_reported_unless_ownership_is_uncertain() {
     for is_doubted in [false, true] {
-        let (mut custodian, view) = (Custodian::new(A), view(|it| it.is_doubted = is_doubted));
+        let (mut custodian, view) = (Custodian::new(A), view(|ownership| ownership.is_doubted = is_doubted));
         let outcome = Outcome::Failed { kind: TroubleKind::Lost, reason: "why".to_owned() };
         for event in [Event::ViewChanged { view: Some(Box::new(view.clone())) }, Event::JobEnded { outcome }] {
             custodian.on(Turn::default(), event, &mut Vec::new());
@@ -394,14 +413,14 @@ fn copy_interval_survives_a_restart_and_a_new_standby_gets_a_copy_immediately() 
     let mut host = Host::new(A, Some(view(|_| {})), Some(with_copy(OWNER, two_minutes_ago, None)));
     host.done(host.record);
     assert_eq!(host.report().unwrap().copy.unwrap().age_seconds, 120);
-    host.see(view(|it| it.next_standby = Some(C)));
+    host.see(view(|ownership| ownership.next_standby = Some(C)));
     assert_eq!(host.job, Some(send(C, None)));
     host.done(Some(with_copy(OWNER, START, None)));
     for (to, minutes) in [(B, 3), (C, 2), (B, 3)] {
         assert_eq!((host.wait(), host.job), (Duration::from_mins(minutes), Some(send(to, None))));
         host.done(Some(with_copy(OWNER, host.turn.wall, None)));
     }
-    host.see(view(|it| it.standby = None));
+    host.see(view(|ownership| ownership.standby = None));
     assert_eq!((host.job, host.timer), (None, None));
 }
 
@@ -475,11 +494,11 @@ fn move_fails_if_its_session_is_lost_and_cancel_drops_the_session() {
     restarted.done(Some(OWNER));
     assert_eq!((restarted.job, restarted.trouble()), (None, failed));
 
-    let mut begun_anew = Host::owner();
-    begun_anew.see(at_step(ChangeStep::Copying));
-    assert!(begun_anew.see(at_step(ChangeStep::Stopping)).contains(&Effect::CancelJob));
-    begun_anew.end(Outcome::Cancelled);
-    assert_eq!((begun_anew.job, begun_anew.trouble()), (None, failed));
+    let mut restarted_move = Host::owner();
+    restarted_move.see(at_step(ChangeStep::Copying));
+    assert!(restarted_move.see(at_step(ChangeStep::Stopping)).contains(&Effect::CancelJob));
+    restarted_move.end(Outcome::Cancelled);
+    assert_eq!((restarted_move.job, restarted_move.trouble()), (None, failed));
 
     let mut cut_off = Host::owner();
     cut_off.see(at_step(ChangeStep::Copying));
@@ -524,13 +543,13 @@ fn standby_accepts_copies_only_from_the_owner_and_fencing_aborts_a_copy() {
 
 #[test]
 fn discard_runs_once_and_is_reported_while_requested() {
-    let discarding = view(|it| (it.standby, it.discarding) = (None, [B].into()));
+    let discarding = view(|ownership| (ownership.standby, ownership.discarding) = (None, [B].into()));
     let mut host = Host::new(B, Some(discarding.clone()), Some(STANDBY));
     for _ in 0..2 {
         assert_eq!((host.job, host.report().unwrap().is_discarded), (Some(Job::Discard), false));
         host.done(Some(STANDBY));
         assert_eq!((host.job, host.report().unwrap().is_discarded), (None, true));
-        host.see(view(|it| it.standby = None));
+        host.see(view(|ownership| ownership.standby = None));
         host.see(discarding.clone());
     }
 }

@@ -146,7 +146,7 @@ fn only_leader_starts_backups_and_catches_up_on_missed_night_once() {
     let mut expected = vec![Effect::BackUpCluster];
     expected.extend(propose(&["shop"], &BackupStep::Begun));
     assert_eq!(leader.on(Event::LeadershipChanged { is_leader: true }), expected);
-    assert!(leader.wait(20).is_empty(), "both are under way");
+    assert!(leader.wait(20).is_empty(), "both are in progress");
 
     // Neither proposal has reached the log, so both are retried after a delay.
     assert!(leader.on(Event::ProposalDone).is_empty());

@@ -28,7 +28,7 @@ fn trunk_requires_several_busy_flows() {
     let cases: [(&str, &[Read]); 5] = [
         ("one flow", &[(0, 4, 900, false), (1, 4, 900, false), (2, 4, 9_000, false)]),
         ("two flows", &[(0, 0, 500, false), (1, 4, 499, false), (2, 0, 1, true)]),
-        ("a flow beside a transfer", &[(0, 4, 5_000, false), (1, 8, 10, true)]),
+        ("a flow during a transfer", &[(0, 4, 5_000, false), (1, 8, 10, true)]),
         ("too slowly", &[(0, 4, 600, false), (1_100, 8, 600, false), (2_200, 12, 600, false)]),
         (
             "the other flow is past",

@@ -60,7 +60,7 @@ fn retry(skip: &[NodeId]) -> UpdateAction {
 }
 
 /// The control node `ams`, the relays `fra` and `par`, and further nodes. Each node follows its orders immediately.
-struct Bench {
+struct Fixture {
     state: ClusterState,
     reports: BTreeMap<NodeId, FleetReport>,
     leases: Vec<Lease>,
@@ -69,9 +69,9 @@ struct Bench {
     seconds: u64,
 }
 
-impl Bench {
+impl Fixture {
     fn new(nodes: u8) -> Self {
-        let mut bench = Self {
+        let mut fixture = Self {
             state: ClusterState::default(),
             reports: BTreeMap::new(),
             leases: Vec::new(),
@@ -93,38 +93,38 @@ impl Bench {
                 let issuer =
                     IssuerRecord { certificate: vec![1], snapshot_key: [0; 32], snapshot_key_signature: vec![2; 64] };
                 let (cluster, level) = ("harbour".parse().unwrap(), Level::NEWEST);
-                bench
+                fixture
                     .apply(Action::ClusterInit { cluster, authority: vec![1], first: enrolment, issuer, level })
                     .unwrap();
             } else {
                 let roles = [if number <= 3 { Role::Relay } else { Role::Node }].into();
                 let (verifier, expires) = (VerifierBytes([number; 32]), WallTime(1_000_000));
-                bench.apply(Action::TokenCreate { token, verifier, roles, expires }).unwrap();
-                bench.apply(Action::Enrol { token, enrolment }).unwrap();
+                fixture.apply(Action::TokenCreate { token, verifier, roles, expires }).unwrap();
+                fixture.apply(Action::Enrol { token, enrolment }).unwrap();
             }
             if number <= 3 {
-                bench.apply(Action::RelayVerified { relay: node, ready: true, reason: String::new() }).unwrap();
+                fixture.apply(Action::RelayVerified { relay: node, ready: true, reason: String::new() }).unwrap();
             }
             let mut report =
                 FleetReport { relays: [AMS, FRA, PAR].map(|relay| (relay, Ok(1))).into(), ..FleetReport::default() };
             let (version, architecture) = ("0.2.0".to_owned(), "x86_64".to_owned());
             report.updates.program = Some(Program { version, architecture, keys: [KEY.to_owned()].into() });
-            bench.reports.insert(node, report);
+            fixture.reports.insert(node, report);
         }
-        bench
+        fixture
     }
 
     fn started() -> Self {
-        let mut bench = Self::new(2);
-        bench.act(start(NEW, 1)).unwrap();
-        bench
+        let mut fixture = Self::new(2);
+        fixture.act(start(NEW, 1)).unwrap();
+        fixture
     }
 
     /// A run that observes its first node for a minute.
     fn observing() -> Self {
-        let (mut bench, options) = (Self::new(2), Options { batch: 1, observe_seconds: MINUTE, force: false });
-        bench.act(UpdateAction::Start { archives: vec![archive(NEW, "x86_64")], options }).unwrap();
-        bench
+        let (mut fixture, options) = (Self::new(2), Options { batch: 1, observe_seconds: MINUTE, force: false });
+        fixture.act(UpdateAction::Start { archives: vec![archive(NEW, "x86_64")], options }).unwrap();
+        fixture
     }
 
     fn wall(&self) -> WallTime {
@@ -236,130 +236,130 @@ impl Bench {
 // `command_tracks_update_across_own_node_reload_and_connection_stays_open`.
 #[test]
 fn relay_drains_for_30_minutes_and_disconnected_flows_are_audited() {
-    let mut bench = Bench::started();
-    bench.load(FRA);
-    bench.until(FRA, Phase::Draining);
-    let drain = bench.state.nodes[&FRA].drain.unwrap();
+    let mut fixture = Fixture::started();
+    fixture.load(FRA);
+    fixture.until(FRA, Phase::Draining);
+    let drain = fixture.state.nodes[&FRA].drain.unwrap();
     assert_eq!(drain.ends.since(drain.since), Duration::from_mins(30));
-    bench.wait(30 * MINUTE);
-    assert_eq!((bench.step(FRA).0, bench.step(PAR).0), (Phase::Draining, Phase::Waiting), "the audit comes first");
-    bench.apply(Action::AuditDrainEnded { relay: FRA, began: drain.version, circuits: 1, flows: 4 }).unwrap();
-    assert!(bench.state.audit.last().unwrap().what.contains("cuts 4 flows"));
-    bench.tick();
-    assert_eq!((bench.step(FRA).0, bench.is_drained(FRA)), (Phase::Replacing, true));
-    bench.until(FRA, Phase::Done);
-    assert_eq!(bench.step(FRA).1, "the flows that had not moved after 30 min were disconnected");
-    assert!(!bench.is_drained(FRA));
+    fixture.wait(30 * MINUTE);
+    assert_eq!((fixture.step(FRA).0, fixture.step(PAR).0), (Phase::Draining, Phase::Waiting), "the audit comes first");
+    fixture.apply(Action::AuditDrainEnded { relay: FRA, began: drain.version, circuits: 1, flows: 4 }).unwrap();
+    assert!(fixture.state.audit.last().unwrap().what.contains("cuts 4 flows"));
+    fixture.tick();
+    assert_eq!((fixture.step(FRA).0, fixture.is_drained(FRA)), (Phase::Replacing, true));
+    fixture.until(FRA, Phase::Done);
+    assert_eq!(fixture.step(FRA).1, "the flows that had not moved after 30 min were disconnected");
+    assert!(!fixture.is_drained(FRA));
 }
 
 #[test]
 fn stopped_run_cancels_its_own_drain_but_not_the_operators() {
     for stop in [UpdateAction::Pause, UpdateAction::Abandon] {
         for is_operators in [false, true] {
-            let mut bench = Bench::started();
-            bench.apply(Action::RelayDrain { relay: FRA, draining: is_operators }).unwrap();
-            bench.until(FRA, Phase::Draining);
-            let seen = bench.run().changed;
-            bench.act(stop.clone()).unwrap();
-            bench.act(UpdateAction::Advance { seen, transitions: BTreeMap::new() }).unwrap();
-            bench.wait(MINUTE);
-            assert_eq!((bench.step(FRA).0, bench.is_drained(FRA)), (Phase::Waiting, is_operators), "{stop:?}");
-            assert!(!bench.run().is_active());
+            let mut fixture = Fixture::started();
+            fixture.apply(Action::RelayDrain { relay: FRA, draining: is_operators }).unwrap();
+            fixture.until(FRA, Phase::Draining);
+            let seen = fixture.run().changed;
+            fixture.act(stop.clone()).unwrap();
+            fixture.act(UpdateAction::Advance { seen, transitions: BTreeMap::new() }).unwrap();
+            fixture.wait(MINUTE);
+            assert_eq!((fixture.step(FRA).0, fixture.is_drained(FRA)), (Phase::Waiting, is_operators), "{stop:?}");
+            assert!(!fixture.run().is_active());
         }
     }
-    let mut bench = Bench::started();
-    bench.failing = Some(PAR);
-    bench.until(PAR, Phase::Failed);
-    assert_eq!((bench.run().state, bench.is_drained(PAR)), (RunState::Failed, false));
-    assert_eq!(bench.state.audit.last().unwrap().what, "the update to 0.3.0 has failed at par: it has crashed");
-    bench.act(retry(&[PAR])).unwrap();
-    bench.until(AMS, Phase::Done);
-    assert_eq!(bench.state.audit.last().unwrap().what, "the update to 0.3.0 has finished without par");
+    let mut fixture = Fixture::started();
+    fixture.failing = Some(PAR);
+    fixture.until(PAR, Phase::Failed);
+    assert_eq!((fixture.run().state, fixture.is_drained(PAR)), (RunState::Failed, false));
+    assert_eq!(fixture.state.audit.last().unwrap().what, "the update to 0.3.0 has failed at par: it has crashed");
+    fixture.act(retry(&[PAR])).unwrap();
+    fixture.until(AMS, Phase::Done);
+    assert_eq!(fixture.state.audit.last().unwrap().what, "the update to 0.3.0 has finished without par");
 }
 
 #[test]
 fn paused_run_finishes_the_replacement_in_progress() {
-    let mut bench = Bench::started();
-    bench.until(FRA, Phase::Replacing);
-    bench.act(UpdateAction::Pause).unwrap();
-    assert_eq!(bench.act(UpdateAction::Restore { force: false }), Err(code::UPDATE_UNDER_WAY));
-    bench.until(FRA, Phase::Done);
-    bench.wait(MINUTE);
+    let mut fixture = Fixture::started();
+    fixture.until(FRA, Phase::Replacing);
+    fixture.act(UpdateAction::Pause).unwrap();
+    assert_eq!(fixture.act(UpdateAction::Restore { force: false }), Err(code::UPDATE_UNDER_WAY));
+    fixture.until(FRA, Phase::Done);
+    fixture.wait(MINUTE);
     assert_eq!(
-        (bench.run().state, bench.step(PAR).0, bench.is_drained(FRA)),
+        (fixture.run().state, fixture.step(PAR).0, fixture.is_drained(FRA)),
         (RunState::Paused, Phase::Waiting, false)
     );
     // A second run of the same release can still roll back the nodes that the first run updated.
-    bench.act(start(NEW, 1)).unwrap();
-    bench.until(AMS, Phase::Done);
-    bench.act(UpdateAction::Restore { force: false }).unwrap();
-    bench.until(AMS, Phase::Done);
-    assert!([AMS, FRA, PAR, WEB, DB].iter().all(|node| bench.program(*node).version == "0.2.0"));
+    fixture.act(start(NEW, 1)).unwrap();
+    fixture.until(AMS, Phase::Done);
+    fixture.act(UpdateAction::Restore { force: false }).unwrap();
+    fixture.until(AMS, Phase::Done);
+    assert!([AMS, FRA, PAR, WEB, DB].iter().all(|node| fixture.program(*node).version == "0.2.0"));
 }
 
 // RP-37
 #[test]
 fn local_relay_is_drained_only_if_flows_can_move_and_otherwise_reports_why() {
-    let unreachable = |bench: &mut Bench| bench.report(WEB).relays.retain(|relay, _| *relay == AMS);
-    let disconnected = |bench: &mut Bench| bench.reports.retain(|node, _| ![FRA, PAR].contains(node));
-    let pending = |bench: &mut Bench| {
+    let unreachable = |fixture: &mut Fixture| fixture.report(WEB).relays.retain(|relay, _| *relay == AMS);
+    let disconnected = |fixture: &mut Fixture| fixture.reports.retain(|node, _| ![FRA, PAR].contains(node));
+    let pending = |fixture: &mut Fixture| {
         for relay in [FRA, PAR] {
-            bench.apply(Action::RelayVerified { relay, ready: false, reason: String::new() }).unwrap();
+            fixture.apply(Action::RelayVerified { relay, ready: false, reason: String::new() }).unwrap();
         }
     };
-    let parted = |bench: &mut Bench| {
-        bench.report(WEB).relays.remove(&FRA);
-        bench.report(DB).relays.remove(&PAR);
+    let parted = |fixture: &mut Fixture| {
+        fixture.report(WEB).relays.remove(&FRA);
+        fixture.report(DB).relays.remove(&PAR);
     };
     let cases = [
-        (&unreachable as &dyn Fn(&mut Bench), "no relay off the control nodes is reachable from web"),
+        (&unreachable as &dyn Fn(&mut Fixture), "no relay off the control nodes is reachable from web"),
         (&parted as _, "no other relay is reachable from both web and db"),
         (&disconnected as _, "no other relay is ready and connected"),
         (&pending as _, "no other relay is ready and connected"),
     ];
     for (change, reason) in cases {
-        let mut bench = Bench::started();
-        bench.load(AMS);
-        bench.until(AMS, Phase::Preparing);
-        change(&mut bench);
-        let planned = bench.plan(NEW).nodes.pop().unwrap();
+        let mut fixture = Fixture::started();
+        fixture.load(AMS);
+        fixture.until(AMS, Phase::Preparing);
+        change(&mut fixture);
+        let planned = fixture.plan(NEW).nodes.pop().unwrap();
         assert!(planned.action == PlannedAction::Replace && planned.interruptions[0].ends_with(reason), "{planned:?}");
-        bench.tick();
-        assert!(bench.step(AMS).0 == Phase::Replacing && !bench.is_drained(AMS), "{reason}");
-        bench.until(AMS, Phase::Done);
-        assert!(bench.step(AMS).1.ends_with(reason), "{:?}", bench.step(AMS));
+        fixture.tick();
+        assert!(fixture.step(AMS).0 == Phase::Replacing && !fixture.is_drained(AMS), "{reason}");
+        fixture.until(AMS, Phase::Done);
+        assert!(fixture.step(AMS).1.ends_with(reason), "{:?}", fixture.step(AMS));
     }
     for moves in [true, false] {
-        let mut bench = Bench::started();
-        bench.load(AMS);
-        bench.until(AMS, Phase::Draining);
-        bench.wait(5 * MINUTE - 1);
-        assert!(bench.step(AMS).0 == Phase::Draining && bench.is_drained(AMS));
-        bench.reports.values_mut().filter(|_| moves).for_each(|report| report.loads.clear());
-        bench.until(AMS, Phase::Done);
-        assert_eq!(bench.step(AMS).1.ends_with("its flows have not moved within 5 min"), !moves);
-        assert!(!bench.is_drained(AMS));
+        let mut fixture = Fixture::started();
+        fixture.load(AMS);
+        fixture.until(AMS, Phase::Draining);
+        fixture.wait(5 * MINUTE - 1);
+        assert!(fixture.step(AMS).0 == Phase::Draining && fixture.is_drained(AMS));
+        fixture.reports.values_mut().filter(|_| moves).for_each(|report| report.loads.clear());
+        fixture.until(AMS, Phase::Done);
+        assert_eq!(fixture.step(AMS).1.ends_with("its flows have not moved within 5 min"), !moves);
+        assert!(!fixture.is_drained(AMS));
     }
 }
 
 // RP-43
 #[test]
 fn a_run_that_has_reached_a_control_node_completes_or_rolls_back() {
-    let mut bench = Bench::started();
-    bench.until(AMS, Phase::Draining);
-    assert_eq!(Bench { state: bench.state.clone(), ..Bench::new(0) }.act(UpdateAction::Abandon), Ok(()));
-    bench.until(AMS, Phase::Replacing);
-    assert_eq!(bench.act(UpdateAction::Abandon), Err(code::RELAY_UPDATE_COMMITTED));
+    let mut fixture = Fixture::started();
+    fixture.until(AMS, Phase::Draining);
+    assert_eq!(Fixture { state: fixture.state.clone(), ..Fixture::new(0) }.act(UpdateAction::Abandon), Ok(()));
+    fixture.until(AMS, Phase::Replacing);
+    assert_eq!(fixture.act(UpdateAction::Abandon), Err(code::RELAY_UPDATE_COMMITTED));
     assert_eq!(code::RELAY_UPDATE_COMMITTED.kind().http_status(), 409);
-    bench.failing = Some(AMS);
-    bench.until(AMS, Phase::Failed);
-    assert_eq!(Bench { state: bench.state.clone(), ..Bench::new(0) }.act(UpdateAction::Abandon), Ok(()));
-    bench.failing = None;
-    bench.act(retry(&[])).unwrap();
-    bench.until(AMS, Phase::Rejoining);
-    assert_eq!(bench.act(UpdateAction::Abandon), Err(code::RELAY_UPDATE_COMMITTED));
-    bench.tick();
-    assert_eq!(bench.run().state, RunState::Finished);
+    fixture.failing = Some(AMS);
+    fixture.until(AMS, Phase::Failed);
+    assert_eq!(Fixture { state: fixture.state.clone(), ..Fixture::new(0) }.act(UpdateAction::Abandon), Ok(()));
+    fixture.failing = None;
+    fixture.act(retry(&[])).unwrap();
+    fixture.until(AMS, Phase::Rejoining);
+    assert_eq!(fixture.act(UpdateAction::Abandon), Err(code::RELAY_UPDATE_COMMITTED));
+    fixture.tick();
+    assert_eq!(fixture.run().state, RunState::Finished);
 }
 
 fn refusal(plan: &Plan) -> Option<Code> {
@@ -369,100 +369,100 @@ fn refusal(plan: &Plan) -> Option<Code> {
 // RP-44
 #[test]
 fn no_update_is_offered_while_a_control_node_is_two_minor_versions_behind() {
-    let mut bench = Bench::new(2);
-    bench.program(FRA).version = "0.1.0".to_owned();
+    let mut fixture = Fixture::new(2);
+    fixture.program(FRA).version = "0.1.0".to_owned();
     for (version, is_offered) in [("0.2.9", true), ("0.3.5", true), ("0.4.0", false), ("1.0.0", true), ("1.1.0", false)]
     {
-        assert_eq!(refusal(&bench.plan(version)), (!is_offered).then_some(code::UPDATE_CONTROL_BEHIND), "{version}");
+        assert_eq!(refusal(&fixture.plan(version)), (!is_offered).then_some(code::UPDATE_CONTROL_BEHIND), "{version}");
     }
 }
 
 #[test]
 fn both_suggested_upgrade_paths_work_when_two_minor_versions_behind() {
-    let mut bench = Bench::new(2);
-    let hint = |bench: &Bench, version| bench.plan(version).refusal.unwrap().hint;
+    let mut fixture = Fixture::new(2);
+    let hint = |fixture: &Fixture, version| fixture.plan(version).refusal.unwrap().hint;
     assert!(
-        hint(&bench, "0.5.0").contains("a 0.3.x release first")
-            && hint(&bench, "1.1.0").contains(" 1.0.x release first")
+        hint(&fixture, "0.5.0").contains("a 0.3.x release first")
+            && hint(&fixture, "1.1.0").contains(" 1.0.x release first")
     );
     for version in [NEW, "0.4.0"] {
-        assert_eq!(refusal(&bench.plan(version)), None, "{version}");
-        bench.act(start(version, 1)).unwrap();
-        bench.until(AMS, Phase::Done);
+        assert_eq!(refusal(&fixture.plan(version)), None, "{version}");
+        fixture.act(start(version, 1)).unwrap();
+        fixture.until(AMS, Phase::Done);
     }
-    assert!([AMS, FRA, PAR, WEB, DB].iter().all(|node| bench.program(*node).version == "0.4.0"));
+    assert!([AMS, FRA, PAR, WEB, DB].iter().all(|node| fixture.program(*node).version == "0.4.0"));
 
-    assert!(hint(&bench, "0.7.0").contains("install 0.7.0 manually on each control node"));
-    bench.program(AMS).version = "0.7.0".to_owned();
-    assert_eq!(refusal(&bench.plan("0.7.0")), None);
+    assert!(hint(&fixture, "0.7.0").contains("install 0.7.0 manually on each control node"));
+    fixture.program(AMS).version = "0.7.0".to_owned();
+    assert_eq!(refusal(&fixture.plan("0.7.0")), None);
 }
 
 #[test]
 fn reverted_node_fails_the_run_and_is_updated_by_the_next_run() {
-    let mut bench = Bench::started();
-    bench.until(WEB, Phase::Done);
-    bench.program(FRA).version = "0.3.1".to_owned();
-    bench.program(PAR).version = "0.2.0".to_owned();
-    bench.tick();
-    assert_eq!((bench.run().state, bench.step(FRA).0), (RunState::Failed, Phase::Done), "fra was upgraded by hand");
-    assert_eq!(bench.step(PAR), (Phase::Failed, "it has gone back to 0.2.0; the node's log says why"));
-    bench.act(retry(&[])).unwrap();
-    bench.until(AMS, Phase::Done);
+    let mut fixture = Fixture::started();
+    fixture.until(WEB, Phase::Done);
+    fixture.program(FRA).version = "0.3.1".to_owned();
+    fixture.program(PAR).version = "0.2.0".to_owned();
+    fixture.tick();
+    assert_eq!((fixture.run().state, fixture.step(FRA).0), (RunState::Failed, Phase::Done), "fra was upgraded by hand");
+    assert_eq!(fixture.step(PAR), (Phase::Failed, "it has gone back to 0.2.0; the node's log says why"));
+    fixture.act(retry(&[])).unwrap();
+    fixture.until(AMS, Phase::Done);
 
-    bench.program(WEB).version = "0.2.0".to_owned();
-    bench.act(start(NEW, 1)).unwrap();
-    bench.until(WEB, Phase::Replacing);
-    bench.until(WEB, Phase::Done);
-    assert_eq!(bench.run().state, RunState::Finished);
-    assert!([PAR, WEB].iter().all(|node| bench.program(*node).version == NEW));
+    fixture.program(WEB).version = "0.2.0".to_owned();
+    fixture.act(start(NEW, 1)).unwrap();
+    fixture.until(WEB, Phase::Replacing);
+    fixture.until(WEB, Phase::Done);
+    assert_eq!(fixture.run().state, RunState::Finished);
+    assert!([PAR, WEB].iter().all(|node| fixture.program(*node).version == NEW));
 }
 
 // RP-64
 #[test]
 fn rejects_minor_update_that_control_nodes_cannot_install() {
-    let mut bench = Bench::new(2);
-    bench.program(AMS).architecture = "aarch64".to_owned();
-    assert_eq!(refusal(&bench.plan(NEW)), Some(code::UPDATE_CONTROL_BEHIND));
-    assert_eq!(refusal(&bench.plan("0.2.1")), None);
-    bench.program(AMS).version = NEW.to_owned();
-    assert_eq!(refusal(&bench.plan("0.3.1")), None);
+    let mut fixture = Fixture::new(2);
+    fixture.program(AMS).architecture = "aarch64".to_owned();
+    assert_eq!(refusal(&fixture.plan(NEW)), Some(code::UPDATE_CONTROL_BEHIND));
+    assert_eq!(refusal(&fixture.plan("0.2.1")), None);
+    fixture.program(AMS).version = NEW.to_owned();
+    assert_eq!(refusal(&fixture.plan("0.3.1")), None);
 }
 
 #[test]
 fn plan_lists_interrupted_websockets_media_sessions_and_flows() {
-    let mut bench = Bench::new(3);
+    let mut fixture = Fixture::new(3);
     let consumers = [(WEB, "https://shop.example".to_owned()), (DB, "127.0.0.1:80".to_owned())].into();
     let site = crate::golden::workload_record(WorkloadSpec { consumers, ..WorkloadSpec::default() });
-    bench.state.workloads.workloads.insert("shop".parse().unwrap(), site);
-    bench.report(DB).media.balancer = Some(Box::default());
-    bench.report(NodeId(6)).updates.flows_without_handover = 3;
-    let interruptions = |bench: &Bench| -> Vec<Vec<String>> {
-        bench.plan(NEW).nodes.into_iter().filter(|node| node.id >= WEB).map(|node| node.interruptions).collect()
+    fixture.state.workloads.workloads.insert("shop".parse().unwrap(), site);
+    fixture.report(DB).media.balancer = Some(Box::default());
+    fixture.report(NodeId(6)).updates.flows_without_handover = 3;
+    let interruptions = |fixture: &Fixture| -> Vec<Vec<String>> {
+        fixture.plan(NEW).nodes.into_iter().filter(|node| node.id >= WEB).map(|node| node.interruptions).collect()
     };
     let expected = [
         ["WebSockets and event streams on its HTTP ingress are closed"],
         ["its media sessions are told to reconnect"],
         ["connections to nodes on an older release are reset (currently 3)"],
     ];
-    assert_eq!(interruptions(&bench), expected);
-    bench.program(WEB).version = NEW.to_owned();
-    assert!(interruptions(&bench)[0].is_empty(), "a node that is not replaced loses nothing");
+    assert_eq!(interruptions(&fixture), expected);
+    fixture.program(WEB).version = NEW.to_owned();
+    assert!(interruptions(&fixture)[0].is_empty(), "a node that is not replaced loses nothing");
 }
 
 #[test]
 fn rejects_uninstallable_release_with_reason() {
-    let mut bench = Bench::new(0);
-    assert_eq!((refusal(&bench.plan("0.2.0")), refusal(&bench.plan("0.1.9"))), (None, Some(code::RELEASE_OLDER)));
+    let mut fixture = Fixture::new(0);
+    assert_eq!((refusal(&fixture.plan("0.2.0")), refusal(&fixture.plan("0.1.9"))), (None, Some(code::RELEASE_OLDER)));
     for node in [AMS, FRA, PAR] {
-        bench.program(node).keys.clear();
+        fixture.program(node).keys.clear();
     }
-    assert_eq!(refusal(&bench.plan(NEW)), Some(code::RELEASE_KEY_UNKNOWN));
+    assert_eq!(refusal(&fixture.plan(NEW)), Some(code::RELEASE_KEY_UNKNOWN));
     let mixed = vec![archive(NEW, "x86_64"), archive("0.3.1", "aarch64")];
     for archives in [vec![], vec![archive(NEW, "x86_64"); 2], mixed] {
         assert_eq!(Target::of(archives).unwrap_err().code, code::UPDATE_INVALID);
     }
-    assert_eq!(bench.act(start(NEW, 0)), Err(code::UPDATE_INVALID));
-    assert_eq!(bench.act(UpdateAction::Pause), Err(code::UPDATE_NONE));
+    assert_eq!(fixture.act(start(NEW, 0)), Err(code::UPDATE_INVALID));
+    assert_eq!(fixture.act(UpdateAction::Pause), Err(code::UPDATE_NONE));
 }
 
 // RP-45
@@ -472,44 +472,44 @@ fn relay_update_waits_for_other_voters_and_then_for_relay_to_vote_again() {
         let voters = [AMS, FRA, PAR].map(|voter| (voter, Some(voter) != missing)).into();
         vec![Lease { voters, candidates: vec![WEB, DB], holder: Some(WEB) }]
     };
-    let mut bench = Bench::started();
-    bench.leases = lease(Some(PAR));
-    bench.until(FRA, Phase::Held);
-    bench.wait(3 * MINUTE - 1);
-    assert_eq!((bench.step(FRA).0, bench.is_drained(FRA)), (Phase::Held, false));
-    bench.tick();
-    assert!(bench.step(FRA).1.ends_with("waiting for par to vote") && bench.run().state == RunState::Failed);
+    let mut fixture = Fixture::started();
+    fixture.leases = lease(Some(PAR));
+    fixture.until(FRA, Phase::Held);
+    fixture.wait(3 * MINUTE - 1);
+    assert_eq!((fixture.step(FRA).0, fixture.is_drained(FRA)), (Phase::Held, false));
+    fixture.tick();
+    assert!(fixture.step(FRA).1.ends_with("waiting for par to vote") && fixture.run().state == RunState::Failed);
 
-    bench.leases = lease(Some(FRA));
-    bench.act(retry(&[])).unwrap();
-    bench.until(FRA, Phase::Rejoining);
-    bench.wait(3 * MINUTE - 1);
-    assert_eq!((bench.step(FRA).0, bench.step(PAR).0), (Phase::Rejoining, Phase::Waiting));
-    bench.tick();
-    assert_eq!(bench.step(FRA), (Phase::Failed, "3 min after its replacement it does not vote on the lease of api"));
+    fixture.leases = lease(Some(FRA));
+    fixture.act(retry(&[])).unwrap();
+    fixture.until(FRA, Phase::Rejoining);
+    fixture.wait(3 * MINUTE - 1);
+    assert_eq!((fixture.step(FRA).0, fixture.step(PAR).0), (Phase::Rejoining, Phase::Waiting));
+    fixture.tick();
+    assert_eq!(fixture.step(FRA), (Phase::Failed, "3 min after its replacement it does not vote on the lease of api"));
 
-    bench.leases = lease(None);
-    bench.act(retry(&[])).unwrap();
-    bench.until(DB, Phase::Done);
-    let db = bench.reports.remove(&DB).unwrap();
-    bench.until(AMS, Phase::Held);
-    assert_eq!(bench.step(AMS).1, "the lease of api lacks a candidate; waiting for db to report");
-    bench.reports.insert(DB, db);
-    bench.until(AMS, Phase::Done);
+    fixture.leases = lease(None);
+    fixture.act(retry(&[])).unwrap();
+    fixture.until(DB, Phase::Done);
+    let db = fixture.reports.remove(&DB).unwrap();
+    fixture.until(AMS, Phase::Held);
+    assert_eq!(fixture.step(AMS).1, "the lease of api lacks a candidate; waiting for db to report");
+    fixture.reports.insert(DB, db);
+    fixture.until(AMS, Phase::Done);
 }
 
 #[test]
 fn batches_start_once_architecture_is_proven_and_separate_a_workloads_candidates() {
-    let mut bench = Bench::new(8);
-    bench.leases = vec![Lease { candidates: vec![WEB, DB], ..Lease::default() }];
+    let mut fixture = Fixture::new(8);
+    fixture.leases = vec![Lease { candidates: vec![WEB, DB], ..Lease::default() }];
     for node in 9..=11 {
-        bench.program(NodeId(node)).architecture = "aarch64".to_owned();
+        fixture.program(NodeId(node)).architecture = "aarch64".to_owned();
     }
-    bench.act(start(NEW, 3)).unwrap();
+    fixture.act(start(NEW, 3)).unwrap();
     let mut batches: Vec<Vec<u64>> = Vec::new();
-    while bench.run().is_active() {
-        bench.tick();
-        let replacing = bench.run().steps.iter().filter(|(_, step)| step.phase == Phase::Replacing);
+    while fixture.run().is_active() {
+        fixture.tick();
+        let replacing = fixture.run().steps.iter().filter(|(_, step)| step.phase == Phase::Replacing);
         batches.extend(Some(replacing.map(|(node, _)| node.0).collect::<Vec<_>>()).filter(|nodes| !nodes.is_empty()));
     }
     assert_eq!(batches, [&[2][..], &[3], &[4, 6, 7], &[5, 8], &[9], &[10, 11], &[1]]);
@@ -518,96 +518,96 @@ fn batches_start_once_architecture_is_proven_and_separate_a_workloads_candidates
 #[test]
 fn first_node_completes_observation_after_run_is_paused() {
     for paused_in in [Phase::Replacing, Phase::Observing] {
-        let mut bench = Bench::observing();
-        bench.until(FRA, paused_in);
-        bench.act(UpdateAction::Pause).unwrap();
-        bench.until(FRA, Phase::Unobserved);
-        assert!(!bench.run().is_active());
-        bench.act(retry(&[])).unwrap();
-        bench.until(FRA, Phase::Observing);
-        bench.wait(MINUTE - 1);
-        assert_eq!((bench.step(FRA).0, bench.step(PAR).0), (Phase::Observing, Phase::Waiting));
-        let began = bench.seconds;
-        bench.until(AMS, Phase::Done);
-        assert!(bench.seconds - began < MINUTE, "a further node was observed");
+        let mut fixture = Fixture::observing();
+        fixture.until(FRA, paused_in);
+        fixture.act(UpdateAction::Pause).unwrap();
+        fixture.until(FRA, Phase::Unobserved);
+        assert!(!fixture.run().is_active());
+        fixture.act(retry(&[])).unwrap();
+        fixture.until(FRA, Phase::Observing);
+        fixture.wait(MINUTE - 1);
+        assert_eq!((fixture.step(FRA).0, fixture.step(PAR).0), (Phase::Observing, Phase::Waiting));
+        let began = fixture.seconds;
+        fixture.until(AMS, Phase::Done);
+        assert!(fixture.seconds - began < MINUTE, "a further node was observed");
     }
 }
 
 #[test]
 fn new_update_warns_about_nodes_changed_by_a_stopped_run() {
-    let mut bench = Bench::observing();
-    bench.until(FRA, Phase::Observing);
-    bench.act(UpdateAction::Pause).unwrap();
+    let mut fixture = Fixture::observing();
+    fixture.until(FRA, Phase::Observing);
+    fixture.act(UpdateAction::Pause).unwrap();
     let replaced = "This update replaces the update to 0.3.0, which has not finished";
     let lost = "Once this update starts, 0.3.0 can no longer be rolled back on fra";
-    assert_eq!(bench.plan("0.3.1").warnings, [replaced, lost]);
-    assert!(bench.plan(NEW).warnings.is_empty(), "the run is continued");
-    bench.act(UpdateAction::Abandon).unwrap();
-    assert_eq!((bench.step(FRA).0, bench.plan("0.3.1").warnings), (Phase::Unobserved, vec![lost.to_owned()]));
+    assert_eq!(fixture.plan("0.3.1").warnings, [replaced, lost]);
+    assert!(fixture.plan(NEW).warnings.is_empty(), "the run is continued");
+    fixture.act(UpdateAction::Abandon).unwrap();
+    assert_eq!((fixture.step(FRA).0, fixture.plan("0.3.1").warnings), (Phase::Unobserved, vec![lost.to_owned()]));
 
-    let older = bench.plan("0.2.1").refusal.unwrap();
+    let older = fixture.plan("0.2.1").refusal.unwrap();
     assert!(older.code == code::RELEASE_OLDER && older.message.contains("installed 0.3.0 on fra"), "{older}");
-    let mut accepted = Bench { state: bench.state.clone(), reports: bench.reports.clone(), ..Bench::new(0) };
+    let mut accepted = Fixture { state: fixture.state.clone(), reports: fixture.reports.clone(), ..Fixture::new(0) };
     accepted.act(UpdateAction::Confirm).unwrap();
     assert_eq!(refusal(&accepted.plan("0.2.1")), None);
-    bench.act(UpdateAction::Restore { force: false }).unwrap();
-    bench.until(FRA, Phase::Done);
-    let plan = bench.plan("0.2.1");
+    fixture.act(UpdateAction::Restore { force: false }).unwrap();
+    fixture.until(FRA, Phase::Done);
+    let plan = fixture.plan("0.2.1");
     assert!(plan.nodes.iter().all(|node| node.action.replaces()) && plan.warnings.is_empty(), "{plan:?}");
-    assert_eq!((refusal(&plan), bench.act(UpdateAction::Confirm)), (None, Err(code::UPDATE_NONE)));
+    assert_eq!((refusal(&plan), fixture.act(UpdateAction::Confirm)), (None, Err(code::UPDATE_NONE)));
 }
 
 #[test]
 fn different_build_of_same_version_does_not_count_as_installed_or_observed() {
     let mut rebuilt = archive(NEW, "x86_64");
     rebuilt.description.program_sha256 = Digest([8; 32]);
-    let mut bench = Bench::observing();
-    bench.failing = Some(FRA);
-    bench.until(FRA, Phase::Failed);
-    assert_eq!(refusal(&bench.plan_of(rebuilt.clone())), None, "no node runs the first program");
-    bench.failing = None;
-    bench.act(retry(&[])).unwrap();
-    bench.until(FRA, Phase::Observing);
-    bench.act(UpdateAction::Abandon).unwrap();
-    let refused = bench.plan_of(rebuilt.clone()).refusal.unwrap();
+    let mut fixture = Fixture::observing();
+    fixture.failing = Some(FRA);
+    fixture.until(FRA, Phase::Failed);
+    assert_eq!(refusal(&fixture.plan_of(rebuilt.clone())), None, "no node runs the first program");
+    fixture.failing = None;
+    fixture.act(retry(&[])).unwrap();
+    fixture.until(FRA, Phase::Observing);
+    fixture.act(UpdateAction::Abandon).unwrap();
+    let refused = fixture.plan_of(rebuilt.clone()).refusal.unwrap();
     assert!(refused.code == code::UPDATE_INVALID && refused.message.ends_with("0.3.0 on fra"), "{refused}");
-    bench.act(UpdateAction::Restore { force: false }).unwrap();
-    bench.until(FRA, Phase::Done);
-    assert_eq!(refusal(&bench.plan_of(rebuilt)), None);
+    fixture.act(UpdateAction::Restore { force: false }).unwrap();
+    fixture.until(FRA, Phase::Done);
+    assert_eq!(refusal(&fixture.plan_of(rebuilt)), None);
 
     // A package has already installed this version, possibly as a different build.
-    let mut bench = Bench::observing();
-    bench.program(FRA).version = NEW.to_owned();
-    bench.until(PAR, Phase::Observing);
-    assert_eq!(bench.step(FRA), (Phase::Done, "it had that version already, and was not replaced"));
+    let mut fixture = Fixture::observing();
+    fixture.program(FRA).version = NEW.to_owned();
+    fixture.until(PAR, Phase::Observing);
+    assert_eq!(fixture.step(FRA), (Phase::Done, "it had that version already, and was not replaced"));
 }
 
 #[test]
 fn plan_and_run_wait_for_node_that_reported_before_its_sessions_were_up() {
-    let mut bench = Bench::started();
-    bench.load(FRA);
-    assert!(!bench.fleet().awaits_sessions());
-    bench.report(WEB).relays.insert(PAR, Err("dialling".to_owned()));
-    assert!(!bench.fleet().awaits_sessions(), "its flows can move to ams");
-    bench.report(WEB).relays.insert(AMS, Err("dialling".to_owned()));
-    assert!(bench.fleet().awaits_sessions());
-    bench.until(FRA, Phase::Preparing);
-    bench.wait(5);
-    assert_eq!(bench.step(FRA).0, Phase::Preparing);
-    bench.report(WEB).relays.insert(PAR, Ok(1));
-    bench.tick();
-    assert_eq!((bench.step(FRA).0, bench.fleet().awaits_sessions()), (Phase::Draining, false));
+    let mut fixture = Fixture::started();
+    fixture.load(FRA);
+    assert!(!fixture.fleet().awaits_sessions());
+    fixture.report(WEB).relays.insert(PAR, Err("dialling".to_owned()));
+    assert!(!fixture.fleet().awaits_sessions(), "its flows can move to ams");
+    fixture.report(WEB).relays.insert(AMS, Err("dialling".to_owned()));
+    assert!(fixture.fleet().awaits_sessions());
+    fixture.until(FRA, Phase::Preparing);
+    fixture.wait(5);
+    assert_eq!(fixture.step(FRA).0, Phase::Preparing);
+    fixture.report(WEB).relays.insert(PAR, Ok(1));
+    fixture.tick();
+    assert_eq!((fixture.step(FRA).0, fixture.fleet().awaits_sessions()), (Phase::Draining, false));
 }
 
 #[test]
 fn removed_or_unreachable_node_does_not_block_the_run() {
-    let mut bench = Bench::started();
-    bench.until(WEB, Phase::Replacing);
-    bench.apply(Action::NodeRemove { node: WEB }).unwrap();
-    bench.until(DB, Phase::Replacing);
-    bench.reports.remove(&DB);
-    bench.wait(5 * MINUTE);
-    assert_eq!(bench.step(DB), (Phase::Failed, "it has not reported the new program within 5 min"));
+    let mut fixture = Fixture::started();
+    fixture.until(WEB, Phase::Replacing);
+    fixture.apply(Action::NodeRemove { node: WEB }).unwrap();
+    fixture.until(DB, Phase::Replacing);
+    fixture.reports.remove(&DB);
+    fixture.wait(5 * MINUTE);
+    assert_eq!(fixture.step(DB), (Phase::Failed, "it has not reported the new program within 5 min"));
 }
 
 // A relay of an older release is only sent what it understands.
@@ -615,20 +615,20 @@ fn removed_or_unreachable_node_does_not_block_the_run() {
 // `sessions_with_older_release_relay_stay_up`.
 #[test]
 fn relay_without_update_support_is_skipped_and_receives_no_update_data() {
-    let mut bench = Bench::started();
-    bench.report(FRA).updates.program = None;
-    bench.report(PAR).is_protected = true;
-    bench.until(AMS, Phase::Done);
-    assert_eq!(bench.step(FRA), (Phase::Skipped, "it cannot install releases"));
-    assert!(bench.step(PAR).1.starts_with("it is protected") && !bench.run().steps[&PAR].is_changed);
-    assert!(bench.state.relays()[&FRA].ready && !bench.is_drained(FRA));
+    let mut fixture = Fixture::started();
+    fixture.report(FRA).updates.program = None;
+    fixture.report(PAR).is_protected = true;
+    fixture.until(AMS, Phase::Done);
+    assert_eq!(fixture.step(FRA), (Phase::Skipped, "it cannot install releases"));
+    assert!(fixture.step(PAR).1.starts_with("it is protected") && !fixture.run().steps[&PAR].is_changed);
+    assert!(fixture.state.relays()[&FRA].ready && !fixture.is_drained(FRA));
 
-    let mut old = Bench::new(2);
+    let mut old = Fixture::new(2);
     old.state.level = Level::FIRST;
     assert_eq!(old.act(start(NEW, 1)), Err(code::LEVEL_TOO_LOW));
     let (report, without) = (
         old.reports[&WEB].clone(),
-        FleetReport { updates: bench.report(FRA).updates.clone(), ..old.reports[&WEB].clone() },
+        FleetReport { updates: fixture.report(FRA).updates.clone(), ..old.reports[&WEB].clone() },
     );
     assert_ne!(report, without);
     assert_eq!(codec::encode_at(Level::FIRST, &report), codec::encode_at(Level::FIRST, &without));
@@ -636,30 +636,30 @@ fn relay_without_update_support_is_skipped_and_receives_no_update_data() {
 
 #[test]
 fn format_level_rises_only_after_confirmation_which_prevents_rollback() {
-    let may_raise = |bench: &Bench| {
+    let may_raise = |fixture: &Fixture| {
         let (mut releases, now) = (Releases::default(), MonotonicTime::ZERO);
-        for node in bench.state.nodes.keys() {
-            releases.heard(&bench.state, *node, &Release::first_at(Level::NEWEST.next()), now);
+        for node in fixture.state.nodes.keys() {
+            releases.heard(&fixture.state, *node, &Release::first_at(Level::NEWEST.next()), now);
         }
-        releases.may_raise(&bench.state, Duration::ZERO, now)
+        releases.may_raise(&fixture.state, Duration::ZERO, now)
     };
-    assert!(may_raise(&Bench::new(2)), "a fleet that is upgraded by hand waits for nobody");
-    assert!(may_raise(&Bench::started()), "nor does one whose last update brought no level");
+    assert!(may_raise(&Fixture::new(2)), "a manually upgraded fleet waits for no node");
+    assert!(may_raise(&Fixture::started()), "nor does one whose last update brought no level");
     let started = || {
-        let (mut bench, mut archive) = (Bench::new(2), archive(NEW, "x86_64"));
+        let (mut fixture, mut archive) = (Fixture::new(2), archive(NEW, "x86_64"));
         archive.description.level = Level::NEWEST.next();
         let options = Options { batch: 1, observe_seconds: 0, force: false };
-        bench.act(UpdateAction::Start { archives: vec![archive], options }).unwrap();
-        bench
+        fixture.act(UpdateAction::Start { archives: vec![archive], options }).unwrap();
+        fixture
     };
-    let mut bench = started();
-    assert!(!may_raise(&bench));
-    assert_eq!(bench.act(UpdateAction::Confirm), Err(code::UPDATE_UNDER_WAY));
-    bench.until(AMS, Phase::Done);
-    assert!(!may_raise(&bench));
-    bench.act(UpdateAction::Confirm).unwrap();
-    assert!(may_raise(&bench));
-    assert_eq!(bench.act(UpdateAction::Restore { force: false }), Err(code::UPDATE_FINAL));
+    let mut fixture = started();
+    assert!(!may_raise(&fixture));
+    assert_eq!(fixture.act(UpdateAction::Confirm), Err(code::UPDATE_UNDER_WAY));
+    fixture.until(AMS, Phase::Done);
+    assert!(!may_raise(&fixture));
+    fixture.act(UpdateAction::Confirm).unwrap();
+    assert!(may_raise(&fixture));
+    assert_eq!(fixture.act(UpdateAction::Restore { force: false }), Err(code::UPDATE_FINAL));
 
     let mut abandoned = started();
     abandoned.act(UpdateAction::Abandon).unwrap();

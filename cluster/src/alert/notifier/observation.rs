@@ -86,7 +86,7 @@ impl Observations {
 
     /// Returns the current problems that have lasted for `after` in total, most severe first. Each gets the highest
     /// severity that it has had for that long.
-    pub(super) fn lasting(&self, after: Duration) -> Vec<Problem> {
+    pub(super) fn persistent_problems(&self, after: Duration) -> Vec<Problem> {
         let lasting = |observation: &Observation| {
             let after = if observation.problem.code == HAS_LASTED { Duration::ZERO } else { after };
             let is_lasting = |level: &Level| level.seen == self.last && level.lasted >= after;

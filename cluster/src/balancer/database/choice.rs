@@ -209,10 +209,10 @@ impl<'a> ChoiceInput<'a> {
     ///
     /// # Errors Returns the reason why the node is excluded (DB-10, DB-11, DB-14).
     pub fn healthy(&self, node: &str) -> Result<&'a ProbeAnswer, NodeExclusion> {
-        let answer = self.known(node)?;
+        let answer = self.valid_response(node)?;
         let Some(server) = &answer.server else { return Ok(answer) };
         // If several ids point to one server, only the first id counts, so that a primary does not compete with itself.
-        let same = |other: &String| self.known(other).is_ok_and(|other| other.server.as_ref() == Some(server));
+        let same = |other: &String| self.valid_response(other).is_ok_and(|other| other.server.as_ref() == Some(server));
         match self.nodes.keys().take_while(|other| *other != node).find(|other| same(other)) {
             Some(other) => Err(NodeExclusion::SameServer { node: other.clone() }),
             None => Ok(answer),
@@ -220,7 +220,7 @@ impl<'a> ChoiceInput<'a> {
     }
 
     /// Returns the node's probe response if it is valid, without checking for duplicates of the server.
-    pub(super) fn known(&self, node: &str) -> Result<&'a ProbeAnswer, NodeExclusion> {
+    pub(super) fn valid_response(&self, node: &str) -> Result<&'a ProbeAnswer, NodeExclusion> {
         let Some(evidence) = self.nodes.get(node) else { return Err(NodeExclusion::NeverProbed) };
         let Some((at, answer)) = &evidence.answer else {
             return Err(match &evidence.failure {
@@ -261,7 +261,7 @@ impl<'a> ChoiceInput<'a> {
     /// could otherwise exclude every primary forever.
     fn epoch_max(&self, node: &str) -> u64 {
         let Some(evidence) = self.nodes.get(node) else { return 0 };
-        let answers = self.known(node).is_ok() && !evidence.assumed;
+        let answers = self.valid_response(node).is_ok() && !evidence.assumed;
         if answers { evidence.epoch_max } else { evidence.epoch_max.max(evidence.epoch_told) }
     }
 
@@ -288,7 +288,10 @@ impl<'a> ChoiceInput<'a> {
             let single = writable(Role::None);
             let replicating = writable(Role::Secondary);
             let is_lost = |node: &&String| {
-                matches!(self.known(node), Err(NodeExclusion::Unreachable { .. } | NodeExclusion::Stale { .. }))
+                matches!(
+                    self.valid_response(node),
+                    Err(NodeExclusion::Unreachable { .. } | NodeExclusion::Stale { .. })
+                )
             };
             let lost: Vec<_> = self.nodes.keys().filter(is_lost).cloned().collect();
             return match single[..] {

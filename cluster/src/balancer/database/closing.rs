@@ -53,7 +53,7 @@ impl DatabaseBalancer {
     /// new primary. After a stall, a probe result may arrive before the expiry timer fires, and it must not close more
     /// connections than the timer would.
     pub(super) fn leave_primary(&mut self, now: MonotonicTime, before: Option<String>, effects: &mut Vec<Effect>) {
-        let is_stale = |node: &String| matches!(self.facts(now).known(node), Err(NodeExclusion::Stale { .. }));
+        let is_stale = |node: &String| matches!(self.facts(now).valid_response(node), Err(NodeExclusion::Stale { .. }));
         if self.routing.write.is_err() && before.as_ref().is_some_and(is_stale) {
             self.doubted = before;
         } else {

@@ -11,7 +11,8 @@ use crate::balancer::limits::POSITIONS_MAX;
 
 /// A log position of the primary and the time when it was first seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Seen {
+#[serde(rename = "Seen")]
+struct PositionSample {
     at: MonotonicTime,
     sequence: u64,
     /// The log size in bytes up to this position, counted from the start of the history.
@@ -22,7 +23,7 @@ struct Seen {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPositionHistory {
     /// Ordered by increasing time and sequence.
-    seen: VecDeque<Seen>,
+    seen: VecDeque<PositionSample>,
     /// The log file of the last position, and the node it came from. Log files on different nodes are unrelated.
     file: Option<(u64, u64)>,
     node: String,
@@ -62,15 +63,15 @@ impl LogPositionHistory {
         };
         self.file = position.file;
         if last.is_none_or(|last| last.sequence < position.sequence) {
-            self.seen.push_back(Seen { at: now, sequence: position.sequence, bytes });
+            self.seen.push_back(PositionSample { at: now, sequence: position.sequence, bytes });
         }
         if self.seen.len() > POSITIONS_MAX {
-            self.thin();
+            self.downsample();
         }
     }
 
     /// Removes every second position of the older half.
-    fn thin(&mut self) {
+    fn downsample(&mut self) {
         let half = self.seen.len() / 2;
         let mut index = 0;
         self.seen.retain(|_| {

@@ -175,9 +175,13 @@ mod tests {
         // The maximum number of probes is already in flight.
         assert_eq!(on(&mut prober, 2_000, Event::Due), [Effect::DueAt { at: time(2_980) }]);
         let expired = Err(ProbeError::new(ProbeErrorKind::Timeout, "2000 ms"));
-        let told = [Effect::Tell { outcome: Box::new(expired), lock: None }];
+        let expected_effects = [Effect::Tell { outcome: Box::new(expired), lock: None }];
         for probe in 1..=3 {
-            assert_eq!(on(&mut prober, 1_020 + 980 * probe, Event::Expired { probe }), told, "each is a miss");
+            assert_eq!(
+                on(&mut prober, 1_020 + 980 * probe, Event::Expired { probe }),
+                expected_effects,
+                "each is a miss"
+            );
         }
     }
 
@@ -187,8 +191,8 @@ mod tests {
         on(&mut prober, 0, Event::Started);
         on(&mut prober, 980, Event::Due);
         let answered = |probe| Event::Answered { probe, outcome: refused(), lock: None };
-        let told = [Effect::Tell { outcome: refused(), lock: None }];
-        assert_eq!(on(&mut prober, 990, answered(2)), told);
+        let expected_effects = [Effect::Tell { outcome: refused(), lock: None }];
+        assert_eq!(on(&mut prober, 990, answered(2)), expected_effects);
         assert_eq!(on(&mut prober, 1_990, answered(1)), []);
         assert_eq!(on(&mut prober, 2_000, Event::Expired { probe: 1 }), []);
     }

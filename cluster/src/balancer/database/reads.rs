@@ -72,7 +72,7 @@ impl fmt::Display for ReadExclusion {
 impl<'a> ChoiceInput<'a> {
     /// Returns the highest position that counts toward lag. With a primary, the entire history counts. Without one, the
     /// limit is the position of the most advanced replica.
-    fn ceiling(&self, primary: Option<&Target>) -> u64 {
+    fn highest_position(&self, primary: Option<&Target>) -> u64 {
         if primary.is_some() {
             return u64::MAX;
         }
@@ -88,12 +88,12 @@ impl<'a> ChoiceInput<'a> {
     #[must_use]
     pub fn lag(&self, node: &str, primary: Option<&Target>) -> Option<Lag> {
         let answer = self.healthy(node).ok().filter(|answer| answer.role == Role::Secondary)?;
-        if let Some(leads) = primary.and_then(|primary| self.known(&primary.node).ok())
+        if let Some(leads) = primary.and_then(|primary| self.valid_response(&primary.node).ok())
             && has_diverged(answer, leads)
         {
             return None;
         }
-        Some(self.history.lag(self.now, answer.position?, self.ceiling(primary)))
+        Some(self.history.lag(self.now, answer.position?, self.highest_position(primary)))
     }
 
     /// Checks whether `node` receives reads (DB-3).
@@ -126,7 +126,7 @@ impl<'a> ChoiceInput<'a> {
     fn is_galera_peer(&self, answer: &ProbeAnswer, primary: Option<&Target>) -> bool {
         let Some(galera) = &answer.galera else { return false };
         let Some(primary) = primary.filter(|primary| !self.is_assumed(&primary.node)) else { return true };
-        let theirs = self.known(&primary.node).ok().and_then(|leads| leads.galera.as_ref());
+        let theirs = self.valid_response(&primary.node).ok().and_then(|leads| leads.galera.as_ref());
         theirs.is_some_and(|theirs| theirs.cluster == galera.cluster)
     }
 
@@ -143,7 +143,7 @@ impl<'a> ChoiceInput<'a> {
                 return true;
             }
             for other in self.nodes.keys() {
-                if let Ok(between) = self.known(other)
+                if let Ok(between) = self.valid_response(other)
                     && between.role == Role::Secondary
                     && lists(source, other, between)
                     && reached.insert(other.as_str())

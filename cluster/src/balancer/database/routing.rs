@@ -91,7 +91,7 @@ impl ReadTarget {
         load.open.saturating_add(active_weight.saturating_mul(self.active))
     }
 
-    fn has_room(&self, load: Load, reserve: u64) -> bool {
+    fn has_capacity(&self, load: Load, reserve: u64) -> bool {
         let taken = self.connections.saturating_add(load.since);
         self.connections_max.saturating_sub(taken) > reserve
     }
@@ -118,7 +118,7 @@ impl Routing {
     ) -> Result<&Target, RoutingError> {
         let open = self.readers.iter().filter(|reader| !tried.contains(&reader.target.node));
         let open = open.map(|reader| (reader, load(&reader.target.node)));
-        let min = open.filter(|(reader, load)| reader.has_room(*load, self.connection_reserve)).min_by_key(
+        let min = open.filter(|(reader, load)| reader.has_capacity(*load, self.connection_reserve)).min_by_key(
             |(reader, load)| {
                 let node = reader.target.node.as_str();
                 (reader.score(*load, self.active_weight), last.is_some_and(|last| node <= last), node)

@@ -166,7 +166,7 @@ fn primary_must_be_healthy_writable_and_have_the_highest_epoch() {
             Err(NoPrimary::Replicating { nodes: names(&["b"]) }),
         ),
         (
-            "the same while its primary does not answer",
+            "the same while its primary is unresponsive",
             vec![
                 ("a", failed(ProbeErrorKind::Timeout)),
                 ("b", Ok(ProbeAnswer { writable: true, ..answer("b", Role::Secondary, 1) })),
@@ -462,10 +462,13 @@ fn unreachable_node_is_excluded_after_three_failures() {
     let effects = probed(&mut balancer, 30, "a", failed(ProbeErrorKind::Refused));
     assert_eq!(closed(&effects), Some(None));
     assert_eq!(write(&balancer), Err(&NoPrimary::NobodyAnnounces));
-    assert_eq!(readers(&balancer), ["b", "c"], "reads go on");
-    let said = lines(&effects);
-    assert!(said[0].starts_with("node a excluded: 3 consecutive probes failed: connection refused"), "{said:?}");
-    assert_eq!(said[1], "writes are rejected: no healthy node reports that it is the primary (generation 2)");
+    assert_eq!(readers(&balancer), ["b", "c"], "reads continue");
+    let log_lines = lines(&effects);
+    assert!(
+        log_lines[0].starts_with("node a excluded: 3 consecutive probes failed: connection refused"),
+        "{log_lines:?}"
+    );
+    assert_eq!(log_lines[1], "writes are rejected: no healthy node reports that it is the primary (generation 2)");
     let effects = probed(&mut balancer, 40, "a", primary("a", 1));
     assert_eq!(
         lines(&effects),
@@ -723,7 +726,7 @@ fn connection_limit_is_reported_even_if_an_existing_connection_responds() {
     let refused = Some(ProbeError::new(ProbeErrorKind::Saturated, ""));
     let effects = probed(&mut balancer, 10, "b", Ok(ProbeAnswer { refused, ..answer("b", Role::Secondary, 1) }));
     assert!(lines(&effects)[0].ends_with("the node has reached its connection limit"), "{effects:?}");
-    assert_eq!(readers(&balancer), ["c"], "b has no room");
+    assert_eq!(readers(&balancer), ["c"], "b is at its connection limit");
     assert_eq!(balancer.report(at(10)).nodes[1].probe_error_code.as_deref(), Some("SATURATED"));
 }
 
@@ -842,7 +845,7 @@ fn the_first_synced_node_of_galera_gets_the_writes() {
     for (node, size) in [("a", 1), ("b", 2), ("c", 2)] {
         probed(&mut balancer, 0, node, member(node, "x", size, None));
     }
-    assert_eq!(write(&balancer), Err(&ambiguous), "one was bootstrapped beside the others");
+    assert_eq!(write(&balancer), Err(&ambiguous), "one was bootstrapped separately");
     let (donor, cut_off) = (Some("Donor/Desynced"), Some("non-Primary"));
     for (case, members, expected) in [
         ("the others have an arbitrator", [(1, None), (3, None), (3, None)], None),

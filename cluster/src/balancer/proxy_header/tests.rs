@@ -69,7 +69,7 @@ fn local_command_uses_the_peer_address_and_skips_the_address_block() {
 #[test]
 fn unspecified_or_unix_family_uses_the_peer_address() {
     assert_eq!(outcome(&with_block(PROXY, UNSPECIFIED, &[])), Ok(Some(Header::Local)));
-    assert_eq!(outcome(&with_block(PROXY, UNSPECIFIED, b"what it is, nobody says")), Ok(Some(Header::Local)));
+    assert_eq!(outcome(&with_block(PROXY, UNSPECIFIED, b"unspecified protocol")), Ok(Some(Header::Local)));
     assert_eq!(outcome(&with_block(PROXY, UNIX_STREAM, &[7; PROXY_HEADER_UNIX_BYTES])), Ok(Some(Header::Local)));
 }
 

@@ -133,7 +133,7 @@ impl Run {
         matches!(self.task, Task::Store | Task::RecordFailure(_))
     }
 
-    pub(super) fn surveyed(&self, version: Version, survey: &Survey) -> Next {
+    pub(super) fn on_survey(&self, version: Version, survey: &Survey) -> Next {
         if version < self.order || self.is_ending() {
             return Next::Wait;
         }
@@ -143,12 +143,12 @@ impl Run {
         }
         match self.awaited {
             Awaited::Entry => Next::Call(Task::Open),
-            Awaited::Confirmations if is_spread(survey) => Next::Call(Task::Respond),
+            Awaited::Confirmations if is_challenge_propagated(survey) => Next::Call(Task::Respond),
             Awaited::Answer | Awaited::Retry | Awaited::Confirmations => Next::Wait,
         }
     }
 
-    pub(super) fn answered(&mut self, answer: Answer, survey: &Survey, effects: &mut Vec<Effect>) -> Next {
+    pub(super) fn on_response(&mut self, answer: Answer, survey: &Survey, effects: &mut Vec<Effect>) -> Next {
         if let Answer::Opened(account) = answer {
             self.account = account;
         }
@@ -174,7 +174,7 @@ impl Run {
                 Answer::Challenge(Some(challenge)) => Task::RecordChallenge(challenge),
                 _ => Task::AwaitProof,
             },
-            Task::RecordChallenge(_) if is_spread(survey) => Task::Respond,
+            Task::RecordChallenge(_) if is_challenge_propagated(survey) => Task::Respond,
             Task::RecordChallenge(_) => return self.wait(Awaited::Confirmations, CHALLENGE_SPREAD_TIMEOUT, effects),
             Task::Respond => Task::AwaitProof,
             Task::AwaitProof => Task::Finalize,
@@ -215,7 +215,7 @@ impl Run {
             (Task::LogIn, setback) if setback.is("unauthorized") && self.account != Account::New => {
                 replace_account(Notice::AccountRejected, effects)
             }
-            (_, setback) => self.give_up(setback, effects),
+            (_, setback) => self.abort(setback, effects),
         }
     }
 
@@ -230,7 +230,7 @@ impl Run {
             }
             Awaited::Confirmations => {
                 let reason = "no node that serves the name has confirmed the challenge";
-                self.give_up(Setback::Other(FailureCause::Cluster, reason.to_owned()), effects)
+                self.abort(Setback::Other(FailureCause::Cluster, reason.to_owned()), effects)
             }
         }
     }
@@ -239,7 +239,7 @@ impl Run {
         if self.is_ending() {
             return Next::Wait;
         }
-        self.give_up(Setback::authority(format!("the order did not end within {} s", ORDER_TIMEOUT.as_secs())), effects)
+        self.abort(Setback::authority(format!("the order did not end within {} s", ORDER_TIMEOUT.as_secs())), effects)
     }
 
     fn wait(&mut self, awaited: Awaited, limit: Duration, effects: &mut Vec<Effect>) -> Next {
@@ -248,7 +248,7 @@ impl Run {
         Next::Wait
     }
 
-    fn give_up(&self, setback: Setback, effects: &mut Vec<Effect>) -> Next {
+    fn abort(&self, setback: Setback, effects: &mut Vec<Effect>) -> Next {
         let (cause, mut reason, is_refusal) = setback.explain();
         if cause == FailureCause::Validation && !self.silent.is_empty() {
             // Name the unconfirmed nodes first, because a long reason is truncated.
@@ -263,7 +263,7 @@ impl Run {
     }
 }
 
-const fn is_spread(survey: &Survey) -> bool {
+const fn is_challenge_propagated(survey: &Survey) -> bool {
     survey.confirmed > 0 && survey.silent.is_empty()
 }
 

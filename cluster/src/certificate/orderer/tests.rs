@@ -29,10 +29,13 @@ fn due(second: u64) -> Event {
     surveyed(6, Survey { leads: true, agenda, ..Survey::default() })
 }
 
-fn under_way(by: NodeId, confirmed: usize, silent: &[&str]) -> Event {
+fn in_progress(by: NodeId, confirmed: usize, silent: &[&str]) -> Event {
     let order = Order { id: ORDER, host: shop(), by, began: WallTime(0), is_accepted: true, challenge: None };
     let agenda = Agenda { order: Some(Box::new(order)), ..Agenda::default() };
-    surveyed(7, Survey { leads: true, agenda, confirmed, silent: silent.iter().map(|it| (*it).to_owned()).collect() })
+    surveyed(
+        7,
+        Survey { leads: true, agenda, confirmed, silent: silent.iter().map(|node| (*node).to_owned()).collect() },
+    )
 }
 
 fn answered(answer: Answer) -> Event {
@@ -63,7 +66,7 @@ fn timer(ms: u64) -> Effect {
     Effect::SetTimer(Duration::from_millis(ms))
 }
 
-fn gives_up(cause: FailureCause, reason: &str, is_counted: bool) -> Vec<Effect> {
+fn aborts(cause: FailureCause, reason: &str, is_counted: bool) -> Vec<Effect> {
     let failure = OrderFailure { cause, reason: reason.to_owned(), is_counted, retry_after: Duration::ZERO };
     vec![Effect::Log(Notice::NotIssued { host: shop(), reason: reason.to_owned() }), call(Task::RecordFailure(failure))]
 }
@@ -94,7 +97,7 @@ fn plain_order() -> Vec<Row> {
         ("due", 0, due(0), vec![Effect::Begin { call: 0, host: shop() }]),
         ("one order at a time", 0, due(0), vec![]),
         ("the deadline counts from before the entry", 3, answered(Answer::Recorded(ORDER)), vec![deadline]),
-        ("applied", 3, under_way(ME, 0, &[]), vec![call(Task::Open)]),
+        ("applied", 3, in_progress(ME, 0, &[]), vec![call(Task::Open)]),
         ("opened", 3, answered(Answer::Opened(Account::Current)), vec![call(Task::LogIn)]),
         ("logged in", 3, done(), vec![call(Task::Place)]),
         ("placed", 3, done(), vec![call(Task::RecordAcceptance)]),
@@ -106,15 +109,15 @@ fn plain_order() -> Vec<Row> {
             vec![call(Task::RecordChallenge(challenge()))],
         ),
         ("spreading", 3, done(), vec![timer(15_000)]),
-        ("one node lacks it", 4, under_way(ME, 1, &["edge"]), vec![]),
-        ("all have it", 4, under_way(ME, 2, &[]), vec![call(Task::Respond)]),
+        ("one node does not have the challenge", 4, in_progress(ME, 1, &["edge"]), vec![]),
+        ("all have it", 4, in_progress(ME, 2, &[]), vec![call(Task::Respond)]),
         ("responded", 4, done(), vec![call(Task::AwaitProof)]),
         ("the timer of the spreading is left over", 18, Event::Timer, vec![]),
         ("proven", 19, done(), vec![call(Task::Finalize)]),
         ("finalized", 19, done(), vec![call(Task::Download)]),
         ("downloaded", 19, done(), vec![call(Task::Store)]),
         ("stored", 19, done(), issued),
-        ("a late survey", 19, under_way(ME, 2, &[]), vec![]),
+        ("a late survey", 19, in_progress(ME, 2, &[]), vec![]),
     ]
 }
 
@@ -146,7 +149,7 @@ fn an_account_is_replaced_if_it_is_missing_outdated_or_rejected() {
     let missing = vec![
         ("missing", 3, opened(Account::Missing), vec![call(Task::CreateAccount)]),
         ("the key is stored first", 3, done(), vec![call(Task::LogIn)]),
-        ("only once", 3, refused("unauthorized"), gives_up(FailureCause::Validation, unauthorized, true)),
+        ("only once", 3, refused("unauthorized"), aborts(FailureCause::Validation, unauthorized, true)),
     ];
     play(after("applied"), missing);
     play(after("opened"), vec![("rejected", 3, refused("unauthorized"), replaces(Notice::AccountRejected))]);
@@ -169,30 +172,30 @@ fn bad_nonce_is_retried_eight_times() {
         [("refused", 3, refused("badNonce"), vec![timer(500)]), ("repeated", 3, Event::Timer, vec![call(Task::Place)])];
     let mut rows: Vec<Row> = again.into_iter().cycle().take(16).collect();
     let reason = "the authority reports an error of type badNonce: no";
-    rows.push(("enough", 3, refused("badNonce"), gives_up(FailureCause::Authority, reason, false)));
+    rows.push(("enough", 3, refused("badNonce"), aborts(FailureCause::Authority, reason, false)));
     play(after("logged in"), rows);
 }
 
 #[test]
 fn unresponsive_nodes_delay_an_order_for_a_limited_time() {
     let nobody = "no node that serves the name has confirmed the challenge";
-    play(after("spreading"), vec![("nobody", 18, Event::Timer, gives_up(FailureCause::Cluster, nobody, true))]);
+    play(after("spreading"), vec![("nobody", 18, Event::Timer, aborts(FailureCause::Cluster, nobody, true))]);
     let named = "edge did not confirm the challenge, and the name's DNS records may lead there; the authority reports \
                  an error of type connection: no";
     let rows = vec![
         ("without it", 18, Event::Timer, vec![call(Task::Respond)]),
-        ("it is named", 19, refused("connection"), gives_up(FailureCause::Validation, named, true)),
+        ("it is named", 19, refused("connection"), aborts(FailureCause::Validation, named, true)),
     ];
-    play(after("one node lacks it"), rows);
+    play(after("one node does not have the challenge"), rows);
 }
 
 #[test]
 fn order_aborts_at_its_deadline_or_when_certificates_are_disabled() {
-    let late = gives_up(FailureCause::Authority, "the order did not end within 90 s", true);
+    let late = aborts(FailureCause::Authority, "the order did not end within 90 s", true);
     let paused = vec![Effect::Close, Effect::Log(Notice::NotRecorded(no_leader())), timer(5_000)];
     let rows = vec![
         ("too late", 90, Event::Deadline, late),
-        ("the answer to the call before", 90, Event::Answered { call: 1, answer: Answer::Done }, vec![]),
+        ("the response to the previous call", 90, Event::Answered { call: 1, answer: Answer::Done }, vec![]),
         ("not recorded", 99, failed(Setback::Cluster(no_leader())), paused.clone()),
         ("it pauses", 99, due(0), vec![]),
         ("and looks again", 104, Event::Timer, vec![Effect::Survey]),
@@ -201,7 +204,7 @@ fn order_aborts_at_its_deadline_or_when_certificates_are_disabled() {
     play(after("due"), vec![("not begun", 9, failed(Setback::Cluster(no_leader())), paused)]);
     let disabled = vec![
         ("disabled", 5, surveyed(9, Survey::default()), vec![Effect::Close, Effect::Survey]),
-        ("a late answer", 5, done(), vec![]),
+        ("a late response", 5, done(), vec![]),
     ];
     play(after("responded"), disabled);
 }
@@ -213,7 +216,7 @@ fn storing_an_issued_certificate_is_retried_during_an_election() {
         ("no leader", 89, unstored(), vec![timer(5_000)]),
         ("the deadline is for the authority", 90, Event::Deadline, vec![]),
         ("again", 94, Event::Timer, vec![call(Task::Store)]),
-        ("another node may take over", 120, unstored(), gives_up(FailureCause::Cluster, "no leader", true)),
+        ("another node may take over", 120, unstored(), aborts(FailureCause::Cluster, "no leader", true)),
     ];
     play(after("downloaded"), rows);
 }
@@ -223,10 +226,10 @@ fn orphaned_order_is_recorded_as_failed() {
     let reason = "the control node that ran the order has stopped or was cut off".to_owned();
     let failure = OrderFailure { cause: FailureCause::Cluster, reason, is_counted: true, retry_after: Duration::ZERO };
     let abandons = || vec![call(Task::RecordFailure(failure.clone()))];
-    play(Orderer::new(ME), vec![("its own, after a restart", 1, under_way(ME, 0, &[]), abandons())]);
+    play(Orderer::new(ME), vec![("its own, after a restart", 1, in_progress(ME, 0, &[]), abandons())]);
     let rows = vec![
-        ("another node may still run it", 100, under_way(NodeId(2), 0, &[]), vec![timer(20_000)]),
-        ("no longer", 120, under_way(NodeId(2), 0, &[]), abandons()),
+        ("another node may still run it", 100, in_progress(NodeId(2), 0, &[]), vec![timer(20_000)]),
+        ("no longer", 120, in_progress(NodeId(2), 0, &[]), abandons()),
         ("ended", 120, done(), vec![Effect::Close, Effect::Survey]),
     ];
     play(Orderer::new(ME), rows);

@@ -159,14 +159,14 @@ impl Publisher {
 
     /// Whether a node has stopped reporting. If it has not reported in this term, the timeout counts from the start of
     /// the term.
-    fn is_silent(&self, node: NodeId, now: MonotonicTime) -> bool {
+    fn is_unresponsive(&self, node: NodeId, now: MonotonicTime) -> bool {
         let heard = self.reports.get(&node).map_or(self.since, |(at, _)| *at);
         now.duration_since(heard) >= REPORT_STALE
     }
 
     fn count_votes(&self, now: MonotonicTime) -> BTreeMap<(NodeId, SocketAddr), Votes> {
         let mut all = BTreeMap::<_, Votes>::new();
-        for prober in self.agreed.nodes.keys().filter(|prober| !self.is_silent(**prober, now)) {
+        for prober in self.agreed.nodes.keys().filter(|prober| !self.is_unresponsive(**prober, now)) {
             for (node, address) in targets(&self.agreed.nodes, *prober) {
                 let votes = all.entry((node, address)).or_default();
                 votes.probers += 1;
@@ -185,7 +185,7 @@ impl Publisher {
         if votes.reaching > 0 && votes.missing <= Rules::default().outweigh * votes.reaching {
             return AddressState::Reached;
         }
-        if self.is_silent(node, now) {
+        if self.is_unresponsive(node, now) {
             return AddressState::Dead;
         }
         // A leader change must not restore an address (MH-22).
@@ -203,7 +203,7 @@ impl Publisher {
     }
 
     /// Builds a node's record from its last report, before the vote is applied.
-    fn described(&self, id: NodeId, serves_name: bool) -> DnsNode {
+    fn node_record(&self, id: NodeId, serves_name: bool) -> DnsNode {
         let mut node = self.agreed.nodes.get(&id).cloned().unwrap_or_default();
         if let Some((_, report)) = self.reports.get(&id) {
             node.has_command = report.has_command;
@@ -227,7 +227,7 @@ impl Publisher {
         let votes = self.count_votes(now);
         let mut nodes = DnsNodes::new();
         for (id, serves_name) in &self.agreed.members {
-            let mut node = self.described(*id, *serves_name);
+            let mut node = self.node_record(*id, *serves_name);
             for (address, state) in &mut node.addresses {
                 // Probers learn of an address from the log, so a new one is not judged yet.
                 if self.agreed.nodes.get(id).is_some_and(|known| known.addresses.contains_key(address)) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-use super::{Judge, ballot::Numbers, memory::ProbeMemory};
+use super::{Judge, ballot::VoteIndex, memory::ProbeMemory};
 use crate::{
     health::{
         limits::{ADDRESSES_PER_SERVER_MAX, UNREACHED_PROBERS_MIN},
@@ -20,7 +20,7 @@ use crate::{
 pub(super) struct AddressVote<'a> {
     pub(super) judge: &'a Judge,
     pub(super) now: MonotonicTime,
-    pub(super) numbers: &'a Numbers<'a>,
+    pub(super) numbers: &'a VoteIndex<'a>,
     pub(super) ballots: &'a [Ballot],
     pub(super) subjects: &'a [Subject],
     pub(super) judgement: &'a Judgement,
@@ -64,7 +64,7 @@ impl AddressVote<'_> {
         }
         for (server, probers) in probers.iter().enumerate() {
             if matches!(self.judgement.findings[server].verdict, None | Some(Verdict::Unreachable)) {
-                self.of_server(server, probers, &mut found);
+                self.judge_server(server, probers, &mut found);
             }
         }
         found
@@ -72,12 +72,12 @@ impl AddressVote<'_> {
 
     /// Judges the addresses of one server and adds the result to `found`. `probers` are those with a fresh opinion of
     /// it.
-    fn of_server(&self, server: usize, probers: &[(usize, NodeId)], found: &mut AddressFindings) {
+    fn judge_server(&self, server: usize, probers: &[(usize, NodeId)], found: &mut AddressFindings) {
         let (name, record) = self.numbers.servers[server];
         let heard: Vec<(usize, &ProbeMemory)> =
             probers.iter().filter_map(|(prober, node)| Some((*prober, self.judge.probes(*node, name)?))).collect();
         let marked = record.mark.as_ref().map(|mark| mark.bad_addresses.clone());
-        let before = marked.unwrap_or_else(|| self.behind_verdict(server, &heard));
+        let before = marked.unwrap_or_else(|| self.addresses_from_verdict(server, &heard));
         let reported = || heard.iter().flat_map(|(_, probes)| &probes.addresses);
         // Forget an address that the name no longer resolves to. A lack of reports is no evidence of that (MH-22).
         let is_known = heard.iter().any(|(_, probes)| probes.last.is_ok());
@@ -116,7 +116,7 @@ impl AddressVote<'_> {
     /// Reconstructs the bad addresses behind a verdict, which records its groups but not the addresses that each group
     /// missed. Each group keeps accusing the addresses that it currently fails to reach. This prevents a new leader,
     /// which has not seen a run of failures yet, from returning the server to service (MH-22).
-    fn behind_verdict(&self, server: usize, heard: &[(usize, &ProbeMemory)]) -> BadAddresses {
+    fn addresses_from_verdict(&self, server: usize, heard: &[(usize, &ProbeMemory)]) -> BadAddresses {
         let mut accused = BadAddresses::new();
         for group in &self.subjects[server].accusers {
             let members = heard.iter().filter(|(prober, _)| group.has(&self.ballots[*prober]));

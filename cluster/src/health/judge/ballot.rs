@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The indexes by which the vote refers to nodes, servers, zones and failure domains.
-pub(super) struct Numbers<'a> {
+pub(super) struct VoteIndex<'a> {
     pub(super) servers: Vec<(&'a Name, &'a ServerRecord)>,
     pub(super) nodes: Vec<NodeId>,
     zones: Vec<&'a Name>,
@@ -24,7 +24,7 @@ pub(super) struct Numbers<'a> {
     memberships: Vec<Membership>,
 }
 
-impl<'a> Numbers<'a> {
+impl<'a> VoteIndex<'a> {
     pub(super) fn new(agreed: &'a Agreed) -> Self {
         let nodes: BTreeMap<NodeId, &FailureDomain> =
             agreed.nodes.iter().map(|(node, (_, domain))| (*node, domain)).collect_map();
@@ -90,7 +90,7 @@ impl Agreed {
     /// Counts the independent probers of each server. A server with too few can never be found unreachable.
     #[must_use]
     pub fn independent_probers(&self) -> BTreeMap<Name, usize> {
-        let numbers = Numbers::new(self);
+        let numbers = VoteIndex::new(self);
         let domains: Vec<_> = self.nodes.iter().map(|(node, (_, domain))| (*node, domain)).collect();
         let sampler = Sampler::new(&domains);
         let count = |(number, (name, record)): (usize, &(&Name, &ServerRecord))| {
@@ -108,7 +108,7 @@ impl Agreed {
 }
 
 impl Judge {
-    pub(super) fn ballots(&self, turn: Turn, numbers: &Numbers<'_>) -> Vec<Ballot> {
+    pub(super) fn ballots(&self, turn: Turn, numbers: &VoteIndex<'_>) -> Vec<Ballot> {
         let place = |node: &NodeId| numbers.nodes.binary_search(node).ok();
         // A service that is known to be down gives no information about the network path to its host.
         let host = |(name, record): &(&Name, &ServerRecord)| {
@@ -148,7 +148,7 @@ impl Judge {
         numbers.nodes.iter().enumerate().map(ballot).collect()
     }
 
-    pub(super) fn subjects(&self, now: MonotonicTime, numbers: &Numbers<'_>) -> Vec<Subject> {
+    pub(super) fn subjects(&self, now: MonotonicTime, numbers: &VoteIndex<'_>) -> Vec<Subject> {
         let subject = |(number, (name, record)): (usize, &(&Name, &ServerRecord))| {
             let own = record.spec.node.map(|node| self.probers.get(&node));
             let verdict = record.verdict.as_ref();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-use super::{Judge, LastVote, ballot::Numbers, evidence, memory::ProbeMemory};
+use super::{Judge, LastVote, ballot::VoteIndex, evidence, memory::ProbeMemory};
 use crate::{
     health::{
         limits::{DETAILS_INTERVAL, MARK_LASTS, TROUBLE_FAILURES_MIN, UNREACHED_PROBERS_MIN, VERDICT_HOLD_PERCENT},
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The differences between the vote and the cluster state.
-pub(super) struct News {
+pub(super) struct PendingChanges {
     /// The results to propose.
     pub(super) results: BTreeMap<Name, Judged>,
     /// Whether further results are being held back.
@@ -31,18 +31,18 @@ fn is_reached(last: &LastVote, name: &Name) -> bool {
 impl Judge {
     /// Returns the vote results that differ from the cluster state. New verdicts are held back for a while if more
     /// servers seem about to fail, so that clients see one route change instead of one per server.
-    pub(super) fn news(
+    pub(super) fn pending_changes(
         &self,
         now: MonotonicTime,
-        numbers: &Numbers<'_>,
+        numbers: &VoteIndex<'_>,
         judgement: &Judgement,
         last: &LastVote,
         marked_at: &BTreeMap<Name, MonotonicTime>,
-    ) -> News {
+    ) -> PendingChanges {
         let held_for = self.holding_since.map_or(Duration::ZERO, |since| now.duration_since(since));
         let may_hold = held_for < self.agreed.rules.fresh * VERDICT_HOLD_PERCENT / 100
             && self.is_any_failing(numbers, judgement, last);
-        let mut news = News { results: BTreeMap::new(), held: false };
+        let mut pending = PendingChanges { results: BTreeMap::new(), held: false };
         let mut moves_any = false;
         for ((name, record), finding) in numbers.servers.iter().zip(&judgement.findings) {
             let marked = marked_at.contains_key(*name);
@@ -58,21 +58,21 @@ impl Judge {
                 continue;
             }
             if may_hold && known.is_none() && verdict.is_some() {
-                news.held = true;
+                pending.held = true;
                 continue;
             }
             moves_any |=
                 was_new || moves_address || finding.verdict != record.verdict.as_ref().map(|known| known.verdict);
-            let evidence = evidence::sentence(self, last, name, record, finding, numbers);
-            news.results.insert(
+            let evidence = evidence::summarize_votes(self, last, name, record, finding, numbers);
+            pending.results.insert(
                 (*name).clone(),
                 Judged { changed: record.changed, verdict, marked, unreached, bad_addresses, evidence },
             );
         }
         if !moves_any && self.proposed_at.is_some_and(|at| now.duration_since(at) < DETAILS_INTERVAL) {
-            news.results.clear();
+            pending.results.clear();
         }
-        news
+        pending
     }
 
     /// Whether DNS address records leave the server out (MH-27). A lack of reports does not end this (MH-22). The
@@ -89,7 +89,7 @@ impl Judge {
     }
 
     /// Whether any server has no verdict yet but is no longer reached by any prober.
-    fn is_any_failing(&self, numbers: &Numbers<'_>, judgement: &Judgement, last: &LastVote) -> bool {
+    fn is_any_failing(&self, numbers: &VoteIndex<'_>, judgement: &Judgement, last: &LastVote) -> bool {
         let is_failing = |((name, _), finding): (&(&Name, &ServerRecord), &Finding)| {
             let opinions = last.opinions.get(*name).map_or(0, BTreeMap::len);
             finding.verdict.is_none() && !is_reached(last, name) && opinions >= self.agreed.rules.probers_min()
@@ -103,12 +103,12 @@ impl Judge {
     pub(super) fn marks(
         &self,
         now: MonotonicTime,
-        numbers: &Numbers<'_>,
+        numbers: &VoteIndex<'_>,
         judgement: &Judgement,
         last: &LastVote,
     ) -> BTreeMap<Name, MonotonicTime> {
         let mut marks = BTreeMap::new();
-        let sick = self.sick_probers(numbers, judgement, last);
+        let sick = self.faulty_probers(numbers, judgement, last);
         let undecided =
             numbers.servers.iter().zip(&judgement.findings).filter(|(_, finding)| finding.verdict.is_none());
         for ((name, record), finding) in undecided {
@@ -135,7 +135,7 @@ impl Judge {
     ///
     /// - probers that the vote discarded as late or contradicted
     /// - probers that have trouble with half of their servers while most probers reach those servers reliably
-    fn sick_probers(&self, numbers: &Numbers<'_>, judgement: &Judgement, last: &LastVote) -> BTreeSet<NodeId> {
+    fn faulty_probers(&self, numbers: &VoteIndex<'_>, judgement: &Judgement, last: &LastVote) -> BTreeSet<NodeId> {
         let discarded =
             judgement.discarded.iter().filter(|(_, doubt)| matches!(doubt, Doubt::Late | Doubt::Contradicted { .. }));
         let is_troubled = |probes: &ProbeMemory| {

@@ -2,7 +2,7 @@
 
 use postroad_core::collect::StableSort;
 
-use super::{Judge, LastVote, ballot::Numbers, memory::ProbeMemory};
+use super::{Judge, LastVote, ballot::VoteIndex, memory::ProbeMemory};
 use crate::{
     health::{
         limits::EVIDENCE_BYTES_MAX,
@@ -15,13 +15,13 @@ use crate::{
 };
 
 /// Summarizes the votes on a server.
-pub(super) fn sentence(
+pub(super) fn summarize_votes(
     judge: &Judge,
     last: &LastVote,
     name: &Name,
     record: &ServerRecord,
     finding: &Finding,
-    numbers: &Numbers<'_>,
+    numbers: &VoteIndex<'_>,
 ) -> String {
     let opinions = last.opinions.get(name);
     let of = |wanted: fn(Opinion) -> bool| -> Vec<NodeId> {
@@ -42,7 +42,7 @@ pub(super) fn sentence(
         }
         Some(Verdict::Unreachable) if finding.by_address => {
             let of_group = |(group, count): &(Group, Count)| {
-                accusation(numbers.group_name(*group).as_ref(), count) + " at one of them"
+                describe_zone_votes(numbers.group_name(*group).as_ref(), count) + " at one of them"
             };
             [NO_GOOD_ADDRESS.to_owned()].into_iter().chain(finding.accusers.iter().map(of_group)).collect()
         }
@@ -50,8 +50,10 @@ pub(super) fn sentence(
             // If all probers agree, listing each zone adds nothing.
             let everyone = finding.accusers.iter().find(|(group, _)| *group == Group::Everyone);
             let accusers = everyone.map_or(&finding.accusers[..], core::slice::from_ref);
-            let mut parts: Vec<String> =
-                accusers.iter().map(|(group, count)| accusation(numbers.group_name(*group).as_ref(), count)).collect();
+            let mut parts: Vec<String> = accusers
+                .iter()
+                .map(|(group, count)| describe_zone_votes(numbers.group_name(*group).as_ref(), count))
+                .collect();
             if !missing.is_empty() {
                 parts.push(with_errors(&missing));
             }
@@ -88,7 +90,7 @@ fn cut(text: &str) -> String {
     text.char_indices().take_while(|(at, _)| *at < EVIDENCE_BYTES_MAX - 4).map(|(_, letter)| letter).collect()
 }
 
-fn accusation(zone: Option<&Name>, count: &Count) -> String {
+fn describe_zone_votes(zone: Option<&Name>, count: &Count) -> String {
     let Count { voices, missing, .. } = count;
     let place = zone.map_or_else(String::new, |zone| format!(" in {zone}"));
     format!("{missing} of {voices} independent probers{place} do not reach it")

@@ -252,7 +252,7 @@ fn servers_that_no_prober_reaches_are_flagged_without_a_verdict() {
     assert_eq!(unreached(&fleet), [false, false, true, true]);
     fleet.on(Event::LeadershipChanged { term: Some(2) });
     fleet.run(600, &|_, _| false, &[1, 2, 3, 4]);
-    assert_eq!(unreached(&fleet), [false, false, true, true], "silence brings nobody back");
+    assert_eq!(unreached(&fleet), [false, false, true, true], "missing reports do not restore a server");
     fleet.run(30, &|_, _| false, &[]);
     assert_eq!(unreached(&fleet), [false; 4]);
 }
@@ -325,7 +325,8 @@ fn bogus_addresses_from_one_prober_do_not_keep_a_server_hidden() {
 fn three_node_fleet_hides_a_server_only_if_two_connected_probers_miss_it() {
     let paths = [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)];
     for pattern in 0..1 << paths.len() {
-        let fails = |from, to| paths.iter().enumerate().any(|(bit, it)| *it == (from, to) && pattern >> bit & 1 == 1);
+        let fails =
+            |from, to| paths.iter().enumerate().any(|(bit, path)| *path == (from, to) && pattern >> bit & 1 == 1);
         let mut fleet = Fleet::new(3);
         fleet.run(120, &fails, &[]);
         for (server, one, other) in [(1, 2, 3), (2, 1, 3), (3, 1, 2)] {

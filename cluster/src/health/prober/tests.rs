@@ -60,7 +60,7 @@ fn probes_are_jittered_and_come_sooner_after_a_failure() {
     assert!(gaps.iter().any(|(_, gap)| gap != &gaps[0].1), "no two faults hit all of them");
     let report = prober.report(MonotonicTime(600_000_000_000));
     let fra = &report.probes[&name("fra")];
-    assert!((began.len() as u64).abs_diff(fra.count) <= 1, "the last one may be under way");
+    assert!((began.len() as u64).abs_diff(fra.count) <= 1, "the last probe may be in flight");
     assert_eq!((fra.failed, report.is_late), (0b11_1111_1111, false));
     assert_eq!(fra.last.as_ref().map_err(|error| error.step), Err(ProbeStep::Connect));
     assert_eq!(prober.servers[&name("fra")].took.median_ms(&PROBE_BOUNDS_MS), Some(20));

@@ -59,8 +59,8 @@ impl Loads {
     fn move_one(&mut self, table: &Table) -> Option<(Namespace, Name)> {
         let moves = self.movable.iter().filter_map(|(key, (from, count))| {
             let excess = self.relays.get(from)?.checked_sub(self.capacity).filter(|excess| *excess > 0)?;
-            let has_room = |to: &&Name| self.relays.get(to).is_some_and(|load| load + count <= self.capacity);
-            Some((count.abs_diff(excess), key, hash_order(table, key).into_iter().find(has_room)?))
+            let has_capacity = |to: &&Name| self.relays.get(to).is_some_and(|load| load + count <= self.capacity);
+            Some((count.abs_diff(excess), key, hash_order(table, key).into_iter().find(has_capacity)?))
         });
         let (key, to) = moves.min().map(|(_, key, to)| (key.clone(), to.clone()))?;
         let (from, count) = self.movable.remove(&key)?;

@@ -103,7 +103,7 @@ fn local_loss_is_published_immediately_but_a_changed_reason_is_not() {
     assert_eq!(leader.findings().lost_by, [(name("a"), [balancer(2)].into())].into());
     for (from, states) in [(1, "uux"), (2, "xux"), (3, "uux")] {
         let mut report = leader.report(states);
-        report.relays.values_mut().for_each(|it| it.reason = "other words".into());
+        report.relays.values_mut().for_each(|relay| relay.reason = "other words".into());
         leader.hear(from, report);
     }
     assert!(!leader.round(""));
@@ -193,7 +193,7 @@ fn flapping_balancer_does_not_delay_publishing_a_dead_relay() {
 
 /// Namespaces of these sizes that the hash puts on one relay.
 fn crowded(sizes: &[u32]) -> Vec<(Namespace, u32)> {
-    let on_one = events().filter(|it| findings("").place(&table(3), it).unwrap().relay == name("a"));
+    let on_one = events().filter(|namespace| findings("").place(&table(3), namespace).unwrap().relay == name("a"));
     on_one.zip(sizes.iter().copied()).collect()
 }
 
@@ -228,14 +228,15 @@ proptest! {
         let (mut leader, loads) = (Leader::new(table(3)), crowded(&sizes));
         let [_, rest, later] = [(); 3].map(|()| leader.carry(&loads));
         prop_assert_eq!(&rest, &later);
-        let relay = |it: &Namespace| rest.place(&table(3), it).unwrap().relay;
+        let relay = |namespace: &Namespace| rest.place(&table(3), namespace).unwrap().relay;
         let mut sums: BTreeMap<_, _> = relays().take(3).map(|relay| (relay, 0)).collect();
-        for (it, size) in &loads {
-            *sums.get_mut(&relay(it)).unwrap() += u64::from(*size);
+        for (namespace, size) in &loads {
+            *sums.get_mut(&relay(namespace)).unwrap() += u64::from(*size);
         }
         let bound = (sums.values().sum::<u64>() * 125).div_ceil(300).max(LOAD_MIN);
-        for (it, size) in loads.iter().filter(|(it, _)| sums[&relay(it)] > bound) {
-            prop_assert!(!rest.overflow.contains_key(it) && sums.values().all(|sum| sum + u64::from(*size) > bound));
+        for (namespace, size) in loads.iter().filter(|(namespace, _)| sums[&relay(namespace)] > bound) {
+            prop_assert!(!rest.overflow.contains_key(namespace));
+            prop_assert!(sums.values().all(|sum| sum + u64::from(*size) > bound));
         }
     }
 }

@@ -55,7 +55,7 @@ impl Balancer {
             RelayState::Draining => Observation::GoAway(None),
             _ => Observation::Answers,
         };
-        self.on(Event::Observed(health(states).map(|(relay, it)| (relay, observation(it.state))).collect()))
+        self.on(Event::Observed(health(states).map(|(relay, health)| (relay, observation(health.state))).collect()))
     }
 
     fn place(&self) -> Result<Name, Unplaced> {

@@ -42,7 +42,8 @@ proptest! {
     #[test]
     fn a_move_loses_no_subgroup(skipped in 0..12_usize, steps in vec((any::<bool>(), 0..4_usize), 0..60)) {
         let mut handover = Handover::default();
-        let [mut old, mut new] = [0, skipped].map(|it| Relay { unsent: track().skip(it).collect(), ..Relay::default() });
+        let [mut old, mut new] =
+            [0, skipped].map(|skip| Relay { unsent: track().skip(skip).collect(), ..Relay::default() });
         let first_group = new.unsent[0].group;
         for (is_new, stream) in steps.into_iter().chain([(true, 0), (false, 0)].repeat(100)) {
             if is_new {
@@ -63,7 +64,8 @@ fn new_relay_resends_only_subgroups_that_the_old_one_left_incomplete() {
     let [first, next] = [5, 6].map(|group| Subgroup { group, id: 0 });
     for (is_complete, verdict) in [(true, Verdict::Discard), (false, Verdict::Forward)] {
         let mut handover = Handover::default();
-        let begun = [(OLD, first), (NEW, first), (OLD, next), (NEW, next)].map(|(by, it)| handover.begin(by, it));
+        let begun =
+            [(OLD, first), (NEW, first), (OLD, next), (NEW, next)].map(|(by, object)| handover.begin(by, object));
         assert_eq!(begun, [Verdict::Forward, Verdict::Wait, Verdict::Discard, Verdict::Forward]);
         assert!(!handover.is_done(OLD));
         handover.end(OLD, first, is_complete);

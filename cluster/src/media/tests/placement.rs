@@ -6,7 +6,9 @@ use super::*;
 use crate::media::placement::hash_order;
 
 fn placed(table: &Table, findings: &Findings, text: &str) -> String {
-    findings.place(table, &namespace(text)).map_or_else(String::new, |it| format!("{}: {it}", it.relay))
+    findings
+        .place(table, &namespace(text))
+        .map_or_else(String::new, |placement| format!("{}: {placement}", placement.relay))
 }
 
 // Balancers of different releases must agree, so these values must never change.
@@ -24,9 +26,10 @@ fn namespaces_spread_evenly() {
     for states in ["uu", "uuu", "uuuuuuuu", "uuxuu"] {
         let (table, findings) = (table(states.len()), findings(states));
         let active = findings.active(&table);
-        let all: Vec<_> = events().take(1_000 * active.len()).filter_map(|it| findings.place(&table, &it)).collect();
+        let all: Vec<_> =
+            events().take(1_000 * active.len()).filter_map(|namespace| findings.place(&table, &namespace)).collect();
         for relay in active {
-            let count = all.iter().filter(|it| it.relay == *relay).count();
+            let count = all.iter().filter(|placement| placement.relay == *relay).count();
             assert!((900..1_100).contains(&count), "{states}: {relay} has {count}");
         }
     }

@@ -196,7 +196,7 @@ impl RelayAssignment {
         let mut dropped = core::mem::replace(&mut self.chosen, relays);
         dropped.retain(|relay| !self.chosen.contains(relay));
         for relay in dropped.iter().filter(|relay| self.seen.paths.get(relay).is_some_and(&is_setback)) {
-            self.probations.entry(*relay).or_default().set_back(now, false);
+            self.probations.entry(*relay).or_default().record_setback(now, false);
         }
         dropped
     }
@@ -274,7 +274,7 @@ impl RelayAssignment {
             // A circuit on a control node either started there before the first assignment or failed over to it. Move
             // it away, unless it was placed there deliberately, for example by an operator.
             let is_left_on_control_node = is_off_control_nodes && path.is_local && reason != Some(MoveReason::Assigned);
-            let has_failed = self.probations.get(&relay).is_some_and(|probation| probation.has_failed_lately(now));
+            let has_failed = self.probations.get(&relay).is_some_and(|probation| probation.has_failed_recently(now));
             match path.away {
                 None if !is_near_enough(path.round_trip?, closest) => Some(MoveReason::Nearer),
                 None if has_failed || is_left_on_control_node || self.leaving.contains(&relay) => {

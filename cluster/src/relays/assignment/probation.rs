@@ -68,11 +68,11 @@ impl Probation {
         self.setbacks.wait_ends.duration_since(now)
     }
 
-    pub(super) const fn has_failed_lately(&self, now: MonotonicTime) -> bool {
+    pub(super) const fn has_failed_recently(&self, now: MonotonicTime) -> bool {
         self.setbacks.has_failed && !self.left(now).is_zero()
     }
 
-    pub(super) fn set_back(&mut self, now: MonotonicTime, has_failed: bool) {
+    pub(super) fn record_setback(&mut self, now: MonotonicTime, has_failed: bool) {
         let is_forgotten = now.duration_since(self.setbacks.wait_ends) > PROBATION_FORGOTTEN_AFTER;
         let count = if is_forgotten { 1 } else { self.setbacks.count.saturating_add(1) };
         self.setbacks = Setbacks { count, has_failed, wait_ends: now.saturating_add(wait_after(count)) };
@@ -102,6 +102,6 @@ impl Probation {
                 return;
             }
         }
-        self.set_back(now, true);
+        self.record_setback(now, true);
     }
 }

@@ -65,7 +65,7 @@ impl Pair {
     }
 
     fn why(&self, relay: u64) -> (RelayRole, String) {
-        let rated = self.assignment.ratings(self.now).into_iter().find(|it| it.relay.0 == relay).unwrap();
+        let rated = self.assignment.ratings(self.now).into_iter().find(|rating| rating.relay.0 == relay).unwrap();
         (rated.role, rated.why)
     }
 

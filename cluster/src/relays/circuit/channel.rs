@@ -47,7 +47,8 @@ pub(super) struct Channel {
     /// The smoothed deviation of the probes' round-trip times.
     variation: Duration,
     /// The recent probe loss rate, in parts per million.
-    lost_of_million: u64,
+    #[serde(rename = "lost_of_million")]
+    loss_ppm: u64,
     samples: BTreeMap<u64, Duration>,
     outstanding: BTreeMap<u64, Sent>,
     /// The send time of the newest successful probe.
@@ -75,9 +76,11 @@ pub(super) struct Channel {
     burst_at: MonotonicTime,
     /// How many times the relay forwarded probes but no data, and when the resulting penalty ends.
     penalties: u32,
-    betrayed_until: MonotonicTime,
+    #[serde(rename = "betrayed_until")]
+    penalized_until: MonotonicTime,
     /// Whether the relay was last reported as a candidate.
-    pub(super) told: bool,
+    #[serde(rename = "told")]
+    pub(super) is_reported: bool,
     /// The circuit's grace, which is extra time added to response timeouts.
     #[serde(skip)]
     pub(super) grace: Duration,
@@ -150,7 +153,7 @@ impl Channel {
     /// Discards the results of all probes sent before `now`.
     pub(super) fn invalidate_proofs(&mut self, now: MonotonicTime) {
         self.distrusted = Some(now);
-        self.burst(now);
+        self.start_burst(now);
     }
 
     /// Penalizes a relay that forwarded probes but no data. It becomes a last resort for a minute, and the duration
@@ -159,12 +162,12 @@ impl Channel {
         let duration =
             SELECTIVE_DROP_PENALTY_MIN.saturating_mul(1 << self.penalties.min(16)).min(SELECTIVE_DROP_PENALTY_MAX);
         self.penalties = self.penalties.saturating_add(1);
-        self.betrayed_until = now.saturating_add(duration);
+        self.penalized_until = now.saturating_add(duration);
     }
 
     /// Whether a penalty is in effect.
     pub(super) fn is_penalized(&self, now: MonotonicTime) -> bool {
-        self.betrayed_until > now
+        self.penalized_until > now
     }
 
     /// Returns how much longer than usual the last successful probe took.
@@ -172,12 +175,12 @@ impl Channel {
         self.median_round_trip.map_or(Duration::ZERO, |usual| self.last_round_trip.saturating_sub(usual))
     }
 
-    pub(super) fn has_just_fallen_silent(&self, now: MonotonicTime) -> bool {
+    pub(super) fn just_became_unresponsive(&self, now: MonotonicTime) -> bool {
         !self.candidate() && self.proven.is_some_and(|proven| now.duration_since(proven) <= PROBE_GRACE_WITHIN)
     }
 
     /// Starts a burst of probes, unless one is already in progress.
-    pub(super) fn burst(&mut self, now: MonotonicTime) {
+    pub(super) fn start_burst(&mut self, now: MonotonicTime) {
         if self.burst_left == 0 && self.connected {
             self.burst_left = PATH_PROBE_BURST;
             self.burst_at = self.burst_at.saturating_add(PATH_PROBE_BURST_INTERVAL).max(now);
@@ -185,7 +188,7 @@ impl Channel {
     }
 
     /// Returns how long to wait for the reply to a probe sent now before treating it as lost.
-    pub(super) fn answers_within(&self) -> Duration {
+    pub(super) fn reply_timeout(&self) -> Duration {
         self.round_trip.map_or(PATH_PROBE_TIMEOUT_MIN, |round_trip| round_trip + (self.variation * 4).max(CIRCUIT_TICK))
     }
 
@@ -196,7 +199,7 @@ impl Channel {
         while (random > FAILOVER_FALSE_POSITIVES_PER_BILLION && checks < FAILOVER_LOST_PROBES_MAX)
             || checks < FAILOVER_LOST_PROBES_MIN
         {
-            random = random * self.lost_of_million / 1_000_000;
+            random = random * self.loss_ppm / 1_000_000;
             checks += 1;
         }
         checks
@@ -204,8 +207,7 @@ impl Channel {
 
     fn count(&mut self, lost: bool) {
         let sample = if lost { 1_000_000 } else { 0 };
-        self.lost_of_million =
-            (self.lost_of_million * (PATH_PROBE_LOSS_SAMPLES - 1) + sample) / PATH_PROBE_LOSS_SAMPLES;
+        self.loss_ppm = (self.loss_ppm * (PATH_PROBE_LOSS_SAMPLES - 1) + sample) / PATH_PROBE_LOSS_SAMPLES;
     }
 
     /// Handles the loss of the session, which invalidates all earlier probe results.
@@ -246,7 +248,7 @@ impl Channel {
     }
 
     /// Records a probe reply. Returns `false` if the probe is unknown (forged, duplicated or far too late).
-    pub(super) fn probe_answered(&mut self, now: MonotonicTime, sequence: u64, packet_bytes: u32) -> bool {
+    pub(super) fn on_probe_reply(&mut self, now: MonotonicTime, sequence: u64, packet_bytes: u32) -> bool {
         let Some(sent) = self.outstanding.remove(&sequence) else { return false };
         let took = now.duration_since(sent.at);
         if self.proven.is_none_or(|proven| proven <= sent.at) {
@@ -287,10 +289,10 @@ impl Channel {
 
     /// Marks overdue probes as lost. Returns whether any probe was lost.
     pub(super) fn expire(&mut self, now: MonotonicTime, packet_bytes: u32, data_round_trip: Duration) -> bool {
-        let patience = self.patience(data_round_trip);
+        let timeout = self.probe_timeout(data_round_trip);
         let mut lost = false;
         let mut gone = 0;
-        for sent in self.outstanding.values_mut().filter(|sent| !sent.overdue && now.duration_since(sent.at) > patience)
+        for sent in self.outstanding.values_mut().filter(|sent| !sent.overdue && now.duration_since(sent.at) > timeout)
         {
             sent.overdue = true;
             if sent.bytes >= packet_bytes && self.small_since.is_some_and(|since| sent.at > since) {
@@ -317,7 +319,7 @@ impl Channel {
         // Keep overdue probes for a while, because a late reply is still a valid measurement.
         self.outstanding.retain(|_, sent| now.duration_since(sent.at) <= PATH_PROBE_TIMEOUT_MAX + self.grace);
         if lost && self.missed_in_row == 1 {
-            self.burst(now);
+            self.start_burst(now);
         }
         lost
     }
@@ -335,7 +337,7 @@ impl Channel {
 
     /// Returns the probe timeout. A filling queue raises the round-trip time faster than the smoothed value can follow,
     /// and data in the same queue shows the increase before any probe does.
-    fn patience(&self, data_round_trip: Duration) -> Duration {
+    fn probe_timeout(&self, data_round_trip: Duration) -> Duration {
         let round_trip = self.round_trip.map(|smooth| smooth.max(self.last_round_trip).max(data_round_trip));
         // A probe must be overdue before it is forgotten.
         let bounded = |round_trip: Duration| (round_trip * 3).clamp(PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_TIMEOUT_MAX);
@@ -345,9 +347,9 @@ impl Channel {
     /// Returns when the next burst probe is due or an outstanding probe times out.
     pub(super) fn next_due(&self, data_round_trip: Duration) -> MonotonicTime {
         let burst = if self.burst_left > 0 && self.connected { self.burst_at } else { MonotonicTime::NEVER };
-        let patience = self.patience(data_round_trip);
+        let timeout = self.probe_timeout(data_round_trip);
         let overdue =
-            self.outstanding.values().filter(|sent| !sent.overdue).map(|sent| sent.at.saturating_add(patience)).min();
+            self.outstanding.values().filter(|sent| !sent.overdue).map(|sent| sent.at.saturating_add(timeout)).min();
         // Add one nanosecond, because a probe is overdue only strictly after its timeout.
         burst.min(overdue.map_or(MonotonicTime::NEVER, |moment| moment.saturating_add(Duration::from_nanos(1))))
     }
@@ -373,7 +375,7 @@ mod tests {
             let mut channel = Channel::new(at(0), BTreeSet::new());
             for (sequence, took_ms) in [(1, 1), (2, last_ms)] {
                 channel.send(at(0), sequence, 1_200, None, false);
-                channel.probe_answered(at(took_ms), sequence, 1_200);
+                channel.on_probe_reply(at(took_ms), sequence, 1_200);
             }
             channel.send(at(5_000), 3, 1_200, None, false);
             let is_lost = [0, 1].map(|more| channel.expire(at(5_000 + overdue_ms + more), 1_200, ms(data_ms)));

@@ -117,7 +117,7 @@ impl Circuit {
         }
         let reason = if current.avoided { MoveReason::Draining } else { MoveReason::TooSmall };
         if let Some(to) = self.best_regular(now, relay) {
-            self.take(now, to, reason, effects);
+            self.initiate_move(now, to, reason, effects);
         }
     }
 }

@@ -41,7 +41,8 @@ pub(super) struct FailureDetector {
     /// The first reason why the circuit left or lost its relay since then.
     pub(super) stalled: Option<MoveReason>,
     /// How many times a probe succeeded during the silence. Each success doubles the timeout, up to a limit.
-    pub(super) patience: u32,
+    #[serde(rename = "patience")]
+    pub(super) timeout_doublings: u32,
 }
 
 impl Circuit {
@@ -65,7 +66,7 @@ impl Circuit {
         if counters.acknowledged != self.failure_detector.acknowledged {
             let has_timed_out = self.has_timed_out(self.ack_timeout(counters.round_trip));
             self.failure_detector.acknowledged = counters.acknowledged;
-            self.failure_detector.patience = 0;
+            self.failure_detector.timeout_doublings = 0;
             // No tick follows a keepalive, so its acknowledgement may be older than the loss of the relay.
             if let Some(relay) = self.path.relay
                 && self.has_no_relay
@@ -89,7 +90,12 @@ impl Circuit {
             self.time_without_acks(now);
             return;
         }
-        if !counters.in_flight || !was_in_flight || self.has_no_relay || self.path.relay.is_none() || !self.chooses() {
+        if !counters.in_flight
+            || !was_in_flight
+            || self.has_no_relay
+            || self.path.relay.is_none()
+            || !self.may_choose_relay()
+        {
             return self.time_without_acks(now);
         }
         self.failure_detector.waited += gap;
@@ -141,7 +147,7 @@ impl Circuit {
         let probed = self.path.relay.and_then(|relay| self.channels.get(&relay)).and_then(|channel| channel.round_trip);
         let round_trip = probed.max(measured).unwrap_or(CIRCUIT_ROUND_TRIP_UNKNOWN);
         (round_trip * ACK_TIMEOUT_ROUND_TRIPS).max(ACK_TIMEOUT_MIN)
-            * (1 << self.failure_detector.patience.min(FAILOVER_BACKOFF_MAX.ilog2()))
+            * (1 << self.failure_detector.timeout_doublings.min(FAILOVER_BACKOFF_MAX.ilog2()))
             + self.grace
     }
 
@@ -153,7 +159,7 @@ impl Circuit {
             return;
         };
         let needed = channel.lost_probes_needed();
-        let within = channel.answers_within();
+        let within = channel.reply_timeout();
         if self.failure_detector.checks >= needed {
             return;
         }
@@ -161,16 +167,16 @@ impl Circuit {
         let left = limit.saturating_sub(limit / 2 + within) + tick;
         let at_once = (tick * u32::from(needed)).as_nanos().div_ceil(left.as_nanos());
         for _ in 0..at_once.min(u128::from(needed - self.failure_detector.checks)) {
-            self.ask(now, relay, effects);
+            self.probe_current_relay(now, relay, effects);
         }
         if self.failure_detector.checks >= needed {
             self.failure_detector.checked_after = Some(self.failure_detector.waited + within);
         }
-        self.ask_others(now, relay, effects);
+        self.probe_other_relays(now, relay, effects);
     }
 
     /// Probes the circuit's relay.
-    fn ask(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
+    fn probe_current_relay(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
         if self.failure_detector.checks < FAILOVER_PROBES_MAX {
             self.failure_detector.checks += 1;
             self.probe(now, relay, None, effects);
@@ -178,7 +184,7 @@ impl Circuit {
     }
 
     /// Probes the best of the other relays that have not responded during this silence.
-    fn ask_others(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
+    fn probe_other_relays(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
         if self.failure_detector.checks >= FAILOVER_PROBES_MAX {
             return;
         }
@@ -200,8 +206,8 @@ impl Circuit {
         // This state is temporary: each other relay either responds or times out and stops being a candidate. The
         // relays may all be unresponsive because they are overloaded, and probing on every tick would keep them so.
         if asks_again && let Some(relay) = self.path.relay {
-            self.ask(now, relay, effects);
-            self.ask_others(now, relay, effects);
+            self.probe_current_relay(now, relay, effects);
+            self.probe_other_relays(now, relay, effects);
         }
     }
 
@@ -213,8 +219,8 @@ impl Circuit {
             channel.invalidate_proofs(now);
         }
         match to {
-            Some(to) => self.take(now, to, reason, effects),
-            None => self.strand(now, reason, effects),
+            Some(to) => self.initiate_move(now, to, reason, effects),
+            None => self.mark_no_relay(now, reason, effects),
         }
     }
 
@@ -222,8 +228,13 @@ impl Circuit {
     ///
     /// The relay works, so either the data was lost or its acknowledgement is late, and the timeout is doubled. If this
     /// happens repeatedly, the relay is forwarding probes but no data, and the circuit leaves it.
-    pub(super) fn contradicted(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
-        if self.failure_detector.patience == 0 {
+    pub(super) fn on_probe_success_without_acks(
+        &mut self,
+        now: MonotonicTime,
+        relay: NodeId,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.failure_detector.timeout_doublings == 0 {
             self.failure_detector.sent_before = self.failure_detector.sent;
         } else if self.failure_detector.sent == self.failure_detector.sent_before {
             // QUIC retransmits anything that is really in flight. It has retransmitted nothing, so there is no stall,
@@ -232,16 +243,17 @@ impl Circuit {
             self.failure_detector.stalled = None;
         }
         let sent_again = self.failure_detector.sent >= self.failure_detector.sent_before + FAILOVER_RETRANSMISSIONS_MIN;
-        if self.failure_detector.patience >= FAILOVER_CONTRADICTIONS_MAX
+        if self.failure_detector.timeout_doublings >= FAILOVER_CONTRADICTIONS_MAX
             && sent_again
             && let Some(to) = self.best_regular(now, relay)
         {
             if let Some(channel) = self.channels.get_mut(&relay) {
                 channel.penalize(now);
             }
-            return self.take(now, to, MoveReason::SelectiveDrop, effects);
+            return self.initiate_move(now, to, MoveReason::SelectiveDrop, effects);
         }
-        self.failure_detector.patience = (self.failure_detector.patience + 1).min(FAILOVER_CONTRADICTIONS_MAX);
+        self.failure_detector.timeout_doublings =
+            (self.failure_detector.timeout_doublings + 1).min(FAILOVER_CONTRADICTIONS_MAX);
         self.time_without_acks(now);
     }
 }

@@ -16,7 +16,7 @@ use crate::{
 /// The two sources of a circuit's grace: the node's lateness and delayed probes. The larger value applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Graces {
-    pub(super) of_node: Duration,
+    pub(super) node_grace: Duration,
     by_probes: Duration,
     probes_count_until: MonotonicTime,
 }
@@ -30,7 +30,7 @@ impl Circuit {
         let delay = self.channels.get(&relay).map(Channel::last_delay).unwrap_or_default();
         // Do not delay the failover away from the unresponsive relay itself.
         let mut others = self.channels.iter().filter(|(other, _)| self.path.relay != Some(**other));
-        if !others.any(|(_, channel)| channel.has_just_fallen_silent(now)) {
+        if !others.any(|(_, channel)| channel.just_became_unresponsive(now)) {
             self.graces.by_probes = Duration::ZERO;
         } else if delay >= LATENESS_MIN {
             self.graces.by_probes = (delay * PROBE_GRACE_FACTOR).min(PROBE_GRACE_MAX);
@@ -47,7 +47,7 @@ impl Circuit {
     }
 
     pub(super) fn apply_graces(&mut self) {
-        let grace = self.graces.of_node.max(self.graces.by_probes);
+        let grace = self.graces.node_grace.max(self.graces.by_probes);
         if std::mem::replace(&mut self.grace, grace) != grace {
             for channel in self.channels.values_mut() {
                 channel.grace = grace;

@@ -19,7 +19,7 @@ const fn ms(ms: u64) -> Duration {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum What {
+enum PacketKind {
     Data(u64),
     Ack(u64),
     Probe { sequence: u64, bytes: u32 },
@@ -31,7 +31,7 @@ struct Packet {
     to: usize,
     relay: NodeId,
     path: Path,
-    what: What,
+    what: PacketKind,
 }
 
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ struct Relay {
 
 /// The random faults applied to every packet that passes through a relay.
 #[derive(Clone, Copy, Debug, Default)]
-struct Rough {
+struct Impairment {
     lost_per_thousand: u64,
     jitter: Duration,
 }
@@ -58,7 +58,7 @@ struct Rough {
 /// An end's traffic pattern: it sends each message a fixed time after the last acknowledgement, and retransmits like
 /// QUIC.
 #[derive(Clone, Copy, Debug)]
-struct Talk {
+struct TrafficPattern {
     pause: Duration,
     next: MonotonicTime,
     again: MonotonicTime,
@@ -70,7 +70,7 @@ struct End {
     sends: bool,
     /// Makes the counters wrongly report data in flight, as happens after an ACK-only packet.
     miscounts: bool,
-    talk: Option<Talk>,
+    talk: Option<TrafficPattern>,
     stamp: u64,
     acked: u64,
     acknowledged: u64,
@@ -88,17 +88,17 @@ struct End {
 }
 
 /// Two ends, and relays between them.
-struct World {
+struct Simulation {
     now: MonotonicTime,
     ends: [End; 2],
     relays: BTreeMap<NodeId, Relay>,
-    under_way: BTreeMap<(MonotonicTime, u64), Packet>,
+    in_transit: BTreeMap<(MonotonicTime, u64), Packet>,
     number: u64,
-    rough: Rough,
+    impairment: Impairment,
     random: u64,
 }
 
-impl World {
+impl Simulation {
     fn new(relays: &[(u64, u64)]) -> Self {
         let end = |me: u64, peer: u64| End {
             circuit: Circuit::new(MonotonicTime::ZERO, NodeId(me), NodeId(peer), CIRCUIT_PACKET_BYTES),
@@ -118,27 +118,27 @@ impl World {
             probes: Vec::new(),
             received: Vec::new(),
         };
-        let mut world = Self {
+        let mut simulation = Self {
             now: MonotonicTime::ZERO,
             ends: [end(1, 2), end(2, 1)],
             relays: BTreeMap::new(),
-            under_way: BTreeMap::new(),
+            in_transit: BTreeMap::new(),
             number: 0,
-            rough: Rough::default(),
+            impairment: Impairment::default(),
             random: 88_172_645_463_325_252,
         };
         for (relay, way_ms) in relays {
             let delay = [ms(*way_ms); 2];
             let relay_new = Relay { delay, dead: [false; 2], bytes: u32::MAX, loses_probe: None, probes_only: false };
-            world.relays.insert(NodeId(*relay), relay_new);
+            simulation.relays.insert(NodeId(*relay), relay_new);
             for end in [A, B] {
-                world.event(end, Event::ChannelAdded { relay: NodeId(*relay), shares: BTreeSet::new() });
+                simulation.event(end, Event::ChannelAdded { relay: NodeId(*relay), shares: BTreeSet::new() });
             }
         }
         for end in [A, B] {
-            world.event(end, Event::Connected);
+            simulation.event(end, Event::Connected);
         }
-        world
+        simulation
     }
 
     fn relay(&mut self, relay: u64) -> &mut Relay {
@@ -170,7 +170,7 @@ impl World {
                     self.ends[end].sent.insert(sequence, self.now);
                     self.ends[end].probes.push((relay.0, bytes));
                     let path = self.ends[end].circuit.path();
-                    self.send(end, relay, path, What::Probe { sequence, bytes });
+                    self.send(end, relay, path, PacketKind::Probe { sequence, bytes });
                 }
                 Effect::ChangePath(take) => self.take(end, take, &candidates, echoed),
                 Effect::Resend { .. } => self.ends[end].resends += 1,
@@ -188,12 +188,12 @@ impl World {
 
     fn take(&mut self, end: usize, take: PathChange, candidates: &BTreeSet<NodeId>, echoed: Option<NodeId>) {
         let now = self.now;
-        let it = &mut self.ends[end];
+        let endpoint = &mut self.ends[end];
         let to = take.path.relay.unwrap();
         if !matches!(take.reason, MoveReason::First | MoveReason::Followed) {
             assert!(candidates.contains(&to) || echoed == Some(to), "{to} was no candidate: {take:?}");
             // If the circuit failed over from this relay earlier, a probe must have succeeded since.
-            let (left, came_back) = (it.left.get(&to), it.came_back.get(&to));
+            let (left, came_back) = (endpoint.left.get(&to), endpoint.came_back.get(&to));
             assert!(left.is_none_or(|left| came_back.is_some_and(|sent| sent >= left)), "{to} is not proven: {take:?}");
         }
         // Losing a relay without a replacement also counts as leaving it at that time.
@@ -201,29 +201,30 @@ impl World {
             && take.reason != MoveReason::Recovered
             && let Some(from) = take.from.filter(|from| *from != to)
         {
-            it.left.insert(from, now);
+            endpoint.left.insert(from, now);
         }
-        it.takes.push((now, take));
+        endpoint.takes.push((now, take));
     }
 
-    fn send(&mut self, from: usize, relay: NodeId, path: Path, what: What) {
-        let Some(it) = self.relays.get(&relay) else { return };
-        let too_large = matches!(what, What::Probe { bytes, .. } if bytes > it.bytes);
-        let lost = matches!(what, What::Probe { sequence, .. } if from == A && it.loses_probe.is_some_and(|nth| sequence % nth == 0));
-        let data = matches!(what, What::Data(_) | What::Ack(_));
-        if it.dead[from] || too_large || lost || (data && it.probes_only) {
+    fn send(&mut self, from: usize, relay: NodeId, path: Path, what: PacketKind) {
+        let Some(through) = self.relays.get(&relay) else { return };
+        let too_large = matches!(what, PacketKind::Probe { bytes, .. } if bytes > through.bytes);
+        let is_dropped = |sequence: u64| through.loses_probe.is_some_and(|nth| sequence.is_multiple_of(nth));
+        let lost = matches!(what, PacketKind::Probe { sequence, .. } if from == A && is_dropped(sequence));
+        let data = matches!(what, PacketKind::Data(_) | PacketKind::Ack(_));
+        if through.dead[from] || too_large || lost || (data && through.probes_only) {
             return;
         }
-        let delay = it.delay[from];
+        let delay = through.delay[from];
         // Two hops of the same kind.
-        if self.draw(1_000_000) < 2 * 1_000 * self.rough.lost_per_thousand {
+        if self.draw(1_000_000) < 2 * 1_000 * self.impairment.lost_per_thousand {
             return;
         }
-        let jitter = self.rough.jitter.as_micros() as u64 + 1;
+        let jitter = self.impairment.jitter.as_micros() as u64 + 1;
         let delay = delay + Duration::from_micros(self.draw(jitter) + self.draw(jitter));
         self.number += 1;
         let path = if path.relay == Some(relay) { path } else { Path { relay: Some(relay), ..Path::default() } };
-        self.under_way
+        self.in_transit
             .insert((self.now.saturating_add(delay), self.number), Packet { to: 1 - from, relay, path, what });
     }
 
@@ -235,16 +236,16 @@ impl World {
     }
 
     fn talk(&mut self, end: usize, pause: Duration) {
-        self.ends[end].talk = Some(Talk { pause, next: self.now, again: MonotonicTime::NEVER, tries: 0 });
+        self.ends[end].talk = Some(TrafficPattern { pause, next: self.now, again: MonotonicTime::NEVER, tries: 0 });
     }
 
     /// Sends the next message, or the last one again.
-    fn say(&mut self, end: usize) {
+    fn send_message(&mut self, end: usize) {
         let now = self.now;
-        let it = &mut self.ends[end];
-        let Some(talk) = &mut it.talk else { return };
-        if it.stamp == it.acked && talk.again != MonotonicTime::NEVER {
-            *talk = Talk { next: now.saturating_add(talk.pause), again: MonotonicTime::NEVER, ..*talk };
+        let endpoint = &mut self.ends[end];
+        let Some(talk) = &mut endpoint.talk else { return };
+        if endpoint.stamp == endpoint.acked && talk.again != MonotonicTime::NEVER {
+            *talk = TrafficPattern { next: now.saturating_add(talk.pause), again: MonotonicTime::NEVER, ..*talk };
         }
         if talk.again <= now {
             talk.tries += 1;
@@ -255,12 +256,12 @@ impl World {
         }
         // Two round trips plus a delayed acknowledgement, doubling on each try.
         talk.again = now.saturating_add(ms(57) * (1 << talk.tries.min(6)));
-        it.stamp += 1;
-        let stamp = it.stamp;
-        self.send_by_paths(end, What::Data(stamp));
+        endpoint.stamp += 1;
+        let stamp = endpoint.stamp;
+        self.send_by_paths(end, PacketKind::Data(stamp));
     }
 
-    fn send_by_paths(&mut self, from: usize, what: What) {
+    fn send_by_paths(&mut self, from: usize, what: PacketKind) {
         let circuit = &self.ends[from].circuit;
         for path in [Some(circuit.path()), circuit.duplicate_path()].into_iter().flatten() {
             if let Some(relay) = path.relay {
@@ -272,29 +273,29 @@ impl World {
     fn deliver(&mut self, packet: Packet) {
         let Packet { to, relay, path, what } = packet;
         // The relay may have died while the packet was in flight to it.
-        if self.relays.get(&relay).is_none_or(|it| it.dead[1 - to]) {
+        if self.relays.get(&relay).is_none_or(|relay| relay.dead[1 - to]) {
             return;
         }
         if path.generation.0 > 0 {
             self.event(to, Event::PeerPath { path });
         }
         match what {
-            What::Data(stamp) => {
+            PacketKind::Data(stamp) => {
                 self.ends[to].received.push(self.now);
-                self.send_by_paths(to, What::Ack(stamp));
+                self.send_by_paths(to, PacketKind::Ack(stamp));
             }
-            What::Ack(stamp) => {
-                let it = &mut self.ends[to];
-                if stamp > it.acked {
-                    it.acked = stamp;
-                    it.acknowledged += 1;
+            PacketKind::Ack(stamp) => {
+                let endpoint = &mut self.ends[to];
+                if stamp > endpoint.acked {
+                    endpoint.acked = stamp;
+                    endpoint.acknowledged += 1;
                 }
             }
-            What::Probe { sequence, .. } => {
+            PacketKind::Probe { sequence, .. } => {
                 let own = self.ends[to].circuit.path();
-                self.send(to, relay, own, What::Echo { sequence });
+                self.send(to, relay, own, PacketKind::Echo { sequence });
             }
-            What::Echo { sequence } => {
+            PacketKind::Echo { sequence } => {
                 if let Some(sent) = self.ends[to].sent.get(&sequence).copied() {
                     let newest = self.ends[to].came_back.entry(relay).or_insert(sent);
                     *newest = (*newest).max(sent);
@@ -305,20 +306,20 @@ impl World {
     }
 
     fn tick(&mut self, end: usize) {
-        self.say(end);
+        self.send_message(end);
         if self.ends[end].sends {
             self.ends[end].stamp += 1;
-            self.send_by_paths(end, What::Data(self.ends[end].stamp));
+            self.send_by_paths(end, PacketKind::Data(self.ends[end].stamp));
         }
-        let it = &self.ends[end];
-        let (in_flight, acknowledged) = (it.stamp > it.acked || it.miscounts, it.acknowledged);
-        let traffic = it.stamp + it.received.len() as u64;
+        let endpoint = &self.ends[end];
+        let (in_flight, acknowledged) = (endpoint.stamp > endpoint.acked || endpoint.miscounts, endpoint.acknowledged);
+        let traffic = endpoint.stamp + endpoint.received.len() as u64;
         let counters = TransportCounters {
             in_flight,
             acknowledged,
-            sent: it.stamp,
+            sent: endpoint.stamp,
             traffic,
-            has_large_packets: it.sends,
+            has_large_packets: endpoint.sends,
             round_trip: None,
         };
         self.event(end, Event::Tick(counters));
@@ -329,9 +330,9 @@ impl World {
         while self.now < until {
             let beat = self.now.saturating_add(CIRCUIT_TICK);
             while let Some(((at, number), packet)) =
-                self.under_way.iter().next().map(|(key, it)| (*key, *it)).filter(|((at, _), _)| *at <= beat)
+                self.in_transit.iter().next().map(|(key, packet)| (*key, *packet)).filter(|((at, _), _)| *at <= beat)
             {
-                self.under_way.remove(&(at, number));
+                self.in_transit.remove(&(at, number));
                 self.now = self.now.max(at);
                 self.deliver(packet);
             }
@@ -356,32 +357,32 @@ impl World {
 #[test]
 fn killed_relay_stalls_traffic_briefly_and_both_ends_fail_over() {
     for delay in [0, 1, 5] {
-        let mut world = World::new(&[(7, delay), (8, delay), (9, delay)]);
-        world.ends[A].sends = true;
-        world.run(ms(2_000));
-        assert_eq!((world.on(A), world.on(B)), (7, 7));
-        let killed = world.now;
-        world.kill(7);
-        world.run(ms(1_000));
-        assert_eq!(world.on(A), world.on(B));
-        assert_ne!(world.on(A), 7);
-        assert!(world.stall(B, killed) < ms(80), "delay {delay} ms: {:?}", world.stall(B, killed));
-        assert_eq!(world.moves(A), 1, "no flapping");
+        let mut simulation = Simulation::new(&[(7, delay), (8, delay), (9, delay)]);
+        simulation.ends[A].sends = true;
+        simulation.run(ms(2_000));
+        assert_eq!((simulation.on(A), simulation.on(B)), (7, 7));
+        let killed = simulation.now;
+        simulation.kill(7);
+        simulation.run(ms(1_000));
+        assert_eq!(simulation.on(A), simulation.on(B));
+        assert_ne!(simulation.on(A), 7);
+        assert!(simulation.stall(B, killed) < ms(80), "delay {delay} ms: {:?}", simulation.stall(B, killed));
+        assert_eq!(simulation.moves(A), 1, "no flapping");
     }
 }
 
 #[test]
 fn spare_relay_reported_down_is_used_only_if_it_responds_again() {
     for (is_dead, next) in [(true, 9), (false, 8)] {
-        let mut world = World::new(&[(7, 1), (8, 2), (9, 3)]);
+        let mut simulation = Simulation::new(&[(7, 1), (8, 2), (9, 3)]);
         // Both relays die between two rounds of probes.
-        world.run(ms(2_200));
-        world.relay(8).dead = [is_dead; 2];
-        world.event(A, Event::RelayDown { relay: NodeId(8) });
-        world.run(ms(20));
-        world.kill(7);
-        world.event(A, Event::RelayDown { relay: NodeId(7) });
-        assert_eq!((world.on(A), world.moves(A)), (next, 1), "dead: {is_dead}");
+        simulation.run(ms(2_200));
+        simulation.relay(8).dead = [is_dead; 2];
+        simulation.event(A, Event::RelayDown { relay: NodeId(8) });
+        simulation.run(ms(20));
+        simulation.kill(7);
+        simulation.event(A, Event::RelayDown { relay: NodeId(7) });
+        assert_eq!((simulation.on(A), simulation.moves(A)), (next, 1), "dead: {is_dead}");
     }
 }
 
@@ -392,20 +393,24 @@ fn packet_loss_and_jitter_cause_no_failover() {
     for (seed, pauses) in
         [(1, [Some(10), Some(35)]), (2, [Some(250), None]), (3, [None, None]), (4, [Some(1), Some(1)])]
     {
-        let mut world = World::new(&[(7, 4), (8, 4), (9, 4)]);
-        world.random ^= seed;
-        world.rough = Rough { lost_per_thousand: 10, jitter: ms(4) };
-        world.run(ms(2_000));
+        let mut simulation = Simulation::new(&[(7, 4), (8, 4), (9, 4)]);
+        simulation.random ^= seed;
+        simulation.impairment = Impairment { lost_per_thousand: 10, jitter: ms(4) };
+        simulation.run(ms(2_000));
         for (end, pause) in pauses.into_iter().enumerate() {
             if let Some(pause_ms) = pause {
-                world.talk(end, ms(pause_ms));
+                simulation.talk(end, ms(pause_ms));
             }
         }
-        world.run(Duration::from_mins(15));
+        simulation.run(Duration::from_mins(15));
         for end in [A, B] {
-            let it = &world.ends[end];
-            let moves: Vec<_> = it.takes.iter().filter(|(_, take)| take.reason != MoveReason::First).collect();
-            assert!(moves.is_empty() && it.stranded == 0, "{pauses:?}, end {end}: {moves:?}, stranded {}", it.stranded);
+            let endpoint = &simulation.ends[end];
+            let moves: Vec<_> = endpoint.takes.iter().filter(|(_, take)| take.reason != MoveReason::First).collect();
+            assert!(
+                moves.is_empty() && endpoint.stranded == 0,
+                "{pauses:?}, end {end}: {moves:?}, stranded {}",
+                endpoint.stranded
+            );
         }
     }
 }
@@ -414,20 +419,20 @@ fn packet_loss_and_jitter_cause_no_failover() {
 // circuit.
 #[test]
 fn brief_local_network_outage_causes_no_failover() {
-    let mut world = World::new(&[(7, 1), (8, 1), (9, 1)]);
-    world.ends[A].sends = true;
-    world.ends[B].sends = true;
-    world.run(ms(2_000));
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1), (9, 1)]);
+    simulation.ends[A].sends = true;
+    simulation.ends[B].sends = true;
+    simulation.run(ms(2_000));
     for exclusion in [60, 90] {
         for relay in 7..10 {
-            world.relay(relay).dead = [true; 2];
+            simulation.relay(relay).dead = [true; 2];
         }
-        world.run(ms(exclusion));
+        simulation.run(ms(exclusion));
         for relay in 7..10 {
-            world.relay(relay).dead = [false; 2];
+            simulation.relay(relay).dead = [false; 2];
         }
-        world.run(ms(3_000));
-        assert_eq!((world.moves(A), world.moves(B)), (0, 0), "away for {exclusion} ms");
+        simulation.run(ms(3_000));
+        assert_eq!((simulation.moves(A), simulation.moves(B)), (0, 0), "away for {exclusion} ms");
     }
 }
 
@@ -436,20 +441,20 @@ fn failover_is_almost_as_fast_on_lossy_paths_as_on_clean_ones() {
     for (delay_us, lost_per_thousand, most_ms) in [(250, 0, 60), (10_000, 0, 85), (250, 10, 75), (10_000, 10, 115)] {
         let mut stalls = Vec::new();
         for seed in 0..40 {
-            let mut world = World::new(&[(7, 1), (8, 1), (9, 1)]);
+            let mut simulation = Simulation::new(&[(7, 1), (8, 1), (9, 1)]);
             for relay in 7..10 {
-                world.relay(relay).delay = [Duration::from_micros(delay_us); 2];
+                simulation.relay(relay).delay = [Duration::from_micros(delay_us); 2];
             }
-            world.random ^= seed;
-            world.run(ms(3_000));
-            world.rough.lost_per_thousand = lost_per_thousand;
-            world.ends[A].sends = true;
-            world.run(ms(20_000 + seed));
-            let (from, killed) = (world.on(A), world.now);
-            world.kill(from);
-            world.run(ms(1_500));
-            assert_ne!(world.on(A), from);
-            stalls.push(world.stall(B, killed));
+            simulation.random ^= seed;
+            simulation.run(ms(3_000));
+            simulation.impairment.lost_per_thousand = lost_per_thousand;
+            simulation.ends[A].sends = true;
+            simulation.run(ms(20_000 + seed));
+            let (from, killed) = (simulation.on(A), simulation.now);
+            simulation.kill(from);
+            simulation.run(ms(1_500));
+            assert_ne!(simulation.on(A), from);
+            stalls.push(simulation.stall(B, killed));
         }
         stalls.sort_unstable();
         println!("{delay_us} us, {lost_per_thousand} lost: {:?} {:?} {:?}", stalls[20], stalls[36], stalls[39]);
@@ -459,13 +464,13 @@ fn failover_is_almost_as_fast_on_lossy_paths_as_on_clean_ones() {
 
 #[test]
 fn high_latency_path_waits_three_round_trips_before_failover() {
-    let mut world = World::new(&[(7, 20), (8, 20)]);
-    world.ends[A].sends = true;
-    world.run(ms(2_000));
-    let killed = world.now;
-    world.kill(7);
-    world.run(ms(1_000));
-    let (at, take) = world.ends[A].takes.last().unwrap();
+    let mut simulation = Simulation::new(&[(7, 20), (8, 20)]);
+    simulation.ends[A].sends = true;
+    simulation.run(ms(2_000));
+    let killed = simulation.now;
+    simulation.kill(7);
+    simulation.run(ms(1_000));
+    let (at, take) = simulation.ends[A].takes.last().unwrap();
     assert_eq!((take.reason, take.path.relay), (MoveReason::AckTimeout, Some(NodeId(8))));
     // The last acknowledgement arrives 20 to 40 ms after the death.
     let waited = at.duration_since(killed);
@@ -477,15 +482,15 @@ fn one_way_packet_loss_is_detected_whichever_end_sends() {
     // The path through the relay drops all packets of one direction, without a reset.
     for direction in [A, B] {
         for sends in [[true, false], [false, true], [true, true]] {
-            let mut world = World::new(&[(7, 1), (8, 1)]);
-            world.run(ms(2_000));
-            world.ends[A].sends = sends[A];
-            world.ends[B].sends = sends[B];
-            world.run(ms(1_000));
-            world.relay(7).dead[direction] = true;
-            world.run(ms(1_000));
-            assert_eq!((world.on(A), world.on(B)), (8, 8), "direction {direction}, {sends:?}");
-            assert!(world.moves(A) <= 2 && world.moves(B) <= 2, "direction {direction}, {sends:?}");
+            let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+            simulation.run(ms(2_000));
+            simulation.ends[A].sends = sends[A];
+            simulation.ends[B].sends = sends[B];
+            simulation.run(ms(1_000));
+            simulation.relay(7).dead[direction] = true;
+            simulation.run(ms(1_000));
+            assert_eq!((simulation.on(A), simulation.on(B)), (8, 8), "direction {direction}, {sends:?}");
+            assert!(simulation.moves(A) <= 2 && simulation.moves(B) <= 2, "direction {direction}, {sends:?}");
         }
     }
 }
@@ -493,50 +498,50 @@ fn one_way_packet_loss_is_detected_whichever_end_sends() {
 #[test]
 fn an_idle_circuit_leaves_a_dead_relay_before_it_is_needed() {
     // The circuit leaves a path that silently drops packets within 5 s.
-    let mut world = World::new(&[(7, 1), (8, 1)]);
-    world.run(ms(5_000));
-    world.kill(7);
-    world.run(ms(5_000));
-    assert_eq!((world.on(A), world.on(B)), (8, 8));
-    assert_eq!(world.ends[A].takes[1].1.reason, MoveReason::Unanswered);
-    let status = world.ends[A].circuit.channels(world.now);
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+    simulation.run(ms(5_000));
+    simulation.kill(7);
+    simulation.run(ms(5_000));
+    assert_eq!((simulation.on(A), simulation.on(B)), (8, 8));
+    assert_eq!(simulation.ends[A].takes[1].1.reason, MoveReason::Unanswered);
+    let status = simulation.ends[A].circuit.channels(simulation.now);
     assert!(!status[0].candidate && status[1].candidate, "a dead relay is not shown as up");
-    assert_eq!(world.ends[A].stalls, [], "nothing was in flight");
+    assert_eq!(simulation.ends[A].stalls, [], "nothing was in flight");
 }
 
 // An end that had nothing to send must not report a stall that lasts until its next keepalive.
 #[test]
 fn end_that_miscounts_data_in_flight_reports_no_stall() {
-    let mut world = World::new(&[(7, 1), (8, 1)]);
-    world.run(ms(2_000));
-    world.ends[A].miscounts = true;
-    world.run(ms(5_000));
-    world.kill(7);
-    world.run(ms(10_000));
-    world.ends[A].sends = true;
-    world.run(ms(100));
-    assert_eq!((world.on(A), &world.ends[A].stalls[..]), (8, &[][..]));
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+    simulation.run(ms(2_000));
+    simulation.ends[A].miscounts = true;
+    simulation.run(ms(5_000));
+    simulation.kill(7);
+    simulation.run(ms(10_000));
+    simulation.ends[A].sends = true;
+    simulation.run(ms(100));
+    assert_eq!((simulation.on(A), &simulation.ends[A].stalls[..]), (8, &[][..]));
 }
 
 #[test]
 fn failed_relay_is_not_a_candidate_until_a_later_probe_succeeds() {
     // The relays are killed in turn. The first must not be chosen again without a successful probe.
-    let mut world = World::new(&[(7, 1), (8, 1)]);
-    world.ends[A].sends = true;
-    world.run(ms(2_000));
-    world.kill(7);
-    world.run(ms(500));
-    assert_eq!(world.on(A), 8);
-    world.kill(8);
-    world.run(ms(2_000));
-    assert_eq!(world.on(A), 8, "nothing else has proven itself");
-    assert!(world.ends[A].circuit.has_no_relay());
-    assert_eq!(world.ends[A].stranded, 1, "reported once");
-    let back = world.now;
-    world.relay(7).dead = [false; 2];
-    world.run(ms(1_000));
-    assert_eq!((world.on(A), world.on(B)), (7, 7));
-    let (at, take) = world.ends[A].takes.last().unwrap();
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+    simulation.ends[A].sends = true;
+    simulation.run(ms(2_000));
+    simulation.kill(7);
+    simulation.run(ms(500));
+    assert_eq!(simulation.on(A), 8);
+    simulation.kill(8);
+    simulation.run(ms(2_000));
+    assert_eq!(simulation.on(A), 8, "nothing else has proven itself");
+    assert!(simulation.ends[A].circuit.has_no_relay());
+    assert_eq!(simulation.ends[A].stranded, 1, "reported once");
+    let back = simulation.now;
+    simulation.relay(7).dead = [false; 2];
+    simulation.run(ms(1_000));
+    assert_eq!((simulation.on(A), simulation.on(B)), (7, 7));
+    let (at, take) = simulation.ends[A].takes.last().unwrap();
     assert_eq!(take.reason, MoveReason::Recovered);
     assert!(take.path.after_silence, "the resend buffer is sent again");
     assert!(at.duration_since(back) < ms(300), "quick probes while there is no relay: {:?}", at.duration_since(back));
@@ -544,280 +549,283 @@ fn failed_relay_is_not_a_candidate_until_a_later_probe_succeeds() {
 
 #[test]
 fn current_relay_is_reused_without_a_move_when_it_recovers() {
-    let mut world = World::new(&[(7, 1)]);
-    world.ends[A].sends = true;
-    world.run(ms(2_000));
-    world.kill(7);
-    world.run(ms(10_000));
-    world.relay(7).dead = [false; 2];
-    world.run(ms(1_000));
-    assert_eq!((world.moves(A), world.ends[A].resends), (0, 1));
-    assert!(!world.ends[A].circuit.has_no_relay());
+    let mut simulation = Simulation::new(&[(7, 1)]);
+    simulation.ends[A].sends = true;
+    simulation.run(ms(2_000));
+    simulation.kill(7);
+    simulation.run(ms(10_000));
+    simulation.relay(7).dead = [false; 2];
+    simulation.run(ms(1_000));
+    assert_eq!((simulation.moves(A), simulation.ends[A].resends), (0, 1));
+    assert!(!simulation.ends[A].circuit.has_no_relay());
     // A stall ends when data is acknowledged, whether or not the circuit moved.
-    let [(MoveReason::AckTimeout, duration)] = world.ends[A].stalls[..] else { panic!("{:?}", world.ends[A].stalls) };
+    let [(MoveReason::AckTimeout, duration)] = simulation.ends[A].stalls[..] else {
+        panic!("{:?}", simulation.ends[A].stalls)
+    };
     assert!(ms(10_000) <= duration && duration < ms(10_500), "{duration:?}");
 }
 
 #[test]
 fn another_failure_domain_is_preferred() {
-    let mut world = World::new(&[(7, 1), (8, 1), (9, 5)]);
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1), (9, 5)]);
     let shares = BTreeSet::from([NodeId(8)]);
-    world.event(A, Event::ChannelAdded { relay: NodeId(7), shares });
-    world.ends[A].sends = true;
-    world.run(ms(2_000));
-    world.kill(7);
-    world.run(ms(500));
-    assert_eq!(world.on(A), 9, "8 is nearer but shares a domain with 7");
+    simulation.event(A, Event::ChannelAdded { relay: NodeId(7), shares });
+    simulation.ends[A].sends = true;
+    simulation.run(ms(2_000));
+    simulation.kill(7);
+    simulation.run(ms(500));
+    assert_eq!(simulation.on(A), 9, "8 is nearer but shares a domain with 7");
 }
 
 #[test]
 fn lost_session_fails_over_immediately() {
-    let mut world = World::new(&[(7, 1), (8, 1)]);
-    world.run(ms(2_000));
-    world.event(A, Event::SessionLost { relay: NodeId(7) });
-    assert_eq!(world.on(A), 8);
-    world.run(ms(10));
-    assert_eq!(world.on(B), 8, "the move is announced also when idle");
-    assert_eq!(world.ends[B].takes.last().unwrap().1.reason, MoveReason::Followed);
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+    simulation.run(ms(2_000));
+    simulation.event(A, Event::SessionLost { relay: NodeId(7) });
+    assert_eq!(simulation.on(A), 8);
+    simulation.run(ms(10));
+    assert_eq!(simulation.on(B), 8, "the move is announced also when idle");
+    assert_eq!(simulation.ends[B].takes.last().unwrap().1.reason, MoveReason::Followed);
 }
 
 #[test]
 fn circuit_leaves_a_draining_relay_but_uses_it_as_a_last_resort() {
-    let mut world = World::new(&[(7, 1), (8, 5)]);
-    world.ends[A].sends = true;
-    world.run(ms(2_000));
-    world.event(A, Event::DrainChanged { relay: NodeId(7), avoided: true });
-    let (_, take) = *world.ends[A].takes.last().unwrap();
+    let mut simulation = Simulation::new(&[(7, 1), (8, 5)]);
+    simulation.ends[A].sends = true;
+    simulation.run(ms(2_000));
+    simulation.event(A, Event::DrainChanged { relay: NodeId(7), avoided: true });
+    let (_, take) = *simulation.ends[A].takes.last().unwrap();
     assert_eq!((take.reason, take.path.relay, take.path.after_silence), (MoveReason::Draining, Some(NodeId(8)), false));
-    world.run(ms(2_000));
-    assert_eq!((world.on(A), world.on(B)), (8, 8));
-    world.kill(8);
-    world.run(ms(500));
-    assert_eq!(world.on(A), 7, "better than none");
+    simulation.run(ms(2_000));
+    assert_eq!((simulation.on(A), simulation.on(B)), (8, 8));
+    simulation.kill(8);
+    simulation.run(ms(500));
+    assert_eq!(simulation.on(A), 7, "better than none");
 }
 
 #[test]
 fn move_to_a_faster_path_holds_data_for_the_latency_difference() {
-    let mut world = World::new(&[(7, 20), (8, 5)]);
-    world.run(ms(3_000));
-    world.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
-    let (_, take) = *world.ends[A].takes.last().unwrap();
+    let mut simulation = Simulation::new(&[(7, 20), (8, 5)]);
+    simulation.run(ms(3_000));
+    simulation.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
+    let (_, take) = *simulation.ends[A].takes.last().unwrap();
     // Round trips of 40 ms and 10 ms differ by 15 ms one way, give or take a tick.
     assert!(take.hold >= ms(10) && take.hold <= ms(20), "{:?}", take.hold);
-    world.run(ms(100));
-    assert_eq!(world.on(B), 8);
-    assert!(world.ends[B].takes.last().unwrap().1.hold >= ms(10), "both directions");
-    world.event(A, Event::MoveTo { relay: NodeId(7), reason: MoveReason::Assigned });
-    assert_eq!(world.ends[A].takes.last().unwrap().1.hold, Duration::ZERO);
+    simulation.run(ms(100));
+    assert_eq!(simulation.on(B), 8);
+    assert!(simulation.ends[B].takes.last().unwrap().1.hold >= ms(10), "both directions");
+    simulation.event(A, Event::MoveTo { relay: NodeId(7), reason: MoveReason::Assigned });
+    assert_eq!(simulation.ends[A].takes.last().unwrap().1.hold, Duration::ZERO);
 }
 
 #[test]
 fn lost_probes_do_not_change_the_usual_round_trip() {
-    let mut world = World::new(&[(7, 10), (8, 9)]);
-    world.relay(7).loses_probe = Some(10);
-    world.talk(A, ms(500));
-    world.run(ms(10_000));
-    let usual = |world: &World| world.ends[A].circuit.channels(world.now)[0].round_trip;
-    let before = usual(&world);
+    let mut simulation = Simulation::new(&[(7, 10), (8, 9)]);
+    simulation.relay(7).loses_probe = Some(10);
+    simulation.talk(A, ms(500));
+    simulation.run(ms(10_000));
+    let usual = |simulation: &Simulation| simulation.ends[A].circuit.channels(simulation.now)[0].round_trip;
+    let before = usual(&simulation);
     for _ in 0..60 {
-        world.run(ms(1_000));
-        assert_eq!((usual(&world), world.moves(A)), (before, 0));
+        simulation.run(ms(1_000));
+        assert_eq!((usual(&simulation), simulation.moves(A)), (before, 0));
     }
 }
 
 /// Returns two ends that have been idle for a minute, with their recorded probes cleared.
-fn at_rest(relays: &[(u64, u64)]) -> World {
-    let mut world = World::new(relays);
-    world.run(Duration::from_mins(1));
-    for end in &mut world.ends {
+fn at_rest(relays: &[(u64, u64)]) -> Simulation {
+    let mut simulation = Simulation::new(relays);
+    simulation.run(Duration::from_mins(1));
+    for end in &mut simulation.ends {
         end.probes.clear();
     }
-    world
+    simulation
 }
 
 #[test]
 fn idle_circuit_sends_nothing_and_needs_no_tick() {
-    let mut world = at_rest(&[(7, 1), (8, 1), (9, 1)]);
-    world.run(Duration::from_mins(1));
-    for end in &world.ends {
-        assert_eq!((end.probes.len(), end.circuit.next_due(world.now)), (0, MonotonicTime::NEVER));
-        assert!(end.circuit.channels(world.now).iter().all(|channel| channel.candidate));
+    let mut simulation = at_rest(&[(7, 1), (8, 1), (9, 1)]);
+    simulation.run(Duration::from_mins(1));
+    for end in &simulation.ends {
+        assert_eq!((end.probes.len(), end.circuit.next_due(simulation.now)), (0, MonotonicTime::NEVER));
+        assert!(end.circuit.channels(simulation.now).iter().all(|channel| channel.candidate));
     }
 }
 
 #[test]
 fn one_message_triggers_one_round_of_unpadded_probes_per_end() {
-    let mut world = at_rest(&[(7, 1), (8, 1)]);
-    world.talk(A, Duration::from_hours(1));
-    world.run(Duration::from_mins(1));
-    for end in &world.ends {
+    let mut simulation = at_rest(&[(7, 1), (8, 1)]);
+    simulation.talk(A, Duration::from_hours(1));
+    simulation.run(Duration::from_mins(1));
+    for end in &simulation.ends {
         assert_eq!(end.probes, [(7, PATH_PROBE_BARE_BYTES), (8, PATH_PROBE_BARE_BYTES)]);
     }
 }
 
 #[test]
 fn idle_circuit_probes_only_a_suspect_relay_until_it_responds() {
-    let mut world = at_rest(&[(7, 1), (8, 1)]);
-    world.kill(8);
-    world.event(A, Event::RelayInDoubt { relay: NodeId(8) });
-    world.run(ms(5_000));
-    assert!(!world.ends[A].circuit.candidate(NodeId(8)));
-    world.relay(8).dead = [false; 2];
-    world.run(ms(3_000));
-    assert!(world.ends[A].circuit.can_move_to(NodeId(8)));
-    assert!(world.ends[A].probes.iter().all(|(relay, _)| *relay == 8));
-    assert_eq!(world.ends[A].circuit.next_due(world.now), MonotonicTime::NEVER);
+    let mut simulation = at_rest(&[(7, 1), (8, 1)]);
+    simulation.kill(8);
+    simulation.event(A, Event::RelayInDoubt { relay: NodeId(8) });
+    simulation.run(ms(5_000));
+    assert!(!simulation.ends[A].circuit.candidate(NodeId(8)));
+    simulation.relay(8).dead = [false; 2];
+    simulation.run(ms(3_000));
+    assert!(simulation.ends[A].circuit.can_move_to(NodeId(8)));
+    assert!(simulation.ends[A].probes.iter().all(|(relay, _)| *relay == 8));
+    assert_eq!(simulation.ends[A].circuit.next_due(simulation.now), MonotonicTime::NEVER);
 }
 
 #[test]
 fn probes_back_off_for_a_dead_or_low_mtu_relay() {
     for (bytes, is_dead) in [(PATH_PROBE_SMALL_BYTES, false), (u32::MAX, true)] {
-        let mut world = World::new(&[(7, 1), (8, 1)]);
-        (world.relay(8).bytes, world.relay(8).dead) = (bytes, [is_dead; 2]);
-        world.run(Duration::from_mins(2));
-        world.ends[A].probes.clear();
-        world.run(PATH_PROBE_BACKOFF_MAX * 4);
-        assert_eq!(world.ends[A].probes.len(), 4, "dead: {is_dead}");
-        (world.relay(8).bytes, world.relay(8).dead) = (u32::MAX, [false; 2]);
+        let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+        (simulation.relay(8).bytes, simulation.relay(8).dead) = (bytes, [is_dead; 2]);
+        simulation.run(Duration::from_mins(2));
+        simulation.ends[A].probes.clear();
+        simulation.run(PATH_PROBE_BACKOFF_MAX * 4);
+        assert_eq!(simulation.ends[A].probes.len(), 4, "dead: {is_dead}");
+        (simulation.relay(8).bytes, simulation.relay(8).dead) = (u32::MAX, [false; 2]);
         // Every other probe is small.
-        world.run(PATH_PROBE_BACKOFF_MAX * 2 + ms(100));
-        assert!(world.ends[A].circuit.can_move_to(NodeId(8)), "dead: {is_dead}");
+        simulation.run(PATH_PROBE_BACKOFF_MAX * 2 + ms(100));
+        assert!(simulation.ends[A].circuit.can_move_to(NodeId(8)), "dead: {is_dead}");
     }
 }
 
 #[test]
 fn idle_circuit_remeasures_relays_when_the_round_trip_changes() {
-    let mut world = at_rest(&[(7, 1), (8, 2)]);
-    world.relay(7).delay = [ms(20); 2];
-    world.event(A, Event::RoundTripChanged);
-    world.run(ms(10_000));
-    assert!(world.ends[A].circuit.channels(world.now)[0].round_trip >= Some(ms(40)));
+    let mut simulation = at_rest(&[(7, 1), (8, 2)]);
+    simulation.relay(7).delay = [ms(20); 2];
+    simulation.event(A, Event::RoundTripChanged);
+    simulation.run(ms(10_000));
+    assert!(simulation.ends[A].circuit.channels(simulation.now)[0].round_trip >= Some(ms(40)));
 }
 
 // No tick follows a keepalive, so the next one may bring an acknowledgement from long ago.
 #[test]
 fn an_old_acknowledgement_does_not_revive_a_lost_relay() {
-    let mut world = at_rest(&[(7, 1)]);
-    world.event(A, Event::SessionLost { relay: NodeId(7) });
-    world.ends[A].acknowledged += 1;
-    world.run(ms(100));
-    assert!(world.ends[A].circuit.has_no_relay());
+    let mut simulation = at_rest(&[(7, 1)]);
+    simulation.event(A, Event::SessionLost { relay: NodeId(7) });
+    simulation.ends[A].acknowledged += 1;
+    simulation.run(ms(100));
+    assert!(simulation.ends[A].circuit.has_no_relay());
 }
 
 // With an even number of relays, each relay's probes have either only even or only odd sequence numbers.
 #[test]
 fn detects_a_low_mtu_on_either_of_two_relays() {
     for (place, relay) in [(0, 7), (1, 8)] {
-        let mut world = World::new(&[(7, 1), (8, 1)]);
-        world.relay(relay).bytes = PATH_PROBE_SMALL_BYTES;
-        world.run(Duration::from_secs(30));
-        let channel = &world.ends[A].circuit.channels(world.now)[place];
+        let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+        simulation.relay(relay).bytes = PATH_PROBE_SMALL_BYTES;
+        simulation.run(Duration::from_secs(30));
+        let channel = &simulation.ends[A].circuit.channels(simulation.now)[place];
         assert!(channel.too_small && channel.candidate, "{channel:?}");
-        world.relay(relay).bytes = CIRCUIT_PACKET_BYTES;
-        world.talk(A, ms(500));
-        world.run(Duration::from_secs(5));
-        assert!(!world.ends[A].circuit.channels(world.now)[place].too_small, "{relay} was repaired");
+        simulation.relay(relay).bytes = CIRCUIT_PACKET_BYTES;
+        simulation.talk(A, ms(500));
+        simulation.run(Duration::from_secs(5));
+        assert!(!simulation.ends[A].circuit.channels(simulation.now)[place].too_small, "{relay} was repaired");
     }
 }
 
 #[test]
 fn low_mtu_relay_is_a_last_resort() {
-    let mut world = World::new(&[(7, 1), (8, 1), (9, 5)]);
-    world.relay(8).bytes = PATH_PROBE_SMALL_BYTES;
-    world.ends[A].sends = true;
-    world.run(Duration::from_secs(10));
-    let channels = world.ends[A].circuit.channels(world.now);
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1), (9, 5)]);
+    simulation.relay(8).bytes = PATH_PROBE_SMALL_BYTES;
+    simulation.ends[A].sends = true;
+    simulation.run(Duration::from_secs(10));
+    let channels = simulation.ends[A].circuit.channels(simulation.now);
     assert!(channels[1].too_small && channels[1].candidate, "small probes prove it: {:?}", channels[1]);
     assert_eq!(channels[1].carried_bytes, PATH_PROBE_SMALL_BYTES);
-    world.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
-    assert_eq!(world.on(A), 7, "no assignment leads there");
-    world.kill(7);
-    world.run(ms(500));
-    assert_eq!(world.on(A), 9, "8 is nearer but too small");
-    world.kill(9);
-    world.run(ms(500));
-    assert_eq!(world.on(A), 8, "better than none");
+    simulation.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
+    assert_eq!(simulation.on(A), 7, "no assignment leads there");
+    simulation.kill(7);
+    simulation.run(ms(500));
+    assert_eq!(simulation.on(A), 9, "8 is nearer but too small");
+    simulation.kill(9);
+    simulation.run(ms(500));
+    assert_eq!(simulation.on(A), 8, "better than none");
 }
 
 #[test]
 fn suspended_end_does_not_switch_relays_on_resume() {
-    let mut world = World::new(&[(7, 1), (8, 1)]);
-    world.ends[A].sends = true;
-    world.run(ms(2_000));
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+    simulation.ends[A].sends = true;
+    simulation.run(ms(2_000));
     // Both are suspended for a second: nothing was delivered, no tick ran.
-    world.now = world.now.saturating_add(ms(1_000));
-    world.run(ms(1_000));
-    assert_eq!(world.moves(A) + world.moves(B), 0);
+    simulation.now = simulation.now.saturating_add(ms(1_000));
+    simulation.run(ms(1_000));
+    assert_eq!(simulation.moves(A) + simulation.moves(B), 0);
 }
 
 #[test]
 fn successful_probes_prevent_failover_after_a_missing_ack() {
     // The data was lost or its acknowledgement is late, but the relay works.
-    let mut world = World::new(&[(7, 1), (8, 1)]);
-    world.run(ms(2_000));
-    world.ends[A].stamp += 1;
-    world.run(ms(5_000));
-    assert_eq!(world.moves(A), 0);
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+    simulation.run(ms(2_000));
+    simulation.ends[A].stamp += 1;
+    simulation.run(ms(5_000));
+    assert_eq!(simulation.moves(A), 0);
 }
 
 #[test]
 fn relay_that_forwards_only_probes_is_abandoned_and_penalized() {
-    let mut world = World::new(&[(7, 1), (8, 30)]);
-    world.run(ms(2_000));
-    world.ends[A].sends = true;
-    world.relay(7).probes_only = true;
-    world.run(ms(1_500));
-    let reasons = |world: &World| world.ends[A].takes.iter().map(|(_, take)| take.reason).collect::<Vec<_>>();
-    assert_eq!((world.on(A), world.on(B)), (8, 8));
-    assert_eq!(reasons(&world).last(), Some(&MoveReason::SelectiveDrop));
+    let mut simulation = Simulation::new(&[(7, 1), (8, 30)]);
+    simulation.run(ms(2_000));
+    simulation.ends[A].sends = true;
+    simulation.relay(7).probes_only = true;
+    simulation.run(ms(1_500));
+    let reasons =
+        |simulation: &Simulation| simulation.ends[A].takes.iter().map(|(_, take)| take.reason).collect::<Vec<_>>();
+    assert_eq!((simulation.on(A), simulation.on(B)), (8, 8));
+    assert_eq!(reasons(&simulation).last(), Some(&MoveReason::SelectiveDrop));
     // Its probes succeed, but the penalty still lasts for a minute.
-    world.relay(7).probes_only = false;
-    let is_penalized = |world: &World| world.ends[A].circuit.channels(world.now)[0].is_penalized;
-    world.run(ms(50_000));
-    assert!(is_penalized(&world));
-    world.run(ms(30_000));
-    assert!(!is_penalized(&world), "it may have been repaired");
+    simulation.relay(7).probes_only = false;
+    let is_penalized = |simulation: &Simulation| simulation.ends[A].circuit.channels(simulation.now)[0].is_penalized;
+    simulation.run(ms(50_000));
+    assert!(is_penalized(&simulation));
+    simulation.run(ms(30_000));
+    assert!(!is_penalized(&simulation), "it may have been repaired");
     // If there is no other relay, the circuit stays on the faulty one.
-    let mut world = World::new(&[(7, 1)]);
-    world.run(ms(2_000));
-    world.ends[A].sends = true;
-    world.relay(7).probes_only = true;
-    world.run(ms(5_000));
-    assert_eq!((world.on(A), world.ends[A].stranded), (7, 0));
+    let mut simulation = Simulation::new(&[(7, 1)]);
+    simulation.run(ms(2_000));
+    simulation.ends[A].sends = true;
+    simulation.relay(7).probes_only = true;
+    simulation.run(ms(5_000));
+    assert_eq!((simulation.on(A), simulation.ends[A].stranded), (7, 0));
 }
 
 #[test]
 fn simultaneous_moves_converge_on_the_choice_of_the_lower_node_id() {
-    let mut world = World::new(&[(7, 5), (8, 5), (9, 5)]);
-    world.run(ms(2_000));
-    world.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
-    world.event(B, Event::MoveTo { relay: NodeId(9), reason: MoveReason::Assigned });
-    assert_eq!((world.on(A), world.on(B)), (8, 9));
-    world.run(ms(100));
-    assert_eq!((world.on(A), world.on(B)), (8, 8));
-    assert_eq!(world.ends[A].circuit.path().generation, world.ends[B].circuit.path().generation);
+    let mut simulation = Simulation::new(&[(7, 5), (8, 5), (9, 5)]);
+    simulation.run(ms(2_000));
+    simulation.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
+    simulation.event(B, Event::MoveTo { relay: NodeId(9), reason: MoveReason::Assigned });
+    assert_eq!((simulation.on(A), simulation.on(B)), (8, 9));
+    simulation.run(ms(100));
+    assert_eq!((simulation.on(A), simulation.on(B)), (8, 8));
+    assert_eq!(simulation.ends[A].circuit.path().generation, simulation.ends[B].circuit.path().generation);
 }
 
 #[test]
 fn failover_temporarily_duplicates_packets_to_the_old_relay() {
-    let mut world = World::new(&[(7, 1), (8, 1)]);
-    world.ends[A].sends = true;
-    world.run(ms(2_000));
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+    simulation.ends[A].sends = true;
+    simulation.run(ms(2_000));
     // Only the return path is down, so duplicates sent through the old relay still arrive.
-    world.relay(7).dead[B] = true;
-    world.run(ms(60));
-    assert_eq!(world.on(A), 8);
-    world.run(ms(2_000));
-    assert_eq!(world.ends[A].circuit.duplicate_path(), None, "it ends");
-    let mut world = World::new(&[(7, 1), (8, 1)]);
-    world.run(ms(2_000));
-    world.ends[A].sends = true;
-    world.kill(7);
-    while world.on(A) == 7 {
-        world.run(CIRCUIT_TICK);
+    simulation.relay(7).dead[B] = true;
+    simulation.run(ms(60));
+    assert_eq!(simulation.on(A), 8);
+    simulation.run(ms(2_000));
+    assert_eq!(simulation.ends[A].circuit.duplicate_path(), None, "it ends");
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+    simulation.run(ms(2_000));
+    simulation.ends[A].sends = true;
+    simulation.kill(7);
+    while simulation.on(A) == 7 {
+        simulation.run(CIRCUIT_TICK);
     }
-    let double = world.ends[A].circuit.duplicate_path().unwrap();
-    assert_eq!((world.on(A), double.relay, double.generation), (8, Some(NodeId(7)), Generation(0)));
+    let double = simulation.ends[A].circuit.duplicate_path().unwrap();
+    assert_eq!((simulation.on(A), double.relay, double.generation), (8, Some(NodeId(7)), Generation(0)));
 }
 
 #[test]
@@ -849,9 +857,9 @@ fn during_the_handshake_the_dialler_picks_the_relay_and_the_peer_follows() {
 
 #[test]
 fn invalid_and_stale_events_do_not_change_the_path() {
-    let mut world = World::new(&[(7, 1), (8, 1)]);
-    world.run(ms(2_000));
-    let before = world.ends[A].circuit.path();
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+    simulation.run(ms(2_000));
+    let before = simulation.ends[A].circuit.path();
     let unknown = NodeId(99);
     let far = Path { relay: Some(unknown), generation: Generation(9), after_silence: true };
     for event in [
@@ -865,18 +873,18 @@ fn invalid_and_stale_events_do_not_change_the_path() {
         Event::MoveTo { relay: unknown, reason: MoveReason::Assigned },
         Event::MoveTo { relay: NodeId(7), reason: MoveReason::Assigned },
     ] {
-        world.event(A, event);
+        simulation.event(A, event);
     }
-    assert_eq!(world.ends[A].circuit.path(), before);
+    assert_eq!(simulation.ends[A].circuit.path(), before);
 }
 
 #[test]
 fn circuit_state_round_trips_through_json() {
-    let mut world = World::new(&[(7, 1), (8, 1)]);
-    world.ends[A].sends = true;
-    world.run(ms(500));
-    let text = serde_json::to_string(&world.ends[A].circuit).unwrap();
-    assert_eq!(serde_json::from_str::<Circuit>(&text).unwrap(), world.ends[A].circuit);
+    let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
+    simulation.ends[A].sends = true;
+    simulation.run(ms(500));
+    let text = serde_json::to_string(&simulation.ends[A].circuit).unwrap();
+    assert_eq!(serde_json::from_str::<Circuit>(&text).unwrap(), simulation.ends[A].circuit);
 }
 
 #[derive(Clone, Debug)]
@@ -906,47 +914,47 @@ fn fault() -> impl Strategy<Value = Fault> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    // `World` asserts the invariants at every step: generations only increase, and a relay is chosen only if a probe
-    // has succeeded since the circuit last left it.
+    // `Simulation` asserts the invariants at every step: generations only increase, and a relay is chosen only if a
+    // probe has succeeded since the circuit last left it.
     #[test]
     fn both_ends_converge_on_one_relay_after_any_faults(faults in proptest::collection::vec(fault(), 1..40)) {
-        let mut world = World::new(&[(7, 1), (8, 3), (9, 10)]);
-        world.run(ms(1_000));
+        let mut simulation = Simulation::new(&[(7, 1), (8, 3), (9, 10)]);
+        simulation.run(ms(1_000));
         for fault in faults {
             match fault {
-                Fault::Dead { relay, direction, dead } => world.relay(relay).dead[direction] = dead,
+                Fault::Dead { relay, direction, dead } => simulation.relay(relay).dead[direction] = dead,
                 Fault::Avoid { end, relay, avoided } => {
-                    world.event(end, Event::DrainChanged { relay: NodeId(relay), avoided });
+                    simulation.event(end, Event::DrainChanged { relay: NodeId(relay), avoided });
                 }
                 Fault::SessionLost { end, relay } => {
-                    world.event(end, Event::SessionLost { relay: NodeId(relay) });
-                    world.run(ms(50));
-                    world.event(end, Event::ChannelAdded { relay: NodeId(relay), shares: BTreeSet::new() });
+                    simulation.event(end, Event::SessionLost { relay: NodeId(relay) });
+                    simulation.run(ms(50));
+                    simulation.event(end, Event::ChannelAdded { relay: NodeId(relay), shares: BTreeSet::new() });
                 }
                 Fault::Move { end, relay } => {
-                    world.event(end, Event::MoveTo { relay: NodeId(relay), reason: MoveReason::Assigned });
+                    simulation.event(end, Event::MoveTo { relay: NodeId(relay), reason: MoveReason::Assigned });
                 }
-                Fault::Sends { end, sends } => world.ends[end].sends = sends,
-                Fault::Run { ms } => world.run(Duration::from_millis(ms)),
+                Fault::Sends { end, sends } => simulation.ends[end].sends = sends,
+                Fault::Run { ms } => simulation.run(Duration::from_millis(ms)),
             }
         }
         for relay in 7..10 {
-            world.relay(relay).dead = [false; 2];
+            simulation.relay(relay).dead = [false; 2];
             for end in [A, B] {
-                world.event(end, Event::DrainChanged { relay: NodeId(relay), avoided: false });
+                simulation.event(end, Event::DrainChanged { relay: NodeId(relay), avoided: false });
             }
         }
-        world.ends[A].sends = true;
-        world.ends[B].sends = true;
-        world.run(ms(3_000));
-        prop_assert_eq!(world.on(A), world.on(B));
-        prop_assert_eq!(world.ends[A].circuit.path().generation, world.ends[B].circuit.path().generation);
-        prop_assert!(!world.ends[A].circuit.has_no_relay() && !world.ends[B].circuit.has_no_relay());
-        let settled = (world.ends[A].takes.len(), world.ends[B].takes.len(), world.now);
-        world.run(ms(3_000));
-        let later = world.ends[A].takes[settled.0..].iter().chain(&world.ends[B].takes[settled.1..]);
+        simulation.ends[A].sends = true;
+        simulation.ends[B].sends = true;
+        simulation.run(ms(3_000));
+        prop_assert_eq!(simulation.on(A), simulation.on(B));
+        prop_assert_eq!(simulation.ends[A].circuit.path().generation, simulation.ends[B].circuit.path().generation);
+        prop_assert!(!simulation.ends[A].circuit.has_no_relay() && !simulation.ends[B].circuit.has_no_relay());
+        let settled = (simulation.ends[A].takes.len(), simulation.ends[B].takes.len(), simulation.now);
+        simulation.run(ms(3_000));
+        let later = simulation.ends[A].takes[settled.0..].iter().chain(&simulation.ends[B].takes[settled.1..]);
         let later: Vec<MoveReason> = later.map(|(_, take)| take.reason).collect();
         prop_assert!(later.is_empty(), "{later:?}");
-        prop_assert!(world.stall(A, settled.2) < ms(50) && world.stall(B, settled.2) < ms(50));
+        prop_assert!(simulation.stall(A, settled.2) < ms(50) && simulation.stall(B, settled.2) < ms(50));
     }
 }

@@ -15,13 +15,13 @@ pub struct Messages {
 }
 
 #[derive(Debug)]
-pub(super) struct Courtesy {
+pub(super) struct WindowThrottle {
     /// The counts at the last evaluation, and the latest counts.
     counts: Option<(Messages, Messages)>,
     bytes_max: usize,
 }
 
-impl Courtesy {
+impl WindowThrottle {
     pub(super) const fn new() -> Self {
         Self { counts: None, bytes_max: LANE_WINDOW_BYTES_MAX }
     }
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn window_shrinks_only_while_messages_are_delayed() {
-        let (mut courtesy, wanted) = (Courtesy::new(), 4 << 20);
+        let (mut courtesy, wanted) = (WindowThrottle::new(), 4 << 20);
         for (what, all, delayed, kib) in [
             ("what waited before the lane began", 5, 5, 4_096),
             ("messages without a queue", 9, 5, 4_096),

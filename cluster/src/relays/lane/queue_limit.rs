@@ -10,7 +10,7 @@ use crate::limits::{LANE_IN_FLIGHT_BYTES_MIN, LANE_QUEUE_DELAY_MAX};
 
 /// The record being timed, which is awaiting acknowledgement.
 #[derive(Clone, Copy, Debug)]
-struct Timed {
+struct TimedRecord {
     sealed_at: MonotonicTime,
     /// The record's end offset.
     end: u64,
@@ -24,7 +24,7 @@ struct Timed {
 pub(super) struct QueueLimit {
     delay_max: Duration,
     in_flight_max: u64,
-    timed: Option<Timed>,
+    timed: Option<TimedRecord>,
 }
 
 impl QueueLimit {
@@ -45,7 +45,7 @@ impl QueueLimit {
 
     /// Notes that a record ending at `end` was sealed.
     pub(super) fn sealed(&mut self, now: MonotonicTime, end: u64, acknowledged: u64) {
-        self.timed.get_or_insert(Timed { sealed_at: now, end, acknowledged });
+        self.timed.get_or_insert(TimedRecord { sealed_at: now, end, acknowledged });
     }
 
     /// Discards the current measurement. The data was waiting for the receiving application, so its delay says nothing

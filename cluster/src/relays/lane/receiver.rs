@@ -169,7 +169,7 @@ mod tests {
             ("an end of file is a loss", &[Opened(10), Broken], 110, false),
             ("also after the end was announced", &[END, Opened(10), Broken], 110, false),
             ("the sender notices a loss", &[Opened(10), END, ABORT, Opened(20)], 110, true),
-            ("both do at once", &[Opened(10), Broken, END, ABORT, Opened(20)], 110, true),
+            ("both do simultaneously", &[Opened(10), Broken, END, ABORT, Opened(20)], 110, true),
         ];
         for (name, events, received, is_complete) in cases {
             assert_eq!(run(events), Ok((vec![Send(Message::Received(received)), Disconnect], is_complete)), "{name}");

@@ -10,7 +10,7 @@ use postroad_core::time::MonotonicTime;
 
 use super::{
     LaneEnd, Message, Violation,
-    courtesy::{Courtesy, Messages},
+    courtesy::{Messages, WindowThrottle},
     queue_limit::QueueLimit,
 };
 use crate::limits::{
@@ -119,14 +119,14 @@ pub struct Sender {
     acknowledged: u64,
     record_bytes: usize,
     queue_limit: QueueLimit,
-    courtesy: Courtesy,
+    courtesy: WindowThrottle,
     /// Whether the receiver has started on the lane. Until then it is still reading the flow's stream, which may take
     /// any amount of time.
     has_started: bool,
     /// When the receiver last reported that its application is not reading.
     busy: Option<MonotonicTime>,
     /// When the wait for an acknowledgement started, or when the lane became empty.
-    silent_since: MonotonicTime,
+    idle_since: MonotonicTime,
     /// When the relay was first probed during this wait.
     probed: Option<MonotonicTime>,
     /// The next offset that must be acknowledged for the lane not to count as stalled.
@@ -165,10 +165,10 @@ impl Sender {
             acknowledged: offset,
             record_bytes: LANE_RECORD_BYTES_MIN,
             queue_limit: QueueLimit::new(round_trip),
-            courtesy: Courtesy::new(),
+            courtesy: WindowThrottle::new(),
             has_started: false,
             busy: None,
-            silent_since: now,
+            idle_since: now,
             probed: None,
             milestone: mark,
             sized: mark,
@@ -195,7 +195,7 @@ impl Sender {
         if self.acknowledged == self.sealed {
             self.interval = Mark { offset: self.acknowledged, at: now };
             self.sealed_before = self.sealed;
-            self.silent_since = now;
+            self.idle_since = now;
         }
     }
 
@@ -277,7 +277,7 @@ impl Sender {
                     && offset < self.sealed
                     && self.awaits_ack()
                 {
-                    effects.push(Effect::Stalled(reason, now.duration_since(self.silent_since)));
+                    effects.push(Effect::Stalled(reason, now.duration_since(self.idle_since)));
                 }
                 self.is_settled = true;
                 effects.push(Effect::Resend(offset));
@@ -303,11 +303,11 @@ impl Sender {
 
     /// Whether data is in flight and the receiver has not since reported that it is busy.
     fn awaits_ack(&self) -> bool {
-        self.acknowledged < self.sealed && self.busy.is_none_or(|busy| busy < self.silent_since)
+        self.acknowledged < self.sealed && self.busy.is_none_or(|busy| busy < self.idle_since)
     }
 
     fn restart_timeouts(&mut self, now: MonotonicTime) {
-        self.silent_since = now;
+        self.idle_since = now;
         self.probed = None;
         self.milestone = Mark { offset: self.sealed.min(self.acknowledged + LANE_PROGRESS_BYTES), at: now };
     }
@@ -319,7 +319,7 @@ impl Sender {
         }
         self.start(now);
         self.acknowledged = offset;
-        self.silent_since = now;
+        self.idle_since = now;
         self.probed = None;
         if offset >= self.milestone.offset {
             self.restart_timeouts(now);
@@ -347,7 +347,7 @@ impl Sender {
     fn tick(&mut self, now: MonotonicTime, relay: RelayState, effects: &mut Vec<Effect>) {
         self.ticked = now;
         let round_trips = self.round_trip * ACK_TIMEOUT_ROUND_TRIPS + self.grace;
-        if self.awaits_ack() && now.duration_since(self.silent_since) >= round_trips.max(ACK_TIMEOUT_MIN) {
+        if self.awaits_ack() && now.duration_since(self.idle_since) >= round_trips.max(ACK_TIMEOUT_MIN) {
             // A single lost packet also stalls TCP, so let the circuit's probes decide whether the relay is down.
             let probed = *self.probed.get_or_insert(now);
             if !relay.answers && now.duration_since(probed) >= PATH_PROBE_TIMEOUT_MIN {
@@ -372,7 +372,7 @@ impl Sender {
     /// An empty lane is not waiting for a reply, so this timeout includes neither the grace nor the round trips that
     /// [`Self::check_rate`] adds.
     fn has_long_been_empty(&self, now: MonotonicTime) -> bool {
-        self.acknowledged == self.sealed && now.duration_since(self.silent_since) >= LANE_EMPTY_MAX
+        self.acknowledged == self.sealed && now.duration_since(self.idle_since) >= LANE_EMPTY_MAX
     }
 
     /// Ends a lane with low throughput, because small messages are cheaper on the circuit.

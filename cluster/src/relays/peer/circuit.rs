@@ -72,7 +72,7 @@ impl PairCircuit {
         self.channels.iter().filter(|(_, channel)| channel.added).map(|(relay, _)| *relay)
     }
 
-    fn wants(&self, relay: NodeId, is_small_pool: bool) -> bool {
+    fn needs_channel(&self, relay: NodeId, is_small_pool: bool) -> bool {
         if self.waits {
             return self.assigned_relay == Some(relay);
         }
@@ -82,25 +82,25 @@ impl PairCircuit {
 
 impl Peer {
     /// Requests a channel from a relay, if the circuit should have one there.
-    pub(super) fn ask(&mut self, relay: NodeId, circuit: CircuitId, effects: &mut Vec<Effect>) {
+    pub(super) fn request_channel(&mut self, relay: NodeId, circuit: CircuitId, effects: &mut Vec<Effect>) {
         let Some(known) = self.circuits.get_mut(&circuit) else { return };
-        if self.relays.contains(&relay) && known.wants(relay, self.selection.order.is_empty()) {
+        if self.relays.contains(&relay) && known.needs_channel(relay, self.selection.order.is_empty()) {
             known.channels.entry(relay).or_default().phase = ChannelPhase::Asked;
             effects.push(Effect::ChannelOpen { relay, circuit });
         }
     }
 
     /// Requests a channel from every relay where the circuit has none yet.
-    pub(super) fn ask_all(&mut self, circuit: CircuitId, effects: &mut Vec<Effect>) {
+    pub(super) fn request_channels(&mut self, circuit: CircuitId, effects: &mut Vec<Effect>) {
         let Some(known) = self.circuits.get(&circuit) else { return };
         let missing: Vec<NodeId> =
             self.relays.iter().filter(|relay| !known.channels.contains_key(relay)).copied().collect();
         for relay in missing {
-            self.ask(relay, circuit, effects);
+            self.request_channel(relay, circuit, effects);
         }
     }
 
-    pub(super) fn ask_later(
+    pub(super) fn schedule_channel_request(
         &mut self,
         turn: Turn,
         relay: NodeId,

@@ -35,7 +35,7 @@ impl Peer {
         if self.is_dialer() {
             // The pool may have become small.
             for circuit in self.circuits.keys().copied().collect::<Vec<_>>() {
-                self.ask_all(circuit, effects);
+                self.request_channels(circuit, effects);
             }
         }
     }
@@ -44,9 +44,9 @@ impl Peer {
     /// retried often.
     pub(super) fn channel_retry_max(&self, relay: NodeId, circuit: CircuitId) -> Duration {
         let Selection { order, channels, worked, .. } = &self.selection;
-        let lacks_channels = self.circuits.get(&circuit).is_some_and(|known| known.added().count() < *channels);
+        let needs_channels = self.circuits.get(&circuit).is_some_and(|known| known.added().count() < *channels);
         let is_likely = worked.contains(&relay) || order.iter().take(*channels).any(|best| *best == relay);
-        if order.is_empty() || lacks_channels && is_likely { CHANNEL_RETRY_MAX } else { SKIPPED_CHANNEL_RETRY_MAX }
+        if order.is_empty() || needs_channels && is_likely { CHANNEL_RETRY_MAX } else { SKIPPED_CHANNEL_RETRY_MAX }
     }
 
     /// Requests the channels that are missing, and closes those that better ones have replaced.
@@ -95,7 +95,7 @@ impl Peer {
             });
         }
         for relay in missing {
-            self.ask(relay, circuit, effects);
+            self.request_channel(relay, circuit, effects);
         }
     }
 }
@@ -121,7 +121,7 @@ mod tests {
     };
 
     /// The dialing end of a pair, with relays 1 to 12 ranked in that order.
-    struct Bench {
+    struct Fixture {
         peer: Peer,
         /// The relays that the other end cannot reach.
         absent: Vec<u64>,
@@ -131,16 +131,16 @@ mod tests {
         waits_ms: BTreeMap<u64, u64>,
     }
 
-    impl Bench {
+    impl Fixture {
         fn new(absent: &[u64]) -> Self {
             let peer = Peer::new(NodeId(20), NodeId(21));
-            let mut bench = Self { peer, absent: absent.to_vec(), open: BTreeSet::new(), waits_ms: BTreeMap::new() };
-            bench.on(Event::Ranked { order: (1..=12).map(NodeId).collect(), channels: 4 });
+            let mut fixture = Self { peer, absent: absent.to_vec(), open: BTreeSet::new(), waits_ms: BTreeMap::new() };
+            fixture.on(Event::Ranked { order: (1..=12).map(NodeId).collect(), channels: 4 });
             for relay in (1..=12).rev() {
-                bench.on(Event::RelayUp { relay: NodeId(relay) });
+                fixture.on(Event::RelayUp { relay: NodeId(relay) });
             }
-            bench.on(Event::Connected { circuit: bench.circuit(), connection: 1 });
-            bench
+            fixture.on(Event::Connected { circuit: fixture.circuit(), connection: 1 });
+            fixture
         }
 
         fn circuit(&self) -> CircuitId {
@@ -188,35 +188,39 @@ mod tests {
 
     #[test]
     fn relays_that_do_not_reach_the_peer_are_skipped_until_they_do() {
-        let mut bench = Bench::new(&[1, 2, 3, 4, 6]);
-        assert_eq!(bench.settled(), [5, 7, 8, 9]);
-        assert!(bench.waits_ms[&1] >= 15_000, "{:?}", bench.waits_ms);
-        bench.carried_by(9);
-        bench.absent.clear();
-        assert_eq!(bench.settled(), [1, 2, 3, 4, 9], "the relay that carries the circuit stays");
-        bench.carried_by(2);
-        assert_eq!(bench.settled(), [1, 2, 3, 4]);
+        let mut fixture = Fixture::new(&[1, 2, 3, 4, 6]);
+        assert_eq!(fixture.settled(), [5, 7, 8, 9]);
+        assert!(fixture.waits_ms[&1] >= 15_000, "{:?}", fixture.waits_ms);
+        fixture.carried_by(9);
+        fixture.absent.clear();
+        assert_eq!(fixture.settled(), [1, 2, 3, 4, 9], "the relay that carries the circuit stays");
+        fixture.carried_by(2);
+        assert_eq!(fixture.settled(), [1, 2, 3, 4]);
     }
 
     #[test]
     fn lost_peer_is_retried_often_only_on_top_ranked_and_previously_working_relays() {
-        let mut bench = Bench::new(&[1, 2, 3, 4, 6]);
-        for relay in bench.settled() {
-            bench.absent = (1..=12).collect();
-            bench.open.remove(&relay);
-            bench.on(Event::ChannelClosed { relay: NodeId(relay), circuit: bench.circuit(), reason: "gone".into() });
+        let mut fixture = Fixture::new(&[1, 2, 3, 4, 6]);
+        for relay in fixture.settled() {
+            fixture.absent = (1..=12).collect();
+            fixture.open.remove(&relay);
+            fixture.on(Event::ChannelClosed {
+                relay: NodeId(relay),
+                circuit: fixture.circuit(),
+                reason: "gone".into(),
+            });
         }
-        assert!(bench.settled().is_empty());
-        let often = bench.waits_ms.iter().filter(|(_, ms)| **ms <= 2_000).map(|(relay, _)| *relay);
+        assert!(fixture.settled().is_empty());
+        let often = fixture.waits_ms.iter().filter(|(_, ms)| **ms <= 2_000).map(|(relay, _)| *relay);
         assert_eq!(often.collect::<Vec<_>>(), [1, 2, 3, 4, 5, 7, 8, 9]);
     }
 
     #[test]
     fn channel_selection_reacts_to_sessions_requests_outages_and_pool_size() {
-        let mut bench = Bench::new(&[]);
-        let circuit = bench.circuit();
-        assert_eq!(bench.settled(), [1, 2, 3, 4]);
-        bench.open.remove(&2);
+        let mut fixture = Fixture::new(&[]);
+        let circuit = fixture.circuit();
+        assert_eq!(fixture.settled(), [1, 2, 3, 4]);
+        fixture.open.remove(&2);
         let steps: [(Event, &[u64]); 6] = [
             (Event::RelayDown { relay: NodeId(2) }, &[1, 3, 4, 5]),
             (Event::RelayUp { relay: NodeId(2) }, &[1, 2, 3, 4]),
@@ -226,14 +230,14 @@ mod tests {
             (Event::Ranked { order: (1..=12).rev().map(NodeId).collect(), channels: 3 }, &[6, 7, 8, 9, 10, 11, 12]),
         ];
         for (event, open) in steps {
-            bench.on(event.clone());
-            assert_eq!(bench.settled(), open, "{event:?}");
+            fixture.on(event.clone());
+            assert_eq!(fixture.settled(), open, "{event:?}");
         }
-        let mut bench = Bench::new(&[]);
+        let mut fixture = Fixture::new(&[]);
         for relay in 6..=12 {
-            bench.on(Event::RelayDown { relay: NodeId(relay) });
+            fixture.on(Event::RelayDown { relay: NodeId(relay) });
         }
-        bench.on(Event::Ranked { order: Vec::new(), channels: 0 });
-        assert_eq!(bench.settled(), [1, 2, 3, 4, 5]);
+        fixture.on(Event::Ranked { order: Vec::new(), channels: 0 });
+        assert_eq!(fixture.settled(), [1, 2, 3, 4, 5]);
     }
 }

@@ -224,7 +224,7 @@ fn a_refused_channel_is_requested_again() {
     let timer = Timer::Channel(RELAY, circuit);
     assert!(matches!(effects[..], [Effect::StartTimer { timer: started, .. }] if started == timer));
     assert_eq!(on(&mut peer, Event::Timer(timer)), [Effect::ChannelOpen { relay: RELAY, circuit }]);
-    assert_eq!(on(&mut peer, Event::Timer(timer)), [], "it is under way");
+    assert_eq!(on(&mut peer, Event::Timer(timer)), [], "it is already in progress");
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn each_assigned_relay_gets_a_circuit_of_its_own() {
     let busy = [(first, RELAY, true), (second, RELAY, true)];
     let effects = on_random(&mut peer, 79, spread(&[RELAY, third], &busy));
     assert!(matches!(effects[..], [Effect::CircuitAdd { .. }, Effect::ChannelOpen { .. }]), "{effects:?}");
-    assert_eq!(on(&mut peer, spread(&[RELAY, third], &busy)), [], "it is under way");
+    assert_eq!(on(&mut peer, spread(&[RELAY, third], &busy)), [], "it is already in progress");
 }
 
 // A relay that was briefly down gets its circuit back, even though nothing else changed.
@@ -301,7 +301,7 @@ fn an_empty_surplus_circuit_closes_after_a_minute() {
     assert_eq!(on(&mut peer, alone(true)), [], "it carries flows");
     assert_eq!(on(&mut peer, alone(false)), [Effect::StartTimer { timer, after_ms: 60_000 }]);
     assert_eq!(on(&mut peer, alone(true)), []);
-    assert_eq!(on(&mut peer, Event::Timer(timer)), [], "a flow came meanwhile");
+    assert_eq!(on(&mut peer, Event::Timer(timer)), [], "a flow opened in the meantime");
     assert_eq!(on(&mut peer, alone(false)), [Effect::StartTimer { timer, after_ms: 60_000 }]);
     assert_eq!(on(&mut peer, Event::Timer(timer)), [Effect::ProposeClose { circuit: second }]);
     assert!(!peer.circuits[&second].serves() && peer.is_usable());

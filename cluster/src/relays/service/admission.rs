@@ -5,7 +5,10 @@
 
 use postroad_core::behavior::Turn;
 
-use super::{ActivePolicy, AskedFor, Asker, Effect, GrantVerification, Relay, Step, absent, session::policy_required};
+use super::{
+    ActivePolicy, Effect, GrantVerification, Relay, ReplyTarget, RequestPurpose, Step, absent_error,
+    session::policy_required,
+};
 use crate::{
     id::{Generation, LinkId, NodeId, TunnelId},
     limits::{ENDPOINT_TIMEOUT, POLICY_TIMEOUT},
@@ -57,7 +60,7 @@ impl Relay {
     pub(super) fn admit(
         &mut self,
         turn: Turn,
-        asker: Asker,
+        asker: ReplyTarget,
         request: &TunnelRequest,
         presented: &GrantVerification,
         effects: &mut Vec<Effect>,
@@ -67,14 +70,14 @@ impl Relay {
             Err(step) => return step,
         };
         let Some(connection) = self.sessions.get(&target).copied() else {
-            return Step::Wait(ENDPOINT_TIMEOUT, absent("the link's target node is not connected to this relay"));
+            return Step::Wait(ENDPOINT_TIMEOUT, absent_error("the link's target node is not connected to this relay"));
         };
         let asking = asker.connection;
         let reply = asker.reply;
         let tunnels = request.tunnels();
-        let what = AskedFor::Admission { connection: asking, reply, target, tunnels };
-        self.ask(connection, what, request.to_request(), effects);
-        Step::Asked
+        let what = RequestPurpose::Admission { connection: asking, reply, target, tunnels };
+        self.send_request(connection, what, request.to_request(), effects);
+        Step::Requested
     }
 
     /// Returns the target node if the policy, grant and registration allow the tunnel.
@@ -84,7 +87,7 @@ impl Relay {
         request: &TunnelRequest,
         presented: &GrantVerification,
     ) -> Result<NodeId, Step> {
-        let refused = |refusal: Refusal| Err(Step::Answer(NodeResponse::Refused(refusal)));
+        let refused = |refusal: Refusal| Err(Step::Respond(NodeResponse::Refused(refusal)));
         let Some(held) = &self.policy else { return Err(Step::Wait(POLICY_TIMEOUT, policy_required())) };
         if held.until <= turn.now {
             return refused(policy_expired());
@@ -118,15 +121,15 @@ impl Relay {
             Some(known) if known.node == target && known.held_until.is_some() => refused(restarting()),
             Some(known) if known.node == target && known.generation == generation => Ok(target),
             _ if !self.sessions.contains_key(&target) => {
-                Err(Step::Wait(ENDPOINT_TIMEOUT, absent("the link's target node is not connected to this relay")))
+                Err(Step::Wait(ENDPOINT_TIMEOUT, absent_error("the link's target node is not connected to this relay")))
             }
             _ => Err(Step::Wait(ENDPOINT_TIMEOUT, endpoint_absent())),
         }
     }
 
-    pub(super) fn admission_answered(
+    pub(super) fn on_admission_response(
         &mut self,
-        asker: Asker,
+        asker: ReplyTarget,
         target: NodeId,
         tunnels: u64,
         refusal: Option<Refusal>,
@@ -151,7 +154,7 @@ pub(super) fn read(presented: &GrantVerification) -> Result<&Grant, Step> {
             Err(Step::Wait(POLICY_TIMEOUT, untrusted("its signer is not a control node known to this relay")))
         }
         GrantVerification::Absent | GrantVerification::Bad => {
-            Err(Step::Answer(NodeResponse::Refused(untrusted("its signature is invalid"))))
+            Err(Step::Respond(NodeResponse::Refused(untrusted("its signature is invalid"))))
         }
     }
 }
@@ -177,11 +180,11 @@ pub(super) fn route<'a>(held: &'a ActivePolicy, grant: &Grant) -> Result<&'a Pol
         Some(route) => {
             let found =
                 format!("{} is now {}, but the grant is for {}", grant.link, route.generation, grant.generation);
-            Err(Step::Answer(NodeResponse::Refused(mismatch(&found))))
+            Err(Step::Respond(NodeResponse::Refused(mismatch(&found))))
         }
         None => {
             let found = format!("{} was deleted", grant.link);
-            Err(Step::Answer(NodeResponse::Refused(mismatch(&found))))
+            Err(Step::Respond(NodeResponse::Refused(mismatch(&found))))
         }
     }
 }

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use postroad_core::behavior::Turn;
 
 use super::{
-    ActivePolicy, AskedFor, Asker, Channel, ChannelEnd, ChannelKey, Effect, Relay, absent, admission, too_many,
+    ActivePolicy, Channel, ChannelEnd, ChannelKey, Effect, Relay, ReplyTarget, RequestPurpose, absent_error, admission,
+    too_many,
 };
 use crate::{
     id::{ChannelToken, CircuitId, NodeId},
@@ -19,7 +20,7 @@ impl Relay {
     pub(super) fn channel_open(
         &mut self,
         turn: Turn,
-        asker: Asker,
+        asker: ReplyTarget,
         key: ChannelKey,
         peer: NodeId,
         draws: [ChannelToken; 4],
@@ -33,7 +34,7 @@ impl Relay {
             }
             if known.waiters.len() < CHANNEL_WAITERS_MAX {
                 known.waiters.push((node, asker));
-                return self.owe(asker);
+                return self.defer_reply(asker);
             }
             let refusal = too_many("this channel is already being opened");
             return self.reply(asker.reply, NodeResponse::Refused(refusal), effects);
@@ -55,22 +56,22 @@ impl Relay {
         effects.push(Effect::SwitchOpen { ends });
         let circuit = key.circuit;
         let offer = RelayRequest::ChannelOffer { circuit, peer: node, token_out: peer_out, token_in: peer_in };
-        let ask = self.ask(connection, AskedFor::Offer { key }, offer, effects);
+        let ask = self.send_request(connection, RequestPurpose::Offer { key }, offer, effects);
         self.channels.insert(key, Channel { ends, offer: Some(ask), waiters: vec![(node, asker)] });
-        self.owe(asker);
+        self.defer_reply(asker);
     }
 
     /// Returns the peer's connection if a channel to it may be opened.
     fn channel_check(
         &self,
         turn: Turn,
-        asker: Asker,
+        asker: ReplyTarget,
         key: ChannelKey,
         peer: NodeId,
         draws: &[ChannelToken; 4],
     ) -> Result<u64, Refusal> {
         let node = if key.low == peer { key.high } else { key.low };
-        self.check_room(asker)?;
+        self.check_capacity(asker)?;
         if self.is_drained(turn.now) {
             return Err(super::drain::drained());
         }
@@ -78,7 +79,7 @@ impl Relay {
             return Err(admission::mismatch(&format!("no link connects {node} and {peer}")));
         }
         let connection = self.sessions.get(&peer).copied();
-        let connection = connection.ok_or_else(|| absent(&format!("{peer} is not connected to this relay")))?;
+        let connection = connection.ok_or_else(|| absent_error(&format!("{peer} is not connected to this relay")))?;
         let pair = ChannelKey { circuit: CircuitId(0), ..key }..=ChannelKey { circuit: CircuitId(u64::MAX), ..key };
         if self.channels.range(pair).count() >= CHANNELS_PER_PAIR_MAX {
             return Err(too_many(&format!(
@@ -99,7 +100,7 @@ impl Relay {
         Err(Refusal::new(code::CHANNEL_CLOSED, "the randomly chosen token is already in use", "Try again"))
     }
 
-    pub(super) fn offer_answered(&mut self, key: ChannelKey, refusal: Option<&Refusal>, effects: &mut Vec<Effect>) {
+    pub(super) fn on_offer_response(&mut self, key: ChannelKey, refusal: Option<&Refusal>, effects: &mut Vec<Effect>) {
         let Some(channel) = self.channels.get_mut(&key) else { return };
         channel.offer = None;
         let waiters = core::mem::take(&mut channel.waiters);

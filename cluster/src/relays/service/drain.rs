@@ -22,20 +22,20 @@ impl Relay {
     }
 
     /// Notifies a session that starts during a drain.
-    pub(super) fn tell_drain(&self, connection: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn announce_drain(&self, connection: u64, effects: &mut Vec<Effect>) {
         if self.is_draining() {
-            self.tell(connection, effects);
+            self.notify_session(connection, effects);
         }
     }
 
     /// Notifies every session that the relay started draining or is back in service.
-    pub(super) fn tell_everybody(&self, effects: &mut Vec<Effect>) {
+    pub(super) fn notify_all(&self, effects: &mut Vec<Effect>) {
         for connection in self.sessions.values() {
-            self.tell(*connection, effects);
+            self.notify_session(*connection, effects);
         }
     }
 
-    fn tell(&self, connection: u64, effects: &mut Vec<Effect>) {
+    fn notify_session(&self, connection: u64, effects: &mut Vec<Effect>) {
         let Some(held) = &self.policy else { return };
         let request = RelayRequest::Drain { version: held.version, draining: held.policy.drain.is_some() };
         effects.push(Effect::Notify { connection, request });

@@ -4,7 +4,7 @@
 use postroad_core::behavior::Turn;
 
 use super::{
-    ActivePolicy, Asker, Effect, GrantVerification, PendingRequest, Relay, Step,
+    ActivePolicy, Effect, GrantVerification, PendingRequest, Relay, ReplyTarget, Step,
     admission::{TunnelCount, TunnelRequest},
     ended,
 };
@@ -20,26 +20,26 @@ impl Relay {
     pub(super) fn attempt(
         &mut self,
         turn: Turn,
-        asker: Asker,
+        asker: ReplyTarget,
         request: NodeRequest,
         grant: GrantVerification,
         effects: &mut Vec<Effect>,
     ) {
-        if let Err(refusal) = self.check_room(asker) {
-            return self.refuse(asker, &request, refusal, effects);
+        if let Err(refusal) = self.check_capacity(asker) {
+            return self.reject(asker, &request, refusal, effects);
         }
         let registered = registered_link(&request);
         match self.decide(turn, asker, &request, &grant, effects) {
-            Step::Answer(NodeResponse::Refused(refusal)) => self.refuse(asker, &request, refusal, effects),
-            Step::Answer(response) => {
+            Step::Respond(NodeResponse::Refused(refusal)) => self.reject(asker, &request, refusal, effects),
+            Step::Respond(response) => {
                 self.reply(asker.reply, response, effects);
                 if let Some(link) = registered {
-                    self.again(turn, |request| admitted_link(request) == Some(link), effects);
+                    self.retry_matching(turn, |request| admitted_link(request) == Some(link), effects);
                 }
             }
-            Step::Asked => self.owe(asker),
+            Step::Requested => self.defer_reply(asker),
             Step::Wait(duration, refusal) => {
-                self.owe(asker);
+                self.defer_reply(asker);
                 self.last_waiting += 1;
                 let since = turn.now;
                 let until = turn.now.saturating_add(duration);
@@ -52,13 +52,13 @@ impl Relay {
     fn decide(
         &mut self,
         turn: Turn,
-        asker: Asker,
+        asker: ReplyTarget,
         request: &NodeRequest,
         grant: &GrantVerification,
         effects: &mut Vec<Effect>,
     ) -> Step {
         let Some(node) = self.connections.get(&asker.connection).map(|known| known.node) else {
-            return Step::Answer(NodeResponse::Refused(ended("the session has ended")));
+            return Step::Respond(NodeResponse::Refused(ended("the session has ended")));
         };
         let wish = |tunnels, link, generation| TunnelRequest { consumer: node, tunnels, link, generation };
         match *request {
@@ -70,18 +70,18 @@ impl Relay {
             NodeRequest::AdmitBatch { ref tunnels, link, generation, .. } => {
                 self.admit(turn, asker, &wish(TunnelCount::Ahead(tunnels.clone()), link, generation), grant, effects)
             }
-            _ => Step::Answer(NodeResponse::Done),
+            _ => Step::Respond(NodeResponse::Done),
         }
     }
 
     /// Rejects a request immediately. A node that is not allowed a session here is also disconnected.
-    fn refuse(&mut self, asker: Asker, request: &NodeRequest, refusal: Refusal, effects: &mut Vec<Effect>) {
+    fn reject(&mut self, asker: ReplyTarget, request: &NodeRequest, refusal: Refusal, effects: &mut Vec<Effect>) {
         let reason = refusal.message.clone();
         self.reply(asker.reply, NodeResponse::Refused(refusal), effects);
         self.close_refused(asker, request, reason, effects);
     }
 
-    fn close_refused(&mut self, asker: Asker, request: &NodeRequest, reason: String, effects: &mut Vec<Effect>) {
+    fn close_refused(&mut self, asker: ReplyTarget, request: &NodeRequest, reason: String, effects: &mut Vec<Effect>) {
         let ungreeted = self.connections.get(&asker.connection).is_some_and(|known| known.session.is_none());
         if ungreeted && matches!(request, NodeRequest::Hello { .. }) {
             self.end(asker.connection, &reason, effects);
@@ -90,18 +90,18 @@ impl Relay {
     }
 
     /// Retries the waiting requests that match `concerned`.
-    fn again(&mut self, turn: Turn, concerned: impl Fn(&NodeRequest) -> bool, effects: &mut Vec<Effect>) {
+    fn retry_matching(&mut self, turn: Turn, concerned: impl Fn(&NodeRequest) -> bool, effects: &mut Vec<Effect>) {
         let numbers = self.waiting.iter().filter(|(_, waiting)| concerned(&waiting.request)).map(|(number, _)| *number);
         for number in numbers.collect::<Vec<_>>() {
-            self.once_more(turn, number, effects);
+            self.retry_request(turn, number, effects);
         }
     }
 
-    fn once_more(&mut self, turn: Turn, number: u64, effects: &mut Vec<Effect>) {
+    fn retry_request(&mut self, turn: Turn, number: u64, effects: &mut Vec<Effect>) {
         // The request may be gone, because an earlier request of the same turn may have ended its connection.
         let Some(mut waiting) = self.waiting.remove(&number) else { return };
         match self.decide(turn, waiting.asker, &waiting.request, &waiting.grant, effects) {
-            Step::Answer(response) => {
+            Step::Respond(response) => {
                 let reason = match &response {
                     NodeResponse::Refused(refusal) => Some(refusal.message.clone()),
                     _ => None,
@@ -111,7 +111,7 @@ impl Relay {
                     self.close_refused(waiting.asker, &waiting.request, reason, effects);
                 }
             }
-            Step::Asked => {}
+            Step::Requested => {}
             Step::Wait(duration, refusal) => {
                 waiting.until = waiting.since.saturating_add(duration);
                 waiting.refusal = refusal;
@@ -121,7 +121,7 @@ impl Relay {
     }
 
     /// Applies the policy from a newly accepted snapshot.
-    pub(super) fn policy_came(&mut self, turn: Turn, held: ActivePolicy, effects: &mut Vec<Effect>) {
+    pub(super) fn on_new_policy(&mut self, turn: Turn, held: ActivePolicy, effects: &mut Vec<Effect>) {
         // Ignore an older policy, unless the active one is far ahead. In that case the active policy came from a
         // control node that has since been removed.
         let outdated = |active: &ActivePolicy| active.version.0.saturating_sub(held.version.0);
@@ -139,7 +139,7 @@ impl Relay {
         let drained = self.is_draining();
         self.policy = Some(held);
         if self.is_draining() != drained {
-            self.tell_everybody(effects);
+            self.notify_all(effects);
         }
         self.disconnect_drained(turn.now, effects);
         let unknown = self.waiting.iter().filter(|(_, waiting)| waiting.grant == GrantVerification::Unknown);
@@ -152,17 +152,17 @@ impl Relay {
             _ => None,
         });
         effects.extend(checks);
-        self.again(turn, |request| admitted_link(request).is_none(), effects);
-        self.again(turn, |request| admitted_link(request).is_some(), effects);
+        self.retry_matching(turn, |request| admitted_link(request).is_none(), effects);
+        self.retry_matching(turn, |request| admitted_link(request).is_some(), effects);
     }
 
     pub(super) fn checked(&mut self, turn: Turn, number: u64, grant: GrantVerification, effects: &mut Vec<Effect>) {
         let Some(waiting) = self.waiting.get_mut(&number) else { return };
         waiting.grant = grant;
         let link = registered_link(&waiting.request);
-        self.once_more(turn, number, effects);
+        self.retry_request(turn, number, effects);
         if let Some(link) = link {
-            self.again(turn, |request| admitted_link(request) == Some(link), effects);
+            self.retry_matching(turn, |request| admitted_link(request) == Some(link), effects);
         }
     }
 

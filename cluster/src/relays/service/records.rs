@@ -121,7 +121,7 @@ pub struct Channel {
     /// The pending offer to the peer.
     pub(super) offer: Option<u64>,
     /// The requests that are waiting for the peer's response.
-    pub(super) waiters: Vec<(NodeId, Asker)>,
+    pub(super) waiters: Vec<(NodeId, ReplyTarget)>,
 }
 
 impl Channel {
@@ -151,22 +151,25 @@ impl ChannelKey {
 
 /// The destination of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Asker {
+#[serde(rename = "Asker")]
+pub(super) struct ReplyTarget {
     pub(super) connection: u64,
     pub(super) reply: ReplyId,
 }
 
 /// A request to a node that is waiting for a response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Asked {
+#[serde(rename = "Asked")]
+pub(super) struct OutgoingRequest {
     /// The connection that was asked.
     pub(super) connection: u64,
-    pub(super) what: AskedFor,
+    pub(super) what: RequestPurpose,
 }
 
 /// What a node was asked for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum AskedFor {
+#[serde(rename = "AskedFor")]
+pub(super) enum RequestPurpose {
     Offer { key: ChannelKey },
     Admission { connection: u64, reply: ReplyId, target: NodeId, tunnels: u64 },
 }
@@ -174,7 +177,7 @@ pub(super) enum AskedFor {
 /// A request that is waiting for a policy or a registration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct PendingRequest {
-    pub(super) asker: Asker,
+    pub(super) asker: ReplyTarget,
     pub(super) request: NodeRequest,
     pub(super) grant: GrantVerification,
     /// When the request arrived.

@@ -4,8 +4,8 @@
 use postroad_core::{behavior::Turn, time::MonotonicTime};
 
 use super::{
-    ActivePolicy, Asker, Effect, GrantVerification, Registration, Relay, Step, admission, session::policy_required,
-    too_many,
+    ActivePolicy, Effect, GrantVerification, Registration, Relay, ReplyTarget, Step, admission,
+    session::policy_required, too_many,
 };
 use crate::{
     id::{Generation, LinkId, NodeId},
@@ -26,7 +26,7 @@ impl Relay {
         generation: Generation,
         presented: &GrantVerification,
     ) -> Step {
-        let refused = |refusal: Refusal| Step::Answer(NodeResponse::Refused(refusal));
+        let refused = |refusal: Refusal| Step::Respond(NodeResponse::Refused(refusal));
         let Some(held) = &self.policy else { return Step::Wait(POLICY_TIMEOUT, policy_required()) };
         if held.until <= turn.now {
             return refused(admission::policy_expired());
@@ -69,12 +69,12 @@ impl Relay {
         // The previous generation stayed in service until this point (RP-31).
         self.registrations.insert(link, Registration { node, generation, held_until: None });
         self.counters.registered += 1;
-        Step::Answer(NodeResponse::Done)
+        Step::Respond(NodeResponse::Done)
     }
 
     pub(super) fn unregister(
         &mut self,
-        asker: Asker,
+        asker: ReplyTarget,
         node: NodeId,
         link: LinkId,
         generation: Generation,

@@ -21,7 +21,7 @@ impl Relay {
             self.registration_end(link);
         }
         for connection in self.sessions.values().copied().collect::<Vec<_>>() {
-            self.tell_applied(connection, effects);
+            self.announce_applied(connection, effects);
         }
     }
 
@@ -33,7 +33,7 @@ impl Relay {
     }
 
     /// Tells a session which version this relay has applied. Does nothing if there are no revocations.
-    pub(super) fn tell_applied(&self, connection: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn announce_applied(&self, connection: u64, effects: &mut Vec<Effect>) {
         if self.revocations.version == Version(0) {
             return;
         }

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use postroad_core::{behavior::Turn, collect::Collect, time::MonotonicTime};
 
-use super::{ActivePolicy, Asked, AskedFor, Asker, Connection, Effect, Relay, Step, Timer, absent, ended};
+use super::{
+    ActivePolicy, Connection, Effect, OutgoingRequest, Relay, ReplyTarget, RequestPurpose, Step, Timer, absent_error,
+    ended,
+};
 use crate::{
     id::{Generation, NodeId, PublicKeyBytes},
     limits::{
@@ -46,7 +49,7 @@ impl Relay {
 
     /// Handles a ping, which announces when the next one will follow. Only an established session may use a longer
     /// interval.
-    pub(super) fn pinged(&mut self, asker: Asker, seconds: u8, effects: &mut Vec<Effect>) {
+    pub(super) fn pinged(&mut self, asker: ReplyTarget, seconds: u8, effects: &mut Vec<Effect>) {
         if let Some(known) = self.connections.get_mut(&asker.connection).filter(|known| known.session.is_some()) {
             known.rare_ping_seconds = (seconds > 1).then_some(seconds.min(SESSION_PING_SECONDS_MAX));
         }
@@ -60,9 +63,9 @@ impl Relay {
     }
 
     /// Handles a hello. A newer session replaces the node's older one, and any other session is rejected.
-    pub(super) fn hello(&mut self, asker: Asker, session: Generation, effects: &mut Vec<Effect>) -> Step {
+    pub(super) fn hello(&mut self, asker: ReplyTarget, session: Generation, effects: &mut Vec<Effect>) -> Step {
         let Some(known) = self.connections.get(&asker.connection) else {
-            return Step::Answer(NodeResponse::Refused(ended("the session has ended")));
+            return Step::Respond(NodeResponse::Refused(ended("the session has ended")));
         };
         let node = known.node;
         let Some(held) = &self.policy else { return Step::Wait(POLICY_TIMEOUT, policy_required()) };
@@ -71,7 +74,7 @@ impl Relay {
             return Step::Wait(POLICY_TIMEOUT, not_allowed(node));
         }
         if let Some(mine) = known.session {
-            return Step::Answer(if mine == session {
+            return Step::Respond(if mine == session {
                 NodeResponse::Welcome { policy: version }
             } else {
                 NodeResponse::Refused(ended(&format!("this session is {mine} and cannot become {session}")))
@@ -82,7 +85,7 @@ impl Relay {
             if there >= Some(session) {
                 let found = format!("{node} already has a session that is at least as new as {session}");
                 effects.push(Effect::CloseSession { connection: asker.connection, reason: found.clone() });
-                return Step::Answer(NodeResponse::Refused(ended(&found)));
+                return Step::Respond(NodeResponse::Refused(ended(&found)));
             }
             self.replace(old, session, effects);
         }
@@ -94,9 +97,9 @@ impl Relay {
         self.resume_registrations(node);
         self.counters.welcomed += 1;
         self.counters.reconnects += u64::from(!self.greeted.insert(node));
-        self.tell_drain(asker.connection, effects);
-        self.tell_applied(asker.connection, effects);
-        Step::Answer(NodeResponse::Welcome { policy: version })
+        self.announce_drain(asker.connection, effects);
+        self.announce_applied(asker.connection, effects);
+        Step::Respond(NodeResponse::Welcome { policy: version })
     }
 
     /// Replaces a session. Its registrations carry over to the newer session, and its channels are closed.
@@ -116,7 +119,7 @@ impl Relay {
     }
 
     /// Handles a graceful end of a session. A goodbye from an older session is ignored.
-    pub(super) fn goodbye(&mut self, turn: Turn, asker: Asker, session: Generation, effects: &mut Vec<Effect>) {
+    pub(super) fn goodbye(&mut self, turn: Turn, asker: ReplyTarget, session: Generation, effects: &mut Vec<Effect>) {
         self.reply(asker.reply, NodeResponse::Done, effects);
         let Some(known) = self.connections.get(&asker.connection) else { return };
         if known.session != Some(session) {
@@ -140,7 +143,7 @@ impl Relay {
         }
     }
 
-    pub(super) fn note_ends(&mut self, now: MonotonicTime) {
+    pub(super) fn record_ended_sessions(&mut self, now: MonotonicTime) {
         for node in self.ending.drain(..).filter(|node| !self.sessions.contains_key(node)) {
             self.ended.retain(|_, at| now.duration_since(*at) < REPORT_STALE);
             self.ended.insert(node, now);
@@ -164,18 +167,18 @@ impl Relay {
             self.ending.push(known.node);
             self.channels_end(known.node, reason, effects);
         }
-        let concerned = |(ask, asked): (&u64, &Asked)| match asked.what {
-            AskedFor::Admission { connection: consumer, reply, .. } => {
+        let concerned = |(ask, asked): (&u64, &OutgoingRequest)| match asked.what {
+            RequestPurpose::Admission { connection: consumer, reply, .. } => {
                 let hit = consumer == connection || asked.connection == connection;
-                hit.then_some((*ask, Asker { connection: consumer, reply }))
+                hit.then_some((*ask, ReplyTarget { connection: consumer, reply }))
             }
-            AskedFor::Offer { .. } => None,
+            RequestPurpose::Offer { .. } => None,
         };
         for (ask, asker) in self.asks.iter().filter_map(concerned).collect::<Vec<_>>() {
             self.asks.remove(&ask);
             let found =
                 if asker.connection == connection { "the session has ended" } else { "the target node disconnected" };
-            self.settle(asker, NodeResponse::Refused(absent(found)), effects);
+            self.settle(asker, NodeResponse::Refused(absent_error(found)), effects);
         }
         self.waiting_end(connection, effects);
     }

@@ -74,7 +74,7 @@ fn draining(version: u64, ends_ms: u64) -> Event {
     Event::Policy { cluster, version, issued, ends, policy }
 }
 
-struct Bench {
+struct Fixture {
     relay: Relay,
     now: MonotonicTime,
     next: u64,
@@ -82,7 +82,7 @@ struct Bench {
     asked: BTreeSet<ReplyId>,
 }
 
-impl Bench {
+impl Fixture {
     fn bare() -> Self {
         Self { relay: Relay::default(), now: MonotonicTime(1), next: 0, asked: BTreeSet::new() }
     }
@@ -90,12 +90,12 @@ impl Bench {
     /// Creates a relay with policy v7, the target on connection 11, the consumer on connection 12, and link 1
     /// registered.
     fn new() -> Self {
-        let mut bench = Self::bare();
-        bench.on(policy(7, &[(1, 1, 2, 3)]));
-        bench.join(11, TARGET, 1);
-        bench.join(12, CONSUMER, 1);
-        assert_eq!(bench.register(11, 1), [done()]);
-        bench
+        let mut fixture = Self::bare();
+        fixture.on(policy(7, &[(1, 1, 2, 3)]));
+        fixture.join(11, TARGET, 1);
+        fixture.join(12, CONSUMER, 1);
+        assert_eq!(fixture.register(11, 1), [done()]);
+        fixture
     }
 
     fn turn(&self) -> Turn {
@@ -179,7 +179,7 @@ impl Bench {
         self.ask(12, admit(generation), good)
     }
 
-    fn answer_last(&mut self, response: Result<RelayResponse, String>) -> Vec<Effect> {
+    fn respond_to_last(&mut self, response: Result<RelayResponse, String>) -> Vec<Effect> {
         let ask = self.relay.last_ask;
         self.on(Event::Answered { ask, response })
     }
@@ -210,30 +210,30 @@ fn codes(effects: Vec<Effect>) -> Vec<Code> {
         NodeResponse::Refused(refusal) => refusal.code,
         other => panic!("not refused: {other:?}"),
     };
-    Bench::responses(effects).into_iter().map(code).collect()
+    Fixture::responses(effects).into_iter().map(code).collect()
 }
 
 #[test]
 fn a_tunnel_is_admitted_once_its_target_is_notified() {
-    let mut bench = Bench::new();
-    let effects = bench.admit(1);
+    let mut fixture = Fixture::new();
+    let effects = fixture.admit(1);
     let request =
         RelayRequest::Admission { tunnel: TunnelId(9), link: LINK, generation: Generation(1), consumer: CONSUMER };
     assert_eq!(effects, [Effect::Ask { connection: 11, ask: 1, request }]);
-    let effects = bench.answer_last(Ok(RelayResponse::Done));
-    assert_eq!(Bench::responses(effects), [NodeResponse::Admitted { target: TARGET }]);
-    assert_eq!(bench.relay.counters.admitted, 1);
-    bench.admit(1);
-    assert_eq!(codes(bench.answer_last(Err("too late".to_owned()))), [code::PEER_ABSENT]);
-    bench.admit(1);
+    let effects = fixture.respond_to_last(Ok(RelayResponse::Done));
+    assert_eq!(Fixture::responses(effects), [NodeResponse::Admitted { target: TARGET }]);
+    assert_eq!(fixture.relay.counters.admitted, 1);
+    fixture.admit(1);
+    assert_eq!(codes(fixture.respond_to_last(Err("too late".to_owned()))), [code::PEER_ABSENT]);
+    fixture.admit(1);
     let refused = Refusal::new(code::PEER_UNKNOWN, "no such link", "");
-    assert_eq!(codes(bench.answer_last(Ok(RelayResponse::Refused(refused)))), [code::PEER_REFUSED]);
-    assert_eq!(bench.relay.counters.refused[code::PEER_REFUSED.as_str()], 1);
+    assert_eq!(codes(fixture.respond_to_last(Ok(RelayResponse::Refused(refused)))), [code::PEER_REFUSED]);
+    assert_eq!(fixture.relay.counters.refused[code::PEER_REFUSED.as_str()], 1);
 }
 
 #[test]
 fn admits_a_batch_of_tunnels_in_one_request() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let batch = |count| NodeRequest::AdmitBatch {
         tunnels: (0..count).map(TunnelId).collect(),
         link: LINK,
@@ -243,68 +243,68 @@ fn admits_a_batch_of_tunnels_in_one_request() {
     let max = ADMISSION_BATCH_MAX as u64;
     let good = || GrantVerification::Good(Verified::new_unchecked(grant(LINK, 1, CONSUMER, Right::Open)));
     for count in [0, max + 1, 100_000] {
-        assert_eq!(codes(bench.ask(12, batch(count), good())), [code::TOO_MANY], "{count}");
+        assert_eq!(codes(fixture.ask(12, batch(count), good())), [code::TOO_MANY], "{count}");
     }
-    let effects = bench.ask(12, batch(max), good());
+    let effects = fixture.ask(12, batch(max), good());
     let tunnels = (0..max).map(TunnelId).collect();
     let request = RelayRequest::AdmissionBatch { tunnels, link: LINK, generation: Generation(1), consumer: CONSUMER };
     assert_eq!(effects, [Effect::Ask { connection: 11, ask: 1, request }]);
-    let effects = bench.answer_last(Ok(RelayResponse::Done));
-    assert_eq!(Bench::responses(effects), [NodeResponse::Admitted { target: TARGET }]);
-    assert_eq!(bench.relay.counters.admitted, max);
-    assert_eq!(codes(bench.ask(12, batch(1), GrantVerification::Bad)), [code::GRANT_UNTRUSTED]);
+    let effects = fixture.respond_to_last(Ok(RelayResponse::Done));
+    assert_eq!(Fixture::responses(effects), [NodeResponse::Admitted { target: TARGET }]);
+    assert_eq!(fixture.relay.counters.admitted, max);
+    assert_eq!(codes(fixture.ask(12, batch(1), GrantVerification::Bad)), [code::GRANT_UNTRUSTED]);
 }
 
 #[test]
 fn a_request_before_the_hello_is_refused() {
-    let mut bench = Bench::new();
-    bench.connect(13, NodeId(4));
-    assert_eq!(codes(bench.ask(13, open(1, TARGET), GrantVerification::Absent)), [code::SESSION_NOT_GREETED]);
-    assert_eq!(codes(bench.ask(99, hello(1), GrantVerification::Absent)), [code::SESSION_REPLACED]);
+    let mut fixture = Fixture::new();
+    fixture.connect(13, NodeId(4));
+    assert_eq!(codes(fixture.ask(13, open(1, TARGET), GrantVerification::Absent)), [code::SESSION_NOT_GREETED]);
+    assert_eq!(codes(fixture.ask(99, hello(1), GrantVerification::Absent)), [code::SESSION_REPLACED]);
     // A node that is not in the policy, or has a different key, waits for a new policy and is then rejected.
-    bench.on(Event::Connected { connection: 14, node: NodeId(5), public: [99; 32] });
-    assert_eq!(bench.ask(14, hello(1), GrantVerification::Absent), []);
+    fixture.on(Event::Connected { connection: 14, node: NodeId(5), public: [99; 32] });
+    assert_eq!(fixture.ask(14, hello(1), GrantVerification::Absent), []);
     for _ in 0..10 {
-        bench.hear(&[11, 12, 13, 14]);
-        let effects = bench.wait(1_000);
+        fixture.hear(&[11, 12, 13, 14]);
+        let effects = fixture.wait(1_000);
         if !effects.is_empty() {
             assert!(matches!(effects.last(), Some(Effect::CloseSession { connection: 14, .. })));
             assert_eq!(codes(effects), [code::SESSION_NOT_ALLOWED]);
         }
     }
-    assert!(!bench.relay.connections.contains_key(&14));
+    assert!(!fixture.relay.connections.contains_key(&14));
 }
 
 // A draining relay notifies every session, rejects new tunnels, and keeps its channels until the deadline. Once it is
 // back in service, it admits tunnels again.
 #[test]
 fn draining_relay_rejects_new_work_and_eventually_disconnects() {
-    let mut bench = Bench::new();
-    bench.ask(12, open(5, TARGET), GrantVerification::Absent);
-    bench.answer_last(Ok(RelayResponse::Done));
-    let told = |connection, version, draining| Effect::Notify {
+    let mut fixture = Fixture::new();
+    fixture.ask(12, open(5, TARGET), GrantVerification::Absent);
+    fixture.respond_to_last(Ok(RelayResponse::Done));
+    let notified = |connection, version, draining| Effect::Notify {
         connection,
         request: RelayRequest::Drain { version: Version(version), draining },
     };
-    let effects = bench.on(draining(8, 2_000));
-    assert_eq!(effects, [told(12, 8, true), told(11, 8, true)]);
-    assert_eq!(bench.on(draining(9, 2_000)), [], "notified once");
-    assert_eq!(codes(bench.admit(1)), [code::RELAY_DRAINING]);
-    bench.connect(13, NodeId(4));
-    let effects = bench.ask(13, hello(1), GrantVerification::Absent);
-    assert_eq!(effects[0], told(13, 9, true), "later sessions are notified too");
-    bench.hear(&[11, 12, 13]);
-    assert_eq!(bench.wait(1_750), []);
-    assert_eq!(bench.relay.channels.len(), 1, "a last resort until then");
-    let effects = bench.wait(250);
+    let effects = fixture.on(draining(8, 2_000));
+    assert_eq!(effects, [notified(12, 8, true), notified(11, 8, true)]);
+    assert_eq!(fixture.on(draining(9, 2_000)), [], "notified once");
+    assert_eq!(codes(fixture.admit(1)), [code::RELAY_DRAINING]);
+    fixture.connect(13, NodeId(4));
+    let effects = fixture.ask(13, hello(1), GrantVerification::Absent);
+    assert_eq!(effects[0], notified(13, 9, true), "later sessions are notified too");
+    fixture.hear(&[11, 12, 13]);
+    assert_eq!(fixture.wait(1_750), []);
+    assert_eq!(fixture.relay.channels.len(), 1, "a last resort until then");
+    let effects = fixture.wait(250);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::SwitchClose { .. })), "{effects:?}");
-    assert!(bench.relay.channels.is_empty());
-    assert_eq!(codes(bench.ask(12, open(6, TARGET), GrantVerification::Absent)), [code::RELAY_DRAINING]);
-    bench.hear(&[11, 12, 13]);
-    let effects = bench.on(policy(10, &[(1, 1, 2, 3)]));
-    assert_eq!(effects, [told(12, 10, false), told(11, 10, false), told(13, 10, false)]);
-    assert!(matches!(bench.admit(1)[..], [Effect::Ask { connection: 11, .. }]));
-    assert!(bench.ask(12, open(7, TARGET), GrantVerification::Absent).len() == 2);
+    assert!(fixture.relay.channels.is_empty());
+    assert_eq!(codes(fixture.ask(12, open(6, TARGET), GrantVerification::Absent)), [code::RELAY_DRAINING]);
+    fixture.hear(&[11, 12, 13]);
+    let effects = fixture.on(policy(10, &[(1, 1, 2, 3)]));
+    assert_eq!(effects, [notified(12, 10, false), notified(11, 10, false), notified(13, 10, false)]);
+    assert!(matches!(fixture.admit(1)[..], [Effect::Ask { connection: 11, .. }]));
+    assert!(fixture.ask(12, open(7, TARGET), GrantVerification::Absent).len() == 2);
 }
 
 fn revoked(version: u64, routes: &[(u64, u64)]) -> Event {
@@ -320,137 +320,137 @@ fn revoked(version: u64, routes: &[(u64, u64)]) -> Event {
 // Revocations override the policy. They are cumulative, and every session is notified of them.
 #[test]
 fn rejects_a_revoked_route_that_is_still_in_the_policy() {
-    let mut bench = Bench::new();
-    let told = |connection, version, revocations| Effect::Notify {
+    let mut fixture = Fixture::new();
+    let notified = |connection, version, revocations| Effect::Notify {
         connection,
         request: RelayRequest::Applied { version: Version(version), revocations: Version(revocations) },
     };
-    let effects = bench.on(revoked(9, &[(1, u64::MAX)]));
-    assert_eq!(effects, [told(12, 9, 9), told(11, 9, 9)]);
-    assert!(bench.relay.registrations.is_empty());
-    assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH]);
-    assert!(matches!(&bench.register(11, 1)[..], [NodeResponse::Refused(_)]));
-    assert_eq!(bench.on(revoked(9, &[(1, u64::MAX)])), [], "nobody hears of them twice");
-    bench.connect(13, NodeId(4));
+    let effects = fixture.on(revoked(9, &[(1, u64::MAX)]));
+    assert_eq!(effects, [notified(12, 9, 9), notified(11, 9, 9)]);
+    assert!(fixture.relay.registrations.is_empty());
+    assert_eq!(codes(fixture.admit(1)), [code::POLICY_MISMATCH]);
+    assert!(matches!(&fixture.register(11, 1)[..], [NodeResponse::Refused(_)]));
+    assert_eq!(fixture.on(revoked(9, &[(1, u64::MAX)])), [], "no node is notified twice");
+    fixture.connect(13, NodeId(4));
     assert!(
-        bench.ask(13, hello(1), GrantVerification::Absent).contains(&told(13, 9, 9)),
+        fixture.ask(13, hello(1), GrantVerification::Absent).contains(&notified(13, 9, 9)),
         "later sessions are notified too"
     );
-    bench.on(policy(12, &[(1, 1, 2, 3)]));
-    assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH], "an older policy restores no route");
+    fixture.on(policy(12, &[(1, 1, 2, 3)]));
+    assert_eq!(codes(fixture.admit(1)), [code::POLICY_MISMATCH], "an older policy restores no route");
 }
 
 // A compromised control node revoked a live route, using a version so high that no later entry reaches it. Once that
 // node is removed, its revocation is discarded and legitimate revocations apply.
 #[test]
 fn new_revocation_list_replaces_the_previous_list() {
-    let mut bench = Bench::new();
-    bench.on(revoked(u64::MAX, &[(1, u64::MAX)]));
-    assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH]);
-    bench.on(revoked(9, &[(2, u64::MAX)]));
-    assert!(matches!(&bench.register(11, 1)[..], [NodeResponse::Done]));
-    assert!(matches!(bench.admit(1)[..], [Effect::Ask { connection: 11, .. }]));
-    assert_eq!(bench.relay.revocations.version, Version(9));
-    bench.on(Event::Revoked { revocations: None });
-    assert_eq!(bench.relay.revocations, Revocations::default());
+    let mut fixture = Fixture::new();
+    fixture.on(revoked(u64::MAX, &[(1, u64::MAX)]));
+    assert_eq!(codes(fixture.admit(1)), [code::POLICY_MISMATCH]);
+    fixture.on(revoked(9, &[(2, u64::MAX)]));
+    assert!(matches!(&fixture.register(11, 1)[..], [NodeResponse::Done]));
+    assert!(matches!(fixture.admit(1)[..], [Effect::Ask { connection: 11, .. }]));
+    assert_eq!(fixture.relay.revocations.version, Version(9));
+    fixture.on(Event::Revoked { revocations: None });
+    assert_eq!(fixture.relay.revocations, Revocations::default());
 }
 
 // The registration of a retargeted link stays until the new one arrives, but admits no tunnels.
 #[test]
 fn old_registration_is_kept_until_the_new_one_arrives() {
-    let mut bench = Bench::new();
-    bench.on(policy(9, &[(1, 2, 2, 3)]));
-    bench.on(revoked(9, &[(1, 2)]));
-    assert_eq!(bench.relay.registrations[&LINK].generation, Generation(1));
-    assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH]);
-    assert_eq!(bench.admit(2), [], "a tunnel of the new route waits for its endpoint");
+    let mut fixture = Fixture::new();
+    fixture.on(policy(9, &[(1, 2, 2, 3)]));
+    fixture.on(revoked(9, &[(1, 2)]));
+    assert_eq!(fixture.relay.registrations[&LINK].generation, Generation(1));
+    assert_eq!(codes(fixture.admit(1)), [code::POLICY_MISMATCH]);
+    assert_eq!(fixture.admit(2), [], "a tunnel of the new route waits for its endpoint");
     let good = GrantVerification::Good(Verified::new_unchecked(grant(LINK, 2, TARGET, Right::Register)));
-    let effects = bench.ask(11, register(2), good);
+    let effects = fixture.ask(11, register(2), good);
     assert_eq!(effects.len(), 2, "{effects:?}");
-    assert!(matches!(effects[1], Effect::Ask { connection: 11, .. }), "the waiting tunnel goes on: {effects:?}");
-    assert_eq!(bench.relay.registrations[&LINK].generation, Generation(2));
+    assert!(matches!(effects[1], Effect::Ask { connection: 11, .. }), "the waiting tunnel proceeds: {effects:?}");
+    assert_eq!(fixture.relay.registrations[&LINK].generation, Generation(2));
 }
 
 // A forced disconnect ends the wait immediately.
 #[test]
 fn forced_drain_disconnects_immediately() {
-    let mut bench = Bench::new();
-    bench.ask(12, open(5, TARGET), GrantVerification::Absent);
-    bench.answer_last(Ok(RelayResponse::Done));
-    bench.on(draining(8, 600_000));
-    assert_eq!(bench.relay.channels.len(), 1);
-    let effects = bench.on(draining(9, 0));
+    let mut fixture = Fixture::new();
+    fixture.ask(12, open(5, TARGET), GrantVerification::Absent);
+    fixture.respond_to_last(Ok(RelayResponse::Done));
+    fixture.on(draining(8, 600_000));
+    assert_eq!(fixture.relay.channels.len(), 1);
+    let effects = fixture.on(draining(9, 0));
     let closed = |effect: &Effect| matches!(effect, Effect::Notify { request: RelayRequest::ChannelClosed { .. }, .. });
     assert_eq!(effects.iter().filter(|effect| closed(effect)).count(), 2, "{effects:?}");
-    assert_eq!(bench.relay.gauges().channels, 0);
+    assert_eq!(fixture.relay.gauges().channels, 0);
 }
 
 // Generation 7 registers and freezes, and generation 8 registers. Then the goodbye from 7 arrives, after a short or
 // long delay.
 #[test]
 fn late_goodbye_does_not_close_a_newer_session() {
-    let mut bench = Bench::bare();
-    bench.on(policy(7, &[(1, 1, 2, 3)]));
-    bench.join(11, TARGET, 7);
-    bench.join(12, CONSUMER, 1);
-    bench.register(11, 1);
-    bench.connect(21, TARGET);
-    let effects = bench.ask(21, hello(8), GrantVerification::Absent);
+    let mut fixture = Fixture::bare();
+    fixture.on(policy(7, &[(1, 1, 2, 3)]));
+    fixture.join(11, TARGET, 7);
+    fixture.join(12, CONSUMER, 1);
+    fixture.register(11, 1);
+    fixture.connect(21, TARGET);
+    let effects = fixture.ask(21, hello(8), GrantVerification::Absent);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::CloseSession { connection: 11, .. })));
     // The registration stays usable throughout, both before and after it is renewed.
-    assert!(matches!(bench.admit(1)[..], [Effect::Ask { connection: 21, .. }]));
-    bench.register(21, 1);
+    assert!(matches!(fixture.admit(1)[..], [Effect::Ask { connection: 21, .. }]));
+    fixture.register(21, 1);
     for connection in [11, 21] {
         let goodbye = NodeRequest::Goodbye { session: Generation(7) };
-        bench.ask(connection, goodbye, GrantVerification::Absent);
-        bench.on(Event::Disconnected { connection: 11, reason: "late".to_owned() });
-        assert!(matches!(bench.admit(1)[..], [Effect::Ask { connection: 21, .. }]));
+        fixture.ask(connection, goodbye, GrantVerification::Absent);
+        fixture.on(Event::Disconnected { connection: 11, reason: "late".to_owned() });
+        assert!(matches!(fixture.admit(1)[..], [Effect::Ask { connection: 21, .. }]));
         for _ in 0..30 {
-            bench.hear(&[12, 21]);
-            bench.wait(1_000);
+            fixture.hear(&[12, 21]);
+            fixture.wait(1_000);
         }
     }
     // An older session does not come back.
-    bench.connect(31, TARGET);
-    assert_eq!(codes(bench.ask(31, hello(7), GrantVerification::Absent)), [code::SESSION_REPLACED]);
-    assert_eq!(bench.relay.sessions[&TARGET], 21);
+    fixture.connect(31, TARGET);
+    assert_eq!(codes(fixture.ask(31, hello(7), GrantVerification::Absent)), [code::SESSION_REPLACED]);
+    assert_eq!(fixture.relay.sessions[&TARGET], 21);
 }
 
 // A node that is repeatedly killed and restarted uses one slot, and is admitted each time.
 #[test]
 fn restarted_node_replaces_its_previous_session() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     for session in 2..100 {
-        bench.join(100 + session, TARGET, session << 32);
-        assert_eq!(bench.relay.sessions.len(), 2);
-        bench.hear(&[12, 100 + session]);
-        bench.wait(600);
+        fixture.join(100 + session, TARGET, session << 32);
+        assert_eq!(fixture.relay.sessions.len(), 2);
+        fixture.hear(&[12, 100 + session]);
+        fixture.wait(600);
     }
-    assert_eq!(bench.relay.connections.len(), 2);
-    assert_eq!(bench.relay.counters.replaced, 98);
-    assert_eq!((bench.relay.counters.welcomed, bench.relay.counters.reconnects), (100, 98));
+    assert_eq!(fixture.relay.connections.len(), 2);
+    assert_eq!(fixture.relay.counters.replaced, 98);
+    assert_eq!((fixture.relay.counters.welcomed, fixture.relay.counters.reconnects), (100, 98));
 }
 
 #[test]
 fn connections_per_node_are_limited() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     for connection in 0..7 {
-        assert_eq!(bench.connect(100 + connection, TARGET), []);
+        assert_eq!(fixture.connect(100 + connection, TARGET), []);
     }
-    assert!(matches!(bench.connect(200, TARGET)[..], [Effect::CloseSession { connection: 200, .. }]));
+    assert!(matches!(fixture.connect(200, TARGET)[..], [Effect::CloseSession { connection: 200, .. }]));
 }
 
 // RP-33, with `longer_ping_interval_extends_the_idle_timeout_up_to_a_limit` and
 // `relay_drops_dead_host_but_keeps_briefly_frozen_one`.
 #[test]
 fn unresponsive_node_is_dropped_with_its_tunnels() {
-    let mut bench = Bench::new();
-    bench.ask(12, open(5, TARGET), GrantVerification::Absent);
-    bench.answer_last(Ok(RelayResponse::Done));
-    bench.admit(1);
-    bench.wait(3_000);
-    bench.hear(&[12]);
-    let effects = bench.wait(500);
+    let mut fixture = Fixture::new();
+    fixture.ask(12, open(5, TARGET), GrantVerification::Absent);
+    fixture.respond_to_last(Ok(RelayResponse::Done));
+    fixture.admit(1);
+    fixture.wait(3_000);
+    fixture.hear(&[12]);
+    let effects = fixture.wait(500);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::SwitchClose { .. })));
     let closed = RelayRequest::ChannelClosed {
         circuit: CircuitId(5),
@@ -459,13 +459,13 @@ fn unresponsive_node_is_dropped_with_its_tunnels() {
     };
     assert!(effects.contains(&Effect::Notify { connection: 12, request: closed }));
     assert_eq!(codes(effects), [code::PEER_ABSENT]);
-    assert_eq!(bench.relay.gauges(), RelayGauges { sessions: 1, registrations: 0, channels: 0, waiting: 0 });
-    assert_eq!(bench.relay.counters.dropped, 1);
+    assert_eq!(fixture.relay.gauges(), RelayGauges { sessions: 1, registrations: 0, channels: 0, waiting: 0 });
+    assert_eq!(fixture.relay.counters.dropped, 1);
 }
 
 #[test]
 fn sweep_pings_only_idle_sessions_and_runs_at_the_earliest_deadline() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let ping = |connection| Effect::Ping { connection, sequence: 1 };
     let sweep = |after_ms| Effect::StartTimer { timer: Timer::Sweep, after_ms };
     let steps = [
@@ -476,18 +476,18 @@ fn sweep_pings_only_idle_sessions_and_runs_at_the_earliest_deadline() {
         (100, &[11, 12], vec![sweep(1_500)]),
     ];
     for (step, (ms, heard, effects)) in steps.into_iter().enumerate() {
-        bench.now = bench.now.saturating_add(Duration::from_millis(ms));
-        bench.hear(heard);
-        assert_eq!(bench.timed(Event::Timer(Timer::Sweep)), effects, "step {step}");
+        fixture.now = fixture.now.saturating_add(Duration::from_millis(ms));
+        fixture.hear(heard);
+        assert_eq!(fixture.timed(Event::Timer(Timer::Sweep)), effects, "step {step}");
     }
     let stranger = Event::Connected { connection: 13, node: NodeId(9), public: [9; 32] };
-    assert_eq!(bench.timed(stranger), []);
-    bench.ask(13, hello(1), GrantVerification::Absent);
-    assert_eq!(bench.relay.next_sweep.duration_since(bench.now), Duration::from_millis(250), "a request waits");
+    assert_eq!(fixture.timed(stranger), []);
+    fixture.ask(13, hello(1), GrantVerification::Absent);
+    assert_eq!(fixture.relay.next_sweep.duration_since(fixture.now), Duration::from_millis(250), "a request waits");
     for connection in [11, 12, 13] {
-        bench.on(Event::Disconnected { connection, reason: "gone".to_owned() });
+        fixture.on(Event::Disconnected { connection, reason: "gone".to_owned() });
     }
-    assert_eq!(bench.timed(Event::Timer(Timer::Sweep)), []);
+    assert_eq!(fixture.timed(Event::Timer(Timer::Sweep)), []);
 }
 
 #[test]
@@ -501,22 +501,22 @@ fn longer_ping_interval_extends_the_idle_timeout_up_to_a_limit() {
         (13, vec![rare(10)], 3_500),
     ];
     for (connection, pings, silence_ms) in cases {
-        let mut bench = Bench::new();
-        bench.connect(13, NodeId(4));
+        let mut fixture = Fixture::new();
+        fixture.connect(13, NodeId(4));
         for ping in &pings {
-            bench.ask(connection, ping.clone(), GrantVerification::Absent);
+            fixture.ask(connection, ping.clone(), GrantVerification::Absent);
         }
-        bench.wait(silence_ms - 250);
-        assert!(bench.relay.connections.contains_key(&connection), "{pings:?} on {connection}");
-        bench.wait(250);
-        assert!(!bench.relay.connections.contains_key(&connection), "{pings:?} on {connection}");
+        fixture.wait(silence_ms - 250);
+        assert!(fixture.relay.connections.contains_key(&connection), "{pings:?} on {connection}");
+        fixture.wait(250);
+        assert!(!fixture.relay.connections.contains_key(&connection), "{pings:?} on {connection}");
     }
 }
 
 #[test]
 fn a_channel_joins_two_sessions() {
-    let mut bench = Bench::new();
-    let effects = bench.ask(12, open(5, TARGET), GrantVerification::Absent);
+    let mut fixture = Fixture::new();
+    let effects = fixture.ask(12, open(5, TARGET), GrantVerification::Absent);
     let [Effect::SwitchOpen { ends: [one, other] }, Effect::Ask { connection: 11, request, .. }] = &effects[..] else {
         panic!("{effects:?}");
     };
@@ -525,80 +525,80 @@ fn a_channel_joins_two_sessions() {
     let (token_out, token_in) = (other.token_out, other.token_in);
     assert_eq!(*request, RelayRequest::ChannelOffer { circuit, peer: CONSUMER, token_out, token_in });
     // Meanwhile, the peer requests the same channel.
-    assert_eq!(bench.ask(11, open(5, CONSUMER), GrantVerification::Absent), []);
+    assert_eq!(fixture.ask(11, open(5, CONSUMER), GrantVerification::Absent), []);
     let opened = |end: &ChannelEnd| NodeResponse::ChannelOpened { token_out: end.token_out, token_in: end.token_in };
-    let responses = Bench::responses(bench.answer_last(Ok(RelayResponse::Done)));
+    let responses = Fixture::responses(fixture.respond_to_last(Ok(RelayResponse::Done)));
     assert_eq!(responses, [opened(one), opened(other)]);
-    assert_eq!(Bench::responses(bench.ask(12, open(5, TARGET), GrantVerification::Absent)), [opened(one)]);
+    assert_eq!(Fixture::responses(fixture.ask(12, open(5, TARGET), GrantVerification::Absent)), [opened(one)]);
     // Closing the channel at one end closes it at both.
     let close = NodeRequest::ChannelClose { circuit, peer: CONSUMER };
-    let effects = bench.ask(11, close.clone(), GrantVerification::Absent);
+    let effects = fixture.ask(11, close.clone(), GrantVerification::Absent);
     assert!(effects.contains(&Effect::SwitchClose { tokens: [one.token_out, other.token_out] }));
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Notify { connection: 12, .. })));
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Notify { connection: 11, .. })));
-    assert_eq!(Bench::responses(bench.ask(11, close, GrantVerification::Absent)), [done()]);
+    assert_eq!(Fixture::responses(fixture.ask(11, close, GrantVerification::Absent)), [done()]);
 }
 
 #[test]
 fn a_channel_is_refused_without_route_or_peer() {
-    let mut bench = Bench::new();
-    bench.join(14, NodeId(4), 1);
-    assert_eq!(codes(bench.ask(12, open(5, NodeId(4)), GrantVerification::Absent)), [code::POLICY_MISMATCH]);
-    assert_eq!(codes(bench.ask(12, open(5, CONSUMER), GrantVerification::Absent)), [code::POLICY_MISMATCH]);
-    let effects = bench.ask(12, open(5, TARGET), GrantVerification::Absent);
+    let mut fixture = Fixture::new();
+    fixture.join(14, NodeId(4), 1);
+    assert_eq!(codes(fixture.ask(12, open(5, NodeId(4)), GrantVerification::Absent)), [code::POLICY_MISMATCH]);
+    assert_eq!(codes(fixture.ask(12, open(5, CONSUMER), GrantVerification::Absent)), [code::POLICY_MISMATCH]);
+    let effects = fixture.ask(12, open(5, TARGET), GrantVerification::Absent);
     assert!(matches!(effects[0], Effect::SwitchOpen { .. }));
     let refusal = Refusal::new(code::TOO_MANY, "no room", "");
-    let effects = bench.answer_last(Ok(RelayResponse::Refused(refusal)));
+    let effects = fixture.respond_to_last(Ok(RelayResponse::Refused(refusal)));
     assert!(matches!(effects[0], Effect::SwitchClose { .. }));
     assert_eq!(codes(effects), [code::PEER_REFUSED]);
     // A peer that timed out is told that the channel is gone.
-    bench.ask(12, open(6, TARGET), GrantVerification::Absent);
-    let effects = bench.answer_last(Err("too late".to_owned()));
+    fixture.ask(12, open(6, TARGET), GrantVerification::Absent);
+    let effects = fixture.respond_to_last(Err("too late".to_owned()));
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Notify { connection: 11, .. })));
     assert_eq!(codes(effects), [code::PEER_ABSENT]);
-    bench.on(Event::Disconnected { connection: 11, reason: "gone".to_owned() });
-    assert_eq!(codes(bench.ask(12, open(5, TARGET), GrantVerification::Absent)), [code::PEER_ABSENT]);
+    fixture.on(Event::Disconnected { connection: 11, reason: "gone".to_owned() });
+    assert_eq!(codes(fixture.ask(12, open(5, TARGET), GrantVerification::Absent)), [code::PEER_ABSENT]);
 }
 
 #[test]
 fn channels_of_a_pair_are_bounded() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     for circuit in 0..64 {
-        bench.ask(12, open(circuit, TARGET), GrantVerification::Absent);
-        bench.answer_last(Ok(RelayResponse::Done));
+        fixture.ask(12, open(circuit, TARGET), GrantVerification::Absent);
+        fixture.respond_to_last(Ok(RelayResponse::Done));
     }
-    assert_eq!(codes(bench.ask(12, open(64, TARGET), GrantVerification::Absent)), [code::TOO_MANY]);
-    assert_eq!(bench.relay.counters.channels_opened, 64);
+    assert_eq!(codes(fixture.ask(12, open(64, TARGET), GrantVerification::Absent)), [code::TOO_MANY]);
+    assert_eq!(fixture.relay.counters.channels_opened, 64);
 }
 
 #[test]
 fn pending_requests_per_session_are_limited() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     for _ in 0..256 {
-        assert!(matches!(bench.admit(1)[..], [Effect::Ask { .. }]));
+        assert!(matches!(fixture.admit(1)[..], [Effect::Ask { .. }]));
     }
-    assert_eq!(codes(bench.admit(1)), [code::TOO_MANY]);
-    bench.answer_last(Ok(RelayResponse::Done));
-    assert!(matches!(bench.admit(1)[..], [Effect::Ask { .. }]));
+    assert_eq!(codes(fixture.admit(1)), [code::TOO_MANY]);
+    fixture.respond_to_last(Ok(RelayResponse::Done));
+    assert!(matches!(fixture.admit(1)[..], [Effect::Ask { .. }]));
 }
 
 // A revoked route loses its registration and its channels.
 #[test]
 fn revoking_a_route_closes_its_channels_and_registrations() {
-    let mut bench = Bench::new();
-    bench.ask(12, open(5, TARGET), GrantVerification::Absent);
-    bench.answer_last(Ok(RelayResponse::Done));
+    let mut fixture = Fixture::new();
+    fixture.ask(12, open(5, TARGET), GrantVerification::Absent);
+    fixture.respond_to_last(Ok(RelayResponse::Done));
     // A renewed lease with the same content has no effect.
-    assert_eq!(bench.on(policy(8, &[(1, 1, 2, 3)])), []);
-    let effects = bench.on(policy(9, &[]));
+    assert_eq!(fixture.on(policy(8, &[(1, 1, 2, 3)])), []);
+    let effects = fixture.on(policy(9, &[]));
     assert!(matches!(effects[0], Effect::SwitchClose { .. }));
-    let told = effects.iter().filter(|effect| matches!(effect, Effect::Notify { .. })).count();
-    assert_eq!((told, bench.relay.registrations.len(), bench.relay.channels.len()), (2, 0, 0));
+    let notified = effects.iter().filter(|effect| matches!(effect, Effect::Notify { .. })).count();
+    assert_eq!((notified, fixture.relay.registrations.len(), fixture.relay.channels.len()), (2, 0, 0));
     // The grant predates this policy and its route is not in it, so it was revoked and is rejected immediately.
-    assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH]);
+    assert_eq!(codes(fixture.admit(1)), [code::POLICY_MISMATCH]);
     // An older policy changes nothing.
-    bench.on(policy(7, &[(1, 1, 2, 3)]));
-    assert_eq!(bench.relay.policy.as_ref().unwrap().version, Version(9));
+    fixture.on(policy(7, &[(1, 1, 2, 3)]));
+    assert_eq!(fixture.relay.policy.as_ref().unwrap().version, Version(9));
 }
 
 // The previous generation stays in service until the new one is registered. RP-31, with
@@ -606,23 +606,23 @@ fn revoking_a_route_closes_its_channels_and_registrations() {
 // `relay_reports_failed_renewal_and_renews_automatically_without_closing_flows`.
 #[test]
 fn a_new_generation_replaces_the_old_one_when_it_is_registered() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     // A registration that is ahead of the policy waits, while the old one stays in service.
-    assert_eq!(bench.register(11, 2), []);
-    assert!(matches!(bench.admit(1)[..], [Effect::Ask { .. }]));
-    let effects = bench.on(policy(8, &[(1, 2, 2, 3)]));
-    assert_eq!(Bench::responses(effects), [done()]);
-    assert_eq!(bench.relay.registrations[&LINK].generation, Generation(2));
+    assert_eq!(fixture.register(11, 2), []);
+    assert!(matches!(fixture.admit(1)[..], [Effect::Ask { .. }]));
+    let effects = fixture.on(policy(8, &[(1, 2, 2, 3)]));
+    assert_eq!(Fixture::responses(effects), [done()]);
+    assert_eq!(fixture.relay.registrations[&LINK].generation, Generation(2));
     // The old generation is revoked now, for tunnels and registrations.
-    assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH]);
-    assert!(matches!(bench.register(11, 1)[..], [NodeResponse::Refused(_)]));
+    assert_eq!(codes(fixture.admit(1)), [code::POLICY_MISMATCH]);
+    assert!(matches!(fixture.register(11, 1)[..], [NodeResponse::Refused(_)]));
     // A late `Unregister` for the old generation has no effect.
     let old = NodeRequest::Unregister { link: LINK, generation: Generation(1) };
-    assert_eq!(Bench::responses(bench.ask(11, old, GrantVerification::Absent)), [done()]);
-    assert!(matches!(bench.admit(2)[..], [Effect::Ask { .. }]));
+    assert_eq!(Fixture::responses(fixture.ask(11, old, GrantVerification::Absent)), [done()]);
+    assert!(matches!(fixture.admit(2)[..], [Effect::Ask { .. }]));
     let new = NodeRequest::Unregister { link: LINK, generation: Generation(2) };
-    bench.ask(11, new, GrantVerification::Absent);
-    assert!(bench.relay.registrations.is_empty());
+    fixture.ask(11, new, GrantVerification::Absent);
+    assert!(fixture.relay.registrations.is_empty());
 }
 
 // A tunnel whose generation is ahead of the policy waits for the policy and then for the registration.
@@ -630,71 +630,71 @@ fn a_new_generation_replaces_the_old_one_when_it_is_registered() {
 // `rejected_registration_is_retried_until_accepted_or_removed`.
 #[test]
 fn a_tunnel_waits_for_its_policy_and_its_endpoint() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.admit(2), []);
-    bench.on(policy(8, &[(1, 2, 2, 3)]));
-    assert_eq!(bench.relay.gauges().waiting, 1);
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.admit(2), []);
+    fixture.on(policy(8, &[(1, 2, 2, 3)]));
+    assert_eq!(fixture.relay.gauges().waiting, 1);
     let good = GrantVerification::Good(Verified::new_unchecked(grant(LINK, 2, TARGET, Right::Register)));
-    let effects = bench.ask(11, register(2), good);
+    let effects = fixture.ask(11, register(2), good);
     assert!(matches!(effects[..], [Effect::Reply { .. }, Effect::Ask { connection: 11, .. }]));
     // A tunnel is rejected after 10 s if its policy never arrives, and after 1 s if there is no endpoint.
-    assert_eq!(bench.admit(3), []);
+    assert_eq!(fixture.admit(3), []);
     let mut refused = Vec::new();
     for _ in 0..11 {
-        bench.hear(&[11, 12]);
-        refused.push(codes(bench.wait(1_000)));
+        fixture.hear(&[11, 12]);
+        refused.push(codes(fixture.wait(1_000)));
     }
     assert_eq!(refused.concat(), [code::POLICY_MISMATCH]);
     assert_eq!(refused[9], [code::POLICY_MISMATCH]);
-    bench.ask(11, NodeRequest::Unregister { link: LINK, generation: Generation(2) }, GrantVerification::Absent);
-    assert_eq!(bench.admit(2), []);
-    assert_eq!(codes(bench.wait(1_000)), [code::ENDPOINT_ABSENT]);
+    fixture.ask(11, NodeRequest::Unregister { link: LINK, generation: Generation(2) }, GrantVerification::Absent);
+    assert_eq!(fixture.admit(2), []);
+    assert_eq!(codes(fixture.wait(1_000)), [code::ENDPOINT_ABSENT]);
 }
 
 #[test]
 fn a_grant_of_an_unknown_signer_is_checked_against_the_next_policy() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.ask(12, admit(1), GrantVerification::Unknown), []);
-    let effects = bench.on(policy(8, &[(1, 1, 2, 3)]));
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.ask(12, admit(1), GrantVerification::Unknown), []);
+    let effects = fixture.on(policy(8, &[(1, 1, 2, 3)]));
     let [Effect::VerifyGrant { waiting, .. }] = effects[..] else { panic!("{effects:?}") };
     let good = GrantVerification::Good(Verified::new_unchecked(grant(LINK, 1, CONSUMER, Right::Open)));
-    let effects = bench.on(Event::GrantVerified { waiting, grant: good });
+    let effects = fixture.on(Event::GrantVerified { waiting, grant: good });
     assert!(matches!(effects[..], [Effect::Ask { connection: 11, .. }]));
-    assert_eq!(codes(bench.ask(12, admit(1), GrantVerification::Bad)), [code::GRANT_UNTRUSTED]);
-    assert_eq!(codes(bench.ask(12, admit(1), GrantVerification::Absent)), [code::GRANT_UNTRUSTED]);
+    assert_eq!(codes(fixture.ask(12, admit(1), GrantVerification::Bad)), [code::GRANT_UNTRUSTED]);
+    assert_eq!(codes(fixture.ask(12, admit(1), GrantVerification::Absent)), [code::GRANT_UNTRUSTED]);
 }
 
 #[test]
 fn a_grant_of_another_node_is_refused() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let good = |grant| GrantVerification::Good(Verified::new_unchecked(grant));
     let other = good(grant(LINK, 1, NodeId(4), Right::Open));
-    assert_eq!(codes(bench.ask(12, admit(1), other)), [code::POLICY_MISMATCH]);
+    assert_eq!(codes(fixture.ask(12, admit(1), other)), [code::POLICY_MISMATCH]);
     let right = good(grant(LINK, 1, CONSUMER, Right::Register));
-    assert_eq!(codes(bench.ask(12, admit(1), right)), [code::POLICY_MISMATCH]);
+    assert_eq!(codes(fixture.ask(12, admit(1), right)), [code::POLICY_MISMATCH]);
     // The consumer has a grant, but the policy now lists a different consumer.
-    bench.on(policy(8, &[(1, 1, 4, 3)]));
-    assert_eq!(codes(bench.admit(1)), [code::POLICY_MISMATCH]);
+    fixture.on(policy(8, &[(1, 1, 4, 3)]));
+    assert_eq!(codes(fixture.admit(1)), [code::POLICY_MISMATCH]);
     let ended = Grant { expires: WallTime(WALL), ..grant(LINK, 1, CONSUMER, Right::Open) };
-    assert_eq!(codes(bench.ask(12, admit(1), good(ended))), [code::GRANT_EXPIRED]);
+    assert_eq!(codes(fixture.ask(12, admit(1), good(ended))), [code::GRANT_EXPIRED]);
 }
 
 // Without a policy, every node waits 10 s and is then rejected with this text. With a policy, it gets a session.
 #[test]
 fn hello_waits_for_a_policy_and_is_rejected_if_none_arrives() {
-    let mut bench = Bench::bare();
-    bench.connect(11, TARGET);
-    assert_eq!(bench.ask(11, hello(1), GrantVerification::Absent), []);
-    bench.wait(2_000);
-    let effects = bench.on(policy(7, &[]));
-    assert_eq!(Bench::responses(effects), [NodeResponse::Welcome { policy: Version(7) }]);
-    let mut bench = Bench::bare();
-    bench.connect(11, TARGET);
-    bench.ask(11, hello(1), GrantVerification::Absent);
+    let mut fixture = Fixture::bare();
+    fixture.connect(11, TARGET);
+    assert_eq!(fixture.ask(11, hello(1), GrantVerification::Absent), []);
+    fixture.wait(2_000);
+    let effects = fixture.on(policy(7, &[]));
+    assert_eq!(Fixture::responses(effects), [NodeResponse::Welcome { policy: Version(7) }]);
+    let mut fixture = Fixture::bare();
+    fixture.connect(11, TARGET);
+    fixture.ask(11, hello(1), GrantVerification::Absent);
     let mut effects = Vec::new();
     for _ in 0..10 {
-        bench.hear(&[11]);
-        effects.extend(bench.wait(1_000));
+        fixture.hear(&[11]);
+        effects.extend(fixture.wait(1_000));
     }
     let [Effect::Reply { response: NodeResponse::Refused(refusal), .. }, Effect::CloseSession { .. }] = &effects[..]
     else {
@@ -706,30 +706,30 @@ fn hello_waits_for_a_policy_and_is_rejected_if_none_arrives() {
 // New flows are admitted until exactly the end of the lease, and open flows continue afterward.
 #[test]
 fn policy_lease_expiry_blocks_only_new_admissions() {
-    let mut bench = Bench::new();
-    bench.ask(12, open(5, TARGET), GrantVerification::Absent);
-    bench.answer_last(Ok(RelayResponse::Done));
-    bench.now = MonotonicTime(1).saturating_add(Duration::from_hours(72));
-    bench.now = MonotonicTime(bench.now.0 - 1);
-    assert!(matches!(bench.admit(1)[..], [Effect::Ask { .. }]));
-    bench.now = MonotonicTime(1).saturating_add(Duration::from_hours(72));
-    bench.hear(&[11, 12]);
-    assert_eq!(codes(bench.admit(1)), [code::POLICY_EXPIRED]);
+    let mut fixture = Fixture::new();
+    fixture.ask(12, open(5, TARGET), GrantVerification::Absent);
+    fixture.respond_to_last(Ok(RelayResponse::Done));
+    fixture.now = MonotonicTime(1).saturating_add(Duration::from_hours(72));
+    fixture.now = MonotonicTime(fixture.now.0 - 1);
+    assert!(matches!(fixture.admit(1)[..], [Effect::Ask { .. }]));
+    fixture.now = MonotonicTime(1).saturating_add(Duration::from_hours(72));
+    fixture.hear(&[11, 12]);
+    assert_eq!(codes(fixture.admit(1)), [code::POLICY_EXPIRED]);
     assert!(
-        matches!(&bench.register(11, 1)[..], [NodeResponse::Refused(refusal)] if refusal.code == code::POLICY_EXPIRED)
+        matches!(&fixture.register(11, 1)[..], [NodeResponse::Refused(refusal)] if refusal.code == code::POLICY_EXPIRED)
     );
-    assert_eq!(bench.relay.gauges(), RelayGauges { sessions: 2, registrations: 1, channels: 1, waiting: 0 });
+    assert_eq!(fixture.relay.gauges(), RelayGauges { sessions: 2, registrations: 1, channels: 1, waiting: 0 });
     // A flow's circuit is still forwarded here, and a session that was lost comes back.
-    bench.join(22, CONSUMER, 2);
+    fixture.join(22, CONSUMER, 2);
     assert!(matches!(
-        bench.ask(22, open(6, TARGET), GrantVerification::Absent)[..],
+        fixture.ask(22, open(6, TARGET), GrantVerification::Absent)[..],
         [Effect::SwitchOpen { .. }, Effect::Ask { .. }]
     ));
     // The next lease restores admission without a restart.
     let Event::Policy { cluster, policy, .. } = policy(9, &[(1, 1, 2, 3)]) else { unreachable!() };
-    let (issued, ends) = (bench.turn().wall, bench.turn().wall.after(Duration::from_hours(72)));
-    bench.on(Event::Policy { cluster, version: Version(9), issued, ends, policy });
-    assert!(matches!(&bench.register(11, 1)[..], [NodeResponse::Done]));
+    let (issued, ends) = (fixture.turn().wall, fixture.turn().wall.after(Duration::from_hours(72)));
+    fixture.on(Event::Policy { cluster, version: Version(9), issued, ends, policy });
+    assert!(matches!(&fixture.register(11, 1)[..], [NodeResponse::Done]));
 }
 
 // A node that says goodbye keeps its registrations for a while, and consumers learn that it restarts.
@@ -743,33 +743,33 @@ fn policy_lease_expiry_blocks_only_new_admissions() {
 // `an_absent_node_is_skipped_and_offered_the_update_when_it_is_back`.
 #[test]
 fn relay_waits_for_a_restarting_node() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let goodbye = NodeRequest::Goodbye { session: Generation(1) };
-    let effects = bench.ask(11, goodbye, GrantVerification::Absent);
+    let effects = fixture.ask(11, goodbye, GrantVerification::Absent);
     assert!(matches!(effects[..], [Effect::Reply { .. }, Effect::CloseSession { connection: 11, .. }]));
-    let effects = bench.admit(1);
+    let effects = fixture.admit(1);
     let [Effect::Reply { response: NodeResponse::Refused(refusal), .. }] = &effects[..] else { panic!("{effects:?}") };
     assert_eq!((refusal.code, refusal.message.as_str()), (code::ENDPOINT_RESTARTING, "target endpoint is restarting"));
-    bench.join(21, TARGET, 2);
-    assert!(matches!(bench.admit(1)[..], [Effect::Ask { connection: 21, .. }]));
-    bench.ask(21, NodeRequest::Goodbye { session: Generation(2) }, GrantVerification::Absent);
-    bench.hear(&[12]);
-    bench.on(Event::Disconnected { connection: 12, reason: "gone".to_owned() });
-    bench.wait(15_000);
-    assert_eq!(bench.relay.gauges(), RelayGauges { sessions: 0, registrations: 0, channels: 0, waiting: 0 });
+    fixture.join(21, TARGET, 2);
+    assert!(matches!(fixture.admit(1)[..], [Effect::Ask { connection: 21, .. }]));
+    fixture.ask(21, NodeRequest::Goodbye { session: Generation(2) }, GrantVerification::Absent);
+    fixture.hear(&[12]);
+    fixture.on(Event::Disconnected { connection: 12, reason: "gone".to_owned() });
+    fixture.wait(15_000);
+    assert_eq!(fixture.relay.gauges(), RelayGauges { sessions: 0, registrations: 0, channels: 0, waiting: 0 });
 }
 
 // A removed node, or an old identity, is disconnected by the policy that no longer has it.
 #[test]
 fn a_removed_node_loses_its_session() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let Event::Policy { cluster, version, issued, ends, mut policy } = policy(8, &[(1, 1, 2, 3)]) else {
         unreachable!()
     };
     policy.nodes.insert(TARGET, [77; 32]);
-    let effects = bench.on(Event::Policy { cluster, version, issued, ends, policy });
+    let effects = fixture.on(Event::Policy { cluster, version, issued, ends, policy });
     assert!(matches!(effects[..], [Effect::CloseSession { connection: 11, .. }]));
-    assert_eq!(bench.relay.gauges().sessions, 1);
+    assert_eq!(fixture.relay.gauges().sessions, 1);
 }
 
 fn any_request() -> impl Strategy<Value = (NodeRequest, u8)> {
@@ -838,7 +838,7 @@ fn presented(relay: &Relay, connection: u64, request: &NodeRequest, found: u8) -
     }
 }
 
-impl Bench {
+impl Fixture {
     fn act(&mut self, act: Act, version: u64) {
         match act {
             Act::Policy(routes) => drop(self.on(policy(version, &routes))),
@@ -867,19 +867,20 @@ impl Bench {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-    // After each event, in any order, `Bench::on` checks the relay's invariants: no registration returns to an older
+    // After each event, in any order, `Fixture::on` checks the relay's invariants: no registration returns to an older
     // generation, and every request gets exactly one reply.
     #[test]
     fn relay_invariants_hold_for_any_event_order(acts in prop::collection::vec(any_act(), 1..120)) {
-        let mut bench = Bench::bare();
-        bench.on(policy(1, &[(1, 1, 2, 4), (2, 1, 3, 5)]));
+        let mut fixture = Fixture::bare();
+        fixture.on(policy(1, &[(1, 1, 2, 4), (2, 1, 3, 5)]));
         for (number, act) in acts.into_iter().enumerate() {
-            bench.act(act, 2 + number as u64);
+            fixture.act(act, 2 + number as u64);
         }
         // Finally every node times out, and no state remains.
-        bench.wait(30_000);
-        prop_assert_eq!(bench.relay.gauges(), RelayGauges { sessions: 0, registrations: 0, channels: 0, waiting: 0 });
-        prop_assert!(bench.relay.unanswered().is_empty() && bench.relay.tokens.is_empty() && bench.relay.asks.is_empty());
-        prop_assert!(bench.relay.links_of.is_empty() && bench.relay.channels_of.is_empty());
+        fixture.wait(30_000);
+        prop_assert_eq!(fixture.relay.gauges(), RelayGauges { sessions: 0, registrations: 0, channels: 0, waiting: 0 });
+        prop_assert!(fixture.relay.unanswered().is_empty());
+        prop_assert!(fixture.relay.tokens.is_empty() && fixture.relay.asks.is_empty());
+        prop_assert!(fixture.relay.links_of.is_empty() && fixture.relay.channels_of.is_empty());
     }
 }

@@ -20,9 +20,9 @@ pub struct Pings {
     last_round_trip: Duration,
     /// When the next ping is due, and whether the node's grace postponed it.
     due: MonotonicTime,
-    is_put_off: bool,
+    is_postponed: bool,
     /// How late the last ping was sent. Cleared when a reply arrives.
-    left_late: Option<Duration>,
+    send_delay: Option<Duration>,
 }
 
 impl Pings {
@@ -36,8 +36,8 @@ impl Pings {
             base,
             last_round_trip: round_trip,
             due: now,
-            is_put_off: false,
-            left_late: None,
+            is_postponed: false,
+            send_delay: None,
         }
     }
 
@@ -58,21 +58,21 @@ impl Pings {
         [node, relay]: [NodeId; 2],
         wait: Duration,
     ) -> MonotonicTime {
-        let is_awaiting = self.left_late.is_some() || wait < SESSION_PING_INTERVAL;
+        let is_awaiting = self.send_delay.is_some() || wait < SESSION_PING_INTERVAL;
         let grace = if is_awaiting { grace } else { Duration::ZERO };
         self.due = pace::next_ping(now.saturating_add(grace), wait, node, relay);
-        self.is_put_off = !grace.is_zero();
+        self.is_postponed = !grace.is_zero();
         self.due
     }
 
     #[must_use]
     pub const fn is_put_off(&self) -> bool {
-        self.is_put_off
+        self.is_postponed
     }
 
     /// Records that a ping is being sent, and returns how late it is.
     pub fn send(&mut self, now: MonotonicTime) -> Duration {
-        *self.left_late.insert(now.duration_since(self.due))
+        *self.send_delay.insert(now.duration_since(self.due))
     }
 
     /// Returns the ping timeout. A relay that was slow to reply to the last ping is alive, so it gets more time.
@@ -86,7 +86,7 @@ impl Pings {
         self.last_round_trip = round_trip;
         self.has_changed |= self.watch.note(round_trip);
         let excess = self.base.excess(now, round_trip);
-        self.left_late.take().map(|left_late| left_late + excess)
+        self.send_delay.take().map(|send_delay| send_delay + excess)
     }
 
     /// Whether the latency to the relay has changed significantly. The change is withheld while the node is overloaded,

@@ -144,15 +144,15 @@ fn revocations_are_forwarded_to_a_relay_that_has_not_applied_them() {
     assert_eq!(on(&mut session, Event::Revocations { version: Version(9) }), [], "its policy has them");
     let effects = on(&mut session, Event::Revocations { version: Version(12) });
     assert!(matches!(effects[..], [Effect::StartTimer { timer: Timer::ForwardRevocations, after_ms: 2_000..=10_000 }]));
-    let mut told = session.clone();
+    let mut notified = session.clone();
     assert_eq!(
         on(&mut session, Event::Timer(Timer::ForwardRevocations)),
         [Effect::ForwardRevocations { connection: 1 }]
     );
     let applied = Event::Applied { version: Version(12), revocations: Version(12) };
     assert_eq!(on(&mut session, applied.clone()), [Effect::Applied { version: Version(12) }]);
-    on(&mut told, applied);
-    assert_eq!(on(&mut told, Event::Timer(Timer::ForwardRevocations)), [], "it has applied them meanwhile");
+    on(&mut notified, applied);
+    assert_eq!(on(&mut notified, Event::Timer(Timer::ForwardRevocations)), [], "the relay has already applied them");
     let newer = Event::Applied { version: Version(20), revocations: Version(19) };
     let fetch = [Effect::Applied { version: Version(20) }, Effect::FetchRevocations { connection: 1 }];
     assert_eq!(on(&mut session, newer), fetch);

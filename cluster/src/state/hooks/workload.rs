@@ -55,7 +55,7 @@ impl Hooks for Workload {
     }
 
     fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<String> {
-        removal::take_off(&mut state.workloads, entry, node)
+        removal::remove_node(&mut state.workloads, entry, node)
     }
 
     fn replace_node(&self, state: &mut ClusterState, lost: NodeId, _name: &Name, successor: NodeId) -> bool {

@@ -25,7 +25,7 @@ type Findings = BTreeSet<Finding>;
 /// The first words of a finding about what was removed together with a node.
 const IS_GONE: &str = "is gone, so ";
 
-fn kept(subject: String, what: impl Into<String>) -> Finding {
+fn kept_finding(subject: String, what: impl Into<String>) -> Finding {
     Finding { is_kept: true, subject, what: what.into() }
 }
 
@@ -33,6 +33,7 @@ impl ClusterState {
     /// The findings of the latest restore, as they are true now. Each is stored as one node's snapshot showed it.
     #[doc(hidden)]
     pub fn restore_findings(&self) -> impl Iterator<Item = Finding> {
+        // Findings are stored as text, including those that older releases wrote, so there is no field to match on.
         let is_gone = |subject: &str| {
             subject.strip_prefix("link ").is_some_and(|name| self.links.values().all(|link| link.name.as_str() != name))
         };
@@ -61,15 +62,16 @@ impl ClusterState {
         self.adopt_epochs(&restore, version, evidence.database_epochs);
         restore.heard.insert(node, version);
         restore.heard.retain(|heard, _| *heard == node || self.nodes.contains_key(heard));
-        let news: Vec<Finding> = findings.difference(&restore.findings).cloned().collect();
+        let new_findings: Vec<Finding> = findings.difference(&restore.findings).cloned().collect();
         let room = RESTORE_FINDINGS_MAX.saturating_sub(restore.findings.len());
-        restore.is_accepted &= news.is_empty();
-        restore.is_incomplete |= news.len() > room;
-        let subjects: BTreeSet<&str> = news.iter().map(|finding| finding.subject.as_str()).collect_set();
+        restore.is_accepted &= new_findings.is_empty();
+        restore.is_incomplete |= new_findings.len() > room;
+        let subjects: BTreeSet<&str> = new_findings.iter().map(|finding| finding.subject.as_str()).collect_set();
         let what = format!("{node} shows changes after the backup: {}", crate::printable::some(subjects));
-        let change = if news.is_empty() { Change::Made { what: None, outcome: None } } else { Change::Found { what } };
+        let change =
+            if new_findings.is_empty() { Change::Made { what: None, outcome: None } } else { Change::Found { what } };
         // Findings that need the operator sort first, so they are never left out in favour of changes that were kept.
-        restore.findings.extend(news.into_iter().take(room));
+        restore.findings.extend(new_findings.into_iter().take(room));
         self.restore = Some(restore);
         change
     }
@@ -106,7 +108,7 @@ impl ClusterState {
             };
             let subject = format!("node {}", record.name);
             let changes = self.remove_with_dependants(entry, node);
-            findings.insert(kept(subject.clone(), "was removed, and stays removed"));
+            findings.insert(kept_finding(subject.clone(), "was removed, and stays removed"));
             let undone =
                 |change| Finding { is_kept: false, subject: subject.clone(), what: format!("{IS_GONE}{change}") };
             findings.extend(changes.into_iter().map(undone));
@@ -124,7 +126,7 @@ impl ClusterState {
             }
             self.nodes.insert(node, NodeRecord::new(enrolment, roles, entry.at));
         }
-        kept(subject, "joined, and stays a member")
+        kept_finding(subject, "joined, and stays a member")
     }
 
     fn adopt_keys(&mut self, restore: &mut Restore, evidence: &Evidence, findings: &mut Findings) {
@@ -136,7 +138,8 @@ impl ClusterState {
             }
             restore.keys.insert(*node, evidence.version);
             if record.public != *public && self.nodes.values().all(|other| other.public != *public) {
-                findings.insert(kept(format!("node {}", record.name), "was re-enrolled, and keeps its new key"));
+                findings
+                    .insert(kept_finding(format!("node {}", record.name), "was re-enrolled, and keeps its new key"));
                 self.nodes.entry(*node).and_modify(|record| record.public = *public);
             }
         }
@@ -145,7 +148,7 @@ impl ClusterState {
     fn adopt_routes(&mut self, entry: Entry, evidence: &Evidence, findings: &mut Findings) {
         for link in &evidence.removed_links {
             if let Some(name) = self.drop_link(entry, *link) {
-                findings.insert(kept(format!("link {name}"), "was removed, and stays removed"));
+                findings.insert(kept_finding(format!("link {name}"), "was removed, and stays removed"));
             }
         }
         for (link, generation) in &evidence.generations {
@@ -179,7 +182,7 @@ impl ClusterState {
             restore.held.remove(name);
             if record.is_wanted() != (was_wanted || is_held) {
                 let what = if record.is_wanted() { "was started, and runs" } else { "was stopped, and stays stopped" };
-                findings.insert(kept(format!("workload {name}"), what));
+                findings.insert(kept_finding(format!("workload {name}"), what));
             }
         }
         for name in &evidence.unknown_leases {

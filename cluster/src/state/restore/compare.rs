@@ -122,7 +122,7 @@ impl Comparison<'_> {
             self.note("link", &view.name, &change(format!("--from {name}={}", quoted.as_ref().unwrap_or(listen))));
         }
         let Some(record) = record else { return };
-        if record.spec.target != self.restore.present(view.target)
+        if record.spec.target != self.restore.current_id(view.target)
             && let Some(target) = self.old.peers.get(&view.target)
         {
             self.note("link", &view.name, &format!("was changed: its target node was {}", target.name));

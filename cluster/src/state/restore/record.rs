@@ -62,7 +62,7 @@ impl Restore {
     }
 
     /// The present number of a node that a snapshot from before the restore names.
-    pub(super) fn present(&self, node: NodeId) -> NodeId {
+    pub(super) fn current_id(&self, node: NodeId) -> NodeId {
         self.successors.get(&node).copied().unwrap_or(node)
     }
 }

@@ -111,7 +111,7 @@ fn node_gets_challenges_and_keys_only_for_its_hostnames_and_cannot_set_them() {
     assert_eq!([answer(3, SHOP, "t1"), answer(3, "plain.test", "t0"), answer(4, SHOP, "t0")], [None, None, None]);
     let issued = advance(order, Progress::Issued { sealed: sealed(2, 99), expires: WallTime(START + DAY) });
     for action in [issued.clone(), advance(order, challenge("t2")), begin(SHOP), enable("https://evil.test")] {
-        assert_eq!(fleet.apply(NodeId(3), action).refusal().map(|it| it.code), Some(code::NOT_ALLOWED));
+        assert_eq!(fleet.apply(NodeId(3), action).refusal().map(|refusal| refusal.code), Some(code::NOT_ALLOWED));
     }
     fleet.done(issued.clone());
     fleet.done(issued);
@@ -278,15 +278,15 @@ fn order_waits_for_every_node_that_the_ca_may_contact() {
     let mut fleet = Fleet::with_acme();
     fleet.serve(&[(3, "https://shop.test"), (4, "https://shop.test")]);
     let order = fleet.begin_order(SHOP);
-    let says = |node, answers, accepts_plain| {
+    let node_report = |node, answers, accepts_plain| {
         (node, CertificateReport { answers: Some(answers), ..report(SHOP, Source::Missing, accepts_plain) })
     };
     for (reports, expected) in [
-        (vec![says(3, order, true), says(4, order, true)], (2, 0)),
-        (vec![says(3, order, true), says(4, Version(1), true)], (1, 1)),
-        (vec![says(3, order, true), says(4, order, false)], (1, 0)),
-        (vec![says(3, order, true)], (1, 1)),
-        (vec![says(2, order, true)], (0, 2)),
+        (vec![node_report(3, order, true), node_report(4, order, true)], (2, 0)),
+        (vec![node_report(3, order, true), node_report(4, Version(1), true)], (1, 1)),
+        (vec![node_report(3, order, true), node_report(4, order, false)], (1, 0)),
+        (vec![node_report(3, order, true)], (1, 1)),
+        (vec![node_report(2, order, true)], (0, 2)),
     ] {
         assert_eq!(fleet.decide(&reports, |situation| situation.answering(SHOP, order)), expected, "{reports:?}");
     }

@@ -126,7 +126,7 @@ fn container_link_must_resolve_to_one_target_with_a_port() {
 
     let web = || with(&[("db", None), ("api", None), ("web", Some(81))]);
     let done = fleet.done(workload_add("web", web()));
-    assert_eq!(fleet.done(workload_add("web", web())), done, "a retry gets the same answer");
+    assert_eq!(fleet.done(workload_add("web", web())), done, "a retry gets the same response");
     let without_port = Box::new(WorkloadSpec { port: None, ..*workload(1, &[6], &[]) });
     for (action, expected) in [
         (Action::LinkRemove { link: LinkId(1) }, code::LINK_IN_USE),
@@ -158,7 +158,7 @@ fn link_aliases_must_be_valid_and_unique_within_a_workload() {
         ("a\nb", "is not a valid service name"),
     ] {
         let outcome = fleet.apply(FIRST, workload_add("web", with(&[("api", alias)])));
-        assert!(outcome.refusal().is_some_and(|it| it.message.contains(words)), "{alias}: {outcome:?}");
+        assert!(outcome.refusal().is_some_and(|refusal| refusal.message.contains(words)), "{alias}: {outcome:?}");
     }
     fleet.done(workload_add("web", with(&[("db", "plausible_db"), ("api", "api"), ("absent", "x")])));
     fleet.done(workload_add("blog", with(&[("api", "plausible_db")])));

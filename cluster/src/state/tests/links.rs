@@ -80,7 +80,11 @@ fn link_limit_errors_report_the_exceeded_limit() {
         let mut state = ClusterState { links: full(links, consumers), ..fleet.state.clone() };
         let outcome = state.apply(99, Command { at: WallTime(START), proposer: FIRST, expected: None, action });
         let refusal = outcome.refusal();
-        assert_eq!(refusal.map(|it| it.code), limit.as_ref().map(|_| code::TOO_MANY), "{links} of {consumers}");
+        assert_eq!(
+            refusal.map(|refusal| refusal.code),
+            limit.as_ref().map(|_| code::TOO_MANY),
+            "{links} of {consumers}"
+        );
         assert!(refusal.zip(limit).is_none_or(|(refusal, limit)| refusal.message.contains(&limit)), "{refusal:?}");
     }
 }

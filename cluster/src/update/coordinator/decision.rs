@@ -10,9 +10,9 @@ use crate::{
     limits::{REPORT_INTERVAL, REPORT_STALE},
     update::{
         fleet::{DrainState, Fleet, Kind, Member},
-        installer::restarted,
+        installer::restart_note,
         limits::{LOCAL_DRAIN_TIMEOUT, PREPARE_TIMEOUT, RELAY_DRAIN_TIMEOUT, REPLACE_TIMEOUT, VOTES_TIMEOUT},
-        plan::{ABSENT, undrained},
+        plan::{ABSENT, undrained_note},
         record::{Phase, Run, RunState, Step, Transition, has_gone_back},
         view::Progress,
     },
@@ -28,7 +28,7 @@ pub(super) enum Decision {
     StepDown,
 }
 
-pub(super) struct Situation<'a> {
+pub(super) struct DecisionInputs<'a> {
     pub(super) run: &'a Run,
     pub(super) fleet: &'a Fleet,
     pub(super) wall: WallTime,
@@ -43,7 +43,7 @@ fn is_proven(proven: &BTreeSet<&str>, member: &Member) -> bool {
     member.program().is_some_and(|program| proven.contains(program.architecture.as_str()))
 }
 
-impl Situation<'_> {
+impl DecisionInputs<'_> {
     pub(super) fn decide(&self) -> Decision {
         let steps = &self.run.steps;
         let knows_fleet = self.knows_fleet();
@@ -64,7 +64,7 @@ impl Situation<'_> {
             if leader.is_some_and(|step| step.phase == Phase::Held && step.note == LEADS) {
                 return Decision::StepDown;
             }
-            transitions = self.next_turns();
+            transitions = self.start_next_nodes();
         }
         // An entry without transitions finishes a run that had nothing to do.
         let is_complete = is_running && steps.values().all(|step| step.phase.is_settled());
@@ -96,13 +96,13 @@ impl Situation<'_> {
             Phase::Skipped | Phase::Failed | Phase::Unobserved => None,
             Phase::Done => self.done(member, step),
             Phase::Replacing => self.replacing(member, step),
-            Phase::Rejoining => self.setback(member, step).or_else(|| self.rejoining(node, member, step)),
-            Phase::Observing => self.setback(member, step).or_else(|| self.observing(member, step)),
+            Phase::Rejoining => self.detect_regression(member, step).or_else(|| self.rejoining(node, member, step)),
+            Phase::Observing => self.detect_regression(member, step).or_else(|| self.observing(member, step)),
             _ if member.seen.is_none() => Some(Transition::to(Phase::Absent, ABSENT)),
             Phase::Absent => Some(Transition::to(Phase::Waiting, "")),
             Phase::Waiting => self.waiting(member, step),
             Phase::Preparing => self.preparing(node, member, step),
-            Phase::Held => self.held(node, step).or_else(|| self.take_out_of_service(node, member, step)),
+            Phase::Held => self.hold_if_needed(node, step).or_else(|| self.take_out_of_service(node, member, step)),
             Phase::Draining => self.draining(node, member, step),
         }
     }
@@ -114,7 +114,8 @@ impl Situation<'_> {
             return needs_no_turn
                 .then(|| Transition::to(Phase::Done, "it had that version already, and was not replaced"));
         }
-        let obstacle = member.obstacle(&self.run.target).filter(|_| !self.run.is_restore || member.program().is_none());
+        let obstacle =
+            member.rejection_reason(&self.run.target).filter(|_| !self.run.is_restore || member.program().is_none());
         obstacle.map(|obstacle| Transition::to(Phase::Skipped, obstacle.message))
     }
 
@@ -122,7 +123,9 @@ impl Situation<'_> {
         match member.progress(step.attempt) {
             Some(Progress::Failed(reason)) => Some(Transition::to(Phase::Failed, reason)),
             Some(Progress::Prepared) if member.runs(self.run.goal(step)) => Some(self.replaced(member, step)),
-            Some(Progress::Prepared) => self.held(node, step).or_else(|| self.take_out_of_service(node, member, step)),
+            Some(Progress::Prepared) => {
+                self.hold_if_needed(node, step).or_else(|| self.take_out_of_service(node, member, step))
+            }
             _ => self.has_lasted(step, PREPARE_TIMEOUT).then(|| {
                 let note = format!("it has not prepared the release within {} min", minutes(PREPARE_TIMEOUT));
                 Transition::to(Phase::Failed, note)
@@ -132,8 +135,8 @@ impl Situation<'_> {
 
     /// Holds a node that the cluster cannot spare. If the hold lasts too long, the run fails and leaves the node
     /// unchanged.
-    fn held(&self, node: NodeId, step: &Step) -> Option<Transition> {
-        let hold = self.fleet.hold(node, |other| self.is_skipped(other));
+    fn hold_if_needed(&self, node: NodeId, step: &Step) -> Option<Transition> {
+        let hold = self.fleet.reason_to_hold(node, |other| self.is_skipped(other));
         let reason = hold.or_else(|| self.fleet.must_step_down(node).then(|| LEADS.to_owned()))?;
         if step.phase == Phase::Held && self.has_lasted(step, VOTES_TIMEOUT) {
             let note = format!("it was held for {} min and is unchanged: {reason}", minutes(VOTES_TIMEOUT));
@@ -148,7 +151,7 @@ impl Situation<'_> {
         }
         match self.fleet.reason_not_to_drain(node) {
             Some(_) if self.awaits_sessions(node, step) => None,
-            Some(reason) => Some(Transition::to(Phase::Replacing, undrained(&reason))),
+            Some(reason) => Some(Transition::to(Phase::Replacing, undrained_note(&reason))),
             None => Some(Transition::to(Phase::Draining, "")),
         }
     }
@@ -165,15 +168,15 @@ impl Situation<'_> {
             Some(DrainState::Cut) => {
                 format!("the flows that had not moved after {} min were disconnected", minutes(RELAY_DRAIN_TIMEOUT))
             }
-            None => undrained("an operator has resumed the relay"),
+            None => undrained_note("an operator has resumed the relay"),
             Some(DrainState::Moving) if member.kind == Kind::Control && self.has_lasted(step, LOCAL_DRAIN_TIMEOUT) => {
-                undrained(&format!("its flows have not moved within {} min", minutes(LOCAL_DRAIN_TIMEOUT)))
+                undrained_note(&format!("its flows have not moved within {} min", minutes(LOCAL_DRAIN_TIMEOUT)))
             }
             Some(DrainState::Moving) if self.awaits_sessions(node, step) => return None,
             // The relay that was supposed to take over the flows may have failed since.
-            Some(DrainState::Moving) => undrained(&self.fleet.reason_not_to_drain(node)?),
+            Some(DrainState::Moving) => undrained_note(&self.fleet.reason_not_to_drain(node)?),
         };
-        Some(self.held(node, step).unwrap_or_else(|| Transition::to(Phase::Replacing, note)))
+        Some(self.hold_if_needed(node, step).unwrap_or_else(|| Transition::to(Phase::Replacing, note)))
     }
 
     fn replacing(&self, member: &Member, step: &Step) -> Option<Transition> {
@@ -209,14 +212,14 @@ impl Situation<'_> {
     }
 
     /// Fails a node that received the release but has since rolled back or had its worker restarted.
-    fn setback(&self, member: &Member, step: &Step) -> Option<Transition> {
+    fn detect_regression(&self, member: &Member, step: &Step) -> Option<Transition> {
         let runs = &member.program()?.version;
         let note = match member.progress(step.attempt) {
             Some(Progress::Failed(reason)) => reason.clone(),
             // The supervisor rolls back to the previous binary if the new one keeps crashing.
             _ if runs != self.run.goal(step) => format!("it has gone back to {runs}; the node's log says why"),
             _ if self.run.is_restore => return None,
-            _ => restarted(runs, member.restart(self.wall.since(step.since))?),
+            _ => restart_note(runs, member.restart(self.wall.since(step.since))?),
         };
         Some(Transition::to(Phase::Failed, note))
     }
@@ -230,7 +233,7 @@ impl Situation<'_> {
         if step.entry < self.run.id {
             return has_gone_back.then(|| Transition::to(Phase::Waiting, ""));
         }
-        self.setback(member, step).filter(|_| has_gone_back || step.is_changed && runs == goal)
+        self.detect_regression(member, step).filter(|_| has_gone_back || step.is_changed && runs == goal)
     }
 
     /// Only a report from after the observation period proves that the worker survived the entire period.
@@ -249,7 +252,7 @@ impl Situation<'_> {
     }
 
     fn rejoining(&self, node: NodeId, member: &Member, step: &Step) -> Option<Transition> {
-        let Some(missing) = self.fleet.missing_duty(node, step.entry) else {
+        let Some(missing) = self.fleet.missing_role(node, step.entry) else {
             return Some(self.verified(member, step));
         };
         self.has_lasted(step, VOTES_TIMEOUT).then(|| {
@@ -260,8 +263,8 @@ impl Situation<'_> {
 
     /// Returns the nodes whose turn starts now. Relays are updated one at a time, and the first node of each
     /// architecture is also updated alone.
-    fn next_turns(&self) -> BTreeMap<NodeId, Transition> {
-        let members = self.fleet.in_order();
+    fn start_next_nodes(&self) -> BTreeMap<NodeId, Transition> {
+        let members = self.fleet.in_update_order();
         let with_step =
             || members.iter().filter_map(|(node, member)| Some((*node, *member, self.run.steps.get(node)?)));
         let proven = self.proven();

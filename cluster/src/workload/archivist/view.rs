@@ -228,7 +228,7 @@ impl WorkloadRecord {
     /// Like [`Self::backup_host`], but `None` while the host is changing or uncertain.
     pub(in crate::workload) fn settled_backup_host(&self) -> Option<NodeId> {
         let host = self.backup_host()?;
-        let is_settled = self.ownership.as_ref().is_none_or(|ownership| ownership.rests_on(host));
+        let is_settled = self.ownership.as_ref().is_none_or(|ownership| ownership.is_settled_on(host));
         (is_settled && self.adoption_under_way().is_none()).then_some(host)
     }
 
@@ -271,7 +271,7 @@ impl WorkloadRecord {
             earlier_ages: self.spec.data.earlier_ages(),
             released: released.map(|(_, taken)| *taken).collect(),
             repository: if is_host || is_standby { self.repository_view(backups, level) } else { None },
-            errand: self.errand_for(node),
+            errand: self.task_for(node),
         })
     }
 
@@ -286,7 +286,7 @@ impl WorkloadRecord {
         })
     }
 
-    fn errand_for(&self, node: NodeId) -> Option<Errand> {
+    fn task_for(&self, node: NodeId) -> Option<Errand> {
         if self.is_promoting_for_restore() {
             return None;
         }

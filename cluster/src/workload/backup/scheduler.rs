@@ -27,7 +27,7 @@ use crate::{
 const DAY_MS: u64 = 24 * 3_600_000;
 
 /// How often the scheduler checks for due backups and unresponsive hosts.
-const LOOK_INTERVAL: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The delay after each proposal, which prevents a failing proposal from being retried in a tight loop.
 const AFTER_PROPOSAL: Duration = Duration::from_secs(1);
@@ -42,11 +42,12 @@ pub struct Scheduler {
     /// `None` while backups are disabled.
     pub agreed: Option<Agreed>,
     /// The latest report on each run.
-    heard: BTreeMap<Name, Heard>,
+    heard: BTreeMap<Name, RunReport>,
     is_proposing: bool,
     is_backing_up_cluster: bool,
     /// Nothing is started or proposed before this time.
-    rests_until: MonotonicTime,
+    #[serde(rename = "rests_until")]
+    paused_until: MonotonicTime,
 }
 
 /// The part of the replicated state that the scheduler needs.
@@ -71,7 +72,8 @@ pub struct Subject {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Heard {
+#[serde(rename = "Heard")]
+struct RunReport {
     run: BackupRun,
     /// When the run's node last reported on it, or when this leader learned of the run if there has been no report.
     at: MonotonicTime,
@@ -190,34 +192,34 @@ impl Behavior for Scheduler {
                 self.heard.clear();
             }
             Event::StateChanged { agreed } => self.agreed = agreed.map(|agreed| *agreed),
-            Event::Reported { from, errands } => self.note_report(turn.now, from, errands),
+            Event::Reported { from, errands } => self.record_report(turn.now, from, errands),
             Event::ProposalDone => {
                 self.is_proposing = false;
-                self.rests_until = turn.now.saturating_add(AFTER_PROPOSAL);
+                self.paused_until = turn.now.saturating_add(AFTER_PROPOSAL);
             }
             Event::ClusterDone => {
                 self.is_backing_up_cluster = false;
-                self.rests_until = turn.now.saturating_add(AFTER_PROPOSAL);
+                self.paused_until = turn.now.saturating_add(AFTER_PROPOSAL);
             }
             Event::Timer => {}
         }
         if !self.is_leader || self.agreed.is_none() {
             return;
         }
-        self.note_runs(turn.now);
-        let rest = self.rests_until.duration_since(turn.now);
+        self.record_runs(turn.now);
+        let rest = self.paused_until.duration_since(turn.now);
         if rest.is_zero() {
             self.act(turn, effects);
         }
         if sets_timer {
-            effects.push(Effect::WakeAfter { after: if rest.is_zero() { LOOK_INTERVAL } else { rest } });
+            effects.push(Effect::WakeAfter { after: if rest.is_zero() { POLL_INTERVAL } else { rest } });
         }
     }
 }
 
 impl Scheduler {
     /// Records a node's reports. Reports about runs that are not assigned to that node are ignored.
-    fn note_report(&mut self, now: MonotonicTime, from: NodeId, errands: BTreeMap<Name, ErrandReport>) {
+    fn record_report(&mut self, now: MonotonicTime, from: NodeId, errands: BTreeMap<Name, ErrandReport>) {
         for (name, report) in errands {
             if let Some(heard) = self.heard.get_mut(&name)
                 && heard.run.id == report.id
@@ -229,12 +231,12 @@ impl Scheduler {
         }
     }
 
-    fn note_runs(&mut self, now: MonotonicTime) {
+    fn record_runs(&mut self, now: MonotonicTime) {
         let Some(agreed) = &self.agreed else { return };
         self.heard.retain(|name, heard| agreed.workloads.get(name).and_then(|subject| subject.run) == Some(heard.run));
         for (name, subject) in &agreed.workloads {
             if let Some(run) = subject.run {
-                self.heard.entry(name.clone()).or_insert(Heard { run, at: now, state: None });
+                self.heard.entry(name.clone()).or_insert(RunReport { run, at: now, state: None });
             }
         }
     }
@@ -251,9 +253,10 @@ impl Scheduler {
         }
 
         let mut steps = self.steps_of_runs(turn.now);
-        steps.extend(runs_to_begin(agreed, turn.wall).into_iter().map(|name| (name, BackupStep::Begun)));
-        let lacking = agreed.workloads.iter().filter(|(_, subject)| !subject.has_password);
-        let workloads: Vec<Name> = lacking.map(|(name, _)| name.clone()).take(PASSWORDS_PER_PROPOSAL).collect();
+        steps.extend(runs_to_start(agreed, turn.wall).into_iter().map(|name| (name, BackupStep::Begun)));
+        let without_password = agreed.workloads.iter().filter(|(_, subject)| !subject.has_password);
+        let workloads: Vec<Name> =
+            without_password.map(|(name, _)| name.clone()).take(PASSWORDS_PER_PROPOSAL).collect();
         if !steps.is_empty() {
             self.is_proposing = true;
             effects.push(Effect::Propose { settings: agreed.settings, steps });
@@ -283,7 +286,7 @@ impl Scheduler {
 }
 
 /// Selects the due backups to start, most overdue first. Each host gets only one at a time.
-fn runs_to_begin(agreed: &Agreed, now: WallTime) -> Vec<Name> {
+fn runs_to_start(agreed: &Agreed, now: WallTime) -> Vec<Name> {
     let runs = || agreed.workloads.values().filter_map(|subject| subject.run);
     let mut busy: BTreeSet<NodeId> = runs().map(|run| run.node()).collect_set();
     let mut due = BTreeSet::new();

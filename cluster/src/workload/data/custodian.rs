@@ -33,7 +33,7 @@ use postroad_core::{
 use serde::{Deserialize, Serialize};
 
 use self::{
-    duty::{Duty, Situation},
+    duty::{JobInputs, RequiredJob},
     schedule::Schedule,
     state::FailedJob,
 };
@@ -87,8 +87,8 @@ impl Behavior for Custodian {
             Event::ViewChanged { view } => self.replace_view(turn.now, view),
             Event::JobEnded { outcome } => self.end_job(turn, outcome, effects),
             Event::AwaitsStop => self.state.await_stop(),
-            Event::Offered { from } => self.note_offer(turn.now, from),
-            Event::CheckFailed { kind, reason } => self.note_failed_check(turn, kind, reason),
+            Event::Offered { from } => self.on_offer(turn.now, from),
+            Event::CheckFailed { kind, reason } => self.on_check_failed(turn, kind, reason),
             Event::Timer => self.wakes_at = None,
         }
 
@@ -98,11 +98,11 @@ impl Behavior for Custodian {
             effects.push(Effect::WakeAt { at: wakes_at });
         }
 
-        self.standing.trouble = self.trouble_to_report();
+        self.standing.trouble = self.error_to_report();
         self.standing.sending = self.state.active_transfer();
         if self.standing != standing_before {
             let standing = Box::new(self.standing.clone());
-            let is_news = self.standing.is_news_after(&standing_before);
+            let is_news = self.standing.needs_report_after(&standing_before);
             // Publish first, because the actor reads the published standing when it starts a job or rejects an offer.
             effects.insert(first_effect, Effect::Publish { standing, is_news });
         }
@@ -130,7 +130,7 @@ impl Custodian {
         let former_view = former_view.as_deref();
         let view = self.view.as_deref();
 
-        if former_view.map(tenure) != view.map(tenure) {
+        if former_view.map(ownership_period) != view.map(ownership_period) {
             self.schedule = Schedule::default();
         }
         let is_to_discard = view.is_some_and(|view| view.ownership.discarding.contains(&self.me));
@@ -140,14 +140,14 @@ impl Custodian {
         if let Some(view) = view
             && former_view != Some(view)
         {
-            let has_new_root = former_view.is_some_and(|former| copies::lacks_a_root(&former.roots, view));
+            let has_new_root = former_view.is_some_and(|former| copies::is_missing_a_root(&former.roots, view));
             self.schedule.adapt_to_view(view, has_new_root);
             // An operator may have fixed the cause of the failure.
             self.end_wait_for_retry(now);
         }
     }
 
-    fn note_offer(&mut self, now: MonotonicTime, from: NodeId) {
+    fn on_offer(&mut self, now: MonotonicTime, from: NodeId) {
         self.offer = Some(from);
         // The owner is waiting for a response, which depends on the failed job.
         self.end_wait_for_retry(now);
@@ -160,10 +160,10 @@ impl Custodian {
     }
 
     /// Treats a failed pre-start check as a failure of the job that will check the roots again.
-    fn note_failed_check(&mut self, turn: Turn, kind: TroubleKind, reason: String) {
+    fn on_check_failed(&mut self, turn: Turn, kind: TroubleKind, reason: String) {
         self.standing.checked_roots = None;
-        if let Duty::Run(job) = self.duty() {
-            let trouble = self.own_trouble(kind, reason);
+        if let RequiredJob::Run(job) = self.required_job() {
+            let trouble = self.local_error(kind, reason);
             self.plan_retry(turn, job, trouble);
         }
     }
@@ -174,17 +174,17 @@ impl Custodian {
             Outcome::Done { record } => {
                 self.state.complete();
                 self.standing.replace_record(turn, record);
-                self.note_success(job, roots);
+                self.on_job_succeeded(job, roots);
             }
             Outcome::Failed { kind, reason } => {
                 self.abandon_job(job);
-                self.note_failure(turn, job, kind, reason, effects);
+                self.record_failure(turn, job, kind, reason, effects);
             }
             Outcome::Cancelled => self.abandon_job(job),
         }
     }
 
-    fn note_success(&mut self, job: Job, roots: Vec<DataRoot>) {
+    fn on_job_succeeded(&mut self, job: Job, roots: Vec<DataRoot>) {
         match job {
             Job::CreateOwnerRecord { .. } | Job::TakeOver { .. } | Job::ConfirmOwner { .. } | Job::StandBy { .. } => {
                 self.standing.checked_roots = Some(roots);
@@ -197,9 +197,10 @@ impl Custodian {
             Job::Send(transfer) => {
                 // A copy may finish before its cancellation arrives. If it is missing a new root, the next copy is due
                 // immediately.
-                let lacks_a_root = self.view.as_deref().is_some_and(|view| copies::lacks_a_root(&roots, view));
-                let copy = if lacks_a_root { None } else { self.standing.record.and_then(|record| record.copy) };
-                self.schedule.note_sent(transfer, copy);
+                let is_missing_a_root =
+                    self.view.as_deref().is_some_and(|view| copies::is_missing_a_root(&roots, view));
+                let copy = if is_missing_a_root { None } else { self.standing.record.and_then(|record| record.copy) };
+                self.schedule.record_sent(transfer, copy);
             }
             Job::ReadRecord | Job::Receive { .. } => {}
         }
@@ -220,23 +221,23 @@ impl Custodian {
         }
     }
 
-    fn note_failure(&mut self, turn: Turn, job: Job, kind: TroubleKind, reason: String, effects: &mut Vec<Effect>) {
+    fn record_failure(&mut self, turn: Turn, job: Job, kind: TroubleKind, reason: String, effects: &mut Vec<Effect>) {
         match job {
-            Job::Send(transfer) => self.note_failed_send(turn, transfer, kind, reason),
+            Job::Send(transfer) => self.on_send_failed(turn, transfer, kind, reason),
             // The owner reports why a copy failed.
             Job::Receive { .. } => {}
             _ => {
-                let trouble = self.own_trouble(kind, reason);
+                let trouble = self.local_error(kind, reason);
                 // Keep an offer pending only if a retry may succeed.
                 if kind != TroubleKind::Failed {
-                    self.refuse_offer(trouble.clone(), effects);
+                    self.reject_offer(trouble.clone(), effects);
                 }
                 self.plan_retry(turn, job, trouble);
             }
         }
     }
 
-    fn note_failed_send(&mut self, turn: Turn, transfer: Transfer, kind: TroubleKind, reason: String) {
+    fn on_send_failed(&mut self, turn: Turn, transfer: Transfer, kind: TroubleKind, reason: String) {
         // A missing root may be lost, or the next start may create it. Check again to find out which.
         if kind == TroubleKind::Lost {
             self.standing.checked_roots = None;
@@ -249,7 +250,7 @@ impl Custodian {
             other => other,
         };
         if let Some(view) = &self.view {
-            self.schedule.note_failure(turn, view, transfer, DataTrouble { kind, reason, of_move: None });
+            self.schedule.record_failure(turn, view, transfer, DataTrouble { kind, reason, of_move: None });
         }
     }
 
@@ -271,7 +272,7 @@ impl Custodian {
         match &self.state {
             State::Unread | State::Idle => return self.start_next_job(turn, effects),
             State::Running(running) | State::AwaitingStop(running) | State::SendingRest(running)
-                if !self.is_still_wanted(running) =>
+                if !self.is_still_needed(running) =>
             {
                 self.state.cancel();
                 effects.push(Effect::CancelJob);
@@ -287,18 +288,18 @@ impl Custodian {
 
     /// Starts the next job if it is due. Otherwise, returns when that job will be due, if there is one.
     fn start_next_job(&mut self, turn: Turn, effects: &mut Vec<Effect>) -> Option<MonotonicTime> {
-        let (due_at, job) = match self.duty() {
-            Duty::Run(job) => match &self.failed {
+        let (due_at, job) = match self.required_job() {
+            RequiredJob::Run(job) => match &self.failed {
                 Some(failed) if failed.job == job => (failed.retry_at, job),
                 _ => (turn.now, job),
             },
-            Duty::Nothing => {
+            RequiredJob::Nothing => {
                 self.failed = None;
                 self.choose_next_copy(turn)?
             }
-            Duty::Blocked { kind, reason } => {
-                let trouble = self.own_trouble(kind, reason);
-                self.refuse_offer(trouble, effects);
+            RequiredJob::Blocked { kind, reason } => {
+                let trouble = self.local_error(kind, reason);
+                self.reject_offer(trouble, effects);
                 return None;
             }
         };
@@ -333,7 +334,7 @@ impl Custodian {
         Some((due_at, Job::Send(transfer)))
     }
 
-    fn refuse_offer(&mut self, trouble: DataTrouble, effects: &mut Vec<Effect>) {
+    fn reject_offer(&mut self, trouble: DataTrouble, effects: &mut Vec<Effect>) {
         if self.offer.is_some() {
             self.offer = None;
             effects.push(Effect::RefuseOffer { trouble });
@@ -341,7 +342,7 @@ impl Custodian {
     }
 
     /// Only copies can be canceled. That happens when the view forbids the copy, or when a record job must run first.
-    fn is_still_wanted(&self, running: &RunningJob) -> bool {
+    fn is_still_needed(&self, running: &RunningJob) -> bool {
         let view = self.view.as_deref();
         let is_allowed = match running.job {
             Job::Receive { from } => {
@@ -352,11 +353,11 @@ impl Custodian {
             Job::Send(transfer) => {
                 let awaits_stop = self.state.has_asked_for_stop();
                 let active = ActiveTransfer { transfer, awaits_stop };
-                view.is_some_and(|view| copies::may_go_on_sending(self.me, view, active, &running.roots))
+                view.is_some_and(|view| copies::may_keep_sending(self.me, view, active, &running.roots))
             }
             _ => return true,
         };
-        is_allowed && self.duty() == Duty::Nothing
+        is_allowed && self.required_job() == RequiredJob::Nothing
     }
 
     fn is_replica_stopping(&self) -> bool {
@@ -364,32 +365,32 @@ impl Custodian {
     }
 
     /// What the host has to do before it may send or receive copies.
-    fn duty(&self) -> Duty {
+    fn required_job(&self) -> RequiredJob {
         if !self.state.knows_record() {
-            return Duty::Run(Job::ReadRecord);
+            return RequiredJob::Run(Job::ReadRecord);
         }
-        let Some(view) = self.view.as_deref() else { return Duty::Nothing };
-        let situation = Situation { me: self.me, view, standing: &self.standing, failed: self.failed.as_ref() };
-        situation.duty()
+        let Some(view) = self.view.as_deref() else { return RequiredJob::Nothing };
+        let inputs = JobInputs { me: self.me, view, standing: &self.standing, failed: self.failed.as_ref() };
+        inputs.required_job()
     }
 
     /// A report can hold only one error. Move errors take priority, then record errors, then copy errors.
-    fn trouble_to_report(&self) -> Option<DataTrouble> {
-        if let Some(trouble) = self.schedule.trouble_of_move() {
+    fn error_to_report(&self) -> Option<DataTrouble> {
+        if let Some(trouble) = self.schedule.move_error() {
             return Some(trouble);
         }
-        if let Duty::Blocked { kind, reason } = self.duty() {
-            return Some(self.own_trouble(kind, reason));
+        if let RequiredJob::Blocked { kind, reason } = self.required_job() {
+            return Some(self.local_error(kind, reason));
         }
         if let Some(failed) = &self.failed {
             return Some(failed.trouble.clone());
         }
-        self.schedule.trouble_of_copies()
+        self.schedule.copy_error()
     }
 
     /// Creates an error for this host's own data. Unless a retry may succeed, it aborts any move that involves this
     /// host.
-    fn own_trouble(&self, kind: TroubleKind, reason: String) -> DataTrouble {
+    fn local_error(&self, kind: TroubleKind, reason: String) -> DataTrouble {
         let of_move = if kind == TroubleKind::Failed { None } else { self.own_move() };
         DataTrouble { kind, reason, of_move }
     }
@@ -405,6 +406,6 @@ impl Custodian {
 }
 
 /// Identifies one period of ownership of one workload. A schedule is valid only for that period.
-const fn tenure(view: &DataView) -> (Version, u64) {
+const fn ownership_period(view: &DataView) -> (Version, u64) {
     (view.added, view.ownership.since)
 }

@@ -35,7 +35,7 @@ const START_INTERVAL_MAX: Duration = Duration::from_secs(2);
 const TRIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of consecutive checks that a replica must pass if its predecessor was unhealthy (AV-31).
-const PASSES_TO_RETURN: u32 = 2;
+const PASSES_TO_RECOVER: u32 = 2;
 
 /// How long a strict replica drains before it is stopped for an update, so that in-flight requests complete. The time
 /// is short because no other replica serves in the meantime.
@@ -45,7 +45,7 @@ const STRICT_DRAIN: Duration = Duration::from_millis(500);
 const ENGINE_START_WAIT: Duration = Duration::from_secs(20);
 
 /// The check interval for a replica that is not healthy yet, while the engine is unresponsive.
-const UNANSWERED_INTERVAL: Duration = Duration::from_secs(1);
+const NO_RESPONSE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The health of a node's replicas of one workload.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -156,7 +156,7 @@ impl Checker {
             let before = core::mem::replace(&mut watch.replica, replica);
             before.check != watch.replica.check || before.prove_after != watch.replica.prove_after
         } else {
-            self.begin_watch(turn.now, replica);
+            self.start_watch(turn.now, replica);
             true
         };
         let Some(watch) = &mut self.watch else { return };
@@ -175,7 +175,7 @@ impl Checker {
         }
     }
 
-    fn begin_watch(&mut self, now: MonotonicTime, replica: Watched) {
+    fn start_watch(&mut self, now: MonotonicTime, replica: Watched) {
         if self.earlier.version != replica.version {
             self.earlier = Earlier { version: replica.version, ..Earlier::default() };
         }
@@ -196,17 +196,17 @@ impl Checker {
     fn check(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         let Some(watch) = self.watch.as_mut().filter(|watch| !watch.is_checking) else { return };
         self.timer += 1;
-        let Some(check) = &watch.replica.check else { return self.note_pass(turn, effects) };
+        let Some(check) = &watch.replica.check else { return self.record_pass(turn, effects) };
         watch.is_checking = true;
         effects.push(Effect::Check { epoch: watch.replica.epoch, probe: check.probe.clone(), timeout: check.timeout });
     }
 
-    fn note_pass(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+    fn record_pass(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
         watch.failed_check = None;
         if !matches!(watch.stage, Stage::Healthy { .. }) {
             watch.streak += 1;
-            if self.earlier.was_unhealthy && watch.replica.check.is_some() && watch.streak < PASSES_TO_RETURN {
+            if self.earlier.was_unhealthy && watch.replica.check.is_some() && watch.streak < PASSES_TO_RECOVER {
                 return self.wake_after(START_INTERVAL, effects);
             }
             watch.stage = Stage::Healthy { since: turn.wall, has_proved: false };
@@ -235,12 +235,12 @@ impl Checker {
         self.wake_after(after, effects);
     }
 
-    fn note_failure(&mut self, now: MonotonicTime, why: String, effects: &mut Vec<Effect>) {
+    fn record_failure(&mut self, now: MonotonicTime, why: String, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
         let reason = format!("it failed its health check: {why}");
         watch.failed_check = Some(why);
         if !matches!(watch.stage, Stage::Healthy { .. }) {
-            return self.note_failure_at_start(now, effects);
+            return self.record_startup_failure(now, effects);
         }
         watch.streak += 1;
         if watch.replica.check.as_ref().is_none_or(|check| watch.streak < check.threshold) {
@@ -251,7 +251,7 @@ impl Checker {
         effects.push(Effect::Fail { epoch: watch.replica.epoch, reason, remedy: Remedy::Restart });
     }
 
-    fn note_failure_at_start(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+    fn record_startup_failure(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
         let chosen = watch.replica.check.as_ref().and_then(|check| check.start_period);
         // The default period doubles, so that a program that is merely slow does not move between nodes forever.
@@ -285,19 +285,19 @@ impl Checker {
         self.wake_after(START_INTERVAL.saturating_mul(tens.saturating_add(1)).min(START_INTERVAL_MAX), effects);
     }
 
-    fn note_result(&mut self, turn: Turn, epoch: Epoch, failure: Option<String>, effects: &mut Vec<Effect>) {
+    fn record_result(&mut self, turn: Turn, epoch: Epoch, failure: Option<String>, effects: &mut Vec<Effect>) {
         let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == epoch) else { return };
         watch.is_checking = false;
         match failure {
             _ if matches!(watch.stage, Stage::Draining | Stage::Ending) => {}
-            Some(why) if watch.replica.check.is_some() => self.note_failure(turn.now, why, effects),
+            Some(why) if watch.replica.check.is_some() => self.record_failure(turn.now, why, effects),
             // A check that has since been removed cannot fail.
-            _ => self.note_pass(turn, effects),
+            _ => self.record_pass(turn, effects),
         }
     }
 
     /// An unresponsive engine reveals nothing about the program, so the replica neither fails nor is proven (AV-33).
-    fn note_silent_engine(
+    fn record_unresponsive_engine(
         &mut self,
         turn: Turn,
         epoch: Epoch,
@@ -309,7 +309,7 @@ impl Checker {
         watch.is_checking = false;
         match watch.stage {
             Stage::Draining | Stage::Ending => return,
-            Stage::Found if is_started => return self.note_pass(turn, effects),
+            Stage::Found if is_started => return self.record_pass(turn, effects),
             Stage::Healthy { .. } => {
                 watch.failed_check = Some(reason);
                 return self.schedule_next_check(turn.now, effects);
@@ -327,18 +327,18 @@ impl Checker {
             return effects.push(Effect::GiveWay { epoch, reason });
         }
         watch.failed_check = Some(reason);
-        self.wake_after(UNANSWERED_INTERVAL, effects);
+        self.wake_after(NO_RESPONSE_INTERVAL, effects);
     }
 
     /// The start period begins only after the Compose project's own waits are over.
-    fn note_wait(&mut self, turn: Turn, epoch: Epoch, reason: String, effects: &mut Vec<Effect>) {
+    fn record_wait(&mut self, turn: Turn, epoch: Epoch, reason: String, effects: &mut Vec<Effect>) {
         let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == epoch) else { return };
         match watch.stage {
             Stage::Found | Stage::Starting => {
                 watch.stage = Stage::Starting;
                 watch.since = turn.now;
             }
-            _ => return self.note_result(turn, epoch, Some(reason), effects),
+            _ => return self.record_result(turn, epoch, Some(reason), effects),
         }
         watch.is_checking = false;
         watch.failed_check = Some(reason);
@@ -384,12 +384,12 @@ impl Behavior for Checker {
         match event {
             Event::Changed { replica: Some(replica) } => self.update_replica(turn, *replica, effects),
             Event::Changed { replica: None } => self.watch = None,
-            Event::Checked { epoch, failure } => self.note_result(turn, epoch, failure, effects),
+            Event::Checked { epoch, failure } => self.record_result(turn, epoch, failure, effects),
             Event::Timer { number } if number == self.timer => self.on_timer(turn, effects),
             Event::Timer { .. } => {}
-            Event::Waiting { epoch, reason } => self.note_wait(turn, epoch, reason, effects),
+            Event::Waiting { epoch, reason } => self.record_wait(turn, epoch, reason, effects),
             Event::Unanswered { epoch, reason, is_started } => {
-                self.note_silent_engine(turn, epoch, reason, is_started, effects);
+                self.record_unresponsive_engine(turn, epoch, reason, is_started, effects);
             }
         }
         self.reload(effects);

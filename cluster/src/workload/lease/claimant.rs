@@ -26,7 +26,7 @@ mod event;
 mod restart;
 
 /// The time between two polls of the voters.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a candidate waits for each higher-ranked candidate. This exceeds the time for a response and a disk write.
 const RANK_DELAY: Duration = Duration::from_millis(200);
@@ -151,7 +151,7 @@ impl Claimant {
     fn on_timer(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Looking => self.claim_or_poll(turn.now, effects),
-            Phase::Asking { .. } => self.give_up_election(turn, effects),
+            Phase::Asking { .. } => self.abort_election(turn, effects),
             Phase::Holding { epoch } | Phase::Ending { epoch, .. } => {
                 self.renew(turn.now, epoch, effects);
                 self.wake_after(self.terms.interval, effects);
@@ -162,17 +162,17 @@ impl Claimant {
 
     /// Asks all voters to extend their promises for a running replica.
     fn renew(&mut self, now: MonotonicTime, epoch: Epoch, effects: &mut Vec<Effect>) {
-        self.ask_voters(now, epoch, false, effects);
+        self.request_votes(now, epoch, false, effects);
     }
 
     /// Sends one round of requests to all voters. `is_first` is true for an election, and false for a renewal.
-    fn ask_voters(&mut self, now: MonotonicTime, epoch: Epoch, is_first: bool, effects: &mut Vec<Effect>) {
+    fn request_votes(&mut self, now: MonotonicTime, epoch: Epoch, is_first: bool, effects: &mut Vec<Effect>) {
         // While the terms change, a promise has to be long enough for both the old and the new ones.
         let mut span = self.terms.duration.max(self.policy.terms.duration);
         if self.is_reloading && matches!(self.phase, Phase::Holding { .. }) {
             span = span.max(RELOAD_LEASE);
         }
-        let round = self.promises.begin_round(&self.policy, now, span);
+        let round = self.promises.start_round(&self.policy, now, span);
         // Zero tells the voters that the replica is stopping.
         let usable = if matches!(self.phase, Phase::Ending { .. }) { Duration::ZERO } else { self.terms.usable() };
         for to in &self.policy.voters {
@@ -191,16 +191,16 @@ impl Claimant {
         }
     }
 
-    fn on_answer(&mut self, turn: Turn, from: VoterId, answer: &Answer, effects: &mut Vec<Effect>) {
+    fn on_response(&mut self, turn: Turn, from: VoterId, answer: &Answer, effects: &mut Vec<Effect>) {
         if self.epoch() != Some(answer.epoch) || !self.policy.voters.contains(&from) {
             return;
         }
-        let is_known_round = self.promises.note_answer(from, answer);
+        let is_known_round = self.promises.record_response(from, answer);
         if !is_known_round {
             return;
         }
         if self.promises.are_refused(&self.policy) {
-            self.on_majority_refused(turn, effects);
+            self.on_majority_rejected(turn, effects);
         } else {
             self.update_deadline(turn.now, effects);
         }
@@ -245,12 +245,12 @@ impl Claimant {
     }
 
     /// Kills this epoch's replica immediately, because a majority rejects the epoch and may support another.
-    fn on_majority_refused(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+    fn on_majority_rejected(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Holding { epoch } => self.phase = Phase::Ending { epoch, next: None },
             Phase::Ending { .. } => {}
             Phase::Looking | Phase::Writing { .. } | Phase::Asking { .. } => {
-                self.give_up_election(turn, effects);
+                self.abort_election(turn, effects);
                 return;
             }
         }
@@ -262,16 +262,16 @@ impl Claimant {
 
     /// Releases the voters from their promises, and returns to polling. The node requests the lease again no earlier
     /// than `wait` from now. No replica of the epoch may be running when this is called.
-    fn give_lease_back(&mut self, now: MonotonicTime, epoch: Epoch, wait: Duration, effects: &mut Vec<Effect>) {
+    fn release_lease(&mut self, now: MonotonicTime, epoch: Epoch, wait: Duration, effects: &mut Vec<Effect>) {
         effects.push(Effect::SayEnded { epoch });
         self.phase = Phase::Looking;
         self.waits_until = now.saturating_add(wait);
-        self.forget_answers();
-        self.wake_after(wait.min(LOOK_INTERVAL), effects);
+        self.forget_responses();
+        self.wake_after(wait.min(POLL_INTERVAL), effects);
     }
 
     /// Clears the voters' responses, because responses for an earlier epoch do not count for the next epoch.
-    fn forget_answers(&mut self) {
+    fn forget_responses(&mut self) {
         self.promises.forget();
         self.until = MonotonicTime::ZERO;
     }
@@ -284,7 +284,7 @@ impl Claimant {
             Phase::Holding { epoch } if self.policy.admits(self.me) => self.renew(now, epoch, effects),
             Phase::Holding { epoch } => self.stop_unwanted_replica(epoch, effects),
             // End the election, because voters that have already promised would reject the same epoch a second time.
-            Phase::Asking { epoch } => self.give_lease_back(now, epoch, Duration::ZERO, effects),
+            Phase::Asking { epoch } => self.release_lease(now, epoch, Duration::ZERO, effects),
             Phase::Looking => {
                 // Earlier failures no longer count, because a new policy may come with a new program.
                 self.failures.clear();
@@ -293,7 +293,7 @@ impl Claimant {
                 // voters have been free for a long time, so the next node to poll would otherwise win regardless of its
                 // rank.
                 let candidates_ahead = if starts_workload { self.rank() } else { 0 };
-                self.waits_until = now.saturating_add((LOOK_INTERVAL + RANK_DELAY) * candidates_ahead);
+                self.waits_until = now.saturating_add((POLL_INTERVAL + RANK_DELAY) * candidates_ahead);
             }
             Phase::Writing { .. } | Phase::Ending { .. } => {}
         }
@@ -347,9 +347,9 @@ impl Behavior for Claimant {
             Event::Timer { number } if number == self.timer => self.on_timer(turn, effects),
             Event::Written { epoch } => self.on_epoch_written(now, epoch, effects),
             Event::Viewed { from, view } if self.policy.voters.contains(&from) => {
-                self.promises.note_view(from, &view, self.me, now);
+                self.promises.record_view(from, &view, self.me, now);
             }
-            Event::Answered { from, answer } => self.on_answer(turn, from, &answer, effects),
+            Event::Answered { from, answer } => self.on_response(turn, from, &answer, effects),
             Event::PolicyChanged { policy } if policy.revision > self.policy.revision => {
                 self.adopt_policy(now, *policy, effects);
             }

@@ -23,7 +23,7 @@ use super::Terms;
 const LEASE_MAX: Duration = Terms::SLOW.duration;
 
 /// The interval between attempts to kill any remaining processes.
-const KILL_AGAIN: Duration = Duration::from_millis(10);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a keeper may hang after it has killed its replica. During this time, the node is waiting for proof that the
 /// replica is gone.
@@ -271,7 +271,7 @@ impl Keeper {
             // The replica may have started new processes meanwhile, so it is killed again.
             Phase::Killing => {
                 effects.push(Effect::Kill);
-                now.saturating_add(KILL_AGAIN)
+                now.saturating_add(KILL_RETRY_INTERVAL)
             }
             Phase::Gone => return,
         };

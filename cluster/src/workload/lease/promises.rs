@@ -13,7 +13,7 @@ use super::{Answer, Epoch, LeasePolicy, Mark, Reply, VoterId, VoterView};
 use crate::id::NodeId;
 
 /// How long a poll response is considered current. After this time, two further polls have failed.
-const VIEW_LASTS: Duration = Duration::from_millis(2_500);
+const VIEW_TTL: Duration = Duration::from_millis(2_500);
 
 /// The number of rounds that are retained so that late responses still count. At any renewal interval, they cover more
 /// time than a promise lasts, and at least 16 s.
@@ -85,7 +85,7 @@ impl Promises {
     }
 
     /// Records a voter's poll response.
-    pub(super) fn note_view(&mut self, from: VoterId, view: &VoterView, me: NodeId, now: MonotonicTime) {
+    pub(super) fn record_view(&mut self, from: VoterId, view: &VoterView, me: NodeId, now: MonotonicTime) {
         let known = self.voters.entry(from).or_default();
         // A promise to this node itself does not block it.
         let left = if view.holder == Some(me) { Duration::ZERO } else { view.left };
@@ -103,7 +103,7 @@ impl Promises {
     /// A voter's last poll response, unless it is stale.
     fn recently_shown(&self, voter: VoterId, now: MonotonicTime) -> Option<Shown> {
         let shown = self.voters.get(&voter)?.shown?;
-        if now.duration_since(shown.at) <= VIEW_LASTS { Some(shown) } else { None }
+        if now.duration_since(shown.at) <= VIEW_TTL { Some(shown) } else { None }
     }
 
     /// The epoch that a new epoch must exceed to win a majority. This is not the maximum over all voters, because a
@@ -133,7 +133,7 @@ impl Promises {
     }
 
     /// Records a request to all voters, and returns its round number.
-    pub(super) fn begin_round(&mut self, policy: &LeasePolicy, now: MonotonicTime, span: Duration) -> u64 {
+    pub(super) fn start_round(&mut self, policy: &LeasePolicy, now: MonotonicTime, span: Duration) -> u64 {
         self.forget_superseded_rounds(policy);
         self.round += 1;
         let mut marks = BTreeMap::new();
@@ -161,7 +161,7 @@ impl Promises {
     }
 
     /// Records a voter's response to a request. Returns false and records nothing if the round is unknown.
-    pub(super) fn note_answer(&mut self, from: VoterId, answer: &Answer) -> bool {
+    pub(super) fn record_response(&mut self, from: VoterId, answer: &Answer) -> bool {
         if !self.rounds.iter().any(|round| round.number == answer.round) {
             return false;
         }

@@ -65,7 +65,7 @@ fn decide(voter: &mut Voter, ms: u64, ask: Ask) -> Reply {
     }
     match effects.pop() {
         Some(voter::Effect::Answer { answer, .. }) => answer.reply,
-        other => panic!("no answer: {other:?}"),
+        other => panic!("expected a response: {other:?}"),
     }
 }
 
@@ -150,7 +150,7 @@ fn a_stopped_workload_gets_no_new_promise() {
     assert_eq!(
         decide(&mut voter, 2, Ask { revision: 2, is_first: false, ..ask(ME, 5) }),
         Reply::Yes,
-        "it stops by itself"
+        "it stops automatically"
     );
     assert_eq!(decide(&mut voter, 2, Ask { revision: 3, ..ask(ME, 6) }), Reply::Behind);
     let started = LeasePolicy { revision: 3, wanted: Wanted::OnlyOn(OTHER), ..policy() };
@@ -235,8 +235,8 @@ fn last_candidate_eventually_claims_the_lease() {
 /// Returns a node that requested its first epoch at 1 s, and that epoch.
 fn asking() -> (Claimant, Epoch) {
     let mut node = Claimant::new(ME, policy(), Epoch(0), 0);
-    let looks = on(&mut node, 0, claimant::Event::Timer { number: 0 });
-    assert_eq!(looks.iter().filter(|effect| matches!(effect, claimant::Effect::Look { .. })).count(), 3);
+    let timer_effects = on(&mut node, 0, claimant::Event::Timer { number: 0 });
+    assert_eq!(timer_effects.iter().filter(|effect| matches!(effect, claimant::Effect::Look { .. })).count(), 3);
     let view = VoterView { revision: 1, holder: None, left: Duration::ZERO, highest: Epoch(9) };
     for voter in VOTERS {
         on(&mut node, 10, claimant::Event::Viewed { from: voter, view: view.clone() });
@@ -291,7 +291,7 @@ fn holder_prunes_obsolete_renewal_rounds() {
             }
             assert_eq!(node.until, at(ms).saturating_add(Terms::FAST.usable()));
         }
-        assert_eq!(node.promises.rounds.len(), kept, "{answering} voters answer");
+        assert_eq!(node.promises.rounds.len(), kept, "{answering} voters respond");
     }
 }
 
@@ -383,7 +383,7 @@ fn a_node_serves_its_replica_only_while_no_other_can_have_started() {
 
     let mut restarted = Claimant::new(ME, policy(), epoch, 0);
     on(&mut restarted, 2_000, claimant::Event::Found { epoch });
-    assert!(!restarted.may_serve(at(2_000)), "no majority has answered this start of the node");
+    assert!(!restarted.may_serve(at(2_000)), "no majority has responded since the node started");
 }
 
 // A single relay cannot redirect consumers, regardless of what it reports.
@@ -410,7 +410,7 @@ fn node_without_images_keeps_its_lease_but_does_not_request_a_new_one() {
     assert_eq!(on(&mut node, 1_200, claimant::Event::Prepared { is_prepared: false }), []);
     assert!(node.may_serve(at(1_200)));
     let effects = on(&mut node, 1_300, claimant::Event::Gone { epoch, cause: Cause::Exited });
-    assert_eq!(effects[0], claimant::Effect::SayEnded { epoch }, "another node may start at once");
+    assert_eq!(effects[0], claimant::Effect::SayEnded { epoch }, "another node may start immediately");
 
     let look = |node: &mut Claimant, ms: u64| {
         let view = VoterView { revision: 1, holder: None, left: Duration::ZERO, highest: epoch };

@@ -27,7 +27,7 @@ impl Placement {
     }
 
     /// Raises a stand-in's epoch above the epoch of the replica that it replaces (AV-52).
-    pub(super) fn raised(&self, lowest: Epoch) -> Epoch {
+    pub(super) fn raised_epoch(&self, lowest: Epoch) -> Epoch {
         let steps = self.view.spare.as_ref().map_or(0, |spare| spare.rank() as u64 + 1);
         Epoch(lowest.0 + steps * EPOCHS_APART)
     }
@@ -41,7 +41,7 @@ impl Placement {
 
     pub(super) fn begin_round(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let stands_in = self.stands_in();
-        let could_start = self.could_step_in();
+        let could_start = self.could_take_over();
         let Some(spare) = &self.view.spare else {
             self.watch.is_on = false;
             return;
@@ -56,15 +56,15 @@ impl Placement {
         if self.stands_in() {
             return;
         }
-        if let Some(lost) = self.watch.answered(now, spare, answers)
-            && self.could_step_in()
+        if let Some(lost) = self.watch.on_responses(now, spare, answers)
+            && self.could_take_over()
         {
             effects.push(Effect::SteppedIn { lost });
             self.begin(effects);
         }
     }
 
-    fn could_step_in(&self) -> bool {
+    fn could_take_over(&self) -> bool {
         self.phase == Phase::Idle && self.is_prepared()
     }
 }

@@ -37,10 +37,10 @@ pub(super) fn await_holder(facts: Facts<'_>) -> Answer {
     if !facts.is_lease_open() {
         return Answer::Nothing;
     }
-    if let Some(holder) = facts.silent_holder() {
+    if let Some(holder) = facts.unreachable_holder() {
         return Answer::Wait(Reason::HolderSilent { holder });
     }
-    let may_run = !facts.is_owner_in_question() && !facts.record.starts_after_command();
+    let may_run = !facts.is_owner_uncertain() && !facts.record.starts_after_command();
     if may_run && facts.runner().is_none() { Answer::NotYet(Reason::NoHolder) } else { Answer::Nothing }
 }
 
@@ -51,7 +51,7 @@ pub(super) fn choose_candidates(facts: Facts<'_>) -> Answer {
     let Facts { planner, record, .. } = facts;
     let present = &record.lease.candidates;
     let order = record.spec.order();
-    let mut wanted = if order.is_empty() { rank_by_room(facts) } else { order.to_vec() };
+    let mut wanted = if order.is_empty() { rank_by_capacity(facts) } else { order.to_vec() };
     wanted.retain(|node| !planner.is_drained(*node));
     // A drained node keeps its replica until another one could run it.
     let has_successor = wanted.iter().any(|node| facts.is_live_host(*node));
@@ -74,17 +74,17 @@ fn may_change_candidates(facts: Facts<'_>) -> bool {
     let present = &record.lease.candidates;
     let has_drained_node = present.iter().any(|node| facts.planner.is_drained(*node));
     let is_asked_for = !record.spec.on.is_empty() || record.moves_to.is_some() || has_drained_node;
-    is_asked_for || present.len() < 2 || facts.has_rested()
+    is_asked_for || present.len() < 2 || facts.has_cooled_down()
 }
 
 /// Ranks the candidates of a workload whose nodes are unordered. Candidates request the lease in rank order, even
 /// without a leader, so capacity for a takeover has to be considered here. The ranking stays unchanged while the first
 /// successor has enough capacity, or no node does.
-fn rank_by_room(facts: Facts<'_>) -> Vec<NodeId> {
+fn rank_by_capacity(facts: Facts<'_>) -> Vec<NodeId> {
     let Facts { planner, name, record, .. } = facts;
     let runner = facts.runner();
     let could_take_over = |node: NodeId| Some(node) != runner && facts.is_live_host(node);
-    let has_room = |node: NodeId| planner.ledger.has_room(name, node, runner);
+    let has_capacity = |node: NodeId| planner.ledger.has_capacity(name, node, runner);
     let take_best = |nodes: &mut Vec<NodeId>| {
         let rank = |node| !could_take_over(node);
         planner.ledger.take_best(name, nodes, runner, rank, |node| count_first_candidacies(planner, node))
@@ -95,9 +95,9 @@ fn rank_by_room(facts: Facts<'_>) -> Vec<NodeId> {
         record.lease.candidates.iter().copied().filter(|node| allowed.contains(node)).collect();
     let first_successor = ranked.iter().copied().find(|node| could_take_over(*node));
     if let Some(runner) = runner
-        && facts.has_rested()
-        && first_successor.is_some_and(|node| !has_room(node))
-        && allowed.iter().any(|node| could_take_over(*node) && has_room(*node))
+        && facts.has_cooled_down()
+        && first_successor.is_some_and(|node| !has_capacity(node))
+        && allowed.iter().any(|node| could_take_over(*node) && has_capacity(*node))
         && let Some(best) = take_best(&mut allowed)
     {
         ranked.retain(|node| *node != best && *node != runner);

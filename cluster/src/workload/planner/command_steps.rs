@@ -51,7 +51,7 @@ pub(super) fn begin_run(facts: Facts<'_>) -> Option<RolloutStep> {
         return Some(RolloutStep::CommandBegun { node, started });
     }
     // An update that fixes a broken workload must not wait for one of its replicas.
-    (record.history.held.is_some() && is_down_for_good(facts)).then_some(RolloutStep::Prepared)
+    (record.history.held.is_some() && is_permanently_down(facts)).then_some(RolloutStep::Prepared)
 }
 
 fn choose_node(facts: Facts<'_>) -> Option<NodeId> {
@@ -75,7 +75,7 @@ fn choose_node(facts: Facts<'_>) -> Option<NodeId> {
 }
 
 /// Whether no replica of the held revision is running, and none is likely to start.
-fn is_down_for_good(facts: Facts<'_>) -> bool {
+fn is_permanently_down(facts: Facts<'_>) -> bool {
     let record = facts.record;
     let images = facts.images(record.history.active());
     let has_failed_often = |node: NodeId| {
@@ -83,7 +83,7 @@ fn is_down_for_good(facts: Facts<'_>) -> bool {
         let failure = condition.and_then(|condition| condition.failure.as_ref());
         failure.is_some_and(|failure| failure.count >= UNSTARTABLE_FAILURES)
     };
-    let may_run = facts.silent_holder().is_some() || record.targets().any(|node| facts.runs_on(node));
+    let may_run = facts.unreachable_holder().is_some() || record.targets().any(|node| facts.runs_on(node));
     let cannot_start = record.targets().any(has_failed_often) || !record.targets().any(|node| images.are_on(node));
     record.command_needs_replica() && facts.could_all_report() && !may_run && cannot_start
 }

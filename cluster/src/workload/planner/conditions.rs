@@ -79,7 +79,7 @@ pub(super) fn healthy_node_on_trial(facts: Facts<'_>, trial: &TrialView) -> Opti
 
 /// Returns a failure if the replica on trial has a clearly higher error rate than the proven replicas. Only the nodes
 /// that forward the workload's requests are trusted to report this.
-pub(super) fn failure_by_answers(facts: Facts<'_>) -> Option<(NodeId, ReplicaFailure)> {
+pub(super) fn failure_from_responses(facts: Facts<'_>) -> Option<(NodeId, ReplicaFailure)> {
     let Facts { planner, name, record, .. } = facts;
     let (entry, healthy_since) = *planner.trials.get(name)?;
     for (ingress, _) in record.spec.http_consumers() {

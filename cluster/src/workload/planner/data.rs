@@ -4,7 +4,7 @@
 //! (`doubt`). All of these share the same facts (`owned`) and timers (`timers`). `orders` validates an operator's
 //! requests.
 
-use self::owned::Owned;
+use self::owned::OwnershipFacts;
 use super::{answer::Answer, command_steps, facts::Facts, lost_voters, reason::Reason};
 use crate::{
     id::NodeId,
@@ -24,7 +24,7 @@ pub(super) mod timers;
 
 /// Records in the log that the owner has stored its role on its own disk.
 pub(super) fn record_owner(facts: Facts<'_>) -> Answer {
-    let Some(owned) = Owned::new(facts) else { return Answer::Nothing };
+    let Some(owned) = OwnershipFacts::new(facts) else { return Answer::Nothing };
     let ownership = owned.ownership;
     let role = owned.report(ownership.owner).and_then(|report| report.role);
     if !ownership.is_recorded && !ownership.is_doubted && role == Some(DataRole::Owner { since: ownership.since }) {
@@ -35,7 +35,7 @@ pub(super) fn record_owner(facts: Facts<'_>) -> Answer {
 
 /// Records in the log that a node has deleted its data as ordered.
 pub(super) fn confirm_discard(facts: Facts<'_>) -> Answer {
-    let Some(owned) = Owned::at_rest(facts) else { return Answer::Nothing };
+    let Some(owned) = OwnershipFacts::if_settled(facts) else { return Answer::Nothing };
     for &node in &owned.ownership.discarding {
         if owned.report(node).is_some_and(|report| report.is_discarded && report.copy.is_none()) {
             return owned.propose(DataStep::Discarded(node));
@@ -47,20 +47,20 @@ pub(super) fn confirm_discard(facts: Facts<'_>) -> Answer {
 /// Keeps the standby while it is eligible. An ineligible standby is replaced once another node has an equally good
 /// copy.
 pub(super) fn choose_standby(facts: Facts<'_>) -> Answer {
-    let Some(owned) = Owned::at_rest(facts) else { return Answer::Nothing };
+    let Some(owned) = OwnershipFacts::if_settled(facts) else { return Answer::Nothing };
     let Some(standby) = owned.ownership.standby else { return Answer::Nothing };
     // Without the owner, no new copies arrive, and every existing copy may be needed.
-    if !owned.is_owner_sound() {
+    if !owned.is_owner_healthy() {
         return Answer::Nothing;
     }
     let present_next = owned.ownership.next_standby;
     if let Some(node) = present_next
-        && !owned.is_silent(node)
+        && !owned.is_unreachable(node)
         && owned.report(node).is_none()
     {
         return Answer::NotYet(Reason::NoReport { node });
     }
-    if owned.is_fit(standby) {
+    if owned.is_eligible(standby) {
         // Keep the next standby until the current standby reports. A new leader cannot know how long it has been
         // unreachable.
         if present_next.is_some() && facts.is_heard(standby) {
@@ -68,7 +68,7 @@ pub(super) fn choose_standby(facts: Facts<'_>) -> Answer {
         }
         return Answer::Nothing;
     }
-    let next = present_next.filter(|node| owned.is_fit(*node)).or_else(|| owned.successor());
+    let next = present_next.filter(|node| owned.is_eligible(*node)).or_else(|| owned.successor());
     if next != present_next {
         return owned.propose(DataStep::Receivers { standby: Some(standby), next });
     }
@@ -80,7 +80,7 @@ pub(super) fn choose_standby(facts: Facts<'_>) -> Answer {
 }
 
 /// Whether a node has a copy from the current owner that is recent, or is the last copy that was sent.
-fn has_current_copy(owned: Owned<'_>, node: NodeId) -> bool {
+fn has_current_copy(owned: OwnershipFacts<'_>, node: NodeId) -> bool {
     let Some(copy) = owned.copy(node) else { return false };
     let is_recent = copy.age_seconds <= owned.facts.record.spec.data.copy_every().as_secs();
     let sent = owned.report(owned.ownership.owner).and_then(|report| report.copy);
@@ -91,7 +91,7 @@ fn has_current_copy(owned: Owned<'_>, node: NodeId) -> bool {
 /// While ownership is undecided, handles the end of a command and the replacement of lost voters before all later
 /// concerns. Otherwise, a later concern could keep requesting a vetoed change, and these two would never run.
 pub(super) fn clear_way_for_owner(facts: Facts<'_>) -> Answer {
-    if !facts.is_owner_in_question() {
+    if !facts.is_owner_uncertain() {
         return Answer::Nothing;
     }
     match command_steps::end_of_run(facts) {

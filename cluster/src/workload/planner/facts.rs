@@ -41,12 +41,12 @@ impl<'a> Facts<'a> {
     }
 
     /// Whether the workload's last change is old enough that the leader may make another automatic change.
-    pub(super) fn has_rested(self) -> bool {
+    pub(super) fn has_cooled_down(self) -> bool {
         self.is_policy_as_old_as(CANDIDATES_INTERVAL)
     }
 
     /// Whether the workload's current change is recent enough that it still waits for optional nodes to get the images.
-    pub(super) fn is_patient(self) -> bool {
+    pub(super) fn waits_for_optional_nodes(self) -> bool {
         let rollout = self.planner.rollouts.get(self.name).map(|seen| seen.since);
         let policy = self.planner.progress.get(self.name).map(|progress| progress.since);
         rollout.or(policy).is_some_and(|since| self.time_since(since) < PREPARATION_WAIT)
@@ -110,7 +110,7 @@ impl<'a> Facts<'a> {
 
     /// Whether the data is about to change owners or is being restored, or its owner is unknown after a cluster
     /// restore.
-    pub(super) fn is_owner_in_question(self) -> bool {
+    pub(super) fn is_owner_uncertain(self) -> bool {
         self.record.is_closed() || self.record.ownership.as_ref().is_some_and(|ownership| ownership.is_doubted)
     }
 
@@ -154,7 +154,7 @@ impl<'a> Facts<'a> {
     }
 
     /// The node that still has a voter's promise but is not reporting to the leader.
-    pub(super) fn silent_holder(self) -> Option<NodeId> {
+    pub(super) fn unreachable_holder(self) -> Option<NodeId> {
         let has_promised = |voter: &VoterId| self.vote(*voter).is_some_and(|vote| !vote.left.is_zero());
         if !self.record.lease.voters.iter().any(has_promised) {
             return None;
@@ -184,7 +184,7 @@ impl<'a> Facts<'a> {
 
 // Placements.
 impl<'a> Facts<'a> {
-    pub(super) const fn wanted_replicas(self) -> usize {
+    pub(super) const fn desired_replicas(self) -> usize {
         self.record.spec.policy.replicas as usize
     }
 

@@ -49,6 +49,6 @@ fn settled_replicas(facts: Facts<'_>) -> Option<(Vec<NodeId>, MonotonicTime)> {
         return Some((vec![runner], since));
     }
     let staying: Vec<NodeId> = facts.staying().collect();
-    let all_serve = staying.len() == facts.wanted_replicas() && staying.iter().all(|node| facts.serves(*node));
+    let all_serve = staying.len() == facts.desired_replicas() && staying.iter().all(|node| facts.serves(*node));
     (facts.may_overlap() && all_serve).then_some((staying, facts.planner.since))
 }

@@ -16,7 +16,7 @@ pub(super) fn choose_image_host(facts: Facts<'_>) -> Answer {
     }
     let present = backups.image_host.filter(|node| is_available(facts, *node));
     let chosen = match present {
-        Some(node) if should_give_way(facts, node) => host_with_images(facts),
+        Some(node) if should_be_replaced(facts, node) => host_with_images(facts),
         Some(_) => None,
         None => host_with_images(facts).or_else(|| node_for_restore(facts)),
     };
@@ -31,7 +31,7 @@ fn is_available(facts: Facts<'_>, node: NodeId) -> bool {
 }
 
 /// Whether to replace the image host. A node that is no longer a host would not get the next revision's images.
-fn should_give_way(facts: Facts<'_>, node: NodeId) -> bool {
+fn should_be_replaced(facts: Facts<'_>, node: NodeId) -> bool {
     let record = facts.record;
     let is_busy = record.backups.run.is_some() || record.restores.current.is_some();
     let is_host = record.hosts().any(|host| host == node);

@@ -71,12 +71,12 @@ impl<'a> Images<'a> {
         let program = &self.record.history.revision(self.revision)?.template.program;
         let pinned_on = program.containers.as_ref()?.pinned_on;
         let is_pinned_elsewhere = pinned_on.is_some_and(|node| !hosts.contains(&node) && self.report(node).is_some());
-        let may_be_on_host = hosts.iter().any(|host| self.trouble(*host).is_none());
+        let may_be_on_host = hosts.iter().any(|host| self.blocking_error(*host).is_none());
         if is_pinned_elsewhere || may_be_on_host { None } else { Some(reason) }
     }
 
     /// The problem that blocks a node, whether or not it is transient.
-    pub(super) fn trouble(self, node: NodeId) -> Option<&'a str> {
+    pub(super) fn blocking_error(self, node: NodeId) -> Option<&'a str> {
         self.report(node)?.engine_problem().or_else(|| self.state(node)?.reason())
     }
 }

@@ -47,7 +47,7 @@ fn may_keep_replica(facts: Facts<'_>, node: NodeId) -> bool {
     let record = facts.record;
     let may_be_placed_as_strict = facts.planner.agreed.allows_strict_placement
         && facts.is_live_host(node)
-        && record.ownership.as_ref().is_none_or(|ownership| ownership.rests_on(node));
+        && record.ownership.as_ref().is_none_or(|ownership| ownership.is_settled_on(node));
     facts.may_stay(node) && (record.unleased == Some(node) || may_be_placed_as_strict)
 }
 
@@ -141,7 +141,7 @@ pub(super) fn end_lease_for_placements(facts: Facts<'_>) -> Answer {
     }
     // A replica on a node that is no longer allowed keeps running until another replica serves.
     let mut nodes: Vec<NodeId> = runner.into_iter().collect();
-    let missing = facts.wanted_replicas().saturating_sub(nodes.len());
+    let missing = facts.desired_replicas().saturating_sub(nodes.len());
     let others = node_choice::ready_nodes(facts, &nodes, missing);
     nodes.extend(others);
     if nodes.is_empty() { Answer::NotYet(Reason::NoNodeForPlacements) } else { Answer::Change(Change::Placed(nodes)) }

@@ -50,7 +50,7 @@ pub(super) struct Claim {
 
 /// How well one more replica would fit on a host.
 struct Fit {
-    lacks_room: bool,
+    is_over_capacity: bool,
     /// How full the host would be.
     percent: u64,
     /// The number of replicas of other workloads on the host.
@@ -110,7 +110,7 @@ impl Ledger {
     /// For a takeover from a `lost` node, this also counts the other replicas that would move here, in name order.
     fn fit(&self, name: &Name, node: NodeId, lost: Option<NodeId>) -> Fit {
         let Some((mut host, replicas)) = self.host(name, node) else {
-            return Fit { lacks_room: false, percent: UNKNOWN_PERCENT, replicas: 0 };
+            return Fit { is_over_capacity: false, percent: UNKNOWN_PERCENT, replicas: 0 };
         };
         if let Some(lost) = lost {
             for (_, earlier) in self.bookings.range::<Name, _>(..name) {
@@ -121,11 +121,11 @@ impl Ledger {
         }
         let need = self.need(name);
         let weighted = need.with(REPLICA_WEIGHT, |need, weight| need + weight * (replicas + 1));
-        Fit { lacks_room: !host.holds(need), percent: host.after(weighted).percent_taken(), replicas }
+        Fit { is_over_capacity: !host.holds(need), percent: host.after(weighted).percent_taken(), replicas }
     }
 
-    pub(super) fn has_room(&self, name: &Name, node: NodeId, lost: Option<NodeId>) -> bool {
-        !self.fit(name, node, lost).lacks_room
+    pub(super) fn has_capacity(&self, name: &Name, node: NodeId, lost: Option<NodeId>) -> bool {
+        !self.fit(name, node, lost).is_over_capacity
     }
 
     /// Removes and returns the best node in `nodes`. Nodes are compared by lowest `rank`, then by free capacity, and
@@ -141,7 +141,7 @@ impl Ledger {
         let mut judged = Vec::new();
         for node in nodes.iter().copied() {
             let fit = self.fit(name, node, lost);
-            judged.push((node, (rank(node), fit.lacks_room), fit));
+            judged.push((node, (rank(node), fit.is_over_capacity), fit));
         }
         let (best_class, least_percent) = judged.iter().map(|(_, class, fit)| (*class, fit.percent)).min()?;
         let highest_percent = least_percent.saturating_add(EQUAL_WITHIN_PERCENT);

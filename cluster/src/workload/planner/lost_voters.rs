@@ -25,7 +25,7 @@ pub(super) fn replace_lost_voters(facts: Facts<'_>) -> Answer {
     let candidates: Vec<NodeId> =
         record.lease.candidates.iter().copied().filter(|node| planner.has_host(*node)).collect();
     if is_majority_switched_off(facts) && is_every_host_accounted_for(facts) {
-        return give_up_lease(facts, candidates);
+        return abandon_lease(facts, candidates);
     }
     let promises_last = Terms::SLOW.duration + VOTERS_WAIT;
     let is_steady = |node: &NodeId| {
@@ -45,7 +45,7 @@ pub(super) fn replace_lost_voters(facts: Facts<'_>) -> Answer {
         return Answer::NotYet(Reason::TooFewRelays);
     }
     // An unreachable candidate needs no proof, because its keeper has stopped the replica by now.
-    give_up_lease(facts, candidates.into_iter().filter(|node| facts.is_heard(*node)).collect())
+    abandon_lease(facts, candidates.into_iter().filter(|node| facts.is_heard(*node)).collect())
 }
 
 /// Whether the operator has declared so many voters off that no majority can give another promise.
@@ -72,7 +72,7 @@ fn is_every_host_accounted_for(facts: Facts<'_>) -> bool {
     hosts.all(is_accounted_for)
 }
 
-fn give_up_lease(facts: Facts<'_>, mut may_run: Vec<NodeId>) -> Answer {
+fn abandon_lease(facts: Facts<'_>, mut may_run: Vec<NodeId>) -> Answer {
     if let Some(node) = facts.record.unconfirmed()
         && !may_run.contains(&node)
     {

@@ -39,7 +39,7 @@ pub(super) fn best_nodes(
         may_get_replica(facts, node) && !taken.contains(&node) && facts.is_live_host(node) && accepts(node)
     };
     let mut free: Vec<NodeId> = planner.agreed.nodes.keys().copied().filter(|node| is_free(*node)).collect();
-    let will_stand_by = record.needs_preparation() || taken.len() >= facts.wanted_replicas();
+    let will_stand_by = record.needs_preparation() || taken.len() >= facts.desired_replicas();
     let mut found: Vec<NodeId> = Vec::new();
     while found.len() < count {
         let domains = failure_domains(planner, taken.iter().chain(&found).copied());

@@ -165,7 +165,7 @@ fn observe_rollout(facts: Facts<'_>) -> Option<SeenRollout> {
         && known.replaced >= replaced
     {
         // A rollout cannot continue while the data's owner is undecided, so that wait does not count as a stall.
-        let since = if facts.is_owner_in_question() { facts.now } else { known.since };
+        let since = if facts.is_owner_uncertain() { facts.now } else { known.since };
         return Some(SeenRollout { since, ..*known });
     }
     Some(SeenRollout { entry: rollout.entry, state: rollout.state, replaced, since: facts.now })

@@ -33,7 +33,7 @@ pub(super) fn settled_node(planner: &Planner, record: &WorkloadRecord) -> Option
         Some(named) if planner.agreed.allows_strict_placement => named,
         _ => record.unleased.filter(|node| awaits_relays(planner, record) && stays_on(planner, record, *node))?,
     };
-    record.ownership.as_ref().is_none_or(|ownership| ownership.rests_on(node)).then_some(node)
+    record.ownership.as_ref().is_none_or(|ownership| ownership.is_settled_on(node)).then_some(node)
 }
 
 /// Like [`settled_node`], but falls back to the best node for a workload that is waiting for relays. A node that
@@ -43,7 +43,7 @@ pub(super) fn chosen_node(facts: Facts<'_>) -> Option<NodeId> {
     if let Some(node) = settled_node(planner, record) {
         return Some(node);
     }
-    let is_owner_settled = record.ownership.as_ref().is_none_or(|ownership| ownership.rests_on(ownership.owner));
+    let is_owner_settled = record.ownership.as_ref().is_none_or(|ownership| ownership.is_settled_on(ownership.owner));
     if !awaits_relays(planner, record) || !is_owner_settled {
         return None;
     }

@@ -32,7 +32,7 @@ pub(super) fn stop_surplus_replica(facts: Facts<'_>) -> Answer {
     if record.has_lease() || only_node::chosen_node(facts).is_some() || lease_changes::awaits_successor(facts) {
         return Answer::Nothing;
     }
-    let has_surplus = facts.staying().count() > facts.wanted_replicas();
+    let has_surplus = facts.staying().count() > facts.desired_replicas();
     if has_surplus && let Some(node) = least_needed_replica(facts) {
         return Answer::Change(Change::Leaving(node));
     }
@@ -52,7 +52,7 @@ pub(super) fn place_missing_replicas(facts: Facts<'_>) -> Answer {
         return Answer::Nothing;
     }
     let replicas = Replicas::new(facts);
-    let missing = facts.wanted_replicas().saturating_sub(replicas.fit.len());
+    let missing = facts.desired_replicas().saturating_sub(replicas.fit.len());
     if missing > 0 {
         if awaits_best_nodes(facts) {
             return Answer::NotYet(Reason::ImagesOnTheirWay);
@@ -73,18 +73,18 @@ pub(super) fn place_missing_replicas(facts: Facts<'_>) -> Answer {
 /// Whether the first replicas wait for the best nodes, so that the fastest pull does not decide where they run.
 fn awaits_best_nodes(facts: Facts<'_>) -> bool {
     let record = facts.record;
-    if !record.needs_preparation() || !record.placements.is_empty() || !facts.is_patient() {
+    if !record.needs_preparation() || !record.placements.is_empty() || !facts.waits_for_optional_nodes() {
         return false;
     }
     let images = facts.images(record.revision_to_place());
-    let best = node_choice::best_nodes(facts, &[], facts.wanted_replicas(), |node| record.standbys.contains(&node));
+    let best = node_choice::best_nodes(facts, &[], facts.desired_replicas(), |node| record.standbys.contains(&node));
     best.into_iter().any(|node| images.are_coming_to(node))
 }
 
 /// The least needed of the replicas that could stop now.
 fn least_needed_replica(facts: Facts<'_>) -> Option<NodeId> {
     let record = facts.record;
-    let wanted = facts.wanted_replicas();
+    let wanted = facts.desired_replicas();
     let replicas = Replicas::new(facts);
     // A surge replica does not replace another replica until it has proven its revision or its restart.
     let is_held_back = facts.is_held_back();
@@ -119,7 +119,7 @@ fn is_unproven_restart(facts: Facts<'_>, node: NodeId) -> bool {
 
 /// The reasons to stop a replica, in order of precedence. The replica with the greatest value stops first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Drawbacks {
+struct StopPriority {
     does_not_serve: bool,
     may_not_stay: bool,
     is_abandoned: bool,
@@ -128,24 +128,27 @@ struct Drawbacks {
     /// The node's place in the operator's list, for a workload that fails back.
     position: Option<usize>,
     /// A node that was recently unreachable may soon become unreachable again.
-    was_away_lately: bool,
+    was_recently_unreachable: bool,
     /// How much the node's failure domain overlaps with the failure domains of the other replicas.
     shared: Option<usize>,
     node: NodeId,
 }
 
-fn rate_replica(facts: Facts<'_>, replicas: &Replicas, node: NodeId) -> Drawbacks {
+fn rate_replica(facts: Facts<'_>, replicas: &Replicas, node: NodeId) -> StopPriority {
     let Facts { planner, record, .. } = facts;
     let others = node_choice::failure_domains(planner, replicas.staying.iter().copied().filter(|other| *other != node));
     let fails_back = record.spec.policy.failback_delay_seconds.is_some();
-    Drawbacks {
+    StopPriority {
         does_not_serve: !replicas.serving.contains(&node),
         may_not_stay: !facts.may_stay(node),
         is_abandoned: record.history.is_abandoned(record.revision_on(node)),
         is_moving_away: matches!(record.lease.wanted, Wanted::OnlyOn(other) if other != node),
         is_outdated: record.is_outdated(node),
         position: if fails_back { record.spec.on.iter().position(|listed| *listed == node) } else { None },
-        was_away_lately: planner.reports.get(&node).is_none_or(|heard| facts.time_since(heard.since) < REPLACED_AFTER),
+        was_recently_unreachable: planner
+            .reports
+            .get(&node)
+            .is_none_or(|heard| facts.time_since(heard.since) < REPLACED_AFTER),
         shared: planner.agreed.nodes.get(&node).map(|known| shared_with(&known.domain, &others)),
         node,
     }

@@ -93,7 +93,7 @@ fn veto(facts: Facts<'_>, change: &Change) -> Option<Reason> {
             | Change::Adoption(_)
             | Change::StopProved { .. }
     );
-    if facts.is_owner_in_question() && !runs_no_program {
+    if facts.is_owner_uncertain() && !runs_no_program {
         return Some(Reason::OwnerInQuestion);
     }
     // While a replica may outlast its new lease, expired promises do not prove that it has stopped.

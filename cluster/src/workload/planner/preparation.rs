@@ -55,7 +55,7 @@ pub(super) fn choose_image_nodes(facts: Facts<'_>) -> Answer {
     let images = facts.images(record.revision_to_place());
     let is_allowed =
         |node: NodeId| node_choice::may_get_replica(facts, node) && !facts.is_gone(node) && facts.may_be_host(node);
-    let is_usable = |node: NodeId| !facts.is_lost(node) && images.trouble(node).is_none();
+    let is_usable = |node: NodeId| !facts.is_lost(node) && images.blocking_error(node).is_none();
 
     // The target of a move and the target of a failback always get the images.
     let move_target = record.moves_to.filter(|node| is_allowed(*node));
@@ -64,7 +64,7 @@ pub(super) fn choose_image_nodes(facts: Facts<'_>) -> Answer {
     let mut wanted: Vec<NodeId> = record.standbys.iter().copied().filter(|node| is_allowed(*node)).collect();
     wanted.extend(targets.iter().filter(|node| !record.standbys.contains(node)));
 
-    let missing_replicas = facts.wanted_replicas().saturating_sub(replicas.fit.len());
+    let missing_replicas = facts.desired_replicas().saturating_sub(replicas.fit.len());
     let needed = missing_replicas + STANDBYS.max(record.spec.surge() as usize);
     let most = needed + STANDBYS_UNREADY_MAX;
     let usable = wanted.iter().filter(|node| is_usable(**node)).count();
@@ -80,14 +80,14 @@ pub(super) fn choose_image_nodes(facts: Facts<'_>) -> Answer {
     }
 
     // The nodes may have filled up since they were chosen. The last node is dropped in the next round.
-    let has_room = |node: NodeId| is_usable(node) && planner.ledger.has_room(name, node, None);
+    let has_capacity = |node: NodeId| is_usable(node) && planner.ledger.has_capacity(name, node, None);
     if record.spec.order().is_empty()
         && wanted.len() < most
-        && facts.has_rested()
-        && !wanted.iter().any(|node| has_room(*node))
-        && let Some(roomy) = node_choice::best_nodes(facts, &replicas.fit, 1, has_room).pop()
+        && facts.has_cooled_down()
+        && !wanted.iter().any(|node| has_capacity(*node))
+        && let Some(with_capacity) = node_choice::best_nodes(facts, &replicas.fit, 1, has_capacity).pop()
     {
-        wanted.insert(0, roomy);
+        wanted.insert(0, with_capacity);
     }
     if wanted == record.standbys { Answer::Nothing } else { Answer::Change(Change::Standbys(wanted)) }
 }
@@ -140,11 +140,11 @@ pub(super) fn judge_images(facts: Facts<'_>, rollout: &Rollout) -> Option<Rollou
 
     let can_begin = if updated.is_empty() {
         // A new leader may not know about the running replica yet.
-        facts.could_all_report() && facts.silent_holder().is_none() && able.iter().any(|node| images.are_on(*node))
+        facts.could_all_report() && facts.unreachable_holder().is_none() && able.iter().any(|node| images.are_on(*node))
     } else {
         updated.iter().all(|node| images.are_on(*node))
     };
-    let awaits_other_host = facts.is_patient() && hosts.iter().any(|node| images.are_coming_to(*node));
+    let awaits_other_host = facts.waits_for_optional_nodes() && hosts.iter().any(|node| images.are_coming_to(*node));
     (is_held && can_begin && !awaits_other_host).then_some(RolloutStep::Prepared)
 }
 

@@ -27,7 +27,7 @@ pub(super) fn replace_outdated_replica(facts: Facts<'_>) -> Answer {
     // A strict workload that is getting a lease is only replaced in place.
     let may_surge = surge > 0 && (facts.may_overlap() || only_node::chosen_node(facts).is_some());
     if may_surge && due > 0 {
-        let room = (facts.wanted_replicas() + surge).saturating_sub(replicas.staying.len());
+        let room = (facts.desired_replicas() + surge).saturating_sub(replicas.staying.len());
         let found = node_choice::ready_nodes(facts, &replicas.staying, room.min(due));
         if !found.is_empty() {
             return Answer::Change(Change::Placed(found));
@@ -50,11 +50,11 @@ fn count_due_replicas(facts: Facts<'_>) -> usize {
     }
     let of_other_revisions = facts.staying().filter(|node| !record.has_current(*node)).count();
     let to_restart = facts.staying().filter(|node| record.awaits_restart(*node)).count();
-    of_other_revisions + to_restart.min(restart_room(facts))
+    of_other_revisions + to_restart.min(restart_budget(facts))
 }
 
 /// How many more replicas may be restarted now.
-fn restart_room(facts: Facts<'_>) -> usize {
+fn restart_budget(facts: Facts<'_>) -> usize {
     match facts.record.restart_state() {
         None | Some(RestartState::Replacing) => usize::MAX,
         Some(RestartState::Proving) => usize::from(facts.staying().all(|node| facts.record.is_outdated(node))),
@@ -71,9 +71,10 @@ fn has_replica_on_trial(facts: Facts<'_>) -> bool {
 fn awaits_free_node(facts: Facts<'_>) -> bool {
     let record = facts.record;
     let is_node_becoming_free =
-        facts.leaving().any(|node| facts.is_heard(node)) || facts.staying().count() > facts.wanted_replicas();
+        facts.leaving().any(|node| facts.is_heard(node)) || facts.staying().count() > facts.desired_replicas();
     let images = facts.images(record.history.current);
-    let is_node_pulling = facts.is_patient() && record.standbys.iter().any(|node| images.are_coming_to(*node));
+    let is_node_pulling =
+        facts.waits_for_optional_nodes() && record.standbys.iter().any(|node| images.are_coming_to(*node));
     // An original that is the only replica keeps running as long as another node may become available (AV-11).
     let keeps_original = record.spec.policy.replicas == 1
         && record.spec.on.len() != 1
@@ -101,9 +102,9 @@ fn choose_replica_to_renew(facts: Facts<'_>, replicas: &Replicas) -> Option<Node
         |node: NodeId| facts.placement_report(node).is_some_and(|report| record.runs_current(node, report.version));
     let max_unavailable = record.spec.policy.max_unavailable as usize;
     let can_spare_one =
-        replicas.serving.len() + max_unavailable > facts.wanted_replicas() || mutation::has(RolloutFault::Hasty);
+        replicas.serving.len() + max_unavailable > facts.desired_replicas() || mutation::has(RolloutFault::Hasty);
     let awaits_proof = facts.is_held_back() && has_replica_on_trial(facts);
-    let may_restart = restart_room(facts) > 0;
+    let may_restart = restart_budget(facts) > 0;
     let images = facts.images(record.history.current);
 
     let mut renewable = Vec::new();

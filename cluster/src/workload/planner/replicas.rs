@@ -20,8 +20,8 @@ impl Replicas {
     pub(super) fn new(facts: Facts<'_>) -> Self {
         let staying: Vec<NodeId> = facts.staying().collect();
         let serving: Vec<NodeId> = staying.iter().copied().filter(|node| facts.serves(*node)).collect();
-        let is_only = staying.len() == 1 && facts.wanted_replicas() == 1;
-        let has_surplus = staying.len() > facts.wanted_replicas();
+        let is_only = staying.len() == 1 && facts.desired_replicas() == 1;
+        let has_surplus = staying.len() > facts.desired_replicas();
         let is_fit = |node: NodeId| {
             // If no replica is serving, a running replica may just be slow, so it stays fit. A sole replica gets a
             // second replica alongside it, and both stay until one of them serves.

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use super::{
     answer::Answer,
-    conditions::{Conditions, failure_by_answers},
+    conditions::{Conditions, failure_from_responses},
     facts::Facts,
     reason::Reason,
 };
@@ -54,7 +54,7 @@ fn first_failure(facts: Facts<'_>, conditions: &Conditions<'_>) -> Option<Failur
     failures.retain(|(_, failure)| failure.version >= facts.record.restarted());
     let (node, failure) = match failures.into_iter().min_by_key(|(_, failure)| failure.at) {
         Some((node, failure)) => (node, failure.clone()),
-        None => failure_by_answers(facts)?,
+        None => failure_from_responses(facts)?,
     };
     let ReplicaFailure { at, reason, .. } = failure.bounded();
     Some(Failure { kind: FailureKind::Replica, node: Some(node), at, reason })

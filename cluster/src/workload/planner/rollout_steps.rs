@@ -8,7 +8,7 @@ use core::time::Duration;
 use super::{
     answer::Answer,
     command_steps,
-    conditions::{Conditions, failure_by_answers, oldest_version},
+    conditions::{Conditions, failure_from_responses, oldest_version},
     facts::Facts,
     preparation,
     reason::Reason,
@@ -30,7 +30,7 @@ pub(super) fn judge_rollout(facts: Facts<'_>) -> Answer {
     let Some(rollout) = open_rollout(facts.record) else { return Answer::Nothing };
     let conditions = Conditions::new(facts);
     let step = find_failed_replica(facts.record, rollout, &conditions)
-        .or_else(|| find_bad_answers(facts, rollout))
+        .or_else(|| find_error_responses(facts, rollout))
         .or_else(|| find_proven_revision(facts.record, &conditions))
         .or_else(|| find_lost_trial(facts, rollout))
         .or_else(|| prepare(facts, rollout))
@@ -79,11 +79,11 @@ fn find_failed_replica(record: &WorkloadRecord, rollout: &Rollout, conditions: &
 }
 
 /// The error rate can fail a revision only during its trial, and only if there is a proven revision to roll back to.
-fn find_bad_answers(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
+fn find_error_responses(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
     if rollout.state != RolloutState::Proving || rollout.fallback.is_none() {
         return None;
     }
-    let (node, failure) = failure_by_answers(facts)?;
+    let (node, failure) = failure_from_responses(facts)?;
     Some(RolloutStep::ReplicaFailed { node, failure: Box::new(failure) })
 }
 
@@ -119,8 +119,8 @@ fn prepare(facts: Facts<'_>, rollout: &Rollout) -> Option<RolloutStep> {
     if !record.is_command_due() || matches!(image_step, Some(RolloutStep::Unprepared { .. })) {
         return image_step;
     }
-    let lacks_images = record.history.held.is_some() && record.needs_preparation() && image_step.is_none();
-    if lacks_images { None } else { command_steps::begin_run(facts) }
+    let is_missing_images = record.history.held.is_some() && record.needs_preparation() && image_step.is_none();
+    if is_missing_images { None } else { command_steps::begin_run(facts) }
 }
 
 /// Ends a rollout that has made no progress for too long, and reports what to investigate (AV-24, AV-36).
@@ -151,7 +151,7 @@ fn cause_of_stall(facts: Facts<'_>, conditions: &Conditions<'_>) -> (Option<Node
         return (Some(run.node), "the command of --before-rollout has not ended; look at that node".to_owned());
     }
     if let Some(node) = preparation::unprepared_node(facts) {
-        let trouble = facts.images(record.history.current).trouble(node);
+        let trouble = facts.images(record.history.current).blocking_error(node);
         let why = trouble.unwrap_or("its images are still on their way; look at that node's network");
         return (Some(node), cleaned(why, END_BYTES_MAX));
     }
@@ -211,6 +211,6 @@ fn is_healthy_everywhere(facts: Facts<'_>) -> bool {
             return false;
         }
     }
-    let possible = facts.staying().count().min(facts.wanted_replicas());
+    let possible = facts.staying().count().min(facts.desired_replicas());
     healthy + record.spec.policy.max_unavailable as usize >= possible
 }

@@ -34,7 +34,7 @@ pub(super) fn new_ledger(planner: &Planner, now: MonotonicTime) -> Ledger {
 pub(super) fn booking(facts: Facts<'_>, change: Option<&Change>) -> Booking {
     let record = facts.record;
     let limits = record.spec.program.limits;
-    let limit = Amount::of(limits.memory_bytes, limits.cpu_percent);
+    let limit = Amount::from_optional(limits.memory_bytes, limits.cpu_percent);
     let limit_or = |used: Amount| limit.with(used, |limit, used| if limit > 0 { limit } else { used });
     let need = limit_or(highest_use(facts));
     if !record.is_wanted() {
@@ -56,7 +56,7 @@ pub(super) fn booking(facts: Facts<'_>, change: Option<&Change>) -> Booking {
     hosts.extend(facts.staying());
     hosts.extend(holder);
     // Containers are placed only after their pull, which may take minutes.
-    let unplaced = facts.wanted_replicas().saturating_sub(hosts.len());
+    let unplaced = facts.desired_replicas().saturating_sub(hosts.len());
     hosts.extend(standbys.iter().take(unplaced));
 
     let mut claims = BTreeMap::new();
@@ -97,5 +97,5 @@ fn highest_use(facts: Facts<'_>) -> Amount {
 fn reported_use(facts: Facts<'_>, node: NodeId) -> Option<Amount> {
     let report = facts.planner.last_report(node)?;
     let usage = report.usage.get(facts.name)?;
-    Some(Amount::of(usage.memory_bytes, usage.cpu_percent).with(report.capacity?.taken, u64::min))
+    Some(Amount::from_optional(usage.memory_bytes, usage.cpu_percent).with(report.capacity?.taken, u64::min))
 }

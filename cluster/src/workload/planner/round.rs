@@ -86,7 +86,7 @@ fn limit_starts(planner: &mut Planner, now: MonotonicTime, decisions: &mut BTree
     for (name, decision) in decisions {
         let Some(record) = planner.agreed.workloads.get(name) else { continue };
         let Some(change) = decision.change() else { continue };
-        if !needs_turn(record, change) {
+        if !is_throttled(record, change) {
             continue;
         }
         if !is_starting(planner, now, name) {
@@ -105,7 +105,7 @@ fn limit_starts(planner: &mut Planner, now: MonotonicTime, decisions: &mut BTree
 }
 
 /// Whether a change starts replicas, and may be delayed. Restarts and rollbacks may not.
-fn needs_turn(record: &WorkloadRecord, change: &Change) -> bool {
+fn is_throttled(record: &WorkloadRecord, change: &Change) -> bool {
     if record.history.rollout().is_some_and(|rollout| rollout.state == RolloutState::RollingBack) {
         return false;
     }

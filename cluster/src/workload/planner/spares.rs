@@ -151,9 +151,9 @@ fn best_spares(facts: Facts<'_>, present: &[NodeId], count: usize) -> Vec<NodeId
     // The first spare takes over first, so it needs capacity in addition to the other replicas that would come from the
     // same host.
     let lost = taken.first().copied();
-    let has_room = |node: NodeId| is_ready(node) && planner.ledger.has_room(name, node, lost);
-    let needs_new_first = nodes.first().is_none_or(|first| !has_room(*first) && facts.has_rested());
-    if needs_new_first && let Some(first) = node_choice::best_nodes(facts, &taken, 1, has_room).pop() {
+    let has_capacity = |node: NodeId| is_ready(node) && planner.ledger.has_capacity(name, node, lost);
+    let needs_new_first = nodes.first().is_none_or(|first| !has_capacity(*first) && facts.has_cooled_down());
+    if needs_new_first && let Some(first) = node_choice::best_nodes(facts, &taken, 1, has_capacity).pop() {
         nodes.retain(|node| *node != first);
         nodes.insert(0, first);
         nodes.truncate(count);

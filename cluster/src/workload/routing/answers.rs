@@ -25,14 +25,14 @@ const CHI_SQUARED_MIN: u128 = 16;
 
 /// Proven replicas without errors are assumed to have sent at least this many responses. A trial that fails nearly
 /// every request therefore fails even if the ingress has seen no other responses.
-const ANSWERS_ASSUMED: u32 = 10;
+const RESPONSES_ASSUMED: u32 = 10;
 
 /// Once proven replicas have sent this many responses during a trial, their earlier responses are ignored. A shared
 /// fault, such as a failing database, then appears on both sides of the comparison.
-const BESIDE_MIN: u32 = 5;
+const BASELINE_MIN: u32 = 5;
 
 /// The tally for proven replicas is halved when it reaches this many responses, so that it reflects recent traffic.
-const ANSWERS_MAX: u32 = 512;
+const RESPONSES_MAX: u32 = 512;
 
 /// A trial's responses are counted in time buckets of this length, and the newest [`SPANS_MAX`] buckets are kept. That
 /// is 13 s of heavy traffic, which covers two reports.
@@ -40,7 +40,7 @@ const SPAN: Duration = Duration::from_millis(100);
 const SPANS_MAX: usize = 128;
 
 /// The minimum interval between early reports that are triggered by errors.
-const NEWS_INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The replicas of a workload that are on trial.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ pub struct Answers {
 struct Trial {
     view: TrialView,
     /// The responses of the other replicas.
-    beside: Tally,
+    baseline: Tally,
     spans: VecDeque<(MonotonicTime, Tally)>,
     quiet_until: MonotonicTime,
 }
@@ -99,7 +99,7 @@ impl Tally {
     }
 
     fn add_recent(&mut self, is_error: bool) {
-        if self.all >= ANSWERS_MAX {
+        if self.all >= RESPONSES_MAX {
             *self = Self { all: self.all / 2, errors: self.errors / 2 };
         }
         self.add(is_error);
@@ -113,7 +113,7 @@ impl Tally {
 
     fn is_clearly_worse_than(self, mut proven: Self) -> bool {
         if proven.errors == 0 {
-            proven.all = proven.all.max(ANSWERS_ASSUMED);
+            proven.all = proven.all.max(RESPONSES_ASSUMED);
         }
         let both = Self::sum([self, proven]);
         let excess = self.excess(proven);
@@ -151,7 +151,7 @@ impl TrialReport {
 }
 
 impl Trial {
-    fn tried(&self) -> Tally {
+    fn trial_tally(&self) -> Tally {
         Tally::sum(self.spans.iter().map(|(_, tally)| *tally))
     }
 }
@@ -162,7 +162,7 @@ impl Answers {
         let ended = self.trial.take_if(|trial| view.is_none_or(|view| view.entry != trial.view.entry));
         // A trial with fewer errors becomes the new baseline. Otherwise, errors that one update fixed would excuse
         // errors in the next update. A trial without responses may also have fixed them.
-        if let Some(tried) = ended.map(|trial| trial.tried())
+        if let Some(tried) = ended.map(|trial| trial.trial_tally())
             && (tried.all == 0 || self.before.excess(tried) > 0)
         {
             self.before = tried;
@@ -179,7 +179,7 @@ impl Answers {
             return false;
         };
         if !trial.view.nodes.contains(&node) {
-            trial.beside.add_recent(is_error);
+            trial.baseline.add_recent(is_error);
             return false;
         }
         match trial.spans.back_mut().filter(|(began, _)| now.duration_since(*began) < SPAN) {
@@ -189,9 +189,9 @@ impl Answers {
         if trial.spans.len() > SPANS_MAX {
             trial.spans.pop_front();
         }
-        let is_news = is_error && now >= trial.quiet_until && trial.tried().errors >= ERRORS_MIN;
+        let is_news = is_error && now >= trial.quiet_until && trial.trial_tally().errors >= ERRORS_MIN;
         if is_news {
-            trial.quiet_until = now.saturating_add(NEWS_INTERVAL);
+            trial.quiet_until = now.saturating_add(REPORT_INTERVAL);
         }
         is_news
     }
@@ -199,9 +199,9 @@ impl Answers {
     /// The data that the leader needs to evaluate the trial, or `None` while the trial has too few errors to fail.
     #[must_use]
     pub fn report(&self, now: MonotonicTime, at: WallTime) -> Option<TrialReport> {
-        let trial = self.trial.as_ref().filter(|trial| trial.tried().errors >= ERRORS_MIN)?;
+        let trial = self.trial.as_ref().filter(|trial| trial.trial_tally().errors >= ERRORS_MIN)?;
         let proven =
-            if trial.beside.all >= BESIDE_MIN { trial.beside } else { Tally::sum([self.before, trial.beside]) };
+            if trial.baseline.all >= BASELINE_MIN { trial.baseline } else { Tally::sum([self.before, trial.baseline]) };
         let age = |began: MonotonicTime| now.duration_since(began).as_millis().try_into().unwrap_or(u32::MAX);
         let spans = trial.spans.iter().map(|(began, tally)| (age(*began), *tally)).collect();
         Some(TrialReport { entry: trial.view.entry, at, proven, spans })
@@ -244,8 +244,8 @@ mod tests {
 
     #[test]
     fn trial_fails_on_a_significantly_higher_error_rate() {
-        for (case, before, beside, tried, fails) in [
-            ("every answer", (0, 30), (0, 0), (5, 5), true),
+        for (case, before, baseline, tried, fails) in [
+            ("every response", (0, 30), (0, 0), (5, 5), true),
             ("too few to tell", (0, 500), (0, 0), (4, 4), false),
             ("nothing else was seen", (0, 0), (0, 0), (6, 6), true),
             ("nothing else was seen, and some errors may be normal", (0, 0), (0, 0), (20, 100), false),
@@ -257,7 +257,7 @@ mod tests {
             ("old errors are forgotten", (900, 900), (0, 40), (20, 20), true),
         ] {
             let mut ingress = Ingress::default();
-            ingress.gets(TRIED, before).tries(1).gets(OTHER, beside).gets(TRIED, tried);
+            ingress.gets(TRIED, before).tries(1).gets(OTHER, baseline).gets(TRIED, tried);
             assert_eq!(ingress.fails(1_000), fails, "{case}");
         }
     }

@@ -162,13 +162,15 @@ impl Absences {
     pub fn look(&mut self, used: &BTreeMap<NodeId, bool>, replicas: &TargetsView, has_other: bool) -> Vec<NodeId> {
         let has_left = |node: &NodeId| !replicas.nodes.contains(node);
         let absent = used.iter().filter(|(node, is_reachable)| !**is_reachable || has_left(node));
-        self.0 =
-            absent.map(|(node, _)| (*node, self.0.get(node).map_or(1, |looks| looks.saturating_add(1)))).collect_map();
+        self.0 = absent
+            .map(|(node, _)| (*node, self.0.get(node).map_or(1, |absences| absences.saturating_add(1))))
+            .collect_map();
         let drained = Duration::from_secs(replicas.drain_seconds.into()) + DRAIN_MARGIN;
-        let ends = |node: &NodeId, looks: u32| {
-            !used[node] && has_other && looks >= LOST_AFTER_CHECKS || has_left(node) && LOOK_INTERVAL * looks >= drained
+        let ends = |node: &NodeId, absences: u32| {
+            !used[node] && has_other && absences >= LOST_AFTER_CHECKS
+                || has_left(node) && LOOK_INTERVAL * absences >= drained
         };
-        self.0.iter().filter(|(node, looks)| ends(node, **looks)).map(|(node, _)| *node).collect()
+        self.0.iter().filter(|(node, absences)| ends(node, **absences)).map(|(node, _)| *node).collect()
     }
 }
 
@@ -240,7 +242,7 @@ mod tests {
         assert_eq!(avoided_for(&load, 900), 1);
         load.served();
         assert_eq!(refuse(&mut load, 1_000), 1);
-        assert_eq!([(); 8].map(|()| refuse(&mut load, 1_000)), [1; 8], "these were under way together");
+        assert_eq!([(); 8].map(|()| refuse(&mut load, 1_000)), [1; 8], "these were in flight concurrently");
     }
 
     // A client that aborts does not clear the suspicion, but a response does.

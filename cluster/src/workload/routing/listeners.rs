@@ -28,7 +28,8 @@ pub struct Port {
 pub struct Listeners {
     ports: Vec<(Port, PortState)>,
     /// A configuration error that no port reports. While it is set, the node never counts as accepting requests.
-    mistake: Option<String>,
+    #[serde(rename = "mistake")]
+    config_error: Option<String>,
     files: Files,
 }
 
@@ -132,9 +133,9 @@ impl postroad_core::behavior::Event for Event {
 
 impl Listeners {
     #[must_use]
-    pub fn new(ports: &[Port], mistake: Option<String>) -> Self {
+    pub fn new(ports: &[Port], config_error: Option<String>) -> Self {
         let ports = ports.iter().map(|port| (*port, PortState::Opening)).collect();
-        Self { ports, mistake, files: Files::Read { at: MonotonicTime::ZERO } }
+        Self { ports, config_error, files: Files::Read { at: MonotonicTime::ZERO } }
     }
 
     /// Returns whether the state changed.
@@ -150,7 +151,7 @@ impl Listeners {
             PortState::Opening | PortState::Open => None,
         });
         let are_open = !self.ports.is_empty() && self.ports.iter().all(|(_, state)| *state == PortState::Open);
-        match closed.or(self.mistake.as_ref()) {
+        match closed.or(self.config_error.as_ref()) {
             Some(reason) => Some(Effect::Report { accepts: Err(reason.clone()) }),
             None => are_open.then_some(Effect::Report { accepts: Ok(()) }),
         }

@@ -32,7 +32,7 @@ pub struct RequestAttempts {
 }
 
 /// A request is not retried once this many replicas have failed to respond to it.
-const UNANSWERED_MAX: u32 = 2;
+const NO_RESPONSE_MAX: u32 = 2;
 
 /// If a reused connection fails within this time, the request's retry window restarts. The request may have spent that
 /// time on a lost host, and on a new connection it would have waited just as long for a takeover.
@@ -122,7 +122,7 @@ impl RequestAttempts {
         match failure {
             RequestFailure::Unsent => true,
             // A request that crashes the program must not crash every replica.
-            RequestFailure::Unanswered => self.is_repeatable && self.unanswered < UNANSWERED_MAX,
+            RequestFailure::Unanswered => self.is_repeatable && self.unanswered < NO_RESPONSE_MAX,
             // Only another replica is worth trying, because the same replica would return the same response.
             RequestFailure::Unavailable => self.is_repeatable && has_other,
         }

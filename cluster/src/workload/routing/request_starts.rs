@@ -18,7 +18,7 @@ const HEADERS: u8 = 1;
 /// The parser of one connection.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestStarts {
-    place: Place,
+    state: ParserState,
     /// The number of body or frame bytes that remain before `place`.
     skipped: u64,
     /// The start of the current line, or of the current frame header.
@@ -28,7 +28,7 @@ pub struct RequestStarts {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum ParserState {
     BetweenRequests,
     /// In a request head, with what its lines have indicated so far.
     Head(Next),
@@ -49,7 +49,13 @@ enum Next {
 
 impl Default for RequestStarts {
     fn default() -> Self {
-        Self { place: Place::BetweenRequests, skipped: 0, seen: [0; LINE_BYTES], seen_bytes: 0, has_had_request: false }
+        Self {
+            state: ParserState::BetweenRequests,
+            skipped: 0,
+            seen: [0; LINE_BYTES],
+            seen_bytes: 0,
+            has_had_request: false,
+        }
     }
 }
 
@@ -72,7 +78,9 @@ impl RequestStarts {
     /// Whether the bytes so far end with a complete request or frame.
     #[must_use]
     pub const fn is_between(&self) -> bool {
-        matches!(self.place, Place::BetweenRequests | Place::Frames(_)) && self.skipped == 0 && self.seen_bytes == 0
+        matches!(self.state, ParserState::BetweenRequests | ParserState::Frames(_))
+            && self.skipped == 0
+            && self.seen_bytes == 0
     }
 
     /// Returns the number of bytes consumed, and whether a request started.
@@ -82,20 +90,20 @@ impl RequestStarts {
             self.skipped -= taken;
             return (taken as usize, false);
         }
-        match self.place {
-            Place::Last => (bytes.len(), false),
-            Place::BetweenRequests => {
-                self.place = Place::Head(Next::Body(0));
+        match self.state {
+            ParserState::Last => (bytes.len(), false),
+            ParserState::BetweenRequests => {
+                self.state = ParserState::Head(Next::Body(0));
                 (0, true)
             }
-            Place::Head(next) => {
+            ParserState::Head(next) => {
                 let end = bytes.iter().position(|byte| *byte == b'\n');
                 self.keep(&bytes[..end.unwrap_or(bytes.len())], LINE_BYTES);
                 let Some(end) = end else { return (bytes.len(), false) };
                 self.end_line(next);
                 (end + 1, false)
             }
-            Place::Frames(highest) => {
+            ParserState::Frames(highest) => {
                 let taken = self.keep(bytes, FRAME_HEADER_BYTES);
                 (taken, self.seen_bytes == FRAME_HEADER_BYTES && self.end_frame_header(highest))
             }
@@ -115,25 +123,25 @@ impl RequestStarts {
         line.make_ascii_lowercase();
         let line = &*line;
         let length = |digits: &[u8]| str::from_utf8(digits).ok()?.trim_end().parse().ok();
-        self.place = match (line, next) {
+        self.state = match (line, next) {
             (b"\r", Next::Body(bytes)) => {
                 self.skipped = bytes;
-                Place::BetweenRequests
+                ParserState::BetweenRequests
             }
             (b"\r", Next::Frames) => {
                 // The preface is not a request.
                 self.skipped = PREFACE_REST;
                 self.has_had_request = false;
-                Place::Frames(0)
+                ParserState::Frames(0)
             }
-            (b"\r", Next::Unbounded) => Place::Last,
-            (PREFACE, _) => Place::Head(Next::Frames),
+            (b"\r", Next::Unbounded) => ParserState::Last,
+            (PREFACE, _) => ParserState::Head(Next::Frames),
             _ if line.starts_with(b"transfer-encoding:") || line.starts_with(b"upgrade:") => {
-                Place::Head(Next::Unbounded)
+                ParserState::Head(Next::Unbounded)
             }
             _ => match (line.strip_prefix(b"content-length: "), next) {
-                (Some(digits), Next::Body(_)) => Place::Head(length(digits).map_or(Next::Unbounded, Next::Body)),
-                _ => Place::Head(next),
+                (Some(digits), Next::Body(_)) => ParserState::Head(length(digits).map_or(Next::Unbounded, Next::Body)),
+                _ => ParserState::Head(next),
             },
         };
     }
@@ -145,7 +153,7 @@ impl RequestStarts {
         let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]);
         let opens = header[3] == HEADERS && stream > highest;
         self.skipped = u32::from_be_bytes([0, header[0], header[1], header[2]]).into();
-        self.place = Place::Frames(if opens { stream } else { highest });
+        self.state = ParserState::Frames(if opens { stream } else { highest });
         self.seen_bytes = 0;
         opens
     }

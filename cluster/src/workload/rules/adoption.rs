@@ -41,7 +41,7 @@ pub(super) fn adopt(
         ownership.owner = original.node;
     }
     match known.scheduling() {
-        Scheduling::Lease => keep_to(known, original.node),
+        Scheduling::Lease => restrict_lease_to(known, original.node),
         Scheduling::Placements => deploy::place(known, entry, original.node),
     }
     known.adoption = Some(Adoption { original, state: AdoptionState::Adopting, is_stop_queued: false });
@@ -97,7 +97,7 @@ fn check(
 }
 
 /// Lets only this node hold the lease.
-fn keep_to(known: &mut WorkloadRecord, node: NodeId) {
+fn restrict_lease_to(known: &mut WorkloadRecord, node: NodeId) {
     if !known.lease.candidates.contains(&node) {
         known.lease.candidates.truncate(CANDIDATES_MAX - 1);
         known.lease.candidates.push(node);
@@ -106,7 +106,7 @@ fn keep_to(known: &mut WorkloadRecord, node: NodeId) {
 }
 
 /// Starts giving the original back. This needs no healthy replica, and is idempotent (AV-63, AV-65).
-pub(crate) fn give_back(
+pub(crate) fn release_original(
     records: &mut WorkloadRecords,
     entry: Entry,
     name: &Name,
@@ -114,7 +114,7 @@ pub(crate) fn give_back(
 ) -> Result<Applied, Refusal> {
     links::rules::check_unused(records, name, "cannot be given back")?;
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
-    data::order::check_give_back(name, known, cluster)?;
+    data::order::check_release_original(name, known, cluster)?;
     let has_lease = known.has_lease();
     let is_wanted = known.is_wanted();
     let Some(adoption) = &mut known.adoption else {
@@ -141,7 +141,7 @@ pub(crate) fn give_back(
     adoption.is_stop_queued = false;
     let audit = format!("workload {name} is to give {} back on {}", adoption.original.name, name_of(node, cluster));
     if has_lease && is_wanted {
-        keep_to(known, node);
+        restrict_lease_to(known, node);
     }
     known.moves_to = None;
     known.lease.revision = entry.version.0;
@@ -167,14 +167,14 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: AdoptionSt
     match (step, adoption.state) {
         (AdoptionStep::TakenOver, AdoptionState::Adopting) => {
             adoption.state = AdoptionState::Adopted;
-            let news = format!("has taken {} over", adoption.original.name);
+            let audit_text = format!("has taken {} over", adoption.original.name);
             if core::mem::take(&mut adoption.is_stop_queued) {
                 order_stop(known);
             }
             // The original has already been serving, so an update that follows immediately has a rollback target
             // (AV-12).
             deploy::prove(known, entry, known.history.current);
-            Some(news)
+            Some(audit_text)
         }
         (AdoptionStep::Closed, AdoptionState::Closing) => {
             adoption.state = AdoptionState::GivingBack;

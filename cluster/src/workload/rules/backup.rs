@@ -85,7 +85,7 @@ pub(crate) fn apply(
             })
         }
         BackupAction::ClusterEnded { version, began, node, result, .. } => {
-            note_result(&mut records.backups.cluster, entry, Try { version, began, node, verify_days }, result);
+            record_result(&mut records.backups.cluster, entry, Attempt { version, began, node, verify_days }, result);
             Ok(Applied::Changed { audit: None })
         }
     }
@@ -217,11 +217,11 @@ fn advance(known: &mut WorkloadRecord, entry: Entry, step: BackupStep, verify_da
             }
         }
         (BackupStep::Ended { run: id, mut result }, Some(run)) if run.id == id => {
-            let ended = Try { version: run.id, began: run.began, node: run.node(), verify_days };
+            let ended = Attempt { version: run.id, began: run.began, node: run.node(), verify_days };
             backups.run = None;
             let contents = result.as_mut().ok().and_then(|made| made.contents.take());
             let previous = backups.log.last.clone();
-            note_result(&mut backups.log, entry, ended, result);
+            record_result(&mut backups.log, entry, ended, result);
             if let Some(contents) = contents
                 && backups.log.failure.is_none()
             {
@@ -260,7 +260,7 @@ fn outdates_cluster_backup(known: &WorkloadRecord, before: &WorkloadBackups, clu
 fn compare_contents(
     known: &mut WorkloadRecord,
     entry: Entry,
-    ended: Try,
+    ended: Attempt,
     contents: Contents,
     previous: Option<LastBackup>,
 ) {
@@ -297,7 +297,7 @@ fn compare_contents(
 
 /// A backup attempt.
 #[derive(Clone, Copy)]
-struct Try {
+struct Attempt {
     /// The version of the state when the attempt started.
     version: Version,
     began: WallTime,
@@ -306,8 +306,8 @@ struct Try {
 }
 
 /// Sanitizes and records a host's result. The host's clock cannot date a backup later than the log entry that ends it.
-fn note_result(log: &mut BackupLog, entry: Entry, ended: Try, result: BackupResult) {
-    let Try { version, began, node, verify_days } = ended;
+fn record_result(log: &mut BackupLog, entry: Entry, ended: Attempt, result: BackupResult) {
+    let Attempt { version, began, node, verify_days } = ended;
     if log.requested.is_some_and(|requested| requested <= version) {
         log.requested = None;
         log.verification.is_repair_requested = false;

@@ -152,7 +152,7 @@ pub(super) fn describe(containers: &ContainerSpec) -> String {
     }
 }
 
-pub(crate) fn note_exec(
+pub(crate) fn audit_exec(
     records: &WorkloadRecords,
     name: &Name,
     node: NodeId,

@@ -42,7 +42,7 @@ pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, clu
     }
     known.ownership = Some(Box::new(ownership));
     if known.has_lease() {
-        keep_to_owner(known, entry);
+        restrict_to_owner(known, entry);
     } else if known.placements.len() == 1 && known.placements.get(&owner).is_some_and(|placement| !placement.is_leaving)
     {
         // This also lets an original, or a replica in available mode, get its lease without a restart.
@@ -67,18 +67,18 @@ pub(crate) fn settle(records: &mut WorkloadRecords, entry: Entry) {
 fn settle_ownership(known: &mut WorkloadRecord, entry: Entry, drained: &BTreeSet<NodeId>) {
     let Some(ownership) = known.ownership.as_deref() else { return };
     let is_doubted = ownership.is_doubted;
-    if let Some(reason) = obstacle(known, ownership, drained) {
+    if let Some(reason) = abort_reason(known, ownership, drained) {
         end_change(known, entry, Some(reason.to_owned()));
     }
     // After a restore, the lease that the nodes have reported may identify the true owner, whose replica keeps running.
     if !is_doubted || known.lease.candidates.len() > 1 {
-        keep_to_owner(known, entry);
+        restrict_to_owner(known, entry);
     }
     settle_receivers(known, entry, drained);
 }
 
 /// Why the owner change in progress must be aborted, if it must.
-fn obstacle(known: &WorkloadRecord, ownership: &Ownership, drained: &BTreeSet<NodeId>) -> Option<&'static str> {
+fn abort_reason(known: &WorkloadRecord, ownership: &Ownership, drained: &BTreeSet<NodeId>) -> Option<&'static str> {
     let OwnerChange { to, cause, step, .. } = ownership.change?;
     if !known.spec.on.contains(&to) {
         Some("its node is no longer listed")
@@ -98,7 +98,7 @@ const fn is_move(cause: ChangeCause) -> bool {
 }
 
 /// Allows only the owner to run a replica. An owner that is not listed has been removed from the cluster.
-fn keep_to_owner(known: &mut WorkloadRecord, entry: Entry) {
+fn restrict_to_owner(known: &mut WorkloadRecord, entry: Entry) {
     let Some(owner) = known.ownership.as_ref().map(|ownership| ownership.owner) else { return };
     let is_candidate = known.has_lease() && known.spec.on.contains(&owner);
     let candidates = if is_candidate { vec![owner] } else { Vec::new() };
@@ -190,7 +190,7 @@ fn in_progress(name: &Name, change: &OwnerChange, cluster: &dyn ClusterInfo) -> 
 }
 
 /// Removes a permanently lost node from an ownership. If it was the owner, returns what the operator must do next.
-pub(crate) fn take_off(known: &mut WorkloadRecord, entry: Entry, name: &Name, node: NodeId) -> Option<String> {
+pub(crate) fn remove_node(known: &mut WorkloadRecord, entry: Entry, name: &Name, node: NodeId) -> Option<String> {
     let ownership = known.ownership.as_deref_mut().filter(|ownership| ownership.nodes().any(|named| named == node))?;
     let [standby, next] =
         [ownership.standby, ownership.next_standby].map(|standby| standby.filter(|other| *other != node));
@@ -230,7 +230,7 @@ pub(crate) fn replace_node(known: &mut WorkloadRecord, old: NodeId, new: NodeId)
 
 /// Marks the ownerships from a backup as uncertain until the hosts have reported. Their leases keep their revisions, so
 /// that newer leases replace them.
-pub(crate) fn doubt(records: &mut WorkloadRecords, entry: Entry) {
+pub(crate) fn mark_owners_uncertain(records: &mut WorkloadRecords, entry: Entry) {
     backup::wait_for_next_night(records, entry);
     // A restore that was in progress when the backup was taken must not be written a second time.
     for known in records.workloads.values_mut() {

@@ -53,7 +53,7 @@ pub(crate) fn define(
             invalid(format!("{name} already exists, and only a new workload can adopt containers"), "Use another name")
         }
     }?;
-    secret::make_room(&mut next)?;
+    secret::evict_excess(&mut next)?;
     *records = next;
     Ok(applied)
 }

@@ -7,7 +7,7 @@ use super::{
     container, data,
     deploy_command::{begin_command, cancel_command, end_command, reopen},
     history,
-    refusals::{check_at_rest, name_of, unknown},
+    refusals::{check_idle, name_of, unknown},
     spec,
 };
 use crate::{
@@ -43,7 +43,11 @@ impl WorkloadRecords {
 
 /// The rollback target for a new rollout. This is the last proven revision, unless a rollback to it has just failed and
 /// another proven revision was serving.
-pub(super) fn fallback(records: &WorkloadRecords, known: &WorkloadRecord, cluster: &dyn ClusterInfo) -> Option<u32> {
+pub(super) fn rollback_target(
+    records: &WorkloadRecords,
+    known: &WorkloadRecord,
+    cluster: &dyn ClusterInfo,
+) -> Option<u32> {
     let history = known.history();
     let has_not_come_back = |rollout: &&Rollout| {
         let blames_revision =
@@ -76,7 +80,7 @@ pub(super) fn begin(
 ) {
     let has_command = !known.spec.before_rollout.is_empty();
     let was_closed = known.serves_after_command();
-    let held = held(known, has_command);
+    let held = held_revision(known, has_command);
     cancel_command(known);
     let history = &mut known.history;
     history.command.is_due = has_command;
@@ -111,7 +115,7 @@ pub(super) fn begin(
 }
 
 /// The revision that keeps running when another becomes current, until the images are pulled and the command has run.
-fn held(known: &WorkloadRecord, has_command: bool) -> Option<u32> {
+fn held_revision(known: &WorkloadRecord, has_command: bool) -> Option<u32> {
     let runs = known.is_wanted() && !known.history.revisions.is_empty() && !known.serves_after_command();
     (runs && (known.needs_preparation() || has_command)).then(|| known.history.active())
 }
@@ -156,7 +160,7 @@ pub(crate) fn roll_back_to(
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
     let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
-    check_at_rest(name, known)?;
+    check_idle(name, known)?;
     let history = known.history();
     let hint = format!("See which revisions are proven: postroad workload history {name}");
     let Some(revision) = history.revision(number) else {
@@ -195,7 +199,7 @@ pub(crate) fn roll_back_to(
         rollout.is_manual_rollback = true;
     }
     // Unlike the target of an automatic rollback, an older revision may have lost its images.
-    let held = held(known, false);
+    let held = held_revision(known, false);
     roll_back(known, entry, number, held);
     history::prune(records);
     Ok(Applied::audited(format!("workload {name} is to roll back to revision {number}")))

@@ -58,7 +58,7 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
             return Err(Refusal::new(
                 code::NODE_HAS_WORKLOADS,
                 format!("workload {workload} lists {name} as one of its nodes"),
-                take_off(workload, record, name),
+                removal_hint(workload, record, name),
             ));
         }
         data::check_removal(workload, record, node, name)?;
@@ -85,7 +85,7 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
 }
 
 /// The hint that tells an operator how to remove a node from a workload.
-fn take_off(workload: &Name, record: &WorkloadRecord, name: &Name) -> String {
+fn removal_hint(workload: &Name, record: &WorkloadRecord, name: &Name) -> String {
     let others = record.spec.on.len() - 1;
     if others == 0 && (record.has_data() || record.ownership.is_some()) {
         return format!(

@@ -38,7 +38,7 @@ pub(super) fn amend(known: &mut WorkloadRecord, template: Template) {
 }
 
 /// Rejects a new revision if it does not fit in the history alongside the revisions in use.
-pub(super) fn check_room(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
+pub(super) fn check_capacity(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let own = records.workloads.get(name).map_or(0, |record| in_use(record).len());
     if own >= HISTORY_MAX {
         return Err(Refusal::new(

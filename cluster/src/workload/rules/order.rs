@@ -2,7 +2,7 @@
 
 use super::{
     adoption, container, data, deploy, deploy_command, only_node, order_stop,
-    refusals::{check_at_rest, drained, name_of, not_listed, unknown},
+    refusals::{check_idle, drained, name_of, not_listed, unknown},
     voters_version,
 };
 use crate::{
@@ -29,7 +29,7 @@ pub(crate) fn apply(
     if let Some(queued) = adoption::queue(name, known, order) {
         return Ok(queued);
     }
-    check_at_rest(name, known)?;
+    check_idle(name, known)?;
     let what = match order {
         ReplicaOrder::Start if known.is_wanted() && known.restores.is_awaited => {
             known.restores.is_awaited = false;

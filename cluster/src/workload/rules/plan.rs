@@ -27,7 +27,7 @@ pub(crate) fn apply(
     cluster: &dyn ClusterInfo,
 ) -> Applied {
     let mut has_changed = false;
-    let mut news = Vec::new();
+    let mut audit_lines = Vec::new();
     for (name, step) in steps {
         let known = records.workloads.get_mut(&name).filter(|known| known.lease.revision == step.revision);
         let Some(known) = known.filter(|known| !leaves_data(known, &step.change)) else { continue };
@@ -36,21 +36,21 @@ pub(crate) fn apply(
             Change::Candidates(candidates) => set_candidates(&mut known.lease, candidates, cluster),
             Change::VoterAdded(voter) => {
                 change_voters(known, entry, |voters| _ = voters.insert(voter));
-                news.push(format!("{} votes on workload {name}", name_of(voter.relay(), cluster)));
+                audit_lines.push(format!("{} votes on workload {name}", name_of(voter.relay(), cluster)));
             }
             Change::VoterRemoved(voter) => {
                 change_voters(known, entry, |voters| _ = voters.remove(&voter));
-                news.push(format!("{} votes no longer on workload {name}", name_of(voter.relay(), cluster)));
+                audit_lines.push(format!("{} votes no longer on workload {name}", name_of(voter.relay(), cluster)));
             }
             Change::VotersReplaced(voters) => {
                 change_voters(known, entry, |present| *present = voters.into_iter().collect_set());
                 known.former_voters.clone_from(&known.lease.voters);
-                news.push(format!("workload {name} has new voters, since most of its voters were removed"));
+                audit_lines.push(format!("workload {name} has new voters, since most of its voters were removed"));
             }
             Change::LeaseGivenUp(nodes) => {
                 end_lease_with_proofs(known, &nodes);
                 known.unleased = None;
-                news.push(format!("workload {name} gives its lease up, since most of its voters are gone"));
+                audit_lines.push(format!("workload {name} gives its lease up, since most of its voters are gone"));
             }
             Change::AnyNode => known.lease.wanted = Wanted::Running,
             Change::Placed(nodes) => {
@@ -62,11 +62,11 @@ pub(crate) fn apply(
                 let is_strict = known.spec.policy.mode().needs_lease() && cluster.check_level(Level(3)).is_ok();
                 known.unleased = nodes.first().copied().filter(|_| is_strict);
                 let nodes: Vec<String> = nodes.iter().map(|node| name_of(*node, cluster)).collect();
-                news.push(format!("workload {name} gets a replica on {}", nodes.join(", ")));
+                audit_lines.push(format!("workload {name} gets a replica on {}", nodes.join(", ")));
             }
             Change::Leaving(node) => {
                 known.placements.entry(node).or_default().is_leaving = true;
-                news.push(format!("workload {name} leaves {}", name_of(node, cluster)));
+                audit_lines.push(format!("workload {name} leaves {}", name_of(node, cluster)));
             }
             Change::Vacated(node) => {
                 known.placements.remove(&node);
@@ -83,15 +83,16 @@ pub(crate) fn apply(
             }
             Change::MoveGivenUp => {
                 let node = known.moves_to.take().map(|node| name_of(node, cluster));
-                news.extend(node.map(|node| format!("workload {name} does not move to {node}, which cannot start it")));
+                audit_lines
+                    .extend(node.map(|node| format!("workload {name} does not move to {node}, which cannot start it")));
             }
             Change::Adoption(AdoptionStep::GivenBack) => {
                 records.workloads.remove(&name);
-                news.push(format!("workload {name} has given its original back, and is removed"));
+                audit_lines.push(format!("workload {name} has given its original back, and is removed"));
                 continue;
             }
             Change::Adoption(step) => {
-                news.extend(adoption::advance(known, entry, step).map(|what| format!("workload {name} {what}")));
+                audit_lines.extend(adoption::advance(known, entry, step).map(|what| format!("workload {name} {what}")));
             }
             Change::Renewed(node) => deploy::renew(known, entry, node),
             Change::Returned(node) => {
@@ -99,7 +100,7 @@ pub(crate) fn apply(
                     Scheduling::Lease => known.lease.wanted = Wanted::OnlyOn(node),
                     Scheduling::Placements => deploy::place(known, entry, node),
                 }
-                news.push(format!("workload {name} returns to {}", name_of(node, cluster)));
+                audit_lines.push(format!("workload {name} returns to {}", name_of(node, cluster)));
             }
             Change::Leased(last) => {
                 let spec = known.spec.clone();
@@ -107,20 +108,21 @@ pub(crate) fn apply(
                 if begin_lease(entry, known, &spec, last, cluster).is_err() {
                     continue;
                 }
-                news.push(format!("workload {name} has a single replica from now on"));
+                audit_lines.push(format!("workload {name} has a single replica from now on"));
             }
             Change::LeasedInPlace => {
                 let node = lease_in_place(known, entry, cluster).map(|node| name_of(node, cluster));
-                news.extend(node.map(|node| format!("workload {name} gets a lease, and keeps running on {node}")));
+                audit_lines
+                    .extend(node.map(|node| format!("workload {name} gets a lease, and keeps running on {node}")));
             }
             Change::LeaseConfirmed => {
                 known.unleased = None;
                 // A workload with data has a lease but no failover. Entries at earlier levels keep their original
                 // result.
                 if cluster.check_level(Level(4)).is_ok() {
-                    news.push(format!("workload {name} runs only under its lease from now on"));
+                    audit_lines.push(format!("workload {name} runs only under its lease from now on"));
                 } else {
-                    news.push(format!("workload {name} can fail over from now on"));
+                    audit_lines.push(format!("workload {name} can fail over from now on"));
                 }
             }
             Change::StopProved { last } => {
@@ -129,21 +131,23 @@ pub(crate) fn apply(
                 }
                 known.stopped = Some(Stopped { at: entry.at, last });
                 forget_other_nodes(known, cluster);
-                news.push(format!("workload {name} has stopped"));
+                audit_lines.push(format!("workload {name} has stopped"));
                 continue;
             }
             Change::Spares(step) => {
-                news.extend(spares::advance(known, entry, step, cluster).map(|what| format!("workload {name} {what}")));
+                audit_lines
+                    .extend(spares::advance(known, entry, step, cluster).map(|what| format!("workload {name} {what}")));
                 continue;
             }
             Change::Data { revision, step } => {
                 let what = data::steps::advance(known, entry, revision, step, cluster);
-                news.extend(what.map(|what| format!("workload {name} {what}")));
+                audit_lines.extend(what.map(|what| format!("workload {name} {what}")));
                 continue;
             }
             Change::Restore { id, step } => {
                 if known.restores.current.as_ref().is_some_and(|restore| restore.id == id) {
-                    news.extend(restore::advance(known, entry, step).map(|what| format!("workload {name} {what}")));
+                    audit_lines
+                        .extend(restore::advance(known, entry, step).map(|what| format!("workload {name} {what}")));
                 }
                 continue;
             }
@@ -151,30 +155,31 @@ pub(crate) fn apply(
                 // Backups may have been turned off since the leader chose the node.
                 if known.backups.password.is_some() {
                     known.backups.image_host = Some(node);
-                    news.push(format!("{} backs up the images of workload {name}", name_of(node, cluster)));
+                    audit_lines.push(format!("{} backs up the images of workload {name}", name_of(node, cluster)));
                 }
                 continue;
             }
             // The lease's revision changes only if the replicas change, so that proving a revision does not delay an
             // election.
             Change::Rollout(step) => {
-                news.extend(deploy::advance(known, entry, step, cluster).map(|what| format!("workload {name} {what}")));
+                audit_lines
+                    .extend(deploy::advance(known, entry, step, cluster).map(|what| format!("workload {name} {what}")));
                 continue;
             }
         }
         known.lease.revision = entry.version.0;
     }
-    match (has_changed, news.is_empty()) {
+    match (has_changed, audit_lines.is_empty()) {
         (false, _) => Applied::Unchanged,
         (true, true) => Applied::Changed { audit: None },
-        (true, false) => Applied::Found { audit: news.join(". ") },
+        (true, false) => Applied::Found { audit: audit_lines.join(". ") },
     }
 }
 
 /// Whether a step would place a replica away from the data, or end a lease that an owner change needs.
 fn leaves_data(known: &WorkloadRecord, change: &Change) -> bool {
     let Some(ownership) = &known.ownership else { return false };
-    matches!(change, Change::Placed(nodes) if !nodes.iter().all(|node| ownership.rests_on(*node)))
+    matches!(change, Change::Placed(nodes) if !nodes.iter().all(|node| ownership.is_settled_on(*node)))
 }
 
 /// Ends a lease. Each of these nodes may still run the only replica, and must confirm that it has stopped it.

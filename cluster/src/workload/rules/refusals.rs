@@ -24,7 +24,7 @@ pub(super) fn invalid<T>(found: String, hint: impl Into<String>) -> Result<T, Re
 }
 
 /// Rejects any change while the original is being taken over or given back (AV-62, AV-63).
-pub(super) fn check_at_rest(name: &Name, known: &WorkloadRecord) -> Result<(), Refusal> {
+pub(super) fn check_idle(name: &Name, known: &WorkloadRecord) -> Result<(), Refusal> {
     let Some(Adoption { original, state, .. }) = known.adoption_under_way() else { return Ok(()) };
     let (code, what) = if state.is_ending() {
         (code::AVAILABILITY_DISABLE_IN_PROGRESS, format!("is giving back {}", original.name))

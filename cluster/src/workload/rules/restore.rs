@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use postroad_core::{level::Level, time::WallTime};
 
-use super::refusals::{check_at_rest, name_of};
+use super::refusals::{check_idle, name_of};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId},
@@ -41,7 +41,7 @@ pub(super) fn begin(
         // Be idempotent, because a client resends the command if the response is lost.
         Some(restore) if restore.order == order => return Ok(Applied::Unchanged),
         Some(_) => return Err(in_progress(name)),
-        None => check_at_rest(name, known)?,
+        None => check_idle(name, known)?,
     }
     let node = known.settled_backup_host().ok_or_else(|| without_host(name, known))?;
     check_order(name, known, &order, cluster)?;
@@ -193,9 +193,9 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: RestoreSte
         }
         RestoreStep::Ended(Err(reason)) => {
             let reason = cleaned(&reason, DATA_REASON_BYTES_MAX);
-            let news = format!("gives up its restore: {reason}");
+            let audit_text = format!("gives up its restore: {reason}");
             end(known, entry, Err(reason));
-            Some(news)
+            Some(audit_text)
         }
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn apply(
             let version = SecretVersion { sealed, set: entry.at, is_text };
             changed.secrets.0.entry(name.clone()).or_default().insert(entry.version, version);
             let updated = roll_out(&mut changed, entry, &name, cluster)?;
-            make_room(&mut changed)?;
+            evict_excess(&mut changed)?;
             let rollouts = if updated.is_empty() { String::new() } else { format!(", for {}", some(updated)) };
             format!("secret {name} set{rollouts}")
         }
@@ -182,7 +182,7 @@ fn forget_beyond(records: &mut WorkloadRecords, retention: Retention) {
 
 /// Brings the secrets and definitions within their limits. Versions that only a history refers to are evicted for a new
 /// value, and then those that only a backup needs.
-pub(super) fn make_room(records: &mut WorkloadRecords) -> Result<(), Refusal> {
+pub(super) fn evict_excess(records: &mut WorkloadRecords) -> Result<(), Refusal> {
     forget_unused(records);
     for retention in [Retention::BackedUp, Retention::InUse] {
         if check_bounds(records).is_err() {

@@ -7,7 +7,7 @@ use postroad_core::{collect::Collect, level::Level};
 
 use super::{container, data, refusals::name_of};
 use crate::{
-    address::listener_free,
+    address::check_address_unused,
     capability::ClusterInfo,
     id::{Name, NodeId, Role},
     printable::shell_word,
@@ -230,7 +230,7 @@ fn check_conflicts(
         match ingress {
             Ingress::Port(address) => {
                 cluster.check_listener(*consumer, *address)?;
-                listener_free(&node, *address, taken)?;
+                check_address_unused(&node, *address, taken)?;
             }
             Ingress::Http(addresses) => ingress::http_free(&node, addresses, taken)?,
         }
@@ -241,12 +241,12 @@ fn check_conflicts(
     let is_past_level_1 = count > level_1::WORKLOADS_MAX || has_many_addresses;
     let sum = |of: fn(&WorkloadSpec) -> usize| of(spec) + others().map(|(_, known)| of(known)).sum::<usize>();
     for (found, limit, what) in [
-        (sum(placed), REPLICAS_OF_ALL_MAX as usize, "replicas without a lease"),
-        (sum(reached), REPLICAS_REACHED_MAX as usize, "replicas without a lease that are reached through --from"),
-        (sum(written), SPEC_BYTES_OF_ALL_MAX, "bytes of commands and variables"),
+        (sum(placed_count), REPLICAS_OF_ALL_MAX as usize, "replicas without a lease"),
+        (sum(routed_count), REPLICAS_REACHED_MAX as usize, "replicas without a lease that are reached through --from"),
+        (sum(program_bytes), SPEC_BYTES_OF_ALL_MAX, "bytes of commands and variables"),
         (sum(|spec| spec.policy.mode().needs_lease().into()), LEASED_MAX, "leases (one per workload in strict mode)"),
         // Level 1 has no such rule, and its entries must keep their original result.
-        (if is_past_level_1 { sum(named) } else { 0 }, ADDRESS_BYTES_OF_ALL_MAX, "bytes of addresses"),
+        (if is_past_level_1 { sum(address_bytes) } else { 0 }, ADDRESS_BYTES_OF_ALL_MAX, "bytes of addresses"),
     ] {
         if found > limit {
             return Err(Refusal::new(
@@ -256,17 +256,17 @@ fn check_conflicts(
             ));
         }
     }
-    check_level_1(sum(placed), level_1::REPLICAS_OF_ALL_MAX as usize, "replicas across all workloads", cluster)
+    check_level_1(sum(placed_count), level_1::REPLICAS_OF_ALL_MAX as usize, "replicas across all workloads", cluster)
 }
 
 /// How many replicas the leader places for a workload; 0 if its mode needs a lease.
-fn placed(spec: &WorkloadSpec) -> usize {
+fn placed_count(spec: &WorkloadSpec) -> usize {
     spec.policy.placed_replicas().unwrap_or(0)
 }
 
-/// Like [`placed`], but 0 if the workload has no consumers.
-fn reached(spec: &WorkloadSpec) -> usize {
-    if spec.consumers.is_empty() { 0 } else { placed(spec) }
+/// Like [`placed_count`], but 0 if the workload has no consumers.
+fn routed_count(spec: &WorkloadSpec) -> usize {
+    if spec.consumers.is_empty() { 0 } else { placed_count(spec) }
 }
 
 /// Rejects a workload's port if another workload uses it on the same node, for its replica or its consumers. Otherwise,
@@ -328,12 +328,12 @@ fn check_program(name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
 }
 
 /// The approximate size of a workload's nodes and addresses in the cluster state, in bytes.
-fn named(spec: &WorkloadSpec) -> usize {
+fn address_bytes(spec: &WorkloadSpec) -> usize {
     let nodes = spec.on.len() + spec.consumers.len();
     nodes * size_of::<u32>() + spec.consumers.values().map(String::len).sum::<usize>()
 }
 
 /// The size of a workload's program and directories, in bytes.
-fn written(spec: &WorkloadSpec) -> usize {
+fn program_bytes(spec: &WorkloadSpec) -> usize {
     spec.program.bytes() + spec.data.directories.iter().map(String::len).sum::<usize>()
 }

@@ -75,7 +75,7 @@ fn play(all: &SparesView, misses: Misses) -> Vec<(u64, u64)> {
                 Effect::Report => None,
             };
             let answers: Vec<SpareAnswer> = voters.iter_mut().enumerate().filter_map(ask).collect();
-            if !stands_in && watch.answered(now, &own, &answers).is_some() {
+            if !stands_in && watch.on_responses(now, &own, &answers).is_some() {
                 stepped.push((spare, second));
             }
         }

@@ -25,7 +25,8 @@ pub struct Watch {
     /// When a majority first reported each node as missing.
     missing: BTreeMap<NodeId, MonotonicTime>,
     /// The number of consecutive rounds that showed too few replicas.
-    vacant: usize,
+    #[serde(rename = "vacant")]
+    under_replicated_rounds: usize,
     /// Whether the current round requests votes.
     is_claiming: bool,
 }
@@ -39,21 +40,26 @@ impl SpareView {
 }
 
 impl Watch {
-    pub(crate) const NEW: Self =
-        Self { is_on: false, answered: MonotonicTime::ZERO, missing: BTreeMap::new(), vacant: 0, is_claiming: false };
+    pub(crate) const NEW: Self = Self {
+        is_on: false,
+        answered: MonotonicTime::ZERO,
+        missing: BTreeMap::new(),
+        under_replicated_rounds: 0,
+        is_claiming: false,
+    };
 
     /// The request for this round from a spare that has not taken over.
     pub(crate) fn request(&mut self, now: MonotonicTime, view: &SpareView, could_start: bool) -> SpareRequest {
         if now.duration_since(self.answered) > SPARE_ROUNDS_GAP {
             self.missing = BTreeMap::new();
-            self.vacant = 0;
+            self.under_replicated_rounds = 0;
         }
-        self.is_claiming = could_start && self.vacant > view.rank() * SPARE_ROUNDS_APART;
+        self.is_claiming = could_start && self.under_replicated_rounds > view.rank() * SPARE_ROUNDS_APART;
         if self.is_claiming { SpareRequest::Claim { lost: self.lost(now, view) } } else { SpareRequest::Wait }
     }
 
     /// Processes a round's responses, and returns the lost nodes if the spare won the vote.
-    pub(crate) fn answered(
+    pub(crate) fn on_responses(
         &mut self,
         now: MonotonicTime,
         view: &SpareView,
@@ -71,12 +77,12 @@ impl Watch {
             self.missing = absent.into_iter().map(since).collect_map();
             self.answered = now;
             let is_vacant = all.has_vacancy(view.node, &stand_ins, &self.lost(now, view));
-            self.vacant = if is_vacant { self.vacant + 1 } else { 0 };
+            self.under_replicated_rounds = if is_vacant { self.under_replicated_rounds + 1 } else { 0 };
         }
         // Two spares may have split the vote. Both release their votes, and the spare that is listed first retries
         // sooner.
         if has_claimed {
-            self.vacant = 0;
+            self.under_replicated_rounds = 0;
         }
         None
     }

@@ -83,7 +83,7 @@ fn issuer() -> IssuerRecord {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum Reachability {
     #[default]
     Up,
     /// The host can reach the relays, but no control node.
@@ -102,7 +102,7 @@ pub(super) enum Fault {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Host {
-    pub(super) reach: Reach,
+    pub(super) reach: Reachability,
     pub(super) fault: Option<Fault>,
     pub(super) writes: u64,
     pub(super) runs: bool,
@@ -114,7 +114,7 @@ pub(super) struct Host {
     view: WorkloadView,
 }
 
-pub(super) struct Bench {
+pub(super) struct Fixture {
     pub(super) state: ClusterState,
     pub(super) hosts: BTreeMap<NodeId, Host>,
     pub(super) now: u64,
@@ -123,33 +123,33 @@ pub(super) struct Bench {
     promise: Option<(NodeId, u64)>,
 }
 
-impl Bench {
+impl Fixture {
     pub(super) fn empty() -> Self {
         let hosts = [A, B, C].map(|node| (node, Host::default())).into();
-        let mut bench =
+        let mut fixture =
             Self { state: ClusterState::default(), hosts, now: 100, planner: Planner::default(), promise: None };
         let (cluster, first, level) = ("harbour".parse().unwrap(), enrolment(1, 1), Level::NEWEST);
-        bench.apply(Action::ClusterInit { cluster, authority: vec![1], first, issuer: issuer(), level }).unwrap();
+        fixture.apply(Action::ClusterInit { cluster, authority: vec![1], first, issuer: issuer(), level }).unwrap();
         for number in 2..=7_u8 {
             let (token, roles) = (TokenId(number.into()), [if number <= 4 { Role::Relay } else { Role::Node }].into());
             let (verifier, expires) = (VerifierBytes([number; 32]), WallTime(1_000_000));
-            bench.apply(Action::TokenCreate { token, verifier, roles, expires }).unwrap();
-            bench.apply(Action::Enrol { token, enrolment: enrolment(number, number) }).unwrap();
+            fixture.apply(Action::TokenCreate { token, verifier, roles, expires }).unwrap();
+            fixture.apply(Action::Enrol { token, enrolment: enrolment(number, number) }).unwrap();
         }
         for relay in (1..=4).map(NodeId) {
-            bench.apply(Action::RelayVerified { relay, ready: true, reason: String::new() }).unwrap();
+            fixture.apply(Action::RelayVerified { relay, ready: true, reason: String::new() }).unwrap();
         }
-        bench.elect();
-        bench
+        fixture.elect();
+        fixture
     }
 
     /// A cluster in which the workload is running and a standby has a copy.
     pub(super) fn running(spec: WorkloadSpec) -> Self {
-        let mut bench = Self::empty();
-        bench.put(spec).unwrap();
-        bench.run(20);
-        assert!(bench.runner().is_some());
-        bench
+        let mut fixture = Self::empty();
+        fixture.put(spec).unwrap();
+        fixture.run(20);
+        assert!(fixture.runner().is_some());
+        fixture
     }
 
     pub(super) fn apply(&mut self, action: Action) -> Result<(), Refusal> {
@@ -277,11 +277,11 @@ impl Bench {
         self.now += 1;
         for node in [A, B, C] {
             if self.state.node(node).is_err() {
-                self.host(node).reach = Reach::Down;
-            } else if self.hosts[&node].reach == Reach::Up {
+                self.host(node).reach = Reachability::Down;
+            } else if self.hosts[&node].reach == Reachability::Up {
                 self.host(node).view = Workload::view(&self.state.workloads, node, &self.state);
             }
-            let may_start = self.hosts[&node].reach != Reach::Down && self.host(node).keep_record(node);
+            let may_start = self.hosts[&node].reach != Reachability::Down && self.host(node).keep_record(node);
             self.run_replica(node, may_start);
             if may_start {
                 self.send(node);
@@ -303,7 +303,8 @@ impl Bench {
         let (now, name) = (self.now, shop());
         let voted = Workload::view(&self.state.workloads, NodeId(2), &self.state).workloads.remove(&name);
         let host = self.hosts.get_mut(&node).unwrap();
-        let (is_alive, lease) = (host.reach != Reach::Down, host.view.workloads.get(&name).map(|item| &item.lease));
+        let (is_alive, lease) =
+            (host.reach != Reachability::Down, host.view.workloads.get(&name).map(|item| &item.lease));
         let is_placed = host.view.placements.get(&name).is_some_and(|placement| placement.is_wanted);
         let is_admitted = lease.is_some_and(|lease| lease.admits(node));
         let is_free = self.promise.is_none_or(|(holder, until)| holder == node || until <= now);
@@ -337,12 +338,15 @@ impl Bench {
     fn finish_moves(&mut self) {
         for node in [A, B, C] {
             let host = &self.hosts[&node];
-            let ownership = host.view.data.get(&shop()).map(|view| &view.ownership).filter(|it| it.owner == node);
-            let Some(change) = ownership.and_then(|it| it.change).filter(|it| it.step == ChangeStep::Stopping) else {
+            let ownership =
+                host.view.data.get(&shop()).map(|view| &view.ownership).filter(|ownership| ownership.owner == node);
+            let Some(change) =
+                ownership.and_then(|ownership| ownership.change).filter(|change| change.step == ChangeStep::Stopping)
+            else {
                 continue;
             };
             let is_sent = host.data.copy.is_some_and(|copy| copy.ends_move == Some(change.id));
-            let is_able = host.reach != Reach::Down && host.fault != Some(Fault::StuckAfterStop);
+            let is_able = host.reach != Reachability::Down && host.fault != Some(Fault::StuckAfterStop);
             if is_able && !host.runs && !is_sent && matches!(host.data.role, Some(DataRole::Owner { .. })) {
                 self.copy(node, change.to, Some(change.id));
             }
@@ -353,7 +357,7 @@ impl Bench {
         let (sender, receiver, now) = (self.hosts[&from].clone(), &self.hosts[&to], self.now);
         let is_expected = receiver.view.data.get(&shop()).is_some_and(|view| view.ownership.owner == from);
         let takes = receiver.data.role == Some(DataRole::Standby) && receiver.data.term <= sender.data.term;
-        if receiver.reach == Reach::Down || !is_expected || !takes {
+        if receiver.reach == Reachability::Down || !is_expected || !takes {
             return;
         }
         if receiver.fault == Some(Fault::Full) {
@@ -374,14 +378,14 @@ impl Bench {
         let mut reports = Vec::new();
         for node in self.state.nodes.keys().copied() {
             match self.hosts.get(&node) {
-                Some(host) if host.reach == Reach::Up => reports.push((node, host.report(node, self.now))),
+                Some(host) if host.reach == Reachability::Up => reports.push((node, host.report(node, self.now))),
                 Some(_) => {}
                 None => {
                     let left = Duration::from_secs(self.promise.map_or(0, |(_, until)| until.saturating_sub(self.now)));
                     let holder = self.promise.map(|(holder, _)| holder);
                     let votes = self.state.workloads.workloads.iter().filter(|(_, record)| record.has_lease());
                     let votes = votes
-                        .map(|(name, it)| (name.clone(), VoteReport { revision: it.lease.revision, holder, left }));
+                        .map(|(name, view)| (name.clone(), VoteReport { revision: view.lease.revision, holder, left }));
                     reports.push((node, WorkloadReport { votes: votes.collect(), ..WorkloadReport::default() }));
                 }
             }
@@ -414,11 +418,10 @@ impl Host {
                 DataRole::Owner { since }
             }
             (_, Origin::Own) if ownership.owner == me && !ownership.is_recorded => DataRole::Owner { since },
-            (Some(DataRole::Standby), Origin::Moved(it) | Origin::Promoted(it) | Origin::PromotedIncomplete(it))
-                if ownership.owner == me && has(it) =>
-            {
-                DataRole::Owner { since }
-            }
+            (
+                Some(DataRole::Standby),
+                Origin::Moved(copy) | Origin::Promoted(copy) | Origin::PromotedIncomplete(copy),
+            ) if ownership.owner == me && has(copy) => DataRole::Owner { since },
             _ if ownership.owner == me => {
                 data.trouble = Some(DataTrouble { kind: TroubleKind::Lost, reason: "empty".to_owned(), of_move: None });
                 return false;

@@ -9,129 +9,129 @@ use postroad_cluster::{
     },
 };
 
-use super::bench::{A, B, Bench, C, Fault, Reach, container, process, shop};
+use super::bench::{A, B, C, Fault, Fixture, Reachability, container, process, shop};
 
 #[test]
 fn move_keeps_every_write_and_does_not_wait_for_lease_expiry() {
     for to in [B, C] {
-        let mut bench = Bench::running(process(&[A, B, C]));
-        bench.order(MoveTo(to)).unwrap();
-        bench.until(5, |it| it.runner().is_none());
-        let writes = bench.host(A).writes;
-        assert_eq!(bench.until(5, |it| it.runner() == Some(to)), 1);
-        assert_eq!((bench.host(to).writes, bench.ownership().standby), (writes + 1, Some(A)));
-        assert!(bench.has_audit("has moved from a to") && bench.failure().is_empty());
+        let mut fixture = Fixture::running(process(&[A, B, C]));
+        fixture.order(MoveTo(to)).unwrap();
+        fixture.until(5, |fixture| fixture.runner().is_none());
+        let writes = fixture.host(A).writes;
+        assert_eq!(fixture.until(5, |fixture| fixture.runner() == Some(to)), 1);
+        assert_eq!((fixture.host(to).writes, fixture.ownership().standby), (writes + 1, Some(A)));
+        assert!(fixture.has_audit("has moved from a to") && fixture.failure().is_empty());
     }
 }
 
 #[test]
 fn move_is_allowed_immediately_after_its_target_is_listed() {
-    let mut bench = Bench::running(process(&[A]));
-    assert_eq!(bench.order(MoveTo(B)), Err(code::AVAILABILITY_NODE_NOT_LISTED));
-    bench.list(&[A, B]).unwrap();
-    bench.order(MoveTo(B)).unwrap();
-    bench.until(10, |it| it.runner() == Some(B));
-    assert_eq!(bench.hosts[&B].writes, bench.hosts[&A].writes + 1);
+    let mut fixture = Fixture::running(process(&[A]));
+    assert_eq!(fixture.order(MoveTo(B)), Err(code::AVAILABILITY_NODE_NOT_LISTED));
+    fixture.list(&[A, B]).unwrap();
+    fixture.order(MoveTo(B)).unwrap();
+    fixture.until(10, |fixture| fixture.runner() == Some(B));
+    assert_eq!(fixture.hosts[&B].writes, fixture.hosts[&A].writes + 1);
 }
 
 #[test]
 fn a_move_that_fails_leaves_the_workload_where_it_was() {
-    type Trouble = fn(&mut Bench);
-    let cases: [(Trouble, &str, u32); 8] = [
-        (|it| it.host(B).reach = Reach::Down, "b does not answer", 2),
-        (|it| it.host(B).fault = Some(Fault::Full), "a says: no· room", 2),
-        (|it| it.host(B).fault = Some(Fault::Pulling), "b cannot start the workload: its images", 1),
-        (|it| it.host(A).fault = Some(Fault::Stuck), "a has come no further for 10 min", 1),
-        (|it| it.host(A).fault = Some(Fault::StuckAfterStop), "a has come no further for 2 min", 2),
-        (|it| it.data(DataOrder::Cancel).unwrap(), "cancelled", 1),
-        (|it| it.drain(B, true), "drained", 1),
-        (|it| it.list(&[A, C]).unwrap(), "no longer listed", 1),
+    type FailureCase = fn(&mut Fixture);
+    let cases: [(FailureCase, &str, u32); 8] = [
+        (|fixture| fixture.host(B).reach = Reachability::Down, "b does not answer", 2),
+        (|fixture| fixture.host(B).fault = Some(Fault::Full), "a says: no· room", 2),
+        (|fixture| fixture.host(B).fault = Some(Fault::Pulling), "b cannot start the workload: its images", 1),
+        (|fixture| fixture.host(A).fault = Some(Fault::Stuck), "a has come no further for 10 min", 1),
+        (|fixture| fixture.host(A).fault = Some(Fault::StuckAfterStop), "a has come no further for 2 min", 2),
+        (|fixture| fixture.data(DataOrder::Cancel).unwrap(), "cancelled", 1),
+        (|fixture| fixture.drain(B, true), "drained", 1),
+        (|fixture| fixture.list(&[A, C]).unwrap(), "no longer listed", 1),
     ];
     for (trouble, reason, starts) in cases {
-        let mut bench = Bench::running(container(&[A, B], &["db"]));
-        bench.order(MoveTo(B)).unwrap();
-        trouble(&mut bench);
-        bench.until(700, |it| it.step().is_none() && it.runner() == Some(A));
-        assert!(bench.failure().contains(reason), "{}", bench.failure());
-        assert_eq!((bench.ownership().owner, bench.host(A).starts), (A, starts), "{reason}");
+        let mut fixture = Fixture::running(container(&[A, B], &["db"]));
+        fixture.order(MoveTo(B)).unwrap();
+        trouble(&mut fixture);
+        fixture.until(700, |fixture| fixture.step().is_none() && fixture.runner() == Some(A));
+        assert!(fixture.failure().contains(reason), "{}", fixture.failure());
+        assert_eq!((fixture.ownership().owner, fixture.host(A).starts), (A, starts), "{reason}");
     }
 }
 
 #[test]
 fn receiver_report_alone_does_not_complete_a_move() {
-    let mut bench = Bench::running(process(&[A, B]));
-    bench.host(A).fault = Some(Fault::StuckAfterStop);
-    bench.order(MoveTo(B)).unwrap();
-    bench.until(5, |it| it.runner().is_none());
-    let (ends_move, term) = (bench.ownership().change.map(|change| change.id), bench.ownership().term);
+    let mut fixture = Fixture::running(process(&[A, B]));
+    fixture.host(A).fault = Some(Fault::StuckAfterStop);
+    fixture.order(MoveTo(B)).unwrap();
+    fixture.until(5, |fixture| fixture.runner().is_none());
+    let (ends_move, term) = (fixture.ownership().change.map(|change| change.id), fixture.ownership().term);
     let generation = Generation { term, counter: 9_999 };
-    bench.host(B).data.copy = Some(CopyReport { generation, ends_move, ..CopyReport::default() });
-    bench.run(60);
-    assert_eq!((bench.ownership().owner, bench.step()), (A, Some(ChangeStep::Stopping)));
+    fixture.host(B).data.copy = Some(CopyReport { generation, ends_move, ..CopyReport::default() });
+    fixture.run(60);
+    assert_eq!((fixture.ownership().owner, fixture.step()), (A, Some(ChangeStep::Stopping)));
 }
 
 #[test]
 fn commands_during_a_move_are_rejected_or_coordinated_with_it() {
-    let mut bench = Bench::running(container(&[A, B, C], &["db"]));
+    let mut fixture = Fixture::running(container(&[A, B, C], &["db"]));
     let busy = Err(code::DATA_CHANGE_IN_PROGRESS);
-    let update = |bench: &mut Bench, word: &str| {
-        let mut spec = bench.record().spec.clone();
+    let update = |fixture: &mut Fixture, word: &str| {
+        let mut spec = fixture.record().spec.clone();
         spec.program.command.push(word.to_owned());
-        bench.put(spec)
+        fixture.put(spec)
     };
-    bench.host(A).fault = Some(Fault::StuckAfterStop);
-    bench.order(MoveTo(B)).unwrap();
-    assert_eq!((bench.order(MoveTo(B)), bench.order(MoveTo(C))), (Ok(()), busy));
-    assert_eq!((bench.data(DataOrder::Promote(B)), bench.data(DataOrder::Discard(B))), (busy, busy));
-    assert_eq!(bench.put(container(&[A, B, C], &["db", "new"])), busy);
-    update(&mut bench, "2").unwrap();
-    bench.until(20, |it| it.step() == Some(ChangeStep::Stopping));
-    assert!(bench.record().history.is_proven(2), "the update has ended first");
-    assert_eq!(update(&mut bench, "3"), busy);
+    fixture.host(A).fault = Some(Fault::StuckAfterStop);
+    fixture.order(MoveTo(B)).unwrap();
+    assert_eq!((fixture.order(MoveTo(B)), fixture.order(MoveTo(C))), (Ok(()), busy));
+    assert_eq!((fixture.data(DataOrder::Promote(B)), fixture.data(DataOrder::Discard(B))), (busy, busy));
+    assert_eq!(fixture.put(container(&[A, B, C], &["db", "new"])), busy);
+    update(&mut fixture, "2").unwrap();
+    fixture.until(20, |fixture| fixture.step() == Some(ChangeStep::Stopping));
+    assert!(fixture.record().history.is_proven(2), "the update has ended first");
+    assert_eq!(update(&mut fixture, "3"), busy);
     for order in [Restart, Stop, Start, Stop] {
-        bench.order(order).unwrap();
-        bench.run(3);
-        assert_eq!(bench.runner(), None);
+        fixture.order(order).unwrap();
+        fixture.run(3);
+        assert_eq!(fixture.runner(), None);
     }
-    bench.host(A).fault = None;
-    bench.run(10);
-    assert_eq!((bench.ownership().owner, bench.runner()), (B, None));
+    fixture.host(A).fault = None;
+    fixture.run(10);
+    assert_eq!((fixture.ownership().owner, fixture.runner()), (B, None));
 
-    bench.order(MoveTo(C)).unwrap();
-    bench.run(10);
-    assert_eq!((bench.ownership().owner, bench.runner()), (C, None), "a stopped workload moves, and stays stopped");
-    bench.act(WorkloadAction::Remove { name: shop(), is_vouched: false }).unwrap();
-    assert!(bench.has_audit("its data stays on c"));
+    fixture.order(MoveTo(C)).unwrap();
+    fixture.run(10);
+    assert_eq!((fixture.ownership().owner, fixture.runner()), (C, None), "a stopped workload moves, and stays stopped");
+    fixture.act(WorkloadAction::Remove { name: shop(), is_vouched: false }).unwrap();
+    assert!(fixture.has_audit("its data stays on c"));
 }
 
 #[test]
 fn a_cancelled_move_does_not_delay_a_drain() {
-    let mut bench = Bench::running(process(&[A, B]));
-    bench.host(A).fault = Some(Fault::Stuck);
-    bench.order(MoveTo(B)).unwrap();
-    bench.data(DataOrder::Cancel).unwrap();
-    bench.run(2);
-    bench.drain(A, true);
-    bench.until(5, |it| it.step().is_some());
+    let mut fixture = Fixture::running(process(&[A, B]));
+    fixture.host(A).fault = Some(Fault::Stuck);
+    fixture.order(MoveTo(B)).unwrap();
+    fixture.data(DataOrder::Cancel).unwrap();
+    fixture.run(2);
+    fixture.drain(A, true);
+    fixture.until(5, |fixture| fixture.step().is_some());
 }
 
 #[test]
 fn drain_waits_for_a_target_node_and_retries_with_backoff() {
-    let obstacle = |bench: &Bench| bench.asked().drain_obstacle(&shop(), &|node| node.to_string()).unwrap();
-    let mut bench = Bench::running(process(&[A, B]));
-    bench.drain(B, true);
-    bench.drain(A, true);
-    bench.run(60);
-    assert!(bench.runner() == Some(A) && obstacle(&bench).contains("no other listed node"));
-    bench.host(B).fault = Some(Fault::Full);
-    bench.drain(B, false);
+    let obstacle = |fixture: &Fixture| fixture.asked().drain_obstacle(&shop(), &|node| node.to_string()).unwrap();
+    let mut fixture = Fixture::running(process(&[A, B]));
+    fixture.drain(B, true);
+    fixture.drain(A, true);
+    fixture.run(60);
+    assert!(fixture.runner() == Some(A) && obstacle(&fixture).contains("no other listed node"));
+    fixture.host(B).fault = Some(Fault::Full);
+    fixture.drain(B, false);
     for wait in [0, 60, 120, 240] {
-        let waited = bench.until(300, |it| it.step().is_some());
+        let waited = fixture.until(300, |fixture| fixture.step().is_some());
         assert!((wait..wait + 5).contains(&waited), "{waited} s instead of {wait} s");
-        bench.until(10, |it| it.step().is_none());
-        assert!(obstacle(&bench).contains("room"));
+        fixture.until(10, |fixture| fixture.step().is_none());
+        assert!(obstacle(&fixture).contains("room"));
     }
-    bench.host(B).fault = None;
-    bench.until(500, |it| it.runner() == Some(B));
-    assert_eq!(bench.ownership().outcome.as_ref().unwrap().change.cause, ChangeCause::Drain);
+    fixture.host(B).fault = None;
+    fixture.until(500, |fixture| fixture.runner() == Some(B));
+    assert_eq!(fixture.ownership().outcome.as_ref().unwrap().change.cause, ChangeCause::Drain);
 }

@@ -16,7 +16,7 @@ use postroad_cluster::{
     },
 };
 
-use super::bench::{A, B, Bench, C, Fault, Reach, process, shop};
+use super::bench::{A, B, C, Fault, Fixture, Reachability, process, shop};
 
 fn automatic(on: &[NodeId]) -> WorkloadSpec {
     let mut spec = process(on);
@@ -26,164 +26,164 @@ fn automatic(on: &[NodeId]) -> WorkloadSpec {
 
 #[test]
 fn promotion_requires_an_unreachable_owner_a_copy_and_a_confirmed_lease() {
-    let mut bench = Bench::running(process(&[A, B, C]));
-    assert_eq!([A, B].map(|node| bench.data(Promote(node))), [Err(code::DATA_OWNER_ANSWERS); 2]);
-    bench.act(WorkloadAction::Data { name: shop(), order: Promote(B) }).unwrap();
-    bench.run(5);
-    assert_eq!((bench.runner(), bench.failure()), (Some(A), "a answers, and its data is sound"));
-    bench.host(A).reach = Reach::Down;
-    assert_eq!(bench.data(Promote(C)), Err(code::DATA_NO_COPY));
-    bench.host(B).reach = Reach::Down;
-    assert_eq!(bench.data(Promote(B)), Err(code::DATA_NO_COPY));
+    let mut fixture = Fixture::running(process(&[A, B, C]));
+    assert_eq!([A, B].map(|node| fixture.data(Promote(node))), [Err(code::DATA_OWNER_ANSWERS); 2]);
+    fixture.act(WorkloadAction::Data { name: shop(), order: Promote(B) }).unwrap();
+    fixture.run(5);
+    assert_eq!((fixture.runner(), fixture.failure()), (Some(A), "a answers, and its data is sound"));
+    fixture.host(A).reach = Reachability::Down;
+    assert_eq!(fixture.data(Promote(C)), Err(code::DATA_NO_COPY));
+    fixture.host(B).reach = Reachability::Down;
+    assert_eq!(fixture.data(Promote(B)), Err(code::DATA_NO_COPY));
 
-    let mut bench = Bench::running(process(&[A]));
-    assert_eq!(bench.data(Promote(B)), Err(code::DATA_NO_COPY));
-    bench.list(&[A, B]).unwrap();
-    assert_eq!(bench.act(WorkloadAction::Data { name: shop(), order: Promote(B) }), Err(code::DATA_OWNER_UNCERTAIN));
+    let mut fixture = Fixture::running(process(&[A]));
+    assert_eq!(fixture.data(Promote(B)), Err(code::DATA_NO_COPY));
+    fixture.list(&[A, B]).unwrap();
+    assert_eq!(fixture.act(WorkloadAction::Data { name: shop(), order: Promote(B) }), Err(code::DATA_OWNER_UNCERTAIN));
 }
 
 #[test]
 fn the_old_owner_keeps_its_data_until_it_is_discarded() {
-    for reach in [Reach::Down, Reach::Cut] {
-        let mut bench = Bench::running(process(&[A, B]));
-        bench.host(A).reach = reach;
-        bench.run(20);
-        bench.data(Promote(B)).unwrap();
-        bench.until(50, |it| it.runner() == Some(B));
-        assert!(bench.has_audit("it loses what a has written since"));
-        let writes = bench.host(A).writes;
-        bench.host(A).reach = Reach::Up;
-        bench.run(60);
-        assert_eq!((bench.hosts[&A].data.role, bench.hosts[&A].writes), (Some(DataRole::Replaced), writes));
-        assert_eq!(bench.order(MoveTo(A)), Err(code::DATA_IN_THE_WAY));
-        assert_eq!(bench.data(Discard(B)), Err(code::DATA_IN_THE_WAY));
-        bench.host(A).reach = Reach::Down;
-        bench.data(Discard(A)).unwrap();
-        bench.run(60);
-        assert_eq!(bench.ownership().standby, None, "no copy goes where an order is still to be heard");
-        bench.host(A).reach = Reach::Up;
-        bench.until(20, |it| it.hosts[&A].data.copy.is_some() && it.ownership().standby == Some(A));
-        assert!(bench.ownership().replaced.is_empty() && bench.ownership().discarding.is_empty());
+    for reach in [Reachability::Down, Reachability::Cut] {
+        let mut fixture = Fixture::running(process(&[A, B]));
+        fixture.host(A).reach = reach;
+        fixture.run(20);
+        fixture.data(Promote(B)).unwrap();
+        fixture.until(50, |fixture| fixture.runner() == Some(B));
+        assert!(fixture.has_audit("it loses what a has written since"));
+        let writes = fixture.host(A).writes;
+        fixture.host(A).reach = Reachability::Up;
+        fixture.run(60);
+        assert_eq!((fixture.hosts[&A].data.role, fixture.hosts[&A].writes), (Some(DataRole::Replaced), writes));
+        assert_eq!(fixture.order(MoveTo(A)), Err(code::DATA_IN_THE_WAY));
+        assert_eq!(fixture.data(Discard(B)), Err(code::DATA_IN_THE_WAY));
+        fixture.host(A).reach = Reachability::Down;
+        fixture.data(Discard(A)).unwrap();
+        fixture.run(60);
+        assert_eq!(fixture.ownership().standby, None, "no copy goes where an order is still to be heard");
+        fixture.host(A).reach = Reachability::Up;
+        fixture.until(20, |fixture| fixture.hosts[&A].data.copy.is_some() && fixture.ownership().standby == Some(A));
+        assert!(fixture.ownership().replaced.is_empty() && fixture.ownership().discarding.is_empty());
     }
 }
 
 #[test]
 fn old_owner_resumes_in_the_higher_term_after_a_cancelled_promotion() {
-    let mut bench = Bench::running(process(&[A, B]));
-    bench.host(A).reach = Reach::Down;
-    bench.run(20);
-    bench.data(Promote(B)).unwrap();
-    bench.until(50, |it| it.step() == Some(ChangeStep::Fencing));
-    bench.data(Cancel).unwrap();
-    bench.host(A).reach = Reach::Up;
-    bench.run(15);
-    let (term, since) = (bench.ownership().term, bench.ownership().since);
-    assert!(since < term && bench.runner() == Some(A));
-    assert_eq!(bench.host(B).data.copy.unwrap().generation.term, term);
+    let mut fixture = Fixture::running(process(&[A, B]));
+    fixture.host(A).reach = Reachability::Down;
+    fixture.run(20);
+    fixture.data(Promote(B)).unwrap();
+    fixture.until(50, |fixture| fixture.step() == Some(ChangeStep::Fencing));
+    fixture.data(Cancel).unwrap();
+    fixture.host(A).reach = Reachability::Up;
+    fixture.run(15);
+    let (term, since) = (fixture.ownership().term, fixture.ownership().since);
+    assert!(since < term && fixture.runner() == Some(A));
+    assert_eq!(fixture.host(B).data.copy.unwrap().generation.term, term);
 }
 
 #[test]
 fn owner_with_an_empty_disk_starts_nothing_until_a_manual_promotion() {
     for node in [A, B] {
-        let mut bench = Bench::running(automatic(&[A, B]));
-        bench.wipe(A);
-        bench.run(300);
-        assert_eq!((bench.runner(), bench.step()), (None, None));
-        bench.data(Promote(node)).unwrap();
-        bench.until(10, |it| it.runner() == Some(node));
-        assert_eq!(bench.host(node).writes > 1, node == B);
+        let mut fixture = Fixture::running(automatic(&[A, B]));
+        fixture.wipe(A);
+        fixture.run(300);
+        assert_eq!((fixture.runner(), fixture.step()), (None, None));
+        fixture.data(Promote(node)).unwrap();
+        fixture.until(10, |fixture| fixture.runner() == Some(node));
+        assert_eq!(fixture.host(node).writes > 1, node == B);
     }
 }
 
 #[test]
 fn replaced_owner_can_be_promoted_again_with_its_files() {
-    let mut bench = Bench::running(automatic(&[A, B]));
-    bench.host(A).reach = Reach::Down;
-    bench.until(200, |it| it.runner() == Some(B));
-    let writes = bench.host(A).writes;
-    bench.host(A).reach = Reach::Up;
-    bench.run(5);
-    bench.data(Promote(A)).unwrap();
-    bench.until(10, |it| it.runner() == Some(A));
-    assert!(bench.host(A).writes == writes + 1 && bench.ownership().replaced.keys().eq([&B]));
+    let mut fixture = Fixture::running(automatic(&[A, B]));
+    fixture.host(A).reach = Reachability::Down;
+    fixture.until(200, |fixture| fixture.runner() == Some(B));
+    let writes = fixture.host(A).writes;
+    fixture.host(A).reach = Reachability::Up;
+    fixture.run(5);
+    fixture.data(Promote(A)).unwrap();
+    fixture.until(10, |fixture| fixture.runner() == Some(A));
+    assert!(fixture.host(A).writes == writes + 1 && fixture.ownership().replaced.keys().eq([&B]));
 }
 
 #[test]
 fn the_standby_of_a_removed_owner_waits_for_its_promotion() {
-    let mut bench = Bench::running(process(&[A, B]));
-    bench.order(MoveTo(B)).unwrap();
-    bench.apply(Action::NodeRemoveForced { node: A }).unwrap();
-    bench.run(900);
-    assert_eq!((bench.runner(), bench.ownership().standby), (None, Some(B)));
-    assert!(bench.record().targets().next().is_none() && bench.failure().contains("removed"));
-    assert_eq!(bench.order(MoveTo(B)), Err(code::DATA_OWNER_UNCERTAIN));
-    bench.data(Promote(B)).unwrap();
-    bench.until(20, |it| it.runner() == Some(B) && !it.record().has_lease());
-    assert!(bench.ownership().replaced.is_empty());
+    let mut fixture = Fixture::running(process(&[A, B]));
+    fixture.order(MoveTo(B)).unwrap();
+    fixture.apply(Action::NodeRemoveForced { node: A }).unwrap();
+    fixture.run(900);
+    assert_eq!((fixture.runner(), fixture.ownership().standby), (None, Some(B)));
+    assert!(fixture.record().targets().next().is_none() && fixture.failure().contains("removed"));
+    assert_eq!(fixture.order(MoveTo(B)), Err(code::DATA_OWNER_UNCERTAIN));
+    fixture.data(Promote(B)).unwrap();
+    fixture.until(20, |fixture| fixture.runner() == Some(B) && !fixture.record().has_lease());
+    assert!(fixture.ownership().replaced.is_empty());
 }
 
 #[test]
 fn automatic_promotion_respects_promote_after_and_max_loss() {
-    type Story = fn(&mut Bench);
-    fn die(bench: &mut Bench, seconds: u64) {
-        bench.host(A).reach = Reach::Down;
-        bench.run(seconds);
+    type Scenario = fn(&mut Fixture);
+    fn die(fixture: &mut Fixture, seconds: u64) {
+        fixture.host(A).reach = Reachability::Down;
+        fixture.run(seconds);
     }
-    let cases: [(&str, Story, bool); 7] = [
-        ("the owner dies", |it| die(it, 0), true),
+    let cases: [(&str, Scenario, bool); 7] = [
+        ("the owner dies", |fixture| die(fixture, 0), true),
         (
             "it was the leader",
-            |it| {
-                die(it, 5);
-                it.elect();
+            |fixture| {
+                die(fixture, 5);
+                fixture.elect();
             },
             true,
         ),
         (
             "a new leader cannot know since when it is dead",
-            |it| {
-                die(it, 100);
-                it.elect();
+            |fixture| {
+                die(fixture, 100);
+                fixture.elect();
             },
             false,
         ),
         (
             "it reboots",
-            |it| {
-                die(it, 115);
-                it.host(A).reach = Reach::Up;
+            |fixture| {
+                die(fixture, 115);
+                fixture.host(A).reach = Reachability::Up;
             },
             false,
         ),
-        ("it still holds its lease", |it| it.host(A).reach = Reach::Cut, false),
+        ("it still holds its lease", |fixture| fixture.host(A).reach = Reachability::Cut, false),
         (
             "it has written on, unheard and without copies",
-            |it| {
-                (it.host(A).reach, it.host(B).fault) = (Reach::Cut, Some(Fault::Full));
-                it.run(100);
-                die(it, 0);
+            |fixture| {
+                (fixture.host(A).reach, fixture.host(B).fault) = (Reachability::Cut, Some(Fault::Full));
+                fixture.run(100);
+                die(fixture, 0);
             },
             false,
         ),
         (
-            "a leader that cannot know the loss finds the promotion under way",
-            |it| {
-                die(it, 0);
-                it.until(130, |it| it.step() == Some(ChangeStep::Fencing));
-                it.elect();
+            "a leader that cannot know the loss finds the promotion in progress",
+            |fixture| {
+                die(fixture, 0);
+                fixture.until(130, |fixture| fixture.step() == Some(ChangeStep::Fencing));
+                fixture.elect();
             },
             false,
         ),
     ];
     for (what, story, is_promoted) in cases {
-        let mut bench = Bench::running(automatic(&[A, B]));
-        let began = bench.now;
-        story(&mut bench);
-        bench.run((began + 119).saturating_sub(bench.now));
-        assert_eq!(bench.ownership().owner, A, "{what}");
-        bench.run(400);
+        let mut fixture = Fixture::running(automatic(&[A, B]));
+        let began = fixture.now;
+        story(&mut fixture);
+        fixture.run((began + 119).saturating_sub(fixture.now));
+        assert_eq!(fixture.ownership().owner, A, "{what}");
+        fixture.run(400);
         assert_eq!(
-            (bench.ownership().owner == B, bench.has_audit("automatically")),
+            (fixture.ownership().owner == B, fixture.has_audit("automatically")),
             (is_promoted, is_promoted),
             "{what}"
         );
@@ -192,17 +192,17 @@ fn automatic_promotion_respects_promote_after_and_max_loss() {
 
 #[test]
 fn a_former_owner_that_has_discarded_its_data_is_not_promoted() {
-    let mut bench = Bench::running(automatic(&[A, B]));
-    bench.host(A).reach = Reach::Down;
-    bench.until(200, |it| it.runner() == Some(B) && it.ownership().is_recorded);
-    bench.data(Discard(A)).unwrap();
-    bench.host(A).reach = Reach::Up;
-    let before = bench.state.clone();
-    bench.tick();
+    let mut fixture = Fixture::running(automatic(&[A, B]));
+    fixture.host(A).reach = Reachability::Down;
+    fixture.until(200, |fixture| fixture.runner() == Some(B) && fixture.ownership().is_recorded);
+    fixture.data(Discard(A)).unwrap();
+    fixture.host(A).reach = Reachability::Up;
+    let before = fixture.state.clone();
+    fixture.tick();
     // The leader has not learned yet that the discard has finished.
-    bench.state = before;
-    bench.apply(Action::NodeRemoveForced { node: B }).unwrap();
-    assert_eq!(bench.data(Promote(A)), Err(code::DATA_NO_COPY));
+    fixture.state = before;
+    fixture.apply(Action::NodeRemoveForced { node: B }).unwrap();
+    assert_eq!(fixture.data(Promote(A)), Err(code::DATA_NO_COPY));
 }
 
 fn lack_the_root(report: &mut DataReport) {
@@ -218,33 +218,33 @@ fn standby_that_could_not_start_is_not_promoted_automatically() {
     let faults: [fn(&mut DataReport); 2] = [lack_the_root, lack_the_program];
     for fault in faults {
         for is_found_late in [false, true] {
-            let mut bench = Bench::running(automatic(&[A, B]));
-            bench.host(A).reach = Reach::Down;
+            let mut fixture = Fixture::running(automatic(&[A, B]));
+            fixture.host(A).reach = Reachability::Down;
             if is_found_late {
-                bench.until(200, |bench| bench.step() == Some(ChangeStep::Fencing));
+                fixture.until(200, |fixture| fixture.step() == Some(ChangeStep::Fencing));
             }
-            fault(&mut bench.host(B).data);
-            bench.run(400);
-            assert_eq!((bench.ownership().owner, bench.step()), (A, None));
-            let explained = bench.explain();
+            fault(&mut fixture.host(B).data);
+            fixture.run(400);
+            assert_eq!((fixture.ownership().owner, fixture.step()), (A, None));
+            let explained = fixture.explain();
             let cause = "b can only be promoted manually, because it could not start";
             assert!(explained.iter().any(|(_, sentence)| sentence.contains(cause)), "{explained:?}");
 
-            bench.host(B).data.uncopied_roots.clear();
-            bench.host(B).data.start_obstacle = None;
-            bench.until(200, |bench| bench.runner() == Some(B));
+            fixture.host(B).data.uncopied_roots.clear();
+            fixture.host(B).data.start_obstacle = None;
+            fixture.until(200, |fixture| fixture.runner() == Some(B));
         }
     }
 }
 
 #[test]
 fn manual_promotion_of_a_copy_with_a_missing_root_is_audited() {
-    let mut bench = Bench::running(process(&[A, B]));
-    lack_the_root(&mut bench.host(B).data);
-    bench.host(A).reach = Reach::Down;
-    bench.run(20);
-    bench.data(Promote(B)).unwrap();
-    bench.until(100, |bench| bench.runner() == Some(B));
-    assert!(matches!(bench.ownership().origin, Origin::PromotedIncomplete(_)));
-    assert!(bench.has_audit("lacks a mount or a directory"));
+    let mut fixture = Fixture::running(process(&[A, B]));
+    lack_the_root(&mut fixture.host(B).data);
+    fixture.host(A).reach = Reachability::Down;
+    fixture.run(20);
+    fixture.data(Promote(B)).unwrap();
+    fixture.until(100, |fixture| fixture.runner() == Some(B));
+    assert!(matches!(fixture.ownership().origin, Origin::PromotedIncomplete(_)));
+    assert!(fixture.has_audit("lacks a mount or a directory"));
 }

@@ -2,12 +2,12 @@
 
 use postroad_cluster::workload::{change::ReplicaOrder::MoveTo, data::DataOrder::Promote};
 
-use super::bench::{A, B, Bench, Fault, Reach, container, process};
+use super::bench::{A, B, Fault, Fixture, Reachability, container, process};
 
 /// Asserts which concerns have pending work, and part of each concern's message.
 #[track_caller]
-fn expect(bench: &Bench, expected: &[(&str, &str)]) {
-    let found = bench.explain();
+fn expect(fixture: &Fixture, expected: &[(&str, &str)]) {
+    let found = fixture.explain();
     assert_eq!(found.len(), expected.len(), "{found:#?}");
     for ((concern, sentence), (expected_concern, words)) in found.iter().zip(expected) {
         assert!(concern == expected_concern && sentence.contains(words), "{found:#?}");
@@ -16,27 +16,27 @@ fn expect(bench: &Bench, expected: &[(&str, &str)]) {
 
 #[test]
 fn a_move_waits_for_an_update_and_a_promotion_waits_for_neither() {
-    let mut bench = Bench::running(container(&[A, B], &["db"]));
-    expect(&bench, &[]);
+    let mut fixture = Fixture::running(container(&[A, B], &["db"]));
+    expect(&fixture, &[]);
 
-    bench.host(A).fault = Some(Fault::Pulling);
-    bench.order(MoveTo(B)).unwrap();
-    let mut spec = bench.record().spec.clone();
+    fixture.host(A).fault = Some(Fault::Pulling);
+    fixture.order(MoveTo(B)).unwrap();
+    let mut spec = fixture.record().spec.clone();
     spec.program.command.push("2".to_owned());
-    bench.put(spec).unwrap();
-    bench.run(3);
-    expect(&bench, &[("data-move", "to b after the update finishes"), ("rollout", "for a to fetch the images")]);
+    fixture.put(spec).unwrap();
+    fixture.run(3);
+    expect(&fixture, &[("data-move", "to b after the update finishes"), ("rollout", "for a to fetch the images")]);
 
-    bench.host(A).reach = Reach::Down;
-    bench.run(20);
+    fixture.host(A).reach = Reachability::Down;
+    fixture.run(20);
     let holder = ("holder", "a holds the lease but is not reporting to the leader");
     let rollout = ("rollout", "images");
-    expect(&bench, &[holder, ("data-failover", "a is unreachable or has lost the data"), rollout]);
+    expect(&fixture, &[holder, ("data-failover", "a is unreachable or has lost the data"), rollout]);
 
-    bench.data(Promote(B)).unwrap();
-    bench.run(3);
-    expect(&bench, &[holder, ("data-promotion", "proof that a is not running a replica"), rollout]);
-    bench.until(50, |bench| bench.ownership().owner == B);
+    fixture.data(Promote(B)).unwrap();
+    fixture.run(3);
+    expect(&fixture, &[holder, ("data-promotion", "proof that a is not running a replica"), rollout]);
+    fixture.until(50, |fixture| fixture.ownership().owner == B);
 }
 
 #[test]
@@ -44,10 +44,10 @@ fn automatic_promotion_starts_at_the_time_the_leader_reported() {
     let mut spec = process(&[A, B]);
     spec.data.promote_after_seconds = Some(120);
     spec.data.max_loss_seconds = Some(90);
-    let mut bench = Bench::running(spec);
-    bench.host(A).reach = Reach::Down;
-    bench.run(100);
-    let found = bench.explain();
+    let mut fixture = Fixture::running(spec);
+    fixture.host(A).reach = Reachability::Down;
+    fixture.run(100);
+    let found = fixture.explain();
     assert!(found[0].0 == "data-failover" && found[0].1.starts_with("b can be promoted in 20 s"), "{found:#?}");
-    assert_eq!(bench.until(30, |bench| bench.step().is_some()), 20);
+    assert_eq!(fixture.until(30, |fixture| fixture.step().is_some()), 20);
 }

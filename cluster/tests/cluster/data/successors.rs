@@ -8,21 +8,21 @@ use postroad_cluster::{
     },
 };
 
-use super::bench::{A, B, Bench, C, process, shop};
+use super::bench::{A, B, C, Fixture, process, shop};
 
-fn remove(bench: &mut Bench) {
-    bench.order(Stop).unwrap();
-    bench.until(90, |bench| bench.record().stopped.is_some());
-    bench.act(WorkloadAction::Remove { name: shop(), is_vouched: false }).unwrap();
+fn remove(fixture: &mut Fixture) {
+    fixture.order(Stop).unwrap();
+    fixture.until(90, |fixture| fixture.record().stopped.is_some());
+    fixture.act(WorkloadAction::Remove { name: shop(), is_vouched: false }).unwrap();
 }
 
 /// A cluster in which the workload moved from `A` to `B`, and was then removed.
-fn removed_after_move() -> Bench {
-    let mut bench = Bench::running(process(&[A, B]));
-    bench.order(MoveTo(B)).unwrap();
-    bench.until(20, |bench| bench.runner() == Some(B));
-    remove(&mut bench);
-    bench
+fn removed_after_move() -> Fixture {
+    let mut fixture = Fixture::running(process(&[A, B]));
+    fixture.order(MoveTo(B)).unwrap();
+    fixture.until(20, |fixture| fixture.runner() == Some(B));
+    remove(&mut fixture);
+    fixture
 }
 
 #[test]
@@ -41,20 +41,20 @@ fn readded_workload_starts_on_the_last_owner_and_never_on_an_outdated_copy() {
         (process(&[C]), Ok((C, false))),
         (other_data, Ok((A, false))),
     ] {
-        let mut bench = removed_after_move();
-        let added = bench.put(spec.clone());
-        let found = added.map(|()| (bench.record().data_host().unwrap(), bench.record().predecessor.is_some()));
+        let mut fixture = removed_after_move();
+        let added = fixture.put(spec.clone());
+        let found = added.map(|()| (fixture.record().data_host().unwrap(), fixture.record().predecessor.is_some()));
         assert_eq!(found, expected, "{spec:?}");
     }
 }
 
 #[test]
 fn the_outdated_copy_is_remembered_across_a_successor_without_a_standby() {
-    let mut bench = removed_after_move();
-    bench.put(process(&[B])).unwrap();
-    let predecessor = bench.record().predecessor;
-    bench.act(WorkloadAction::Remove { name: shop(), is_vouched: true }).unwrap();
-    assert_eq!(bench.put(process(&[A])), Err(code::DATA_IN_THE_WAY));
-    bench.put(process(&[A, B])).unwrap();
-    assert_eq!((bench.ownership().owner, bench.record().predecessor), (B, predecessor));
+    let mut fixture = removed_after_move();
+    fixture.put(process(&[B])).unwrap();
+    let predecessor = fixture.record().predecessor;
+    fixture.act(WorkloadAction::Remove { name: shop(), is_vouched: true }).unwrap();
+    assert_eq!(fixture.put(process(&[A])), Err(code::DATA_IN_THE_WAY));
+    fixture.put(process(&[A, B])).unwrap();
+    assert_eq!((fixture.ownership().owner, fixture.record().predecessor), (B, predecessor));
 }

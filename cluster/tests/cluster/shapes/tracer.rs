@@ -201,9 +201,10 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let (place, unfinished) = (self.place_of(type_name::<V::Value>()), self.unfinished);
-        let written: Vec<usize> = (0..variants.len()).filter(|it| !self.unwritten.contains(&(place, *it))).collect();
+        let written: Vec<usize> =
+            (0..variants.len()).filter(|index| !self.unwritten.contains(&(place, *index))).collect();
         let last = *written.last().ok_or_else(|| Error::custom(NO_VALUE))?;
-        let number = written.into_iter().find(|it| *it >= self.explored[place].1).unwrap_or(last);
+        let number = written.into_iter().find(|index| *index >= self.explored[place].1).unwrap_or(last);
         let outer = self.open(name);
         let value = match visitor.visit_enum(Variant { tracer: &mut *self, number }) {
             Err(error) if error.to_string() == NO_VALUE => {

@@ -79,9 +79,9 @@ fn successor_keeps_a_higher_epoch_from_the_snapshot_or_predecessor() {
     for _ in 0..3 {
         probed(&mut without_b, 50, "b", failed(ProbeErrorKind::Connection));
     }
-    let mut told = DatabaseBalancer::new(Settings::default(), list(&NODES), Memory::default());
-    told.agree([("b".into(), KnownEpoch { listed: "b:5432".into(), cluster: Some("7".into()), epoch: 2 })].into());
-    assert!(told.succeed(at(200), &without_b.as_predecessor(at(100))).holds_writes());
+    let mut informed = DatabaseBalancer::new(Settings::default(), list(&NODES), Memory::default());
+    informed.agree([("b".into(), KnownEpoch { listed: "b:5432".into(), cluster: Some("7".into()), epoch: 2 })].into());
+    assert!(informed.succeed(at(200), &without_b.as_predecessor(at(100))).holds_writes());
 }
 
 #[test]

@@ -45,9 +45,9 @@ fn resends_undelivered_data_however_the_lane_closes() {
         ("the circuit comes", vec![shared, received(90)], whole.clone(), LaneEnd::Moved),
         ("the relay drains", vec![drains, received(90)], whole, LaneEnd::Draining),
         ("the receiver notices a loss", vec![received(40)], lost.clone(), LaneEnd::Broken),
-        ("both notice it at once", vec![Broken, received(40)], lost.clone(), LaneEnd::Broken),
+        ("both ends detect it simultaneously", vec![Broken, received(40)], lost.clone(), LaneEnd::Broken),
         ("it is cut short at its end", vec![ApplicationEnded, received(40)], lost, LaneEnd::Broken),
-        ("nothing was under way", vec![received(90)], cut, LaneEnd::Broken),
+        ("nothing was in flight", vec![received(90)], cut, LaneEnd::Broken),
     ];
     for (name, events, expected, end) in cases {
         let mut sender = sending(90);

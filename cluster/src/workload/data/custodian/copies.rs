@@ -23,7 +23,7 @@ pub(super) fn is_at_step(view: &DataView, step: ChangeStep) -> bool {
 }
 
 /// Whether the view has a root that is not in `roots`. A copy that is missing a root cannot be promoted.
-pub(super) fn lacks_a_root(roots: &[DataRoot], view: &DataView) -> bool {
+pub(super) fn is_missing_a_root(roots: &[DataRoot], view: &DataView) -> bool {
     view.roots.iter().any(|root| !roots.contains(root))
 }
 
@@ -37,13 +37,13 @@ pub(super) fn may_send(node: NodeId, view: &DataView) -> bool {
 }
 
 /// Whether the view still allows the copy of `roots` that this host is sending.
-pub(super) fn may_go_on_sending(me: NodeId, view: &DataView, active: ActiveTransfer, roots: &[DataRoot]) -> bool {
+pub(super) fn may_keep_sending(me: NodeId, view: &DataView, active: ActiveTransfer, roots: &[DataRoot]) -> bool {
     let ActiveTransfer { transfer, awaits_stop } = active;
     if !may_send(me, view) || transfer.term != view.ownership.term {
         return false;
     }
     let Some(change) = view.ownership.change else {
-        return transfer.for_move.is_none() && is_receiver(transfer.to, view) && !lacks_a_root(roots, view);
+        return transfer.for_move.is_none() && is_receiver(transfer.to, view) && !is_missing_a_root(roots, view);
     };
     // During a move or promotion, only that move's own copy may continue.
     if transfer.for_move != Some(change.id) {

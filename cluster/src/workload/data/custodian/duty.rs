@@ -1,6 +1,6 @@
 //! Chooses the job that reconciles a host's record with the cluster's view. The first matching row applies:
 //!
-//! | The view says | The host has recorded | Duty |
+//! | The view says | The host has recorded | Required job |
 //! |---|---|---|
 //! | The owner is uncertain | Anything | Nothing |
 //! | Anything | A later term | Blocked: `Superseded` |
@@ -28,7 +28,7 @@ use crate::{
 
 /// What a host has to do before it may send or receive copies.
 #[derive(Debug, PartialEq)]
-pub(super) enum Duty {
+pub(super) enum RequiredJob {
     Nothing,
     Run(Job),
     /// No job can reconcile the record with this view.
@@ -38,25 +38,25 @@ pub(super) enum Duty {
     },
 }
 
-impl Duty {
+impl RequiredJob {
     fn blocked(kind: TroubleKind, reason: &str) -> Self {
         Self::Blocked { kind, reason: reason.to_owned() }
     }
 }
 
-/// The inputs that determine a host's duty, once it has read its record.
-pub(super) struct Situation<'a> {
+/// The inputs that determine a host's required job, once it has read its record.
+pub(super) struct JobInputs<'a> {
     pub(super) me: NodeId,
     pub(super) view: &'a DataView,
     pub(super) standing: &'a Standing,
     pub(super) failed: Option<&'a FailedJob>,
 }
 
-impl Situation<'_> {
-    pub(super) fn duty(&self) -> Duty {
+impl JobInputs<'_> {
+    pub(super) fn required_job(&self) -> RequiredJob {
         let ownership = &self.view.ownership;
         if ownership.is_doubted {
-            return Duty::Nothing;
+            return RequiredJob::Nothing;
         }
         let record = self.standing.record_for(self.view.added);
         if let Some(record) = record
@@ -66,93 +66,96 @@ impl Situation<'_> {
                 "this host has recorded ownership term {}, but the cluster is only at term {}",
                 record.term, ownership.term
             );
-            return Duty::Blocked { kind: TroubleKind::Superseded, reason };
+            return RequiredJob::Blocked { kind: TroubleKind::Superseded, reason };
         }
 
         if ownership.owner == self.me {
-            self.duty_of_owner(record)
+            self.owner_job(record)
         } else if ownership.discarding.contains(&self.me) {
-            self.duty_to_discard()
+            self.discard_job()
         } else if record.is_some_and(Recorded::is_owner) {
-            self.duty_of_former_owner()
+            self.former_owner_job()
         } else if copies::is_receiver(self.me, self.view) {
-            self.duty_of_standby(record)
+            self.standby_job(record)
         } else {
-            Duty::Nothing
+            RequiredJob::Nothing
         }
     }
 
-    fn duty_of_owner(&self, record: Option<&Recorded>) -> Duty {
+    fn owner_job(&self, record: Option<&Recorded>) -> RequiredJob {
         let ownership = &self.view.ownership;
         let matching_record = record.filter(|record| record.is_owner_since(ownership.since));
         if crate::mutation::forgets_lost_data() {
             let has_lost_files = self.failed.is_some_and(|failed| failed.trouble.kind == TroubleKind::Lost);
             let has_lost_record = matching_record.is_none() && ownership.is_recorded;
             if has_lost_files || has_lost_record {
-                return Duty::Run(Job::CreateOwnerRecord { since: ownership.since });
+                return RequiredJob::Run(Job::CreateOwnerRecord { since: ownership.since });
             }
         }
         match matching_record {
-            Some(record) => self.duty_of_recorded_owner(record),
-            None => self.duty_of_unrecorded_owner(record),
+            Some(record) => self.recorded_owner_job(record),
+            None => self.unrecorded_owner_job(record),
         }
     }
 
-    fn duty_of_recorded_owner(&self, record: &Recorded) -> Duty {
+    fn recorded_owner_job(&self, record: &Recorded) -> RequiredJob {
         // While a promotion is fencing the standby, the new term is meant for the standby. The owner records the term
         // only if the promotion is aborted.
         let is_fencing = copies::is_at_step(self.view, ChangeStep::Fencing);
         let term = if is_fencing { record.term } else { self.view.ownership.term };
         if record.term < term || !self.standing.has_checked_roots(self.view) {
-            return Duty::Run(Job::ConfirmOwner { term });
+            return RequiredJob::Run(Job::ConfirmOwner { term });
         }
-        Duty::Nothing
+        RequiredJob::Nothing
     }
 
     /// Handles a view that lists this host as the owner when the host's record disagrees.
-    fn duty_of_unrecorded_owner(&self, record: Option<&Recorded>) -> Duty {
+    fn unrecorded_owner_job(&self, record: Option<&Recorded>) -> RequiredJob {
         let ownership = &self.view.ownership;
         let since = ownership.since;
         if ownership.is_recorded {
             let reason = "this host's ownership record is missing, so its disk was lost or replaced";
-            return Duty::blocked(TroubleKind::Lost, reason);
+            return RequiredJob::blocked(TroubleKind::Lost, reason);
         }
         if let Origin::Moved(copy) | Origin::Promoted(copy) | Origin::PromotedIncomplete(copy) = ownership.origin {
-            return Duty::Run(Job::TakeOver { copy, since });
+            return RequiredJob::Run(Job::TakeOver { copy, since });
         }
         // A cluster that was restored to a point before the first copy considers this host the owner, although another
         // node may have newer data. Such a host therefore becomes the owner only if an owner change selected it.
         let knows_another_owner = record.is_some_and(|record| !record.is_owner());
         let is_chosen = ownership.outcome.as_ref().is_some_and(|outcome| outcome.failure.is_none());
         if knows_another_owner && !is_chosen {
-            return Duty::blocked(TroubleKind::Superseded, "this host's record shows that another node owns the data");
+            return RequiredJob::blocked(
+                TroubleKind::Superseded,
+                "this host's record shows that another node owns the data",
+            );
         }
-        Duty::Run(Job::CreateOwnerRecord { since })
+        RequiredJob::Run(Job::CreateOwnerRecord { since })
     }
 
-    fn duty_to_discard(&self) -> Duty {
+    fn discard_job(&self) -> RequiredJob {
         // The order also covers data left by an earlier workload with this name, so any record counts.
         if let Some(record) = &self.standing.record
             && record.is_owner()
         {
             let term = self.view.ownership.term.max(record.term);
-            return Duty::Run(Job::StepDown { term });
+            return RequiredJob::Run(Job::StepDown { term });
         }
-        if self.standing.is_discarded { Duty::Nothing } else { Duty::Run(Job::Discard) }
+        if self.standing.is_discarded { RequiredJob::Nothing } else { RequiredJob::Run(Job::Discard) }
     }
 
     /// A former owner becomes a standby only if its files match the final copy of the move. Otherwise, they may contain
     /// writes that no other host has, so the host steps down and keeps them.
-    fn duty_of_former_owner(&self) -> Duty {
+    fn former_owner_job(&self) -> RequiredJob {
         let ownership = &self.view.ownership;
         let term = ownership.term;
         if let Origin::Moved(last_copy) = ownership.origin
             && !ownership.replaced.contains_key(&self.me)
             && !self.has_failed_to_stand_by()
         {
-            return Duty::Run(Job::StandBy { term, sent_for_move: Some(last_copy) });
+            return RequiredJob::Run(Job::StandBy { term, sent_for_move: Some(last_copy) });
         }
-        Duty::Run(Job::StepDown { term })
+        RequiredJob::Run(Job::StepDown { term })
     }
 
     /// Whether the copier found that this host did not send the move's final copy, or that its files have changed.
@@ -166,16 +169,16 @@ impl Situation<'_> {
         }
     }
 
-    fn duty_of_standby(&self, record: Option<&Recorded>) -> Duty {
+    fn standby_job(&self, record: Option<&Recorded>) -> RequiredJob {
         if record.is_some_and(|record| record.role == DataRole::Replaced) {
             let reason = "this host still has a former owner's files, which are kept until you discard them";
-            return Duty::blocked(TroubleKind::Occupied, reason);
+            return RequiredJob::blocked(TroubleKind::Occupied, reason);
         }
         let term = self.view.ownership.term;
         let has_recorded_term = record.is_some_and(|record| record.term == term);
         if has_recorded_term && self.standing.has_checked_roots(self.view) {
-            return Duty::Nothing;
+            return RequiredJob::Nothing;
         }
-        Duty::Run(Job::StandBy { term, sent_for_move: None })
+        RequiredJob::Run(Job::StandBy { term, sent_for_move: None })
     }
 }

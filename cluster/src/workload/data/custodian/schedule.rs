@@ -162,31 +162,31 @@ impl Schedule {
         (due_at, Transfer { to, term: view.ownership.term, for_move: None, is_thorough })
     }
 
-    pub(super) fn note_sent(&mut self, transfer: Transfer, copy: Option<KnownCopy>) {
+    pub(super) fn record_sent(&mut self, transfer: Transfer, copy: Option<KnownCopy>) {
         self.receivers.insert(transfer.to, Receiver { last_copy: copy, ..Receiver::default() });
     }
 
-    pub(super) fn note_failure(&mut self, turn: Turn, view: &DataView, transfer: Transfer, trouble: DataTrouble) {
+    pub(super) fn record_failure(&mut self, turn: Turn, view: &DataView, transfer: Transfer, trouble: DataTrouble) {
         if let Some(tries) = &mut self.move_tries
             && transfer.for_move == Some(tries.id)
         {
-            tries.note_failure(turn, view, trouble);
+            tries.record_failure(turn, view, trouble);
         } else if copies::is_receiver(transfer.to, view) {
-            self.receivers.entry(transfer.to).or_default().note_failure(turn, view, trouble);
+            self.receivers.entry(transfer.to).or_default().record_failure(turn, view, trouble);
         }
     }
 
-    pub(super) fn trouble_of_move(&self) -> Option<DataTrouble> {
+    pub(super) fn move_error(&self) -> Option<DataTrouble> {
         self.move_tries.as_ref()?.trouble.clone()
     }
 
-    pub(super) fn trouble_of_copies(&self) -> Option<DataTrouble> {
+    pub(super) fn copy_error(&self) -> Option<DataTrouble> {
         self.receivers.values().find_map(|receiver| receiver.trouble.clone())
     }
 }
 
 impl Receiver {
-    fn note_failure(&mut self, turn: Turn, view: &DataView, trouble: DataTrouble) {
+    fn record_failure(&mut self, turn: Turn, view: &DataView, trouble: DataTrouble) {
         self.failures = self.failures.saturating_add(1);
         let may_pass = trouble.kind == TroubleKind::Failed;
         let first_wait = if may_pass { RETRY_SOON } else { RETRY_LATER };
@@ -201,7 +201,7 @@ impl Receiver {
 }
 
 impl MoveTries {
-    fn note_failure(&mut self, turn: Turn, view: &DataView, trouble: DataTrouble) {
+    fn record_failure(&mut self, turn: Turn, view: &DataView, trouble: DataTrouble) {
         self.failures = self.failures.saturating_add(1);
         self.retry_at = turn.now.saturating_add(RETRY_SOON);
 

@@ -200,7 +200,7 @@ impl Standing {
     }
 
     /// Whether the leader may be waiting for this change. It never waits for the start of a regular copy.
-    pub(super) fn is_news_after(&self, before: &Self) -> bool {
+    pub(super) fn needs_report_after(&self, before: &Self) -> bool {
         self.without_ordinary_copy() != before.without_ordinary_copy()
     }
 

@@ -4,11 +4,11 @@ use core::time::Duration;
 
 use postroad_core::{behavior::Turn, time::MonotonicTime};
 
-use super::{Claimant, Effect, LOOK_INTERVAL, Phase, RANK_DELAY};
+use super::{Claimant, Effect, POLL_INTERVAL, Phase, RANK_DELAY};
 use crate::workload::{lease::Epoch, limits::FAILED_FOR};
 
 /// How long a candidate waits for a majority. A timeout means that the vote is split or the voters are unreachable.
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The delay after a failed election, and the range of the jitter that keeps two candidates from colliding again.
 const RETRY_AFTER: Duration = Duration::from_millis(300);
@@ -16,7 +16,7 @@ const RETRY_SPREAD_MS: u64 = 300;
 
 /// The extra delay before a node requests the lease, for each of its replicas that never became healthy. It exceeds the
 /// rank delays and polls of all candidates, so a node that has not tried yet goes first.
-const GAVE_WAY_DELAY: Duration = Duration::from_secs(3);
+const YIELD_DELAY: Duration = Duration::from_secs(3);
 
 impl Claimant {
     /// Claims the lease if this node may request it now, and otherwise polls the voters again.
@@ -32,8 +32,8 @@ impl Claimant {
             effects.push(Effect::Look { to: *voter, revision: self.policy.revision });
         }
         let after = match may_ask_at {
-            Some(at) => at.duration_since(now).clamp(RANK_DELAY / 10, LOOK_INTERVAL),
-            None => LOOK_INTERVAL,
+            Some(at) => at.duration_since(now).clamp(RANK_DELAY / 10, POLL_INTERVAL),
+            None => POLL_INTERVAL,
         };
         self.wake_after(after, effects);
     }
@@ -48,7 +48,7 @@ impl Claimant {
             return None;
         }
         let free_at = self.promises.free_at(&self.policy, now)?;
-        let delay = RANK_DELAY * self.rank() + GAVE_WAY_DELAY * self.gave_way.len() as u32;
+        let delay = RANK_DELAY * self.rank() + YIELD_DELAY * self.gave_way.len() as u32;
         Some(free_at.saturating_add(delay).max(self.waits_until))
     }
 
@@ -73,20 +73,20 @@ impl Claimant {
             return;
         }
         if !self.may_start() {
-            self.give_lease_back(now, epoch, Duration::ZERO, effects);
+            self.release_lease(now, epoch, Duration::ZERO, effects);
             return;
         }
         self.phase = Phase::Asking { epoch };
         self.terms = self.policy.terms;
-        self.forget_answers();
-        self.ask_voters(now, epoch, true, effects);
-        self.wake_after(ASK_TIMEOUT, effects);
+        self.forget_responses();
+        self.request_votes(now, epoch, true, effects);
+        self.wake_after(REQUEST_TIMEOUT, effects);
     }
 
     /// Releases the votes of a candidate that got no majority. The candidate retries later with a new epoch.
-    pub(super) fn give_up_election(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+    pub(super) fn abort_election(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         let Phase::Asking { epoch } = self.phase else { return };
         let jitter = Duration::from_millis(turn.random_below(0, RETRY_SPREAD_MS));
-        self.give_lease_back(turn.now, epoch, RETRY_AFTER + jitter, effects);
+        self.release_lease(turn.now, epoch, RETRY_AFTER + jitter, effects);
     }
 }

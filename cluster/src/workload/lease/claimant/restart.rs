@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use postroad_core::time::MonotonicTime;
 
-use super::{Cause, Claimant, Effect, LOOK_INTERVAL, Phase};
+use super::{Cause, Claimant, Effect, POLL_INTERVAL, Phase};
 use crate::workload::lease::Epoch;
 
 /// After this many unplanned stops within [`FAILURES_WITHIN`], another node gets to try.
@@ -13,7 +13,7 @@ const FAILURES_WITHIN: Duration = Duration::from_mins(1);
 
 /// The maximum length of [`Claimant::gave_way`]. Each entry delays this node's next claim, and a takeover must not be
 /// delayed for long.
-const GAVE_WAY_MAX: usize = 5;
+const YIELD_MAX: usize = 5;
 
 impl Claimant {
     /// Starts the next replica immediately if this node may, and otherwise releases the lease.
@@ -48,8 +48,8 @@ impl Claimant {
         }
         // Yield to other nodes if the policy selects another node, or if this node's replica keeps failing.
         let keeps_failing = was_wanted && cause == Cause::Exited;
-        let wait = if next.is_some() || keeps_failing { self.time_for_others() } else { Duration::ZERO };
-        self.give_lease_back(now, epoch, wait, effects);
+        let wait = if next.is_some() || keeps_failing { self.yield_delay() } else { Duration::ZERO };
+        self.release_lease(now, epoch, wait, effects);
     }
 
     /// Restarts a failed replica after `wait`, or lets another node try. `never_healthy` means that the replica has not
@@ -63,30 +63,30 @@ impl Claimant {
         effects: &mut Vec<Effect>,
     ) {
         let is_wanted = self.phase == (Phase::Holding { epoch }) && self.policy.admits(self.me);
-        let restarts_at_once = wait.is_zero() && !never_healthy;
-        if !is_wanted || restarts_at_once {
+        let restarts_immediately = wait.is_zero() && !never_healthy;
+        if !is_wanted || restarts_immediately {
             self.on_replica_gone(now, epoch, Cause::Exited, effects);
             return;
         }
         if never_healthy {
             if !self.is_only_candidate() {
                 self.gave_way.push_front(now);
-                self.gave_way.truncate(GAVE_WAY_MAX);
+                self.gave_way.truncate(YIELD_MAX);
             }
-            self.give_lease_back(now, epoch, wait.max(self.time_for_others()), effects);
+            self.release_lease(now, epoch, wait.max(self.yield_delay()), effects);
             return;
         }
         let fails_often = self.count_failure(now);
         if fails_often {
-            self.give_lease_back(now, epoch, wait.max(self.time_for_others()), effects);
+            self.release_lease(now, epoch, wait.max(self.yield_delay()), effects);
         } else if wait >= self.terms.duration {
             // The promises would expire during the wait in any case.
-            self.give_lease_back(now, epoch, wait, effects);
+            self.release_lease(now, epoch, wait, effects);
         } else {
             // The node keeps the promises, so the workload stays here if they outlast the wait.
             self.phase = Phase::Looking;
             self.waits_until = now.saturating_add(wait);
-            self.forget_answers();
+            self.forget_responses();
             self.wake_after(Duration::ZERO, effects);
         }
     }
@@ -104,8 +104,8 @@ impl Claimant {
 
     /// How long a node that yields the lease waits for others to claim it. A sole candidate, such as the owner of a
     /// workload's data, has no other node to wait for.
-    fn time_for_others(&self) -> Duration {
-        if self.is_only_candidate() { LOOK_INTERVAL } else { self.terms.duration * 2 }
+    fn yield_delay(&self) -> Duration {
+        if self.is_only_candidate() { POLL_INTERVAL } else { self.terms.duration * 2 }
     }
 
     fn is_only_candidate(&self) -> bool {

@@ -30,7 +30,7 @@ fn shortening_revokes_only_long_deadlines_issued_before_it() {
         ("after a later one", vec![(3, shorten(3)), (4, shorten(1)), (5, extend(2))], 43),
         ("late", vec![(100, shorten(2))], 140),
         ("after a slow lease", vec![(5, renewal(5, Terms::SLOW)), (5, shorten(2))], 45),
-        ("and the lease goes on", vec![(2, shorten(2)), (35, renewal(35, Terms::FAST))], 43),
+        ("the lease remains valid", vec![(2, shorten(2)), (35, renewal(35, Terms::FAST))], 43),
         ("and the lease ends", vec![(2, shorten(2)), (3, extend(2))], 602),
         ("after the lease has ended", vec![(3, extend(2)), (4, shorten(2))], 602),
     ] {
@@ -53,5 +53,5 @@ fn a_keeper_confirms_its_shorter_deadline_and_keeps_it() {
     assert_eq!(on(&mut keeper, 38_000, keeper::Event::Timer)[0], keeper::Effect::Terminate);
 
     assert_eq!(answer.applied_to(distant(1).until), at(42_000));
-    assert_eq!(answer.applied_to(distant(2).until), distant(2).until, "the answer is older than that deadline");
+    assert_eq!(answer.applied_to(distant(2).until), distant(2).until, "the response is older than that deadline");
 }

@@ -1,7 +1,7 @@
 //! Determines who owns the data after a restore. The backup may predate moves and promotions that only the hosts
 //! remember.
 
-use super::owned::Owned;
+use super::owned::OwnershipFacts;
 use crate::{
     id::NodeId,
     workload::{
@@ -14,7 +14,7 @@ use crate::{
 /// Resolves the owner once every node has reported. If a host knows a term that neither the log nor an owner knows, the
 /// owner stays uncertain, because that term's owner may be lost. The operator must then promote a node.
 pub(in crate::workload::planner) fn resolve_owner(facts: Facts<'_>) -> Answer {
-    let Some(owned) = Owned::new(facts) else { return Answer::Nothing };
+    let Some(owned) = OwnershipFacts::new(facts) else { return Answer::Nothing };
     let ownership = owned.ownership;
     if !ownership.is_doubted || ownership.change.is_some() {
         return Answer::Nothing;

@@ -1,6 +1,6 @@
 //! Plans data moves: lossless switchovers of a workload and its data to another node.
 
-use super::owned::Owned;
+use super::owned::OwnershipFacts;
 use crate::{
     id::NodeId,
     workload::{
@@ -13,8 +13,8 @@ use crate::{
 
 /// Starts moving the data off a drained owner.
 pub(in crate::workload::planner) fn begin_drain(facts: Facts<'_>) -> Answer {
-    let Some(owned) = Owned::at_rest(facts) else { return Answer::Nothing };
-    if !facts.planner.is_drained(owned.ownership.owner) || !owned.is_owner_sound() {
+    let Some(owned) = OwnershipFacts::if_settled(facts) else { return Answer::Nothing };
+    if !facts.planner.is_drained(owned.ownership.owner) || !owned.is_owner_healthy() {
         return Answer::Nothing;
     }
     if let Some(restore) = &facts.record.restores.current {
@@ -32,7 +32,7 @@ pub(in crate::workload::planner) fn begin_drain(facts: Facts<'_>) -> Answer {
 
 /// Advances a move to its next step, or aborts it.
 pub(in crate::workload::planner) fn continue_move(facts: Facts<'_>) -> Answer {
-    let Some(owned) = Owned::new(facts) else { return Answer::Nothing };
+    let Some(owned) = OwnershipFacts::new(facts) else { return Answer::Nothing };
     let Some(change) = owned.ownership.change else { return Answer::Nothing };
     if !matches!(change.cause, ChangeCause::Move | ChangeCause::Drain) {
         return Answer::Nothing;
@@ -41,7 +41,7 @@ pub(in crate::workload::planner) fn continue_move(facts: Facts<'_>) -> Answer {
         return owned.propose(DataStep::Committed { origin: Origin::Moved(copy.generation), age_seconds: 0 });
     }
     if let Some((node, reason)) = find_failure(owned, change) {
-        return owned.give_up(node, &reason);
+        return owned.abort_change(node, &reason);
     }
 
     let owner = owned.ownership.owner;
@@ -68,17 +68,18 @@ pub(in crate::workload::planner) fn continue_move(facts: Facts<'_>) -> Answer {
         return Answer::NotYet(waits_for);
     }
     if is_nearly_sent {
-        let why = facts.images(facts.record.history.active()).trouble(to).unwrap_or("its images have not arrived");
-        return owned.give_up(to, &format!("cannot start the workload: {why}"));
+        let why =
+            facts.images(facts.record.history.active()).blocking_error(to).unwrap_or("its images have not arrived");
+        return owned.abort_change(to, &format!("cannot start the workload: {why}"));
     }
-    owned.give_up(owner, &format!("has come no further for {} min", allowed.as_secs() / 60))
+    owned.abort_change(owner, &format!("has come no further for {} min", allowed.as_secs() / 60))
 }
 
 /// The final copy, which contains every write, once no replica is left.
 ///
 /// The owner sends this copy only after its replica has stopped, so the reports of both nodes prove the stop. Proof
 /// from the voters would reach the leader seconds later, and the lease makes the next replica wait in any case.
-fn last_copy(owned: Owned<'_>, change: OwnerChange) -> Option<CopyReport> {
+fn last_copy(owned: OwnershipFacts<'_>, change: OwnerChange) -> Option<CopyReport> {
     if change.step != ChangeStep::Stopping {
         return None;
     }
@@ -91,7 +92,7 @@ fn last_copy(owned: Owned<'_>, change: OwnerChange) -> Option<CopyReport> {
 }
 
 /// The node that prevents the move from succeeding, and the reason.
-fn find_failure(owned: Owned<'_>, change: OwnerChange) -> Option<(NodeId, String)> {
+fn find_failure(owned: OwnershipFacts<'_>, change: OwnerChange) -> Option<(NodeId, String)> {
     let Facts { planner, record, .. } = owned.facts;
     let owner = owned.ownership.owner;
     let to = change.to;
@@ -101,11 +102,11 @@ fn find_failure(owned: Owned<'_>, change: OwnerChange) -> Option<(NodeId, String
         {
             return Some((node, format!("says: {}", trouble.reason)));
         }
-        if owned.is_silent(node) {
+        if owned.is_unreachable(node) {
             return Some((node, "does not answer".to_owned()));
         }
     }
-    if let Some(loss) = owned.loss() {
+    if let Some(loss) = owned.loss_reason() {
         return Some((owner, format!("cannot send the data: {loss}")));
     }
     if let Some(why) = planner.last_report(to).and_then(|report| report.obstacle(&record.spec.program)) {
@@ -124,7 +125,7 @@ pub(in crate::workload::planner) fn drain_obstacle(
     facts: Facts<'_>,
     name_of: &dyn Fn(NodeId) -> String,
 ) -> Option<String> {
-    let owned = Owned::new(facts)?;
+    let owned = OwnershipFacts::new(facts)?;
     let ownership = owned.ownership;
     let name = facts.name;
     if !facts.planner.is_drained(ownership.owner) || ownership.change.is_some() {
@@ -133,7 +134,7 @@ pub(in crate::workload::planner) fn drain_obstacle(
     if ownership.is_doubted {
         return Some("the cluster was restored and has not yet determined which node owns the data".to_owned());
     }
-    if !owned.is_owner_sound() {
+    if !owned.is_owner_healthy() {
         let owner = name_of(ownership.owner);
         return Some(format!(
             "{owner} is unreachable or has lost the data; to continue from a copy: postroad workload promote {name}"

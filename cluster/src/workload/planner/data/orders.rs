@@ -1,8 +1,8 @@
 //! Rejects an operator's promotion or discard if the nodes' reports contradict it.
 
 use super::{
-    owned::Owned,
-    promotions::{Objection, find_objection},
+    owned::OwnershipFacts,
+    promotions::{PromotionBlocker, find_blocker},
 };
 use crate::{
     id::NodeId,
@@ -16,7 +16,7 @@ pub(in crate::workload::planner) fn check(
     order: DataOrder,
     name_of: &dyn Fn(NodeId) -> String,
 ) -> Result<(), Refusal> {
-    let Some(owned) = Owned::new(facts) else { return Ok(()) };
+    let Some(owned) = OwnershipFacts::new(facts) else { return Ok(()) };
     // During an owner change, the log's rules decide which orders are allowed.
     if owned.ownership.change.is_some() {
         return Ok(());
@@ -28,9 +28,9 @@ pub(in crate::workload::planner) fn check(
     }
 }
 
-fn check_discard(owned: Owned<'_>, node: NodeId, name_of: &dyn Fn(NodeId) -> String) -> Result<(), Refusal> {
+fn check_discard(owned: OwnershipFacts<'_>, node: NodeId, name_of: &dyn Fn(NodeId) -> String) -> Result<(), Refusal> {
     let ownership = owned.ownership;
-    if node == ownership.owner || ownership.is_doubted || owned.is_owner_sound() {
+    if node == ownership.owner || ownership.is_doubted || owned.is_owner_healthy() {
         return Ok(());
     }
     let name = owned.facts.name;
@@ -39,20 +39,20 @@ fn check_discard(owned: Owned<'_>, node: NodeId, name_of: &dyn Fn(NodeId) -> Str
     let found = format!(
         "{node} may have the only remaining data of {name}, because {owner} is unreachable or has lost the data"
     );
-    Err(Refusal::new(code::DATA_OWNER_UNCERTAIN, found, hint_to_look(owned)))
+    Err(Refusal::new(code::DATA_OWNER_UNCERTAIN, found, inspection_hint(owned)))
 }
 
-fn check_promotion(owned: Owned<'_>, node: NodeId, name_of: &dyn Fn(NodeId) -> String) -> Result<(), Refusal> {
-    let Some(objection) = find_objection(owned, node) else { return Ok(()) };
+fn check_promotion(owned: OwnershipFacts<'_>, node: NodeId, name_of: &dyn Fn(NodeId) -> String) -> Result<(), Refusal> {
+    let Some(blocker) = find_blocker(owned, node) else { return Ok(()) };
     let name = owned.facts.name;
     let owner = name_of(owned.ownership.owner);
     let to = name_of(node);
-    let refusal = match objection {
-        Objection::OwnerAnswers if node == owned.ownership.owner => {
+    let refusal = match blocker {
+        PromotionBlocker::OwnerResponds if node == owned.ownership.owner => {
             let found = format!("{owner} already owns the data of {name}, and the data is intact");
-            Refusal::new(code::DATA_OWNER_ANSWERS, found, hint_to_look(owned))
+            Refusal::new(code::DATA_OWNER_ANSWERS, found, inspection_hint(owned))
         }
-        Objection::OwnerAnswers => {
+        PromotionBlocker::OwnerResponds => {
             let found = format!(
                 "a promotion would lose writes unnecessarily, because {owner} is reachable and has the data of {name}"
             );
@@ -62,17 +62,17 @@ fn check_promotion(owned: Owned<'_>, node: NodeId, name_of: &dyn Fn(NodeId) -> S
             );
             Refusal::new(code::DATA_OWNER_ANSWERS, found, hint)
         }
-        Objection::Silent => {
+        PromotionBlocker::NoReport => {
             let found = format!("{to} is not reporting the state of its data for {name}");
-            Refusal::new(code::DATA_NO_COPY, found, hint_to_look(owned))
+            Refusal::new(code::DATA_NO_COPY, found, inspection_hint(owned))
         }
-        Objection::NoCopy => {
+        PromotionBlocker::NoCopy => {
             let trouble = owned.report(node).and_then(|report| report.trouble.as_ref());
             let why = trouble.map(|trouble| format!(": {}", shortened(&trouble.reason, END_BYTES_MAX)));
             let found = format!("{to} has no complete copy of the data of {name}{}", why.unwrap_or_default());
-            Refusal::new(code::DATA_NO_COPY, found, hint_to_look(owned))
+            Refusal::new(code::DATA_NO_COPY, found, inspection_hint(owned))
         }
-        Objection::LaterOwner(later) => {
+        PromotionBlocker::LaterOwner(later) => {
             let later = name_of(later);
             let found = format!("{later} owned the data of {name} more recently than {to}");
             let hint = format!("Promote that node instead: postroad workload promote {name} {later}");
@@ -82,6 +82,6 @@ fn check_promotion(owned: Owned<'_>, node: NodeId, name_of: &dyn Fn(NodeId) -> S
     Err(refusal)
 }
 
-fn hint_to_look(owned: Owned<'_>) -> String {
+fn inspection_hint(owned: OwnershipFacts<'_>) -> String {
     format!("Check the data on each node: postroad workload data {}", owned.facts.name)
 }

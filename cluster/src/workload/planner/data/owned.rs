@@ -14,19 +14,19 @@ use crate::{
 };
 
 #[derive(Clone, Copy)]
-pub(super) struct Owned<'a> {
+pub(super) struct OwnershipFacts<'a> {
     pub(super) facts: Facts<'a>,
     pub(super) ownership: &'a Ownership,
 }
 
-impl<'a> Owned<'a> {
+impl<'a> OwnershipFacts<'a> {
     /// Returns `None` if the workload's data has no owner.
     pub(super) fn new(facts: Facts<'a>) -> Option<Self> {
         Some(Self { facts, ownership: facts.record.ownership.as_deref()? })
     }
 
     /// Like [`Self::new`], but also returns `None` while the owner is changing or uncertain.
-    pub(super) fn at_rest(facts: Facts<'a>) -> Option<Self> {
+    pub(super) fn if_settled(facts: Facts<'a>) -> Option<Self> {
         Self::new(facts).filter(|owned| owned.ownership.change.is_none() && !owned.ownership.is_doubted)
     }
 
@@ -52,7 +52,7 @@ impl<'a> Owned<'a> {
     }
 
     /// Why the owner can neither use nor send its data, although it has reported.
-    pub(super) fn loss(self) -> Option<&'a str> {
+    pub(super) fn loss_reason(self) -> Option<&'a str> {
         let owner = self.ownership.owner;
         if let Some(trouble) = self.report(owner).and_then(|report| report.trouble.as_ref())
             && matches!(trouble.kind, TroubleKind::Lost | TroubleKind::Superseded)
@@ -71,18 +71,18 @@ impl<'a> Owned<'a> {
     }
 
     /// Whether the owner is reachable and able to send its data.
-    pub(super) fn is_owner_sound(self) -> bool {
-        self.facts.is_heard(self.ownership.owner) && self.loss().is_none()
+    pub(super) fn is_owner_healthy(self) -> bool {
+        self.facts.is_heard(self.ownership.owner) && self.loss_reason().is_none()
     }
 
     /// Whether a node has no host, or has had time to report and has not done so.
-    pub(super) fn is_silent(self, node: NodeId) -> bool {
+    pub(super) fn is_unreachable(self, node: NodeId) -> bool {
         !self.facts.planner.has_host(node) || self.facts.silence(node) >= REPORT_LASTS
     }
 
     /// Whether this leader was elected too recently to know if a node is reachable.
     pub(super) fn is_unknown(self, node: NodeId) -> bool {
-        !self.is_silent(node) && !self.facts.is_heard(node)
+        !self.is_unreachable(node) && !self.facts.is_heard(node)
     }
 
     pub(super) fn can_start(self, node: NodeId) -> bool {
@@ -90,18 +90,18 @@ impl<'a> Owned<'a> {
     }
 
     /// Whether a standby's copy is missing a root that was added after the copy was made.
-    pub(super) fn lacks_roots(self, node: NodeId) -> bool {
+    pub(super) fn is_missing_roots(self, node: NodeId) -> bool {
         self.report(node).is_some_and(|report| !self.facts.record.uncopied_roots(report).is_empty())
     }
 
     /// Whether the workload would start with all of its data if this standby were promoted.
     pub(super) fn can_start_on_copy(self, node: NodeId) -> bool {
         let has_obstacle = self.report(node).is_some_and(|report| report.start_obstacle.is_some());
-        self.can_start(node) && !has_obstacle && !self.lacks_roots(node)
+        self.can_start(node) && !has_obstacle && !self.is_missing_roots(node)
     }
 
     /// Whether a node is eligible to be the standby in the long term.
-    pub(super) fn is_fit(self, node: NodeId) -> bool {
+    pub(super) fn is_eligible(self, node: NodeId) -> bool {
         let facts = self.facts;
         facts.record.may_get_copies(node)
             && !facts.planner.is_drained(node)
@@ -112,7 +112,7 @@ impl<'a> Owned<'a> {
     /// The first eligible node that is reachable. Nodes that already receive copies are preferred.
     pub(super) fn successor(self) -> Option<NodeId> {
         let mut nodes = self.ownership.receivers().chain(self.facts.record.spec.on.iter().copied());
-        nodes.find(|node| self.is_fit(*node) && self.facts.is_heard(*node))
+        nodes.find(|node| self.is_eligible(*node) && self.facts.is_heard(*node))
     }
 
     /// The most recent owner among the reachable nodes that consider themselves the owner, with the term in which it
@@ -158,7 +158,7 @@ impl<'a> Owned<'a> {
     }
 
     /// Aborts the owner change because of a node. `reason` completes a sentence that starts with the node's name.
-    pub(super) fn give_up(self, node: NodeId, reason: &str) -> Answer {
+    pub(super) fn abort_change(self, node: NodeId, reason: &str) -> Answer {
         self.propose(DataStep::GivenUp { node, reason: shortened(reason, DATA_REASON_BYTES_MAX) })
     }
 

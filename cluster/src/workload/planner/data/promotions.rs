@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use super::owned::Owned;
+use super::owned::OwnershipFacts;
 use crate::{
     id::NodeId,
     workload::{
@@ -14,14 +14,14 @@ use crate::{
 };
 
 /// The allowance for a report's transit time, which makes a copy older than it appears.
-const REPORT_TRAVELS: Duration = Duration::from_secs(1);
+const REPORT_TRANSIT_TIME: Duration = Duration::from_secs(1);
 
 /// A reason, based on the nodes' reports, to reject a promotion.
 #[derive(Clone, Copy)]
-pub(super) enum Objection {
-    OwnerAnswers,
+pub(super) enum PromotionBlocker {
+    OwnerResponds,
     /// The node to promote has not reported on the data.
-    Silent,
+    NoReport,
     NoCopy,
     /// After a restore, this node turns out to have owned the data in a later term.
     LaterOwner(NodeId),
@@ -29,25 +29,25 @@ pub(super) enum Objection {
 
 /// Promotes the node with the latest copy, if `--promote-after` and `--max-loss` allow it.
 pub(in crate::workload::planner) fn begin_automatic_promotion(facts: Facts<'_>) -> Answer {
-    let Some(owned) = Owned::at_rest(facts) else { return Answer::Nothing };
+    let Some(owned) = OwnershipFacts::if_settled(facts) else { return Answer::Nothing };
     if !facts.record.is_wanted() {
         return Answer::Nothing;
     }
     let owner = owned.ownership.owner;
     match choose_node_to_promote(owned) {
         Ok(to) => owned.begin_change(to, ChangeCause::AutomaticPromotion),
-        Err(reason) if owned.is_silent(owner) => Answer::NotYet(reason),
+        Err(reason) if owned.is_unreachable(owner) => Answer::NotYet(reason),
         // An owner that still reports never counts as unreachable, so only an operator can replace it.
-        Err(_) if owned.loss().is_some() => Answer::NotYet(Reason::OwnerUnavailable { owner }),
+        Err(_) if owned.loss_reason().is_some() => Answer::NotYet(Reason::OwnerUnavailable { owner }),
         Err(_) => Answer::Nothing,
     }
 }
 
-fn choose_node_to_promote(owned: Owned<'_>) -> Result<NodeId, Reason> {
+fn choose_node_to_promote(owned: OwnershipFacts<'_>) -> Result<NodeId, Reason> {
     if owned.facts.record.spec.data.promote_after_seconds.is_none() {
         return Err(Reason::OwnerUnavailable { owner: owned.ownership.owner });
     }
-    let fit = owned.ownership.receivers().filter(|node| owned.is_fit(*node));
+    let fit = owned.ownership.receivers().filter(|node| owned.is_eligible(*node));
     let copies = fit.filter_map(|node| Some((node, owned.copy(node)?)));
     let best = copies.max_by_key(|(node, copy)| (owned.can_start_on_copy(*node), copy.generation));
     let (to, copy) = best.ok_or(Reason::NoWholeCopy)?;
@@ -59,8 +59,8 @@ fn choose_node_to_promote(owned: Owned<'_>) -> Result<NodeId, Reason> {
 }
 
 /// Checks that the owner has been unreachable for long enough, and that the data loss would be within the limit.
-fn check_limits(owned: Owned<'_>, to: NodeId, copy: CopyReport) -> Result<(), Reason> {
-    let Owned { facts, ownership } = owned;
+fn check_limits(owned: OwnershipFacts<'_>, to: NodeId, copy: CopyReport) -> Result<(), Reason> {
+    let OwnershipFacts { facts, ownership } = owned;
     let owner = ownership.owner;
     let limits = &facts.record.spec.data;
     let promote_after = limits.promote_after_seconds.ok_or(Reason::OwnerUnavailable { owner })?;
@@ -69,7 +69,7 @@ fn check_limits(owned: Owned<'_>, to: NodeId, copy: CopyReport) -> Result<(), Re
     let reported = facts.planner.reports.get(&to).ok_or(Reason::NoReport { node: to })?.last;
 
     // The copy is missing the writes between the time it was taken and the owner's last possible write.
-    let age_when_reported = Duration::from_secs(copy.age_seconds).saturating_add(REPORT_TRAVELS);
+    let age_when_reported = Duration::from_secs(copy.age_seconds).saturating_add(REPORT_TRANSIT_TIME);
     let loss = if seen.wrote >= reported {
         age_when_reported.saturating_add(seen.wrote.duration_since(reported))
     } else {
@@ -93,7 +93,7 @@ fn check_limits(owned: Owned<'_>, to: NodeId, copy: CopyReport) -> Result<(), Re
 
 /// Advances a promotion to its next step, or aborts it.
 pub(in crate::workload::planner) fn continue_promotion(facts: Facts<'_>) -> Answer {
-    let Some(owned) = Owned::new(facts) else { return Answer::Nothing };
+    let Some(owned) = OwnershipFacts::new(facts) else { return Answer::Nothing };
     let Some(change) = owned.ownership.change else { return Answer::Nothing };
     if !matches!(change.cause, ChangeCause::Promotion | ChangeCause::AutomaticPromotion) {
         return Answer::Nothing;
@@ -102,30 +102,30 @@ pub(in crate::workload::planner) fn continue_promotion(facts: Facts<'_>) -> Answ
     let to = change.to;
     // An operator may know that the owner is dead before its last report expires, so only a later report counts.
     let has_owner_reported_since = facts.silence(owner) < owned.stalled_for();
-    match find_objection(owned, to) {
-        Some(Objection::OwnerAnswers) if has_owner_reported_since => {
-            owned.give_up(owner, "answers, and its data is sound")
+    match find_blocker(owned, to) {
+        Some(PromotionBlocker::OwnerResponds) if has_owner_reported_since => {
+            owned.abort_change(owner, "answers, and its data is sound")
         }
-        Some(Objection::OwnerAnswers) => wait_or_give_up(owned, change, Reason::OwnerReportedLately { owner }),
-        Some(Objection::Silent) if owned.is_silent(to) => owned.give_up(to, "does not answer"),
-        Some(Objection::Silent) => wait_or_give_up(owned, change, Reason::NoReport { node: to }),
-        Some(Objection::NoCopy) if facts.record.is_promoting_for_restore() => take_next_step(owned, change),
-        Some(Objection::NoCopy) => owned.give_up(to, "has no whole copy"),
-        Some(Objection::LaterOwner(later)) => owned.give_up(later, "has owned the data in a later term"),
+        Some(PromotionBlocker::OwnerResponds) => wait_or_abort(owned, change, Reason::OwnerReportedLately { owner }),
+        Some(PromotionBlocker::NoReport) if owned.is_unreachable(to) => owned.abort_change(to, "does not answer"),
+        Some(PromotionBlocker::NoReport) => wait_or_abort(owned, change, Reason::NoReport { node: to }),
+        Some(PromotionBlocker::NoCopy) if facts.record.is_promoting_for_restore() => take_next_step(owned, change),
+        Some(PromotionBlocker::NoCopy) => owned.abort_change(to, "has no whole copy"),
+        Some(PromotionBlocker::LaterOwner(later)) => owned.abort_change(later, "has owned the data in a later term"),
         None => take_next_step(owned, change),
     }
 }
 
-fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
+fn take_next_step(owned: OwnershipFacts<'_>, change: OwnerChange) -> Answer {
     let ownership = owned.ownership;
     let to = change.to;
     // A new leader first waits for reports from all nodes.
     if let Some(node) = owned.facts.record.data_nodes().into_iter().find(|node| owned.is_unknown(*node)) {
-        return wait_or_give_up(owned, change, Reason::NoReport { node });
+        return wait_or_abort(owned, change, Reason::NoReport { node });
     }
     if change.step == ChangeStep::Closing {
         if !owned.is_stop_proved() {
-            return wait_or_give_up(owned, change, Reason::OwnerMayStillRun { owner: ownership.owner });
+            return wait_or_abort(owned, change, Reason::OwnerMayStillRun { owner: ownership.owner });
         }
         if ownership.accepts_files_of(to) {
             return owned.propose(DataStep::Committed { origin: Origin::Own, age_seconds: 0 });
@@ -140,9 +140,9 @@ fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
             && owned.facts.record.is_promoting_for_restore()
             && owned.stalled_for() > REPORT_LASTS
         {
-            return owned.give_up(to, &format!("cannot take over: {}", trouble.reason));
+            return owned.abort_change(to, &format!("cannot take over: {}", trouble.reason));
         }
-        return wait_or_give_up(owned, change, Reason::PromotionUnrecorded { to });
+        return wait_or_abort(owned, change, Reason::PromotionUnrecorded { to });
     }
     if owned.facts.record.is_promoting_for_restore() {
         return owned.propose(DataStep::Committed { origin: Origin::Own, age_seconds: 0 });
@@ -150,18 +150,18 @@ fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
     let Some(copy) = owned.copy(to) else { return Answer::NotYet(Reason::NoWholeCopy) };
     if change.cause == ChangeCause::AutomaticPromotion {
         if check_limits(owned, to, copy).is_err() {
-            return owned.give_up(to, "may no longer be promoted within --promote-after and --max-loss");
+            return owned.abort_change(to, "may no longer be promoted within --promote-after and --max-loss");
         }
         // A standby that has just restarted needs some time to find its images.
         if !owned.can_start_on_copy(to) {
             if owned.stalled_for() < CLOSED_STALLS_AFTER {
                 return Answer::NotYet(Reason::StandbyCannotStart { node: to });
             }
-            return owned.give_up(to, "could not start the workload on all of its data");
+            return owned.abort_change(to, "could not start the workload on all of its data");
         }
     }
     // The API allows an incomplete copy to be promoted only after the operator has been told what is missing.
-    let origin = if owned.lacks_roots(to) {
+    let origin = if owned.is_missing_roots(to) {
         Origin::PromotedIncomplete(copy.generation)
     } else {
         Origin::Promoted(copy.generation)
@@ -170,7 +170,7 @@ fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
 }
 
 /// Waits for slightly longer than the old owner's replica can survive, and then aborts the promotion.
-fn wait_or_give_up(owned: Owned<'_>, change: OwnerChange, reason: Reason) -> Answer {
+fn wait_or_abort(owned: OwnershipFacts<'_>, change: OwnerChange, reason: Reason) -> Answer {
     let record = owned.facts.record;
     let is_closing = change.step == ChangeStep::Closing && owned.report(change.to).is_some();
     let may_outlast_lease = is_closing && (!record.has_lease() || record.unconfirmed().is_some());
@@ -179,35 +179,35 @@ fn wait_or_give_up(owned: Owned<'_>, change: OwnerChange, reason: Reason) -> Ans
         Answer::NotYet(reason)
     } else if is_closing {
         let owner = owned.ownership.owner;
-        owned.give_up(owner, "may still run a replica: a majority of the lease's voters has not shown its end")
+        owned.abort_change(owner, "may still run a replica: a majority of the lease's voters has not shown its end")
     } else {
-        owned.give_up(change.to, "has not recorded the new term")
+        owned.abort_change(change.to, "has not recorded the new term")
     }
 }
 
-pub(super) fn find_objection(owned: Owned<'_>, node: NodeId) -> Option<Objection> {
+pub(super) fn find_blocker(owned: OwnershipFacts<'_>, node: NodeId) -> Option<PromotionBlocker> {
     let ownership = owned.ownership;
     // Only the operator can know whether a former owner has the better data.
     let was_owner = ownership.replaced.contains_key(&node);
     // Manually restored files do not have to keep appearing lost while the promotion that accepts them is in progress.
     let is_accepting_own_files = node == ownership.owner && ownership.change.is_some();
-    if !ownership.is_doubted && !was_owner && !is_accepting_own_files && owned.is_owner_sound() {
-        return Some(Objection::OwnerAnswers);
+    if !ownership.is_doubted && !was_owner && !is_accepting_own_files && owned.is_owner_healthy() {
+        return Some(PromotionBlocker::OwnerResponds);
     }
-    let Some(report) = owned.report(node) else { return Some(Objection::Silent) };
+    let Some(report) = owned.report(node) else { return Some(PromotionBlocker::NoReport) };
     if ownership.is_doubted
         && let Some((latest, since)) = owned.latest_owner()
         && latest != node
         && is_later_than(since, report)
     {
-        return Some(Objection::LaterOwner(latest));
+        return Some(PromotionBlocker::LaterOwner(latest));
     }
     let has_files = match report.role {
         Some(DataRole::Standby) if ownership.is_doubted || was_owner => report.copy.is_some(),
         Some(DataRole::Owner { .. } | DataRole::Replaced) if ownership.is_doubted => true,
         _ => node == ownership.owner || was_owner || owned.copy(node).is_some(),
     };
-    if has_files { None } else { Some(Objection::NoCopy) }
+    if has_files { None } else { Some(PromotionBlocker::NoCopy) }
 }
 
 /// Whether an owner that started in this term is more recent than all data on the reporting node.

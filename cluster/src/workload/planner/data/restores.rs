@@ -1,7 +1,7 @@
 //! Plans the steps of a restore: stops the workload once its host has verified the restore point, and ends the restore
 //! when the host reports the result.
 
-use super::owned::Owned;
+use super::owned::OwnershipFacts;
 use crate::workload::{
     archivist::view::ErrandState,
     change::Change,
@@ -37,8 +37,8 @@ pub(in crate::workload::planner) fn continue_restore(facts: Facts<'_>) -> Answer
 /// Whether the restore has to wait for an update. It does not wait if the data is lost, because the update cannot
 /// finish then, unless a command of the update is still running.
 fn awaits_update(facts: Facts<'_>) -> bool {
-    let is_data_lost =
-        facts.record.restores.is_awaited || Owned::new(facts).is_some_and(|owned| owned.loss().is_some());
+    let is_data_lost = facts.record.restores.is_awaited
+        || OwnershipFacts::new(facts).is_some_and(|owned| owned.loss_reason().is_some());
     facts.is_updating() && (!is_data_lost || facts.record.history.command.run.is_some())
 }
 

@@ -3,7 +3,7 @@
 
 use postroad_core::time::MonotonicTime;
 
-use super::owned::Owned;
+use super::owned::OwnershipFacts;
 use crate::workload::{
     data::{ChangeCause, ChangeStep},
     lease::Terms,
@@ -12,7 +12,7 @@ use crate::workload::{
 };
 
 pub(in crate::workload::planner) fn observe_data(facts: Facts<'_>) -> Option<SeenData> {
-    let owned = Owned::new(facts)?;
+    let owned = OwnershipFacts::new(facts)?;
     let now = facts.now;
     let since = owned.ownership.since;
     let mut seen = match owned.seen() {
@@ -26,7 +26,7 @@ pub(in crate::workload::planner) fn observe_data(facts: Facts<'_>) -> Option<See
 }
 
 /// An owner that is cut off from the control nodes still shows that it is alive by renewing its lease.
-fn observe_owner(owned: Owned<'_>, seen: &mut SeenData) {
+fn observe_owner(owned: OwnershipFacts<'_>, seen: &mut SeenData) {
     let Facts { planner, now, name, record } = owned.facts;
     let mut watching_voters = 0;
     for voter in &record.lease.voters {
@@ -52,7 +52,7 @@ fn observe_owner(owned: Owned<'_>, seen: &mut SeenData) {
     }
 }
 
-fn observe_progress(owned: Owned<'_>, seen: &mut SeenData) {
+fn observe_progress(owned: OwnershipFacts<'_>, seen: &mut SeenData) {
     let change = owned.ownership.change;
     let progress = change.map(|change| (change.id, change.step, owned.sending(change.id)));
     // A move that waits for an update has not stalled. The update and its command have time limits of their own.
@@ -64,7 +64,7 @@ fn observe_progress(owned: Owned<'_>, seen: &mut SeenData) {
 }
 
 /// Counts each failure of an owner change that the leader started automatically.
-fn observe_failure(owned: Owned<'_>, seen: &mut SeenData) {
+fn observe_failure(owned: OwnershipFacts<'_>, seen: &mut SeenData) {
     let Some(outcome) = &owned.ownership.outcome else { return };
     let was_automatic = matches!(outcome.change.cause, ChangeCause::Drain | ChangeCause::AutomaticPromotion);
     let is_new = seen.failed.is_none_or(|(known, _)| known != outcome.change.id);

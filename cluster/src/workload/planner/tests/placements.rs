@@ -82,7 +82,7 @@ fn av35_a_lost_replica_is_replaced() {
     fleet.place(&[4]);
     assert_eq!(fleet.serve(1, &[2], &[]), Some(Change::Leaving(NodeId(2))));
     fleet.record().placements.get_mut(&NodeId(2)).unwrap().is_leaving = true;
-    assert_eq!(fleet.serve(1_000, &[2], &[]), None, "nobody knows whether it still runs there");
+    assert_eq!(fleet.serve(1_000, &[2], &[]), None, "it may still be running there");
     assert_eq!(fleet.planner.next_node(&api()), Some(NodeId(5)));
     fleet.planner.agreed.nodes.get_mut(&NodeId(5)).unwrap().may_run = false;
     assert_eq!(fleet.planner.next_node(&api()), Some(NodeId(2)), "once its last replica has stopped");
@@ -224,7 +224,7 @@ fn av20_a_surge_keeps_all_replicas_serving() {
         assert_eq!(fleet.serve(100, &[], &[new]), None);
         assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Leaving(NodeId(old))));
         fleet.record().placements.get_mut(&NodeId(old)).unwrap().is_leaving = true;
-        assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Vacated(NodeId(old))), "its room is needed before");
+        assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Vacated(NodeId(old))), "its capacity is needed first");
         fleet.record().placements.remove(&NodeId(old));
         // Only the two others are free.
         fleet.planner.agreed.nodes.get_mut(&NodeId(old)).unwrap().may_run = false;

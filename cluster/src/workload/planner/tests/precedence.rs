@@ -142,7 +142,7 @@ fn waiting_for_the_data_owner_does_not_mark_a_rollout_stalled() {
         let mut fleet = fleet_after(&[begin_rollout, question_owner], &[], HELD);
         assert!(!stalls_within(&mut fleet, 1_800), "{case}");
         fleet.record().ownership = Some(Box::new(Ownership::new(ONE, Version(1))));
-        assert!(!stalls_within(&mut fleet, 900), "{case}: the rollout has its whole time");
+        assert!(!stalls_within(&mut fleet, 900), "{case}: the rollout gets its full timeout");
         assert!(stalls_within(&mut fleet, 900), "{case}: it still has a limit");
     }
 }

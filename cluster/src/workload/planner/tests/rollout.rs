@@ -205,7 +205,7 @@ impl Cluster {
         let before = self.running.remove(&node);
         if let Some((wanted, oldest)) = wanted {
             let (replica, since) =
-                before.filter(|(it, _)| it.version >= oldest).unwrap_or_else(|| (wanted.clone(), now));
+                before.filter(|(previous, _)| previous.version >= oldest).unwrap_or_else(|| (wanted.clone(), now));
             let (name, version) = (replica.program.command[1].as_str(), replica.version);
             let is_spoiled = self.spoiled.is_some_and(|after| since > after && now > since + 3);
             if name == "crash" || is_spoiled || self.broken.iter().any(|broken| *broken == (name, node)) {
@@ -217,7 +217,8 @@ impl Cluster {
                 condition.running = Some(ReplicaHealth {
                     version,
                     healthy_since: is_healthy.then_some(WallTime(since * 1_000)),
-                    has_proved: is_healthy && wanted.prove_after_seconds.is_some_and(|it| now > since + u64::from(it)),
+                    has_proved: is_healthy
+                        && wanted.prove_after_seconds.is_some_and(|seconds| now > since + u64::from(seconds)),
                     ..ReplicaHealth::default()
                 });
             }

@@ -132,7 +132,7 @@ fn first_lease_spare_is_replaced_only_by_a_node_with_capacity() {
     assert_eq!(fleet.plan_later(&[full, full, (10, 5, 0)]), None);
     assert_eq!(fleet.plan_later(&[full, (10, 3, 3), free]), None);
     fleet.planner.agreed.workloads.insert(other(), record);
-    assert_eq!(fleet.plan_later(&[full, free, free]), ranked, "both would leave the first host at once");
+    assert_eq!(fleet.plan_later(&[full, free, free]), ranked, "both would leave the first host simultaneously");
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub(in crate::workload) fn pin(
         pinned.insert(link.clone(), Some(port));
     }
     spec.links = pinned;
-    check_room(records, name, spec)
+    check_capacity(records, name, spec)
 }
 
 /// Rejects a new link or workload if containers already use its name to reach something else.
@@ -160,7 +160,7 @@ fn check_port(name: &Name, spec: &WorkloadSpec, link: &Name, port: u16) -> Resul
 }
 
 /// Relays keep a route for each pair of a host and a node at the other end of one of its links.
-fn check_room(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
+fn check_capacity(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let mut specs: BTreeMap<&Name, &WorkloadSpec> =
         records.workloads.iter().map(|(name, record)| (name, &record.spec)).collect_map();
     specs.insert(name, spec);

@@ -6,7 +6,7 @@ use super::{
     super::{
         backup::backups_off,
         deploy,
-        refusals::{check_at_rest, drained as drained_refusal, name_of, not_listed, unknown},
+        refusals::{check_idle, drained as drained_refusal, name_of, not_listed, unknown},
         restore,
     },
     begin_change, describe, end_change, in_progress, is_move, set_receivers,
@@ -147,7 +147,7 @@ pub(crate) fn apply(
             return Err(in_progress(name, &change, cluster));
         }
         (DataOrder::Promote(node), None) => {
-            check_at_rest(name, known)?;
+            check_idle(name, known)?;
             check_promotion(name, known, ownership, node, cluster)?;
             if node != ownership.owner && records.drained.contains(&node) {
                 return Err(drained_refusal(node, cluster));
@@ -291,7 +291,11 @@ pub(crate) fn begin_move(
 }
 
 /// Rejects giving an original back if its host does not have the latest data.
-pub(crate) fn check_give_back(name: &Name, known: &WorkloadRecord, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
+pub(crate) fn check_release_original(
+    name: &Name,
+    known: &WorkloadRecord,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
     let Some(ownership) = known.ownership.as_deref() else { return Ok(()) };
     let Some(adoption) = &known.adoption else { return Ok(()) };
     if adoption.state.is_ending() {

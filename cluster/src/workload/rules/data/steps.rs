@@ -4,7 +4,7 @@ use postroad_core::collect::Collect;
 
 use super::{
     super::{deploy, refusals::name_of},
-    begin_change, describe, end_change, is_move, keep_to_owner, set_receivers,
+    begin_change, describe, end_change, is_move, restrict_to_owner, set_receivers,
 };
 use crate::{
     capability::{ClusterInfo, Entry},
@@ -100,9 +100,9 @@ pub(crate) fn advance(
         }
         (DataStep::GivenUp { node, reason }, Some(_)) => {
             let reason = format!("{} {reason}", name_of(node, cluster));
-            let news = format!("gives up the {}: {reason}", describe(&change?, cluster));
+            let audit_text = format!("gives up the {}: {reason}", describe(&change?, cluster));
             end_change(known, entry, Some(reason));
-            return Some(news);
+            return Some(audit_text);
         }
         (DataStep::Resolved { owner, since, is_recorded, replaced }, None) if ownership.is_doubted => {
             let is_known = (owner, since) == (ownership.owner, ownership.since);
@@ -155,7 +155,7 @@ fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin, cluster: &dy
         deploy::place(known, entry, new);
         known.unleased = Some(new);
     }
-    keep_to_owner(known, entry);
+    restrict_to_owner(known, entry);
     Some(())
 }
 
@@ -181,5 +181,5 @@ fn resolve(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, since: u64, 
         known.changed = entry.version;
     }
     known.lease.revision = entry.version.0;
-    keep_to_owner(known, entry);
+    restrict_to_owner(known, entry);
 }

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Records that these nodes have none of their predecessors' files.
-pub(crate) fn note_lost_disks(known: &mut WorkloadRecord, entry: Entry, empty: &BTreeSet<NodeId>) {
+pub(crate) fn record_lost_disks(known: &mut WorkloadRecord, entry: Entry, empty: &BTreeSet<NodeId>) {
     let data_nodes = known.data_nodes();
     let Some(ownership) = known.ownership.as_deref_mut() else {
         if known.has_data() && matches!(known.spec.on[..], [only] if empty.contains(&only)) {

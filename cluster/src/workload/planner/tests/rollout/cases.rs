@@ -8,7 +8,7 @@ use super::*;
 #[test]
 fn av24_the_first_replica_proves_a_revision_before_the_others_follow() {
     let surge = Policy { max_surge: 2, ..THREE };
-    for (policy, meanwhile, fewest) in [
+    for (policy, during_rollout, fewest) in [
         (THREE, &["two", "one", "one"][..], 2),
         (Policy { max_unavailable: 2, ..THREE }, &["two", "one", "one"], 1),
         (surge, &["one", "one", "one", "two"], 3),
@@ -18,7 +18,7 @@ fn av24_the_first_replica_proves_a_revision_before_the_others_follow() {
         let mut cluster = Cluster::proven(6, policy);
         cluster.set("two");
         cluster.pass(59);
-        assert_eq!((cluster.rollout().state, &cluster.programs()[..]), (Proving, meanwhile), "{policy:?}");
+        assert_eq!((cluster.rollout().state, &cluster.programs()[..]), (Proving, during_rollout), "{policy:?}");
         cluster.reach(Done, 30);
         assert_eq!(cluster.programs(), vec!["two"; policy.replicas as usize], "{policy:?}");
         assert!(cluster.fewest >= fewest && cluster.record().history.last_proven() == Some(2), "{policy:?}");

@@ -101,8 +101,11 @@ fn service_references_require_an_existing_service_and_level_4() {
         cluster.apply(WorkloadAction::Secret(secret)).unwrap();
         let is_project = wanted.program.workload_kind().has_services();
         let action = if is_project { define(wanted, None, sealed(1)) } else { put("api", wanted) };
-        let said = cluster.apply(action.clone()).err().map(|refusal| refusal.message).unwrap_or_default();
-        assert!(said.contains(refusal) && said.is_empty() == refusal.is_empty(), "{said}: {action:?}");
+        let error_message = cluster.apply(action.clone()).err().map(|refusal| refusal.message).unwrap_or_default();
+        assert!(
+            error_message.contains(refusal) && error_message.is_empty() == refusal.is_empty(),
+            "{error_message}: {action:?}"
+        );
     }
 }
 
@@ -211,12 +214,21 @@ fn data_devices_and_shared_pids_require_one_replica_on_listed_nodes() {
         (data(Policy::AVAILABLE, &[1, 2]), Some(code::AVAILABILITY_HAS_MOUNTS)),
         (data(THREE, &[1, 2, 3]), Some(code::AVAILABILITY_HAS_MOUNTS)),
         (
-            with(|it| it.kind = ContainerKind::Deployment, data(Policy::AVAILABLE, &[1])),
+            with(|containers| containers.kind = ContainerKind::Deployment, data(Policy::AVAILABLE, &[1])),
             Some(code::AVAILABILITY_HAS_MOUNTS),
         ),
-        (with(|it| it.mounts[0].source = "/".to_owned(), data(Policy::STRICT, &[1])), Some(code::WORKLOAD_INVALID)),
-        (with(|it| it.host_uses = [HostUse::Devices].into(), anywhere()), Some(code::AVAILABILITY_HAS_DEVICES)),
-        (with(|it| it.host_uses = [HostUse::Pids].into(), anywhere()), Some(code::AVAILABILITY_SHARED_PID_NAMESPACE)),
+        (
+            with(|containers| containers.mounts[0].source = "/".to_owned(), data(Policy::STRICT, &[1])),
+            Some(code::WORKLOAD_INVALID),
+        ),
+        (
+            with(|containers| containers.host_uses = [HostUse::Devices].into(), anywhere()),
+            Some(code::AVAILABILITY_HAS_DEVICES),
+        ),
+        (
+            with(|containers| containers.host_uses = [HostUse::Pids].into(), anywhere()),
+            Some(code::AVAILABILITY_SHARED_PID_NAMESPACE),
+        ),
         (mounting(MountKind::Scratch, THREE, &[]), None),
         (mounting(MountKind::Host, THREE, &[]), None),
     ] {
