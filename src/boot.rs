@@ -73,7 +73,7 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 pub(crate) use self::configuration::{load_config, locate_node};
-use self::{handover::Handover, reload::Started, why::Why};
+use self::{handover::Handover, reload::Started, why::StopReason};
 
 /// The version of this binary, with its commit if that was known at build time: `0.2.0+1a2b3c4`.
 pub const RELEASE: &str = env!("POSTROAD_RELEASE");
@@ -82,7 +82,7 @@ pub const RELEASE: &str = env!("POSTROAD_RELEASE");
 const OPEN_FILES: u64 = 1 << 20;
 
 /// The key under which a directory records that its node has left.
-const LEFT: &[u8] = b"left";
+const LEAVE_RECORD_FILE: &[u8] = b"left";
 
 /// A data directory that this process has locked, with everything that a node needs from it and from the host.
 pub struct OpenedNode {
@@ -94,7 +94,7 @@ pub struct OpenedNode {
 
 /// The record that stays in the data directory after its node has left the cluster.
 #[derive(Debug, Serialize, Deserialize)]
-struct Left {
+struct LeaveRecord {
     cluster: Name,
     name: Name,
 }
@@ -106,8 +106,8 @@ struct Left {
 /// Fails if the directory is locked, readable by others or corrupt, if its node has left, or on a system error.
 pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
     let directory = Arc::new(DataDirectory::open(&config.node.data)?);
-    let databases = Databases::open(&*directory, WriteMode::Thread).map_err(stored)?;
-    refuse_left(&databases, config)?;
+    let databases = Databases::open(&*directory, WriteMode::Thread).map_err(store_failure)?;
+    reject_if_left(&databases, config)?;
     // The clock's task runs on the runtime of the flows, because they have more timers than actors do.
     let there = carriage.enter();
     let clock: Arc<dyn Clock> = Arc::new(BootClock::start().map_err(no_clock)?);
@@ -235,13 +235,15 @@ pub(crate) fn setup_failure(error: &SetupError) -> Failure {
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
-pub(crate) fn stored(error: StoreError) -> Failure {
+pub(crate) fn store_failure(error: StoreError) -> Failure {
     Failure::failed(error.code(), error.to_string())
 }
 
-fn refuse_left(databases: &Databases, config: &Config) -> Result<(), Failure> {
-    let Some(bytes) = databases.node.get(Table::Setting, LEFT).map_err(stored)? else { return Ok(()) };
-    let whose = serde_json::from_slice::<Left>(&bytes)
+fn reject_if_left(databases: &Databases, config: &Config) -> Result<(), Failure> {
+    let Some(bytes) = databases.node.get(Table::Setting, LEAVE_RECORD_FILE).map_err(store_failure)? else {
+        return Ok(());
+    };
+    let whose = serde_json::from_slice::<LeaveRecord>(&bytes)
         .map_or_else(|_| "a node".to_owned(), |left| format!("{}, which left {}", left.name, left.cluster));
     let message = format!("data directory {} belonged to {whose}", config.node.data.display());
     Err(Failure::refused("NODE_LEFT", message).hint("Move the directory away, or choose another with --data"))
@@ -257,10 +259,10 @@ pub fn mark_left(databases: &Databases) -> Result<(), Failure> {
         Err(IdentityError::Absent) => return Ok(()),
         Err(error) => return Err(Failure::failed(error.code(), error.to_string())),
     };
-    let left = Left { cluster: kept.cluster, name: kept.name };
+    let left = LeaveRecord { cluster: kept.cluster, name: kept.name };
     let value = serde_json::to_vec(&left).map_err(|error| Failure::failed("LEFT_UNWRITABLE", error.to_string()))?;
-    let marker = KeyWrite { table: Table::Setting, key: LEFT.to_vec(), value: Some(value) };
-    databases.node.write(vec![NodeIdentity::forget(), marker]).map_err(stored)
+    let marker = KeyWrite { table: Table::Setting, key: LEAVE_RECORD_FILE.to_vec(), value: Some(value) };
+    databases.node.write(vec![NodeIdentity::forget(), marker]).map_err(store_failure)
 }
 
 /// Runs the node in the foreground until it receives a signal or stops on its own.
@@ -349,7 +351,7 @@ async fn run_until_stopped(
     ) {
         Ok(serving) => serving,
         Err(failure) => {
-            handover::give_back(&node).await;
+            handover::abort_startup(&node).await;
             return Err(failure);
         }
     };
@@ -363,7 +365,7 @@ async fn run_until_stopped(
         Ok(listening) => listening,
         Err(failure) => {
             serving.stop().await;
-            handover::give_back(&node).await;
+            handover::abort_startup(&node).await;
             return Err(failure);
         }
     };
@@ -383,11 +385,11 @@ async fn run_until_stopped(
         let instruction = tokio::select! {
             biased;
             instruction = orders.next(started) => instruction,
-            departure = &mut departure => break if departure == Departure::Left { Why::Left } else { Why::Removed },
-            failure = &mut unconnected => break Why::Unconnected(failure),
+            departure = &mut departure => break if departure == Departure::Left { StopReason::Left } else { StopReason::Removed },
+            failure = &mut unconnected => break StopReason::Unconnected(failure),
             exit = node.ended() => {
                 worker::keep_listeners();
-                break Why::Ended(exit.to_string());
+                break StopReason::Ended(exit.to_string());
             }
         };
         let stop = match instruction {
@@ -399,7 +401,7 @@ async fn run_until_stopped(
             }
         };
         if let Some(cause) = stop {
-            break Why::Signal(cause);
+            break StopReason::Signal(cause);
         }
     };
     admin.iter().for_each(tokio::task::JoinHandle::abort);
@@ -407,7 +409,7 @@ async fn run_until_stopped(
     watchdog.abort();
     new_role.abort();
     tracing::info!(why = why.as_str(), "node stopping");
-    if matches!(why, Why::Left | Why::Removed) {
+    if matches!(why, StopReason::Left | StopReason::Removed) {
         node.components().workload.stop_replicas().await;
     }
     if let Some(console) = console {
@@ -427,15 +429,15 @@ async fn run_until_stopped(
             return Err(Failure::failed("STOPPED_AT_ONCE", format!("stopped immediately by a second {name}")));
         }
     }
-    if matches!(why, Why::Left | Why::Removed)
+    if matches!(why, StopReason::Left | StopReason::Removed)
         && let Some(warning) = volumes::release(config).await
     {
         tracing::warn!("{warning}");
     }
     match why {
-        Why::Signal(_) => Ok(()),
-        Why::Left => mark_left(&databases),
-        Why::Removed => {
+        StopReason::Signal(_) => Ok(()),
+        StopReason::Left => mark_left(&databases),
+        StopReason::Removed => {
             let name = &context.name;
             let cluster = &context.cluster;
             let data = quoted_path(&config.node.data);
@@ -444,8 +446,8 @@ async fn run_until_stopped(
                 "To rejoin, delete {data} and join with a new token from a control node: postroad token create"
             )))
         }
-        Why::Unconnected(failure) => Err(failure),
-        Why::Ended(how) => Err(Failure::failed("NODE_FAILED", format!("the node's actors stopped: {how}"))
+        StopReason::Unconnected(failure) => Err(failure),
+        StopReason::Ended(how) => Err(Failure::failed("NODE_FAILED", format!("the node's actors stopped: {how}"))
             .hint("See the log for the cause")),
     }
 }

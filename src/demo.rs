@@ -99,7 +99,7 @@ pub struct Options {
 impl Options {
     /// Whether all steps are enabled. A run that disables a step is meant to measure or test the others, so it also
     /// skips the steps that have no option: the election, the balancers and the actor restart.
-    const fn is_whole(&self) -> bool {
+    const fn runs_all_steps(&self) -> bool {
         self.deaths > 0 && self.drains > 0 && self.reloads > 0 && self.blocks > 0 && self.takeovers > 0
     }
 }
@@ -115,7 +115,7 @@ struct Observations {
 }
 
 /// The results and resources that remain after the last step.
-struct Shown {
+struct DemoResults {
     report: Report,
     observations: Observations,
     /// The servers behind the balancers keep running, so that the console shows them.
@@ -185,7 +185,7 @@ async fn show_all(
     progress: &ProgressOutput,
     listener: &Arc<TcpListener>,
     port: u16,
-) -> Result<Shown, Failure> {
+) -> Result<DemoResults, Failure> {
     let began = Instant::now();
     let mut observations = Observations::default();
     let count = fleet.members().len();
@@ -199,7 +199,7 @@ async fn show_all(
 
     story::heading(progress, "Cluster: nodes join through seed addresses and elect a leader");
     setup::form_cluster(fleet, progress).await?;
-    if options.is_whole() {
+    if options.runs_all_steps() {
         observations.election = election::show(fleet, progress).await?;
     }
 
@@ -211,7 +211,7 @@ async fn show_all(
         let data = json(&report, &observations, fleet, options);
         return Err(fleet.with_log(failure.details(data), setup::CONSUMER));
     }
-    tell_delivery(&report, progress);
+    print_delivery(&report, progress);
 
     if options.blocks > 0 {
         story::heading(progress, "Health: nodes detect a blocked server by vote");
@@ -230,7 +230,7 @@ async fn show_all(
     }
 
     let mut backends = None;
-    if options.is_whole() {
+    if options.runs_all_steps() {
         story::heading(progress, "Database balancer: writes follow a new primary");
         let (database, failover) = database::show(fleet, progress).await?;
         observations.database = failover;
@@ -247,7 +247,7 @@ async fn show_all(
     report.took = began.elapsed();
     progress.line("");
     progress.line(format!("All steps took {} s.", report.took.as_secs()));
-    Ok(Shown { report, observations, _backends: backends })
+    Ok(DemoResults { report, observations, _backends: backends })
 }
 
 /// Opens the link, and responds to its probes in the meantime.
@@ -265,7 +265,7 @@ async fn open_link(
 }
 
 /// Prints that all data arrived, and warns if a flow stalled for too long.
-fn tell_delivery(report: &Report, progress: &ProgressOutput) {
+fn print_delivery(report: &Report, progress: &ProgressOutput) {
     let bytes = format::bytes(report.upload.bytes);
     let took = story::seconds(report.transfer_took);
     story::observed(
@@ -293,7 +293,7 @@ fn tell_delivery(report: &Report, progress: &ProgressOutput) {
 
 /// All results, for scripts.
 fn json(report: &Report, observations: &Observations, fleet: &Fleet, options: &Options) -> Value {
-    let mut data = report.json(&place(fleet, options));
+    let mut data = report.json(&environment_json(fleet, options));
     data["election"] = observations.election.clone();
     data["rollback"] = observations.rollback.clone();
     data["database"] = observations.database.clone();
@@ -303,7 +303,7 @@ fn json(report: &Report, observations: &Observations, fleet: &Fleet, options: &O
 }
 
 /// The paths and ports, for scripts.
-fn place(fleet: &Fleet, options: &Options) -> Value {
+fn environment_json(fleet: &Fleet, options: &Options) -> Value {
     let node = |member: &member::Member| {
         json!({
             "name": member.name,

@@ -20,7 +20,7 @@ fn sources(file: Option<PathBuf>, data: Option<PathBuf>) -> Sources {
 }
 
 /// If the node runs a newer release, returns the settings that this release understands and the newer version.
-fn of_later_release(sources: &Sources) -> Option<(Config, String)> {
+fn from_later_release(sources: &Sources) -> Option<(Config, String)> {
     let config = config::lenient::load(sources)?;
     let release = choice::later_release(&config.node.data, version())?;
     Some((config, release))
@@ -28,7 +28,7 @@ fn of_later_release(sources: &Sources) -> Option<(Config, String)> {
 
 pub(crate) fn load_config(file: Option<PathBuf>, data: Option<PathBuf>) -> Result<Loaded, Failure> {
     let sources = sources(file, data);
-    config::load(&sources).map_err(|failure| match of_later_release(&sources) {
+    config::load(&sources).map_err(|failure| match from_later_release(&sources) {
         Some((_, release)) => failure.hint(format!(
             "This command is release {}, but an update installed {release}, which may accept this configuration. \
              Install the package or tarball of {release}, or let the node check the file: postroad node reload",
@@ -43,5 +43,5 @@ pub(crate) fn load_config(file: Option<PathBuf>, data: Option<PathBuf>) -> Resul
 pub(crate) fn locate_node(file: Option<PathBuf>, data: Option<PathBuf>) -> Result<Config, Failure> {
     let sources = sources(file, data);
     let strict = config::load(&sources).map(|loaded| loaded.config);
-    strict.or_else(|failure| of_later_release(&sources).map(|(config, _)| config).ok_or(failure))
+    strict.or_else(|failure| from_later_release(&sources).map(|(config, _)| config).ok_or(failure))
 }

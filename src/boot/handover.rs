@@ -88,7 +88,7 @@ async fn deposit(node: &NodeHandle, Detached { kept, reset }: Detached) -> Detac
 
 /// Shuts down a node whose startup failed after its actors were started. Connections that it took over from the
 /// previous worker go back to the supervisor for the next worker.
-pub(super) async fn give_back(node: &NodeHandle) {
+pub(super) async fn abort_startup(node: &NodeHandle) {
     if worker::is_replacement()
         && let Ok(detached) = node.detach(Stragglers::Reset).await
     {

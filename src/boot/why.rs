@@ -2,7 +2,7 @@
 
 use postroad_host::output::errors::Failure;
 
-pub(super) enum Why {
+pub(super) enum StopReason {
     Signal(&'static str),
     Left,
     Removed,
@@ -10,7 +10,7 @@ pub(super) enum Why {
     Unconnected(Failure),
 }
 
-impl Why {
+impl StopReason {
     pub(super) fn as_str(&self) -> &str {
         match self {
             Self::Signal(name) => name,

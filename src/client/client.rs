@@ -164,12 +164,12 @@ impl Client {
     }
 
     async fn fetch_call(&self, call: &Call) -> Result<Output, Failure> {
-        let answer = self.fetch_tagged(call, "").await?;
-        Ok(without_tag(answer))
+        let response = self.fetch_tagged(call, "").await?;
+        Ok(without_tag(response))
     }
 
     async fn fetch_tagged(&self, call: &Call, known: &str) -> Result<Tagged, Failure> {
-        self.ask(call.method, &call.address(), call.body.as_ref(), known).await
+        self.send_request(call.method, &call.address(), call.body.as_ref(), known).await
     }
 
     /// Sends a request to an arbitrary path. The caller adds the human-readable text to the output.
@@ -178,8 +178,8 @@ impl Client {
     ///
     /// See [`Client::send`].
     pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Output, Failure> {
-        let answer = self.ask(method.as_str(), path, body, "").await?;
-        Ok(without_tag(answer))
+        let response = self.send_request(method.as_str(), path, body, "").await?;
+        Ok(without_tag(response))
     }
 
     /// Sends a conditional GET to an arbitrary path. Returns the response with its entity tag, or `None` if the tag is
@@ -189,28 +189,34 @@ impl Client {
     ///
     /// See [`Client::send`].
     pub async fn changed(&self, path: &str, known: &str) -> Result<Option<(Output, String)>, Failure> {
-        self.ask("GET", path, None, known).await
+        self.send_request("GET", path, None, known).await
     }
 
     /// Sends a request to a node of any release. Renamed fields appear in the response under both their old and new
     /// names.
-    async fn ask(&self, method: &str, path: &str, body: Option<&Value>, known: &str) -> Result<Tagged, Failure> {
+    async fn send_request(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+        known: &str,
+    ) -> Result<Tagged, Failure> {
         // Over ssh, retry on the next host if this host is not a control node.
         let mut asked = Vec::new();
-        let mut answer = loop {
+        let mut response = loop {
             match exchange(&self.connector, method, path, body, known).await {
-                Err(failure) if self.connector.passes_on(&failure, &mut asked) => {}
+                Err(failure) if self.connector.should_try_next_host(&failure, &mut asked) => {}
                 answer => break answer,
             }
         };
         // An older node may only know this route by its old path.
-        if let Err(failure) = &answer
+        if let Err(failure) = &response
             && let Some(old_address) = compat::old_address(method, path, failure)
         {
             let old_body = body.map(compat::old_body);
-            answer = exchange(&self.connector, method, &old_address, old_body.as_ref(), known).await;
+            response = exchange(&self.connector, method, &old_address, old_body.as_ref(), known).await;
         }
-        match &mut answer {
+        match &mut response {
             Ok(Some((output, _))) => {
                 compat::add_new_names(path, &mut output.data);
                 compat::add_old_names(path, &mut output.data, None);
@@ -221,7 +227,7 @@ impl Client {
             }
             Ok(None) | Err(_) => {}
         }
-        answer
+        response
     }
 
     /// Sends an HTTP upgrade request and returns the connection, which then uses `protocol`.
@@ -235,7 +241,7 @@ impl Client {
         let mut asked = Vec::new();
         let upgraded = loop {
             match upgrade(&self.connector, &request.call, protocol).await {
-                Err(failure) if self.connector.passes_on(&failure, &mut asked) => {}
+                Err(failure) if self.connector.should_try_next_host(&failure, &mut asked) => {}
                 upgraded => break upgraded,
             }
         };

@@ -55,9 +55,9 @@ impl Connector {
         }
     }
 
-    /// Whether to retry the request on another host. See [`Remote::passes_on`].
-    pub(crate) fn passes_on(&self, failure: &Failure, asked: &mut Vec<usize>) -> bool {
-        self.remote().is_some_and(|remote| remote.passes_on(failure, asked))
+    /// Whether to retry the request on another host. See [`Remote::should_try_next_host`].
+    pub(crate) fn should_try_next_host(&self, failure: &Failure, asked: &mut Vec<usize>) -> bool {
+        self.remote().is_some_and(|remote| remote.should_try_next_host(failure, asked))
     }
 
     pub(crate) fn remote(&self) -> Option<&Remote> {

@@ -52,8 +52,8 @@ pub(crate) async fn exchange(
                 }
                 break response;
             }
-            Ok(Err(error)) => silent(&place, &error),
-            Err(_) => late(),
+            Ok(Err(error)) => no_response_error(&place, &error),
+            Err(_) => timeout_error(),
         };
         if let Some((remote, login)) = remote {
             remote.skip(login.index, &format!("the node on {place} stopped responding"));
@@ -67,15 +67,15 @@ pub(crate) async fn exchange(
         return Ok(None);
     }
     let tag = response.headers().get(header::ETAG).and_then(|tag| tag.to_str().ok()).unwrap_or_default().to_owned();
-    let answer = envelope::parse(response.status().as_u16(), response.body());
-    let is_doubtful = match &answer {
+    let response = envelope::parse(response.status().as_u16(), response.body());
+    let is_doubtful = match &response {
         Ok(output) => method == "GET" && !output.warnings.is_empty(),
         Err(failure) => failure.kind.may_help_elsewhere(),
     };
     if is_doubtful && let Some(remote) = connector.remote() {
-        remote.doubt();
+        remote.invalidate_choice();
     }
-    Ok(Some((answer?, tag)))
+    Ok(Some((response?, tag)))
 }
 
 /// Sends an HTTP upgrade request. On success, the connection switches to `protocol`.
@@ -86,7 +86,7 @@ pub(crate) async fn upgrade(connector: &Connector, call: &Call, protocol: &str) 
     let request = request(call.method, &call.address(), call.body.as_ref(), &headers)?;
     let (stream, login) = connector.connect().await?;
     let place = connector.place(login.as_ref());
-    let upgraded = timeout(TIMEOUT, switch(stream, request, &place)).await.map_err(|_| late())??;
+    let upgraded = timeout(TIMEOUT, switch(stream, request, &place)).await.map_err(|_| timeout_error())??;
     if let Some(login) = login {
         login.detach();
     }
@@ -94,11 +94,11 @@ pub(crate) async fn upgrade(connector: &Connector, call: &Call, protocol: &str) 
 }
 
 async fn switch(stream: UnixStream, request: Request<Full<Bytes>>, place: &str) -> Result<Upgraded, Failure> {
-    let answer = postroad_http::send(stream, request).await.map_err(|error| silent(place, &error))?;
+    let answer = postroad_http::send(stream, request).await.map_err(|error| no_response_error(place, &error))?;
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return answer.upgrade().await.map_err(|error| silent(place, &error));
+        return answer.upgrade().await.map_err(|error| no_response_error(place, &error));
     }
-    let response = answer.read(envelope::BYTES_MAX).await.map_err(|error| silent(place, &error))?;
+    let response = answer.read(envelope::BYTES_MAX).await.map_err(|error| no_response_error(place, &error))?;
     envelope::parse(response.status().as_u16(), response.body())?;
     Err(Failure::failed("ANSWER_MALFORMED", "the node's response is not a stream"))
 }
@@ -128,12 +128,12 @@ fn request(
         .map_err(|error| Failure::usage(format!("{address:?} is not a valid API path: {error}")))
 }
 
-fn silent(place: &str, error: &dyn Display) -> Failure {
+fn no_response_error(place: &str, error: &dyn Display) -> Failure {
     Failure::unreachable(format!("the node on {place} stopped responding: {error}"))
         .hint("The request may have succeeded. Check the node's log")
 }
 
-fn late() -> Failure {
+fn timeout_error() -> Failure {
     Failure::timed_out(format!("the node did not respond within {} s", TIMEOUT.as_secs()))
         .hint("The request may have succeeded. Check before you try again")
 }

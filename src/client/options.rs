@@ -146,17 +146,17 @@ impl<R> Field<R> {
 /// Returns a message that identifies the flag with the first invalid value.
 pub fn apply<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), String> {
     set_given(fields, given, resource)
-        .map_err(|Invalid { flag, reason }| format!("invalid value for --{flag}: {reason}"))
+        .map_err(|InvalidValue { flag, reason }| format!("invalid value for --{flag}: {reason}"))
 }
 
 /// A value that its option rejected.
-struct Invalid {
+struct InvalidValue {
     flag: &'static str,
     reason: String,
 }
 
 /// Like [`apply`], but returns the unformatted reason, for tables whose error messages are complete sentences.
-fn set_given<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), Invalid> {
+fn set_given<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), InvalidValue> {
     for field in fields {
         let values = given.values(field.flag);
         if let Some(displace) = field.displace {
@@ -165,7 +165,7 @@ fn set_given<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<
             }
         }
         for value in values {
-            (field.set)(resource, value).map_err(|reason| Invalid { flag: field.flag, reason })?;
+            (field.set)(resource, value).map_err(|reason| InvalidValue { flag: field.flag, reason })?;
         }
     }
     Ok(())

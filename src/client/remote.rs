@@ -28,7 +28,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use self::memory::Memory;
+use self::memory::HostCache;
 use crate::ssh::{Target, last_words, sudo};
 
 /// The prefix of the first line that `postroad connect` writes. The rest of the line is an API envelope, with data if
@@ -46,14 +46,14 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The login timeout if ssh may prompt for a passphrase or a host key, or uses a jump host. sshd does not wait longer
 /// than this either.
-const ASKED_LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
+const INTERACTIVE_LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long to keep trying other hosts after finding one without a leader. It is enough to skip two dead hosts.
 const SEARCH_MAX: Duration = Duration::from_secs(15);
 
 /// How long to stick to a chosen host even if its responses suggest that it lost its leader. Otherwise, a polling
 /// command would log in again for every request.
-const GREETING_HOLDS: Duration = Duration::from_secs(3);
+const HOST_STICKINESS: Duration = Duration::from_secs(3);
 
 /// How much of ssh's stderr is kept for error messages.
 const STDERR_BYTES_MAX: usize = 4 << 10;
@@ -94,10 +94,10 @@ struct State {
     idle: Vec<(StdStream, Login)>,
     /// The reason why each skipped target did not respond.
     skipped: Vec<(usize, String)>,
-    /// When the current target was chosen. [`Remote::doubt`] clears it. While it is set, new logins use the same
-    /// target, because a job or an upload lives on one node.
+    /// When the current target was chosen. [`Remote::invalidate_choice`] clears it. While it is set, new logins use
+    /// the same target, because a job or an upload lives on one node.
     chosen: Option<Instant>,
-    memory: Memory,
+    memory: HostCache,
 }
 
 /// The ssh process behind a connection. Dropping this kills the process.
@@ -112,7 +112,7 @@ pub struct Login {
 
 impl Login {
     /// The node's contact with the leader. Older releases do not report it, and are assumed to reach the leader.
-    fn contact(&self) -> Contact {
+    fn leader_contact(&self) -> Contact {
         serde_json::from_value(self.greeting["contact"].clone()).unwrap_or(Contact::Leader)
     }
 
@@ -141,7 +141,7 @@ impl Remote {
     /// Starts with the host cached in `file`, and updates the file when another host is chosen.
     #[doc(hidden)]
     pub fn remember_in(&self, file: PathBuf) {
-        let memory = Memory::read(file);
+        let memory = HostCache::read(file);
         let mut state = self.state();
         state.first = self.targets.iter().position(|target| target.as_str() == memory.target).unwrap_or(0);
         state.current = state.first;
@@ -189,14 +189,14 @@ impl Remote {
                 break;
             }
             // Skip the target before logging in, so that it stays skipped if the caller cancels this future.
-            self.pass_over(index);
+            self.deprioritize(index);
             let target = &self.targets[index];
             let later: Vec<usize> = untried.iter().copied().collect();
             let sends_scouts = !later.is_empty() && target.has_jump_host();
             let dialled = tokio::select! {
                 biased;
                 dialled = dial(target, self.words, index) => dialled,
-                faster = scouts::first_to_answer(&self.targets, &later), if sends_scouts => {
+                faster = scouts::first_to_respond(&self.targets, &later), if sends_scouts => {
                     self.skip(index, &format!("{target} was slower to respond than {}", self.targets[faster]));
                     overtaken.push_back(index);
                     untried.retain(|other| *other != faster);
@@ -210,14 +210,14 @@ impl Remote {
                     return Ok((stream, login));
                 }
                 Ok((stream, login)) => {
-                    let lack = if login.contact() == Contact::Silent {
+                    let lack = if login.leader_contact() == Contact::Silent {
                         "is not responding"
                     } else {
                         "cannot reach the leader"
                     };
                     self.skip(index, &format!("the node on {} {lack}", self.targets[index]));
                     search_began.get_or_insert_with(Instant::now);
-                    if best.as_ref().is_none_or(|(_, other)| login.contact() < other.contact()) {
+                    if best.as_ref().is_none_or(|(_, other)| login.leader_contact() < other.leader_contact()) {
                         best = Some((stream, login));
                     }
                 }
@@ -242,8 +242,8 @@ impl Remote {
     fn ends_search(&self, login: &Login) -> bool {
         let state = self.state();
         let is_current = login.index == state.current;
-        let is_paused = state.memory.is_search_paused() && login.contact() != Contact::Silent;
-        login.contact() == Contact::Leader || is_current && (state.chosen.is_some() || is_paused)
+        let is_paused = state.memory.is_search_paused() && login.leader_contact() != Contact::Silent;
+        login.leader_contact() == Contact::Leader || is_current && (state.chosen.is_some() || is_paused)
     }
 
     fn choose(&self, login: &Login) {
@@ -251,13 +251,13 @@ impl Remote {
         state.first = login.index;
         state.current = login.index;
         state.chosen = Some(Instant::now());
-        state.memory.note_choice(self.targets[login.index].as_str(), login.contact() == Contact::Leader);
+        state.memory.note_choice(self.targets[login.index].as_str(), login.leader_contact() == Contact::Leader);
     }
 
     /// Makes the next request choose its host again. Called when a response suggests that the host lost its leader.
-    pub(crate) fn doubt(&self) {
+    pub(crate) fn invalidate_choice(&self) {
         let mut state = self.state();
-        if self.targets.len() > 1 && state.chosen.is_some_and(|chosen| chosen.elapsed() >= GREETING_HOLDS) {
+        if self.targets.len() > 1 && state.chosen.is_some_and(|chosen| chosen.elapsed() >= HOST_STICKINESS) {
             state.chosen = None;
             state.idle.clear();
         }
@@ -286,7 +286,7 @@ impl Remote {
     }
 
     /// Closes the idle connections to a target. If it was first in line, the next target takes its place.
-    fn pass_over(&self, index: usize) {
+    fn deprioritize(&self, index: usize) {
         let mut state = self.state();
         state.idle.retain(|(_, login)| login.index != index);
         if state.first == index {
@@ -296,7 +296,7 @@ impl Remote {
 
     /// Skips a target that does not respond, and records why.
     pub(crate) fn skip(&self, index: usize, why: &str) {
-        self.pass_over(index);
+        self.deprioritize(index);
         let mut state = self.state();
         state.skipped.retain(|(other, _)| *other != index);
         state.skipped.push((index, why.to_owned()));
@@ -304,14 +304,14 @@ impl Remote {
 
     /// Whether to retry a failed request on the next host. That is safe if this host rejected it because it is not a
     /// control node or has not been promoted yet. `asked` collects the hosts that rejected the request for that reason.
-    pub(crate) fn passes_on(&self, failure: &Failure, asked: &mut Vec<usize>) -> bool {
+    pub(crate) fn should_try_next_host(&self, failure: &Failure, asked: &mut Vec<usize>) -> bool {
         let current = self.state().current;
         let needs_control = matches!(&*failure.code, "NOT_CONTROL" | "NOT_CERTIFIED");
         if !needs_control || self.targets.len() == 1 || asked.contains(&current) {
             return false;
         }
         asked.push(current);
-        self.pass_over(current);
+        self.deprioritize(current);
         true
     }
 }
@@ -351,8 +351,8 @@ fn start(mut command: Command) -> io::Result<(UnixStream, UnixStream, Child)> {
 async fn dial(target: &Target, words: &[&str], index: usize) -> Result<(UnixStream, Login), Failure> {
     let launch = sudo::launch(target, words);
     match log_in(target, &launch, index).await? {
-        Attempt::Greeted(stream, login) => return Ok((stream, login)),
-        Attempt::SudoFailed(failure) => {
+        LoginAttempt::Greeted(stream, login) => return Ok((stream, login)),
+        LoginAttempt::SudoFailed(failure) => {
             if launch.has_password() || !sudo::unlock_node(target)? {
                 return Err(failure);
             }
@@ -360,18 +360,18 @@ async fn dial(target: &Target, words: &[&str], index: usize) -> Result<(UnixStre
     }
     let launch = sudo::launch(target, words);
     match log_in(target, &launch, index).await? {
-        Attempt::Greeted(stream, login) => Ok((stream, login)),
-        Attempt::SudoFailed(failure) => Err(failure),
+        LoginAttempt::Greeted(stream, login) => Ok((stream, login)),
+        LoginAttempt::SudoFailed(failure) => Err(failure),
     }
 }
 
 /// A login that succeeded, or that might succeed with a sudo password.
-enum Attempt {
+enum LoginAttempt {
     Greeted(UnixStream, Login),
     SudoFailed(Failure),
 }
 
-async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<Attempt, Failure> {
+async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<LoginAttempt, Failure> {
     let command = target.command(&launch.words)?;
     let (mut stream, mut errors, child) = start(command).map_err(|error| target.not_started(&error))?;
     let mut login = Login { index, greeting: Value::Null, child: Some(child) };
@@ -379,26 +379,26 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
     let _ = stream.write_all(&launch.first_input).await;
     let mut stderr = Vec::new();
     let may_be_slow = io::stderr().is_terminal() || target.has_jump_host();
-    let patience = if may_be_slow { ASKED_LOGIN_TIMEOUT } else { LOGIN_TIMEOUT };
+    let patience = if may_be_slow { INTERACTIVE_LOGIN_TIMEOUT } else { LOGIN_TIMEOUT };
     let greeted = {
         let greeted = timeout(patience, greeting(&mut stream));
         tokio::pin!(greeted);
         tokio::select! {
             biased;
             greeted = &mut greeted => greeted,
-            () = keep_end(&mut errors, &mut stderr) => greeted.await,
+            () = read_tail(&mut errors, &mut stderr) => greeted.await,
         }
     };
     let check = format!("Check the output of: ssh -n {} postroad connect", shell_word(target.as_str()));
     match greeted {
         Ok(Some(Ok(greeting))) => {
             login.greeting = greeting;
-            Ok(Attempt::Greeted(stream, login))
+            Ok(LoginAttempt::Greeted(stream, login))
         }
         Ok(Some(Err(failure))) => Err(on_host(target, failure)),
         Ok(None) => {
             let status = timeout(EXIT_TIMEOUT, exit(&mut login)).await.ok().flatten();
-            let _ = timeout(EXIT_TIMEOUT, keep_end(&mut errors, &mut stderr)).await;
+            let _ = timeout(EXIT_TIMEOUT, read_tail(&mut errors, &mut stderr)).await;
             if let Some(lost) = status.and_then(|status| target.lost(status, &stderr)) {
                 return Err(lost);
             }
@@ -409,7 +409,7 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
                 }
                 _ => &check,
             });
-            if sudo::has_failed(&stderr) { Ok(Attempt::SudoFailed(failure)) } else { Err(failure) }
+            if sudo::has_failed(&stderr) { Ok(LoginAttempt::SudoFailed(failure)) } else { Err(failure) }
         }
         Err(_) => {
             let seconds = patience.as_secs();
@@ -445,7 +445,7 @@ async fn exit(login: &mut Login) -> Option<ExitStatus> {
 }
 
 /// Reads a stream to EOF, keeping only the last bytes.
-async fn keep_end(stream: &mut UnixStream, kept: &mut Vec<u8>) {
+async fn read_tail(stream: &mut UnixStream, kept: &mut Vec<u8>) {
     while let Ok(1..) = stream.read_buf(kept).await {
         kept.drain(..kept.len().saturating_sub(STDERR_BYTES_MAX));
     }

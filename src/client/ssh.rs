@@ -28,7 +28,7 @@ const KEY_CHANGED: &str = "REMOTE HOST IDENTIFICATION HAS CHANGED";
 
 /// The timeout for a short command, including the login. ssh may prompt for a passphrase, and sshd does not wait longer
 /// than this either.
-const CONSULT_TIMEOUT: Duration = Duration::from_mins(2);
+const CONFIG_QUERY_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Disables the same features as `scp` does. A user's settings for interactive logins must not allocate a terminal or
 /// run another command.
@@ -62,7 +62,7 @@ impl FromStr for Target {
             Err(Failure::usage(format!("{text:?} is not a valid SSH target: {why}"))
                 .hint("Use user@host, an alias from your SSH configuration, or ssh://user@host:port"))
         };
-        let Parts { user, host, port } = Parts::of(text);
+        let Parts { user, host, port } = Parts::parse(text);
         // Restrict the user and host, because ssh may insert them into a `ProxyCommand`, which runs in a shell.
         let is_word = |word: &str, more: &str| {
             !word.is_empty()
@@ -93,7 +93,7 @@ struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    fn of(text: &'a str) -> Self {
+    fn parse(text: &'a str) -> Self {
         let url = text.strip_prefix("ssh://");
         let rest = url.map_or(text, |url| url.strip_suffix('/').unwrap_or(url));
         let (user, rest) = rest.rsplit_once('@').map_or((None, rest), |(user, rest)| (Some(user), rest));
@@ -132,7 +132,7 @@ impl Target {
 
     /// The host or alias, without user and port.
     pub fn host(&self) -> &str {
-        Parts::of(&self.text).host
+        Parts::parse(&self.text).host
     }
 
     /// The name or address that ssh connects to for this target, according to its configuration.
@@ -200,10 +200,10 @@ impl Target {
         }
         let began = Instant::now();
         while matches!(child.try_wait(), Ok(None)) {
-            if began.elapsed() >= CONSULT_TIMEOUT {
+            if began.elapsed() >= CONFIG_QUERY_TIMEOUT {
                 let _ = child.kill();
                 let _ = child.wait();
-                let message = format!("{self} did not respond within {} s", CONSULT_TIMEOUT.as_secs());
+                let message = format!("{self} did not respond within {} s", CONFIG_QUERY_TIMEOUT.as_secs());
                 let hint = format!("Check that this works: ssh {} true", shell_word(self.as_str()));
                 return Err(Failure::unreachable(message).hint(hint));
             }
@@ -225,8 +225,8 @@ impl Target {
         command.args(NOT_A_LOGIN).args(&self.connection()?.options);
         command.args(self.destination()).arg("true").stdin(Stdio::null());
         let output = command.output().map_err(|error| self.not_started(&error))?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        Ok(output.status.code() != Some(SSH_FAILED) || has_reached(&self.host_name()?, &said))
+        let error_output = String::from_utf8_lossy(&output.stderr);
+        Ok(output.status.code() != Some(SSH_FAILED) || may_have_reached_host(&self.host_name()?, &error_output))
     }
 
     /// Returns an error if ssh failed to connect or lost the connection. Any other exit status belongs to the command.
@@ -249,7 +249,7 @@ impl Target {
     /// The ssh arguments that precede the command. Avoids URLs, because older ssh versions cannot parse IPv6 addresses
     /// in them.
     fn destination(&self) -> Vec<String> {
-        let Parts { user, host, port } = Parts::of(&self.text);
+        let Parts { user, host, port } = Parts::parse(&self.text);
         let options = [("-l", user), ("-p", port), ("--", Some(host))];
         options.into_iter().filter_map(|(flag, value)| Some([flag.to_owned(), value?.to_owned()])).flatten().collect()
     }
@@ -272,16 +272,16 @@ fn quoted(word: &str) -> String {
 }
 
 /// Whether a failed login with this error output may have reached the host's own sshd.
-fn has_reached(host: &str, said: &str) -> bool {
+fn may_have_reached_host(host: &str, error_output: &str) -> bool {
     // Another machine has the address.
-    if said.contains(KEY_CHANGED) {
+    if error_output.contains(KEY_CHANGED) {
         return false;
     }
     // Match on the host, because a jump host can also deny the login, which tells us nothing about this host.
     let refusal = format!("@{host}: Permission denied");
     [&refusal, "Too many authentication failures", "Host key verification failed"]
         .iter()
-        .any(|sign| said.contains(sign))
+        .any(|sign| error_output.contains(sign))
 }
 
 /// The last lines of a program's stderr, which usually contain the reason, formatted for use inside a message.
@@ -302,7 +302,7 @@ mod tests {
     #[test]
     fn failed_login_proves_host_is_up_only_if_that_host_responded() {
         let changed = "@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\nHost key verification failed.";
-        for (said, expected) in [
+        for (error_output, expected) in [
             ("root@fra-1: Permission denied (publickey).", true),
             ("Received disconnect from 192.0.2.1 port 22:2: Too many authentication failures", true),
             ("Host key verification failed.", true),
@@ -310,7 +310,7 @@ mod tests {
             ("root@jump: Permission denied (publickey).", false),
             ("ssh: connect to host fra-1 port 22: Connection timed out", false),
         ] {
-            assert_eq!(has_reached("fra-1", said), expected, "{said}");
+            assert_eq!(may_have_reached_host("fra-1", error_output), expected, "{error_output}");
         }
     }
 

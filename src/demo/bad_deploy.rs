@@ -21,13 +21,13 @@ use super::{
     report::milliseconds,
     setup::FIRST,
     story,
-    takeover::{ASK_EVERY, BROKEN, SERVICE, ask, describe_requests, status},
+    takeover::{BROKEN, REQUEST_INTERVAL, SERVICE, describe_requests, request_epoch, status},
 };
 
 /// Stops the client when dropped, including on Ctrl-C.
-struct Asking(Arc<AtomicBool>);
+struct ClientGuard(Arc<AtomicBool>);
 
-impl Drop for Asking {
+impl Drop for ClientGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
@@ -38,7 +38,7 @@ impl Drop for Asking {
 /// # Errors
 /// Fails if a command fails or the workload is not rolled back.
 pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: u16) -> Result<Value, Failure> {
-    let asking = Asking(Arc::new(AtomicBool::new(true)));
+    let asking = ClientGuard(Arc::new(AtomicBool::new(true)));
     let goes_on = Arc::clone(&asking.0);
     let client = spawn_blocking(move || client(ingress, &goes_on));
     story::injected_failure(progress, &format!("deploying a version of {SERVICE} that cannot start"));
@@ -73,9 +73,9 @@ fn client(port: u16, goes_on: &AtomicBool) -> (Duration, u64, u64) {
     let mut lost = 0;
     while goes_on.load(Ordering::Relaxed) {
         let asked = Instant::now();
-        *if ask(port).is_some() { &mut answers } else { &mut lost } += 1;
+        *if request_epoch(port).is_some() { &mut answers } else { &mut lost } += 1;
         longest = longest.max(asked.elapsed());
-        sleep(ASK_EVERY);
+        sleep(REQUEST_INTERVAL);
     }
     (longest, answers, lost)
 }

@@ -64,14 +64,14 @@ impl Shop {
             while let Ok((stream, from)) = listener.accept().await {
                 // Requests that the firewall drops get no response.
                 let dropped = firewall.load(Ordering::Relaxed) && from.ip() == IpAddr::V4(BLOCKED_SOURCE);
-                tokio::spawn(answer(stream, dropped));
+                tokio::spawn(respond(stream, dropped));
             }
         });
         Ok(Self { port, blocks, serving: serving.abort_handle() })
     }
 }
 
-async fn answer(mut stream: TcpStream, dropped: bool) {
+async fn respond(mut stream: TcpStream, dropped: bool) {
     let mut request = [0; REQUEST_BYTES_MAX];
     // A client that has disconnected needs no response.
     if let Ok(1..) = stream.read(&mut request).await {

@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The longest part of a log that is shown or parsed, in bytes.
 const TAIL_BYTES: u64 = 16 << 10;
 /// The maximum size of a command's output, in bytes.
-const ANSWER_BYTES_MAX: u64 = 4 << 20;
+const RESPONSE_BYTES_MAX: u64 = 4 << 20;
 
 /// A child process.
 #[derive(Debug)]
@@ -126,7 +126,7 @@ pub async fn run(mut command: Command, place: PathBuf, limit: Duration) -> io::R
     let status = child.end_within(limit).await;
     drop(child);
     let mut stdout = String::new();
-    File::open(&out)?.take(ANSWER_BYTES_MAX).read_to_string(&mut stdout)?;
+    File::open(&out)?.take(RESPONSE_BYTES_MAX).read_to_string(&mut stdout)?;
     let stderr = tail(&err, 20);
     for path in [out, err] {
         fs::remove_file(path)?;
@@ -163,9 +163,9 @@ mod tests {
     async fn run_captures_exit_status_stdout_and_stderr() {
         let directory = tempfile::tempdir().unwrap();
         let place = directory.path().join("step");
-        let answer = run(shell("echo yes; echo no >&2; exit 3"), place, Duration::from_secs(30)).await.unwrap();
-        assert_eq!(answer.status.and_then(|status| status.code()), Some(3));
-        assert_eq!((answer.stdout.as_str(), answer.stderr.as_str()), ("yes\n", "no"));
+        let output = run(shell("echo yes; echo no >&2; exit 3"), place, Duration::from_secs(30)).await.unwrap();
+        assert_eq!(output.status.and_then(|status| status.code()), Some(3));
+        assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("yes\n", "no"));
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "something is left");
     }
 
@@ -174,8 +174,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("log");
         let place = directory.path().join("step");
-        let answer = run(shell("exec sleep 600"), place, Duration::from_millis(50)).await.unwrap();
-        assert_eq!(answer.status, None);
+        let output = run(shell("exec sleep 600"), place, Duration::from_millis(50)).await.unwrap();
+        assert_eq!(output.status, None);
         let mut child = Child::start(&mut shell("cat; echo let go"), &log, &log).unwrap();
         assert_eq!(child.ended(), None);
         child.stdin = None;

@@ -14,7 +14,7 @@ use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use self::stand_in::{PROBE, Role, StandIn};
+use self::stand_in::{FakeDatabase, PROBE, Role};
 use super::{
     configuration,
     deadline::Deadline,
@@ -35,7 +35,7 @@ const NEW_PRIMARY: &str = "orders-2";
 
 /// The database nodes. They stop when this is dropped.
 pub(super) struct Database {
-    _nodes: [StandIn; 2],
+    _nodes: [FakeDatabase; 2],
 }
 
 /// Adds the balancer, fails over the database, and writes before and after the failover. Returns the database, which
@@ -94,8 +94,8 @@ fn free_addresses(fleet: &Fleet) -> Result<[SocketAddr; 4], Failure> {
     Ok(std::array::from_fn(|index| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[index]))))
 }
 
-fn start(name: &'static str, address: SocketAddr, role: Role, epoch: u64) -> Result<StandIn, Failure> {
-    StandIn::start(name, address, role, epoch)
+fn start(name: &'static str, address: SocketAddr, role: Role, epoch: u64) -> Result<FakeDatabase, Failure> {
+    FakeDatabase::start(name, address, role, epoch)
         .map_err(|error| Failure::failed("DEMO_NO_PORTS", format!("could not listen for {name} on {address}: {error}")))
 }
 
@@ -115,7 +115,11 @@ async fn configure(fleet: &Fleet, write_address: SocketAddr, admin_address: Sock
 
 /// Writes through the balancer like an application, until a write is confirmed and has reached `primary`. Returns the
 /// number of failed writes.
-async fn write_until_it_arrives(fleet: &mut Fleet, balancer: SocketAddr, primary: &StandIn) -> Result<u64, Failure> {
+async fn write_until_it_arrives(
+    fleet: &mut Fleet,
+    balancer: SocketAddr,
+    primary: &FakeDatabase,
+) -> Result<u64, Failure> {
     let deadline = Deadline::new("a write reaches the primary", CONSUMER);
     let mut failed_writes = 0;
     loop {

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::{fleet::Fleet, timeouts::WAIT_TIMEOUT};
 
 /// The polling interval. Most polls start a process.
-const LOOK_INTERVAL: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The deadline of a polling loop.
 pub(super) struct Deadline<'a> {
@@ -33,7 +33,7 @@ impl<'a> Deadline<'a> {
             let message = format!("timed out after {} s waiting until {}", WAIT_TIMEOUT.as_secs(), self.what);
             return Err(fleet.with_log(Failure::failed("DEMO_WAITED", message), self.node));
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
         Ok(())
     }
 }

@@ -51,7 +51,7 @@ impl DelayProxy {
         let network = SystemNetwork::default();
         let listener = network.udp_bind((Ipv4Addr::LOCALHOST, 0).into())?;
         let address = listener.local_address()?;
-        Ok(Self { address, carrier: tokio::spawn(carry(network, listener, to, duration)) })
+        Ok(Self { address, carrier: tokio::spawn(forward(network, listener, to, duration)) })
     }
 }
 
@@ -63,14 +63,14 @@ struct Node {
 }
 
 /// Forwards what nodes send to `listener`. Each node gets its own socket, so that replies can be routed back to it.
-async fn carry(network: SystemNetwork, listener: Socket, to: SocketAddr, duration: Duration) {
+async fn forward(network: SystemNetwork, listener: Socket, to: SocketAddr, duration: Duration) {
     let mut back = JoinSet::new();
     let mut known: BTreeMap<SocketAddr, Node> = BTreeMap::new();
     let there = |address: SocketAddr| {
         if !known.contains_key(&address) {
             if known.len() >= NODES_MAX {
-                let silent = known.iter().min_by_key(|(_, node)| node.heard).map(|(address, _)| *address)?;
-                known.remove(&silent)?.back.abort();
+                let least_recent = known.iter().min_by_key(|(_, node)| node.heard).map(|(address, _)| *address)?;
+                known.remove(&least_recent)?.back.abort();
             }
             let socket = network.udp_bind((Ipv4Addr::LOCALHOST, 0).into()).ok()?;
             let home = Arc::clone(&listener);
@@ -87,7 +87,7 @@ async fn carry(network: SystemNetwork, listener: Socket, to: SocketAddr, duratio
 }
 
 /// The datagrams from one receive call, which are sent on together.
-struct Parcel {
+struct Batch {
     due: Instant,
     by: Socket,
     to: SocketAddr,
@@ -99,7 +99,7 @@ struct Parcel {
 async fn pass(from: &Socket, duration: Duration, mut route: impl FnMut(SocketAddr) -> Option<(Socket, SocketAddr)>) {
     let mut buffers: Vec<Vec<u8>> = vec![vec![0; BUFFER_BYTES]; BATCH_SIZE];
     let mut meta = [RecvMeta::default(); BATCH_SIZE];
-    let mut waiting = VecDeque::<Parcel>::new();
+    let mut waiting = VecDeque::<Batch>::new();
     let mut waiting_bytes = 0;
     loop {
         let due = waiting.front().map(|parcel| parcel.due);
@@ -116,7 +116,7 @@ async fn pass(from: &Socket, duration: Duration, mut route: impl FnMut(SocketAdd
                 && waiting_bytes + bytes.len() <= WAITING_BYTES_MAX
             {
                 waiting_bytes += bytes.len();
-                waiting.push_back(Parcel { due: now + duration, by, to, bytes, meta: *meta });
+                waiting.push_back(Batch { due: now + duration, by, to, bytes, meta: *meta });
             }
         }
         while let Some(parcel) = waiting.pop_front_if(|parcel| parcel.due <= now) {

@@ -16,10 +16,10 @@ use super::{
 };
 
 /// The control node that receives the commands.
-const ASKED: &str = "control-1";
+const CONTROL_NODE: &str = "control-1";
 
 /// How long traffic continues after the drain, so that a late stall is measured too.
-const AFTER: Duration = Duration::from_millis(500);
+const TRAFFIC_AFTER: Duration = Duration::from_millis(500);
 
 /// Drains the relay that carries the flows, and resumes it.
 ///
@@ -28,18 +28,18 @@ const AFTER: Duration = Duration::from_millis(500);
 pub(super) async fn drain(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) -> Result<Drained, Failure> {
     let what = "a relay carries the flows and a spare relay is ready";
     let carried = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();
-    let seen = fleet.wait_until(CONSUMER, what, WAIT_TIMEOUT, carried).await?;
-    let relay = seen.in_use().unwrap_or_default().to_owned();
-    let flows = seen.flows_of(&relay);
+    let observed = fleet.wait_until(CONSUMER, what, WAIT_TIMEOUT, carried).await?;
+    let relay = observed.in_use().unwrap_or_default().to_owned();
+    let flows = observed.flows_of(&relay);
     story::change(progress, &format!("{relay} is drained for maintenance while it carries {flows} flows"));
     traffic.begin_window();
     let began = Instant::now();
-    fleet.step(ASKED, &["relay", "drain", &relay], None)?.run().await?;
+    fleet.step(CONTROL_NODE, &["relay", "drain", &relay], None)?.run().await?;
     let took = began.elapsed();
-    let_traffic_run(fleet, traffic, AFTER).await?;
+    let_traffic_run(fleet, traffic, TRAFFIC_AFTER).await?;
     let gap = traffic.window();
     let moved_to = next_relay(fleet, &relay).await?;
-    fleet.step(ASKED, &["relay", "resume", &relay], None)?.run().await?;
+    fleet.step(CONTROL_NODE, &["relay", "resume", &relay], None)?.run().await?;
     let gap_ms = milliseconds(gap);
     story::observed(
         progress,

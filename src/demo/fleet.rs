@@ -28,7 +28,7 @@ use super::{
 /// A Unix socket path has at most 107 bytes. This limit leaves space for the node's directory and the socket's name.
 const DIRECTORY_BYTES_MAX: usize = 80;
 /// How long nodes may take to stop gracefully.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two checks of a node's status.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Lines of a log that a failure shows.
@@ -252,9 +252,9 @@ impl Fleet {
                 return looked;
             }
             if Instant::now() > until {
-                let answer =
+                let response =
                     looked.err().map(|failure| format!("; last error: {}", failure.message)).unwrap_or_default();
-                let message = format!("timed out after {} s waiting until {what}{answer}", limit.as_secs());
+                let message = format!("timed out after {} s waiting until {what}{response}", limit.as_secs());
                 return Err(self.with_log(Failure::failed("DEMO_WAITED", message), name));
             }
             sleep(CHECK_INTERVAL).await;
@@ -301,7 +301,7 @@ impl Fleet {
         for process in self.members.iter_mut().filter_map(|member| member.process.as_mut()) {
             process.terminate();
         }
-        let until = Instant::now() + STOP_WITHIN;
+        let until = Instant::now() + STOP_TIMEOUT;
         for member in &mut self.members {
             if let Some(mut process) = member.process.take() {
                 process.end_within(until.saturating_duration_since(Instant::now())).await;
@@ -343,21 +343,21 @@ impl Step {
             Failure::failed("DEMO_STEP_FAILED", format!("{what} {said}")).hint(hint)
         };
         let answer = child::run(self.command, self.place, WAIT_TIMEOUT).await;
-        let answer = answer.map_err(|error| failed(format!("could not be run: {error}")))?;
-        let Some(status) = answer.status else {
+        let response = answer.map_err(|error| failed(format!("could not be run: {error}")))?;
+        let Some(status) = response.status else {
             return Err(failed(format!("timed out after {} s", WAIT_TIMEOUT.as_secs())));
         };
-        let envelope: Value = serde_json::from_str(&answer.stdout).unwrap_or_default();
+        let envelope: Value = serde_json::from_str(&response.stdout).unwrap_or_default();
         // `status` exits with an error if the fleet has a problem, but still returns data.
         if envelope.get("data").is_some() {
             return Ok(envelope["data"].clone());
         }
         let error = &envelope["error"];
-        let said = match (error["message"].as_str(), error["code"].as_str()) {
+        let description = match (error["message"].as_str(), error["code"].as_str()) {
             (Some(message), Some(code)) => format!("failed: {message} ({code})"),
-            _ => format!("exited with {status} and no result: {}{}", answer.stdout, answer.stderr),
+            _ => format!("exited with {status} and no result: {}{}", response.stdout, response.stderr),
         };
-        Err(failed(said))
+        Err(failed(description))
     }
 }
 

@@ -30,7 +30,7 @@ use super::{
 /// The time between two checks of the nodes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a killed node stays down.
-const AWAY: Duration = Duration::from_secs(2);
+const DOWNTIME: Duration = Duration::from_secs(2);
 /// How long shutdown waits for the workload to stop. It is short, because the user who pressed Ctrl-C is waiting.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -64,17 +64,21 @@ pub async fn stay(
         let broke = format!("{count} of {flows} flows broke, as expected when the node at one end dies: {first}");
         progress.line(wrap(&format!("  {} ", progress.style().bad("✗")), &broke).join("\n"));
         drop(running);
-        link_again(fleet, progress, listener).await?;
+        wait_for_link(fleet, progress, listener).await?;
         progress.line(format!("  {} the link works again, and {flows} flows are open", progress.style().good("✓")));
     }
 }
 
 /// Waits until the link carries data again, and restarts any node that exits in the meantime.
-async fn link_again(fleet: &mut Fleet, progress: &ProgressOutput, listener: &Arc<TcpListener>) -> Result<(), Failure> {
+async fn wait_for_link(
+    fleet: &mut Fleet,
+    progress: &ProgressOutput,
+    listener: &Arc<TcpListener>,
+) -> Result<(), Failure> {
     let nothing = Traffic::new(0, 0);
     let serving = tokio::spawn(target::serve(Arc::clone(listener), Arc::clone(&nothing)));
     let address = (Ipv4Addr::LOCALHOST, fleet.link_port).into();
-    while traffic::probe(address, AWAY).await.is_err() {
+    while traffic::probe(address, DOWNTIME).await.is_err() {
         let ended = fleet.ended();
         if ended.is_empty() {
             sleep(CHECK_INTERVAL).await;
@@ -95,14 +99,14 @@ async fn back(
     let style = progress.style();
     let died = Instant::now();
     for (name, status) in &ended {
-        let again = AWAY.as_secs();
+        let again = DOWNTIME.as_secs();
         progress.line(format!(
             "  {} {} exited ({status}); restarting it in {again} s",
             style.bad("✗"),
             style.heading(name)
         ));
     }
-    sleep(AWAY).await;
+    sleep(DOWNTIME).await;
     for (name, _) in &ended {
         fleet.start(name)?;
         if fleet.member(name)?.role == Role::Node {

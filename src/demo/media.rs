@@ -45,7 +45,7 @@ use super::{
 /// How often the agent's status and the page's button are polled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a relay stays down, so that the user can see it.
-const DEAD_FOR: Duration = Duration::from_secs(3);
+const DOWNTIME: Duration = Duration::from_secs(3);
 /// A relay is killed after this time if nobody has pressed the button.
 const KILL_AFTER: Duration = Duration::from_secs(30);
 
@@ -159,7 +159,7 @@ impl<'a> Demo<'a> {
     async fn wait_for_turn(&mut self) -> Result<(), Failure> {
         let began = Instant::now();
         loop {
-            if began.elapsed() >= DEAD_FOR {
+            if began.elapsed() >= DOWNTIME {
                 self.cluster.start_relays()?;
             }
             let is_ready = self.check().await?.is_ready;

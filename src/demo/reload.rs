@@ -16,7 +16,7 @@ use super::{
 };
 
 /// How long traffic continues after the reload, so that a late stall is measured too.
-const AFTER: Duration = Duration::from_millis(500);
+const TRAFFIC_AFTER: Duration = Duration::from_millis(500);
 
 /// Reloads the consumer and the target.
 ///
@@ -41,7 +41,7 @@ pub(super) async fn reload(
     let took = began.elapsed();
     let [kept, reset] = ["kept", "reset"].map(|key| answers.iter().filter_map(|answer| answer[key].as_u64()).sum());
     fleet.wait_until(CONSUMER, "the new circuit has a spare path", WAIT_TIMEOUT, NodeStatus::has_spares).await?;
-    let_traffic_run(fleet, traffic, AFTER).await?;
+    let_traffic_run(fleet, traffic, TRAFFIC_AFTER).await?;
     let gap = traffic.window();
     let gap_ms = milliseconds(gap);
     story::observed(progress, &format!("{kept} sockets were handed over and {reset} reset: longest gap {gap_ms} ms"));

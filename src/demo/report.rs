@@ -217,10 +217,10 @@ impl Report {
     /// these faults.
     pub(super) fn check_delivery(&self) -> Result<(), Failure> {
         let of = |wanted: fn(&Fault) -> bool| {
-            let said: Vec<&str> = self.faults.iter().filter(|fault| wanted(fault)).map(Fault::message).collect();
-            let more = said.len().saturating_sub(FAULTS_SHOWN);
+            let messages: Vec<&str> = self.faults.iter().filter(|fault| wanted(fault)).map(Fault::message).collect();
+            let more = messages.len().saturating_sub(FAULTS_SHOWN);
             let more = if more > 0 { format!("; and {more} more") } else { String::new() };
-            said[..said.len().min(FAULTS_SHOWN)].join("; ") + &more
+            messages[..messages.len().min(FAULTS_SHOWN)].join("; ") + &more
         };
         let bytes = of(|fault| matches!(fault, Fault::Bytes(_)));
         if !bytes.is_empty() {
@@ -300,14 +300,18 @@ mod tests {
     #[test]
     fn fails_on_corrupt_bytes_unclean_closes_or_stalls() {
         assert_eq!(code(|_| {}), None);
-        assert_eq!(code(|it| it.download.equal = false).as_deref(), Some("DEMO_BYTES_WRONG"));
-        assert_eq!(code(|it| it.clean_ends = 2).as_deref(), Some("DEMO_ENDINGS_WRONG"));
-        assert_eq!(code(|it| it.longest_stall += Duration::from_millis(1)).as_deref(), Some("DEMO_STALLED"));
-        assert_eq!(code(|it| it.faults.push(Fault::Ending("reset".into()))).as_deref(), Some("DEMO_ENDINGS_WRONG"));
-        let both = |it: &mut Report| it.faults = vec![Fault::Ending("reset".into()), Fault::Bytes("lost".into())];
+        assert_eq!(code(|report| report.download.equal = false).as_deref(), Some("DEMO_BYTES_WRONG"));
+        assert_eq!(code(|report| report.clean_ends = 2).as_deref(), Some("DEMO_ENDINGS_WRONG"));
+        assert_eq!(code(|report| report.longest_stall += Duration::from_millis(1)).as_deref(), Some("DEMO_STALLED"));
+        assert_eq!(
+            code(|report| report.faults.push(Fault::Ending("reset".into()))).as_deref(),
+            Some("DEMO_ENDINGS_WRONG")
+        );
+        let both =
+            |report: &mut Report| report.faults = vec![Fault::Ending("reset".into()), Fault::Bytes("lost".into())];
         assert_eq!(code(both).as_deref(), Some("DEMO_BYTES_WRONG"));
-        let none = |it: &mut Report| {
-            it.upload = Direction { bytes: 0, received: 0, sent_sha256: None, received_sha256: None, equal: false };
+        let none = |report: &mut Report| {
+            report.upload = Direction { bytes: 0, received: 0, sent_sha256: None, received_sha256: None, equal: false };
         };
         assert_eq!(code(none), None, "no transfer was requested");
     }

@@ -186,9 +186,9 @@ async fn kill_and_restart_relay(
 ) -> Result<Event, Failure> {
     let what = "a relay carries the flows and a spare relay is ready";
     let carried = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();
-    let seen = fleet.wait_until(CONSUMER, what, WAIT_TIMEOUT, carried).await?;
-    let relay = seen.in_use().unwrap_or_default().to_owned();
-    let flows = seen.flows_of(&relay);
+    let observed = fleet.wait_until(CONSUMER, what, WAIT_TIMEOUT, carried).await?;
+    let relay = observed.in_use().unwrap_or_default().to_owned();
+    let flows = observed.flows_of(&relay);
     traffic.begin_window();
     let died = Instant::now();
     let pid = fleet.kill(&relay)?;

@@ -64,9 +64,9 @@ impl StallMeter {
     }
 
     fn longest(&self, ended_us: &AtomicU64, now_us: u64) -> u64 {
-        let under_way = now_us.saturating_sub(self.last_us.load(Ordering::Relaxed));
+        let ongoing = now_us.saturating_sub(self.last_us.load(Ordering::Relaxed));
         let ended = ended_us.load(Ordering::Relaxed);
-        if self.ended.load(Ordering::Relaxed) { ended } else { ended.max(under_way) }
+        if self.ended.load(Ordering::Relaxed) { ended } else { ended.max(ongoing) }
     }
 }
 

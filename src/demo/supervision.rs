@@ -39,7 +39,7 @@ pub(super) async fn show(
     let status =
         fleet.wait_until(CONSUMER, "the link is listed", WAIT_TIMEOUT, |seen| seen.link_id(LINK).is_some()).await?;
     let path = format!("node/links/link-{}", status.link_id(LINK).unwrap_or_default());
-    let before = look_at(fleet, &path).await?;
+    let before = inspect_actor(fleet, &path).await?;
     story::note(progress, "every node is a supervision tree of actors, each with its own mailbox and state");
 
     let began = Instant::now();
@@ -51,7 +51,7 @@ pub(super) async fn show(
     );
     let deadline = Deadline::new("the supervisor has restarted the actor", CONSUMER);
     let after = loop {
-        let actor = look_at(fleet, &path).await?;
+        let actor = inspect_actor(fleet, &path).await?;
         if actor.restarts > before.restarts && actor.handled > before.handled {
             break actor;
         }
@@ -77,7 +77,7 @@ pub(super) async fn show(
     }))
 }
 
-async fn look_at(fleet: &Fleet, path: &str) -> Result<ActorView, Failure> {
+async fn inspect_actor(fleet: &Fleet, path: &str) -> Result<ActorView, Failure> {
     let page = fleet.step(CONSUMER, &["actor", path], None)?.run().await?;
     tolerant::known(&page["actor"]).map_err(|error| {
         Failure::failed("DEMO_STATUS_UNKNOWN", format!("the actor {path} has an unknown format: {error}"))

@@ -26,7 +26,7 @@ use super::{
 pub(super) const SERVICE: &str = "shop-api";
 const NODES: [&str; 2] = ["fra", "ams"];
 /// The time between two requests.
-pub(super) const ASK_EVERY: Duration = Duration::from_millis(100);
+pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the client sends requests before the node is killed, for comparison.
 const QUIET: Duration = Duration::from_secs(2);
 /// The variable that makes the web server a broken version.
@@ -58,7 +58,7 @@ pub fn serve(port: u16) -> io::Result<()> {
         return Err(io::Error::other("this version is intentionally broken"));
     }
     let epoch = std::env::var("POSTROAD_EPOCH").unwrap_or_default();
-    let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{epoch}", epoch.len());
+    let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{epoch}", epoch.len());
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
     // This gives the console a log line to show. The server keeps running even if nothing reads it.
     let _ = writeln!(io::stdout(), "listening on port {port}, with epoch {epoch}");
@@ -66,20 +66,20 @@ pub fn serve(port: u16) -> io::Result<()> {
         // A client that has disconnected needs no response.
         let _ = client.and_then(|mut client| {
             client.set_read_timeout(Some(Duration::from_secs(1)))?;
-            if client.read(&mut [0; REQUEST_BYTES_MAX])? > 0 { client.write_all(answer.as_bytes()) } else { Ok(()) }
+            if client.read(&mut [0; REQUEST_BYTES_MAX])? > 0 { client.write_all(response.as_bytes()) } else { Ok(()) }
         });
     }
     Ok(())
 }
 
 /// Sends one request, and returns the epoch of the replica that responded.
-pub(super) fn ask(port: u16) -> Option<u64> {
+pub(super) fn request_epoch(port: u16) -> Option<u64> {
     let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
     server.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
     server.write_all(b"GET / HTTP/1.1\r\nhost: shop\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    server.read_to_string(&mut answer).ok()?;
-    answer.lines().last()?.parse().ok()
+    let mut response = String::new();
+    server.read_to_string(&mut response).ok()?;
+    response.lines().last()?.parse().ok()
 }
 
 /// Sends requests until a different replica has been responding for a while. Returns the longest response time, and the
@@ -94,7 +94,7 @@ fn client(port: u16) -> JoinHandle<(Duration, u64, u64)> {
         let mut next = None;
         while next.is_none_or(|since: Instant| since.elapsed() < QUIET) && began.elapsed() < WAIT_TIMEOUT {
             let asked = Instant::now();
-            match ask(port) {
+            match request_epoch(port) {
                 Some(epoch) => {
                     answers += 1;
                     if *first.get_or_insert(epoch) != epoch {
@@ -104,7 +104,7 @@ fn client(port: u16) -> JoinHandle<(Duration, u64, u64)> {
                 None => lost += 1,
             }
             longest = longest.max(asked.elapsed());
-            sleep(ASK_EVERY);
+            sleep(REQUEST_INTERVAL);
         }
         (longest, answers, lost)
     })
@@ -151,7 +151,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     );
     // A blocking join would stall the runtime, and with it the handling of Ctrl-C.
     while !client.is_finished() {
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(REQUEST_INTERVAL).await;
     }
     let (longest, answers, lost) = client.join().unwrap_or_default();
     let to = next_node(fleet, &node).await?;

@@ -23,7 +23,7 @@ pub async fn serve(listener: Arc<TcpListener>, traffic: Arc<Traffic>) {
             Some(_) = flows.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok((stream, from)) => {
-                    flows.spawn(answer(stream, from, Arc::clone(&traffic)));
+                    flows.spawn(serve_connection(stream, from, Arc::clone(&traffic)));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the demo's service cannot accept connections");
@@ -34,7 +34,7 @@ pub async fn serve(listener: Arc<TcpListener>, traffic: Arc<Traffic>) {
     }
 }
 
-async fn answer(stream: TcpStream, from: SocketAddr, traffic: Arc<Traffic>) {
+async fn serve_connection(stream: TcpStream, from: SocketAddr, traffic: Arc<Traffic>) {
     match flow(stream, from, &traffic).await {
         Ok(true) => {
             traffic.clean_ends.fetch_add(1, Ordering::Relaxed);
@@ -51,7 +51,7 @@ async fn flow(mut stream: TcpStream, from: SocketAddr, traffic: &Traffic) -> Res
         // This may not be one of our flows. If it is, its other end reports the error.
         return Ok(false);
     }
-    match Kind::of_hello(hello) {
+    match Kind::from_hello(hello) {
         Some((Kind::Probe, _)) => {
             // A closed probe is not a fault, because the next probe shows whether the link works.
             let _ = stream.write_all(&hello).await;
@@ -69,21 +69,21 @@ async fn chat(stream: TcpStream, flow: u64) -> Result<(), Fault> {
     let (mut read, mut write) = stream.into_split();
     let mut sequence = 0;
     while read_message(&mut read, &name, flow, sequence).await? {
-        let said = write.write_all(&super::test_data::message(flow, sequence)).await;
-        said.map_err(|error| Fault::of(&name, &format!("replying to message {sequence}"), &error))?;
+        let written = write.write_all(&super::test_data::message(flow, sequence)).await;
+        written.map_err(|error| Fault::from_io_error(&name, &format!("replying to message {sequence}"), &error))?;
         sequence += 1;
     }
-    write.shutdown().await.map_err(|error| Fault::of(&name, "ending", &error))
+    write.shutdown().await.map_err(|error| Fault::from_io_error(&name, "ending", &error))
 }
 
 async fn take(stream: TcpStream, traffic: &Traffic) -> Result<(), Fault> {
     const FLOW: &str = "the transfer to the target, at the target";
     let (mut read, mut write) = stream.into_split();
     let received = traffic.upload.receive(&mut read, u64::MAX).await;
-    let (count, hash) = received.map_err(|error| Fault::of(FLOW, "receiving", &error))?;
+    let (count, hash) = received.map_err(|error| Fault::from_io_error(FLOW, "receiving", &error))?;
     let answered = write.write_all(&trailer(count, hash)).await;
-    answered.map_err(|error| Fault::of(FLOW, "replying with the hash", &error))?;
-    write.shutdown().await.map_err(|error| Fault::of(FLOW, "ending", &error))
+    answered.map_err(|error| Fault::from_io_error(FLOW, "replying with the hash", &error))?;
+    write.shutdown().await.map_err(|error| Fault::from_io_error(FLOW, "ending", &error))
 }
 
 async fn send(stream: TcpStream, traffic: &Traffic) -> Result<(), Fault> {
@@ -91,10 +91,10 @@ async fn send(stream: TcpStream, traffic: &Traffic) -> Result<(), Fault> {
     let (mut read, mut write) = stream.into_split();
     expect_end(&mut read, FLOW).await?;
     let hash = traffic.download.send(&mut write, &traffic.pace).await;
-    let hash = hash.map_err(|error| Fault::of(FLOW, "sending", &error))?;
+    let hash = hash.map_err(|error| Fault::from_io_error(FLOW, "sending", &error))?;
     let trailed = write.write_all(&trailer(traffic.download.bytes, hash)).await;
-    trailed.map_err(|error| Fault::of(FLOW, "sending the hash", &error))?;
-    write.shutdown().await.map_err(|error| Fault::of(FLOW, "ending", &error))
+    trailed.map_err(|error| Fault::from_io_error(FLOW, "sending the hash", &error))?;
+    write.shutdown().await.map_err(|error| Fault::from_io_error(FLOW, "ending", &error))
 }
 
 #[cfg(test)]

@@ -29,9 +29,9 @@ use super::{
 /// The time between two messages of a flow.
 pub const CHAT_EVERY: Duration = Duration::from_millis(20);
 /// How much a transfer sends between two checks of its pace, in bytes.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// The time between two pieces of a paced transfer.
-const PACE_EVERY: Duration = Duration::from_millis(10);
+const PACE_INTERVAL: Duration = Duration::from_millis(10);
 /// The most that a paced transfer sends per tick, in bytes. It sends at least one byte, so it never appears to stall.
 const PACE_BYTES_MAX: u64 = 1 << 20;
 /// A paced transfer sends at the rate that would finish its remaining bytes in this time. It therefore keeps slowing
@@ -66,7 +66,7 @@ impl Kind {
         hello
     }
 
-    pub(super) fn of_hello(hello: [u8; HELLO_BYTES]) -> Option<(Self, u64)> {
+    pub(super) fn from_hello(hello: [u8; HELLO_BYTES]) -> Option<(Self, u64)> {
         let (first, last) = hello.split_at(8);
         let kind = Self::ALL.iter().find(|(letter, _)| *letter == first[0])?.1;
         Some((kind, u64::from_be_bytes(last.try_into().ok()?)))
@@ -83,10 +83,10 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub(super) fn of(flow: &str, context: &str, error: &io::Error) -> Self {
-        let said = format!("{flow} broke while {context}: {error}");
+    pub(super) fn from_io_error(flow: &str, context: &str, error: &io::Error) -> Self {
+        let description = format!("{flow} broke while {context}: {error}");
         // An end of file before the end of the data is a loss, not a reset.
-        if error.kind() == io::ErrorKind::UnexpectedEof { Self::Bytes(said) } else { Self::Ending(said) }
+        if error.kind() == io::ErrorKind::UnexpectedEof { Self::Bytes(description) } else { Self::Ending(description) }
     }
 
     /// Returns a human-readable description.
@@ -129,14 +129,14 @@ impl Transfer {
     pub(super) async fn send(&self, write: &mut (impl AsyncWrite + Unpin), pace: &Pace) -> io::Result<[u8; 32]> {
         let mut content = Content::new(self.seed);
         let mut hash = Sha256::new();
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut piece = vec![0; CHUNK_BYTES];
         let mut left = self.bytes;
-        let mut ticks = ticks(PACE_EVERY);
+        let mut ticks = ticks(PACE_INTERVAL);
         while left > 0 {
             let mut share = pace.share(left, &mut ticks).await;
             left -= share;
             while share > 0 {
-                let length = share.min(PIECE_BYTES as u64) as usize;
+                let length = share.min(CHUNK_BYTES as u64) as usize;
                 content.fill(&mut piece[..length]);
                 hash.update(&piece[..length]);
                 write.write_all(&piece[..length]).await?;
@@ -152,10 +152,10 @@ impl Transfer {
     /// Receives until `max` bytes or the end of file have arrived, and returns the count and the hash of the bytes.
     pub(super) async fn receive(&self, read: &mut (impl AsyncRead + Unpin), max: u64) -> io::Result<(u64, [u8; 32])> {
         let mut hash = Sha256::new();
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut piece = vec![0; CHUNK_BYTES];
         let mut count = 0;
         while count < max {
-            let wanted = (max - count).min(PIECE_BYTES as u64) as usize;
+            let wanted = (max - count).min(CHUNK_BYTES as u64) as usize;
             let length = read.read(&mut piece[..wanted]).await?;
             if length == 0 {
                 break;
@@ -184,10 +184,10 @@ impl Pace {
 
     async fn share(&self, left: u64, ticks: &mut Interval) -> u64 {
         if self.0.load(Ordering::Relaxed) {
-            return left.min(PIECE_BYTES as u64);
+            return left.min(CHUNK_BYTES as u64);
         }
         ticks.tick().await;
-        let share = (left as f64 * PACE_EVERY.as_secs_f64() / PACE_DURATION.as_secs_f64()) as u64;
+        let share = (left as f64 * PACE_INTERVAL.as_secs_f64() / PACE_DURATION.as_secs_f64()) as u64;
         share.clamp(1, PACE_BYTES_MAX).min(left)
     }
 }
@@ -295,19 +295,19 @@ pub struct Flows {
 pub fn open(listener: SocketAddr, traffic: &Arc<Traffic>) -> Flows {
     let mut flows = Flows { transfers: JoinSet::new(), chats: JoinSet::new() };
     if traffic.upload.bytes > 0 {
-        let of = Arc::clone(traffic);
-        flows.transfers.spawn(async move { note(&of, upload(listener, &of).await) });
-        let of = Arc::clone(traffic);
-        flows.transfers.spawn(async move { note(&of, download(listener, &of).await) });
+        let shared = Arc::clone(traffic);
+        flows.transfers.spawn(async move { record_result(&shared, upload(listener, &shared).await) });
+        let shared = Arc::clone(traffic);
+        flows.transfers.spawn(async move { record_result(&shared, download(listener, &shared).await) });
     }
     for flow in 0..traffic.chats.len() {
-        let of = Arc::clone(traffic);
-        flows.chats.spawn(async move { note(&of, chat(listener, flow, &of).await) });
+        let shared = Arc::clone(traffic);
+        flows.chats.spawn(async move { record_result(&shared, chat(listener, flow, &shared).await) });
     }
     flows
 }
 
-fn note(traffic: &Traffic, outcome: Result<(), Fault>) {
+fn record_result(traffic: &Traffic, outcome: Result<(), Fault>) {
     if let Err(fault) = outcome {
         traffic.fault(fault);
     }
@@ -331,15 +331,18 @@ async fn connect(listener: SocketAddr, flow: &str, kind: Kind, number: u64) -> R
         Ok(stream)
     };
     let connected = timeout(WAIT_TIMEOUT, connected).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    connected.map_err(|error| Fault::of(flow, "connecting", &error))
+    connected.map_err(|error| Fault::from_io_error(flow, "connecting", &error))
 }
 
 async fn upload(listener: SocketAddr, traffic: &Traffic) -> Result<(), Fault> {
     const FLOW: &str = "the transfer to the target";
     let transfer = &traffic.upload;
     let (mut read, mut write) = connect(listener, FLOW, Kind::Upload, transfer.bytes).await?.into_split();
-    let sent = transfer.send(&mut write, &traffic.pace).await.map_err(|error| Fault::of(FLOW, "sending", &error))?;
-    write.shutdown().await.map_err(|error| Fault::of(FLOW, "ending", &error))?;
+    let sent = transfer
+        .send(&mut write, &traffic.pace)
+        .await
+        .map_err(|error| Fault::from_io_error(FLOW, "sending", &error))?;
+    write.shutdown().await.map_err(|error| Fault::from_io_error(FLOW, "ending", &error))?;
     // The reply arrives after this end has shut down its write half, which tests half-closed connections.
     let (count, hash) = read_trailer(&mut read, FLOW).await?;
     expect_end(&mut read, FLOW).await?;
@@ -351,9 +354,9 @@ async fn download(listener: SocketAddr, traffic: &Traffic) -> Result<(), Fault> 
     let transfer = &traffic.download;
     let (mut read, mut write) = connect(listener, FLOW, Kind::Download, transfer.bytes).await?.into_split();
     // Shut down the write half first, so that all data arrives over a half-closed connection.
-    write.shutdown().await.map_err(|error| Fault::of(FLOW, "ending", &error))?;
+    write.shutdown().await.map_err(|error| Fault::from_io_error(FLOW, "ending", &error))?;
     let received = transfer.receive(&mut read, transfer.bytes).await;
-    let received = received.map_err(|error| Fault::of(FLOW, "receiving", &error))?;
+    let received = received.map_err(|error| Fault::from_io_error(FLOW, "receiving", &error))?;
     let sent = read_trailer(&mut read, FLOW).await?;
     expect_end(&mut read, FLOW).await?;
     check(FLOW, sent, received)
@@ -371,7 +374,9 @@ pub(super) fn check(flow: &str, sent: (u64, [u8; 32]), received: (u64, [u8; 32])
 
 async fn read_trailer(read: &mut (impl AsyncRead + Unpin), flow: &str) -> Result<(u64, [u8; 32]), Fault> {
     let mut trailer = [0; TRAILER_BYTES];
-    read.read_exact(&mut trailer).await.map_err(|error| Fault::of(flow, "waiting for the other end's hash", &error))?;
+    read.read_exact(&mut trailer)
+        .await
+        .map_err(|error| Fault::from_io_error(flow, "waiting for the other end's hash", &error))?;
     let mut count = [0; 8];
     let mut hash = [0; 32];
     count.copy_from_slice(&trailer[..8]);
@@ -390,7 +395,7 @@ pub(super) async fn expect_end(read: &mut (impl AsyncRead + Unpin), flow: &str) 
     match read.read(&mut [0]).await {
         Ok(0) => Ok(()),
         Ok(_) => Err(Fault::Bytes(format!("{flow}: received more data than was sent"))),
-        Err(error) => Err(Fault::of(flow, "waiting for it to close", &error)),
+        Err(error) => Err(Fault::from_io_error(flow, "waiting for it to close", &error)),
     }
 }
 
@@ -404,22 +409,22 @@ async fn chat(listener: SocketAddr, number: usize, traffic: &Traffic) -> Result<
         let mut sent = 0;
         while !traffic.over.load(Ordering::Relaxed) {
             ticks.tick().await;
-            let said = write.write_all(&message(flow, sent)).await;
-            said.map_err(|error| Fault::of(&name, &format!("sending message {sent}"), &error))?;
+            let written = write.write_all(&message(flow, sent)).await;
+            written.map_err(|error| Fault::from_io_error(&name, &format!("sending message {sent}"), &error))?;
             sent += 1;
         }
-        write.shutdown().await.map_err(|error| Fault::of(&name, "ending", &error))?;
+        write.shutdown().await.map_err(|error| Fault::from_io_error(&name, "ending", &error))?;
         Ok(sent)
     };
     let hear = async {
-        let mut heard = 0;
-        while read_message(&mut read, &name, flow, heard).await? {
+        let mut received = 0;
+        while read_message(&mut read, &name, flow, received).await? {
             meter.progress();
             traffic.answers.fetch_add(1, Ordering::Relaxed);
-            heard += 1;
+            received += 1;
         }
         meter.end();
-        Ok(heard)
+        Ok(received)
     };
     let (sent, heard) = tokio::try_join!(say, hear)?;
     if sent == heard {
@@ -435,14 +440,14 @@ pub(super) async fn read_message(
     flow: u64,
     sequence: u64,
 ) -> Result<bool, Fault> {
-    let mut heard = [0; MESSAGE_BYTES];
+    let mut buffer = [0; MESSAGE_BYTES];
     let context = || format!("waiting for message {sequence}");
-    let first = read.read(&mut heard).await.map_err(|error| Fault::of(name, &context(), &error))?;
+    let first = read.read(&mut buffer).await.map_err(|error| Fault::from_io_error(name, &context(), &error))?;
     if first == 0 {
         return Ok(false);
     }
-    read.read_exact(&mut heard[first..]).await.map_err(|error| Fault::of(name, &context(), &error))?;
-    if heard == message(flow, sequence) {
+    read.read_exact(&mut buffer[first..]).await.map_err(|error| Fault::from_io_error(name, &context(), &error))?;
+    if buffer == message(flow, sequence) {
         return Ok(true);
     }
     Err(Fault::Bytes(format!("{name}: message {sequence} is corrupted")))

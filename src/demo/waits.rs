@@ -41,6 +41,6 @@ pub(super) async fn let_traffic_run(fleet: &mut Fleet, traffic: &Traffic, time: 
 /// Waits until a relay other than `former` carries the flows, and returns its name.
 pub(super) async fn next_relay(fleet: &mut Fleet, former: &str) -> Result<String, Failure> {
     let has_moved = |seen: &NodeStatus| seen.in_use().is_some_and(|relay| relay != former);
-    let seen = fleet.wait_until(CONSUMER, "another relay carries the flows", WAIT_TIMEOUT, has_moved).await?;
-    Ok(seen.in_use().unwrap_or_default().to_owned())
+    let observed = fleet.wait_until(CONSUMER, "another relay carries the flows", WAIT_TIMEOUT, has_moved).await?;
+    Ok(observed.in_use().unwrap_or_default().to_owned())
 }

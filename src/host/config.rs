@@ -288,7 +288,7 @@ impl Sources {
     }
 
     /// Returns the default data directory and the rule that selected it.
-    fn usual_data(&self) -> Result<(PathBuf, &'static str), Failure> {
+    fn default_data_directory(&self) -> Result<(PathBuf, &'static str), Failure> {
         if let Some(given) = self.variable("STATE_DIRECTORY") {
             return Ok((state_directory(given), "$STATE_DIRECTORY"));
         }
@@ -320,7 +320,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Failure> {
     if !complaints.is_empty() {
         return Err(invalid(&complaints, EXAMPLE));
     }
-    let settings = settle(sources, values)?;
+    let settings = resolve_values(sources, values)?;
     let mut config = config(&settings);
     config.balancers = balancers(&path, lists.remove("balancers").unwrap_or_default());
     let warnings = environment::unknown_variables(sources).into_iter().chain(unexpanded(&config.node.data)).collect();
@@ -371,7 +371,7 @@ pub fn invalid(complaints: &[ConfigError], example: &str) -> Failure {
 }
 
 /// Determines the effective value of every key.
-fn settle(sources: &Sources, mut values: file::Values) -> Result<Vec<Setting>, Failure> {
+fn resolve_values(sources: &Sources, mut values: file::Values) -> Result<Vec<Setting>, Failure> {
     let mut settings = Vec::with_capacity(KEYS.len());
     for key in KEYS {
         let (value, origin) = match values.remove(&(key.section, key.name)) {
@@ -387,7 +387,7 @@ fn settle(sources: &Sources, mut values: file::Values) -> Result<Vec<Setting>, F
 fn unset(sources: &Sources, key: &'static Key, before: &[Setting]) -> Result<(Option<Value>, Origin), Failure> {
     match (key.section, key.name) {
         ("node", "data") => {
-            let (path, rule) = sources.usual_data()?;
+            let (path, rule) = sources.default_data_directory()?;
             Ok((Some(Value::Text(path.display().to_string())), Origin::System(rule)))
         }
         ("api", "socket") => {

@@ -12,7 +12,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// Returns how far a wait advances the supervisor's clock: zero if the process was suspended, and the full wait
 /// otherwise. `was_continued` is true if SIGCONT was received.
-pub(super) fn counted(waited: Duration, timeout: Duration, was_continued: bool) -> Duration {
+pub(super) fn counted_time(waited: Duration, timeout: Duration, was_continued: bool) -> Duration {
     if was_continued || waited > timeout + LATENESS_MAX { Duration::ZERO } else { waited }
 }
 
@@ -31,7 +31,7 @@ mod tests {
         for (waited, was_continued, expected) in
             [(20, false, 20), (5_010, false, 5_010), (20, true, 0), (60_000, false, 0)]
         {
-            let found = counted(Duration::from_millis(waited), Duration::from_secs(5), was_continued);
+            let found = counted_time(Duration::from_millis(waited), Duration::from_secs(5), was_continued);
             assert_eq!(found, Duration::from_millis(expected), "{waited} {was_continued}");
         }
     }

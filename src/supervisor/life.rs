@@ -34,7 +34,7 @@ use super::{
     clock,
     reload::{Queued, Step},
     state::State,
-    worker::{Stage, Worker, because},
+    worker::{Stage, Worker, detected_cause},
 };
 
 /// How long a worker may leave pings unanswered, unless the unit's `WatchdogSec` says otherwise.
@@ -43,14 +43,14 @@ const PINGS_PER_TIMEOUT: u32 = 4;
 
 /// A worker that has served for this long counts as a successful start. The failure count is then reset, and the
 /// previous binary is no longer kept for a rollback.
-const LASTING: Duration = Duration::from_secs(30);
+const STABLE_UPTIME: Duration = Duration::from_secs(30);
 
 /// The delay before a restart when only the worker was stopped by a signal. The supervisor may be about to receive the
 /// same signal.
 const PAUSE_AFTER_STOP: Duration = Duration::from_secs(2);
 
 /// How long a worker may take to exit after a second signal.
-const STOP_AT_ONCE_TIMEOUT: Duration = Duration::from_secs(3);
+const IMMEDIATE_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the supervisor holds deposited connections for the next worker. This is enough time for a new worker to
 /// fail and for a worker of the previous binary to start.
@@ -163,7 +163,7 @@ impl Supervisor {
         let deadlines = [self.start_at, self.kill_at, self.reload.as_ref().and_then(Step::deadline)];
         let timeout = deadlines.into_iter().flatten().fold(self.ping_at, Duration::min).saturating_sub(self.now);
         let workers = self.state.worker.iter().chain(self.reload.as_ref().and_then(Step::candidate));
-        let sources = workers.filter(|worker| !worker.is_silent).map(|worker| worker.channel.as_fd());
+        let sources = workers.filter(|worker| !worker.is_channel_closed).map(|worker| worker.channel.as_fd());
         let sources =
             sources.chain([self.signals.as_fd()]).map(|source| PollFd::from_borrowed_fd(source, PollFlags::IN));
         let began = Instant::now();
@@ -180,7 +180,7 @@ impl Supervisor {
                 signal => was_continued |= signal == Ok(Signal::SIGCONT),
             }
         }
-        self.now += clock::counted(waited, timeout, was_continued);
+        self.now += clock::counted_time(waited, timeout, was_continued);
     }
 
     fn keep_deadlines(&mut self) {
@@ -201,11 +201,11 @@ impl Supervisor {
         }
         let is_watched = |worker: &&mut Worker| !matches!(worker.stage, Stage::Checking | Stage::Stopping);
         let Some(worker) = self.state.worker.as_mut().filter(is_watched) else { return };
-        if now >= worker.heard_at + self.hang_timeout {
+        if now >= worker.last_seen_at + self.hang_timeout {
             return worker.kill(format!("the worker did not respond for {}", format::duration(self.hang_timeout)));
         }
-        worker.tell(&Order::Ping);
-        if worker.ready_at.is_some_and(|ready_at| now >= ready_at + LASTING) {
+        worker.send_order(&Order::Ping);
+        if worker.ready_at.is_some_and(|ready_at| now >= ready_at + STABLE_UPTIME) {
             self.state.failures = 0;
             self.state.previous = None;
         }
@@ -220,11 +220,11 @@ impl Supervisor {
             // The worker has its own copy of the data directory's lock.
             self.state.store.kept.clear();
         } else {
-            self.kill_at.get_or_insert(self.now + STOP_AT_ONCE_TIMEOUT);
+            self.kill_at.get_or_insert(self.now + IMMEDIATE_STOP_TIMEOUT);
         }
         match &mut self.state.worker {
             Some(worker) if worker.stage == Stage::Checking => worker.kill("the supervisor is stopping".to_owned()),
-            Some(worker) => worker.tell(&Order::Stop { is_interrupt }),
+            Some(worker) => worker.send_order(&Order::Stop { is_interrupt }),
             None => {}
         }
     }
@@ -236,7 +236,7 @@ impl Supervisor {
             Err(error) => {
                 let reason = format!("could not run {}: {error}", self.state.current.program.path.display());
                 if self.state.service.launch.is_replacement {
-                    return self.on_failure(because(reason));
+                    return self.on_failure(detected_cause(reason));
                 }
                 eprintln!("{reason}");
                 self.exit = Some(Kind::Failed.exit_status());
@@ -252,7 +252,7 @@ impl Supervisor {
         self.publish();
         let Some(worker) = &mut self.state.worker else { return };
         worker.stage = Stage::Starting;
-        worker.heard_at = self.now;
+        worker.last_seen_at = self.now;
         let (index, descriptors) = self.state.store.lend();
         worker.send(&Order::Start(index), &descriptors);
     }
@@ -264,7 +264,7 @@ impl Supervisor {
         report.program.clone_from(&current.program.path);
         report.release.clone_from(&current.release);
         report.why.clone_from(&current.why);
-        worker.tell(&Order::Report(report.clone()));
+        worker.send_order(&Order::Report(report.clone()));
         let reload = match report.reloads.last().map(|reload| reload.outcome) {
             None | Some(Outcome::Done | Outcome::Refreshed) => "",
             Some(Outcome::UnderWay) => "; a reload is under way",
@@ -273,9 +273,9 @@ impl Supervisor {
         systemd::status(&format!("Worker {} runs release {}{reload}", worker.pid, current.release));
     }
 
-    pub(super) fn tell(&mut self, order: &Order) {
+    pub(super) fn send_order(&mut self, order: &Order) {
         if let Some(worker) = &mut self.state.worker {
-            worker.tell(order);
+            worker.send_order(order);
         }
     }
 
@@ -288,7 +288,7 @@ impl Supervisor {
                 }
                 Received::Nothing => return,
                 Received::Closed => {
-                    worker.is_silent = true;
+                    worker.is_channel_closed = true;
                     return;
                 }
             }
@@ -315,8 +315,8 @@ impl Supervisor {
                 self.on_ready();
             }
             Note::Announce if self.stops == 0 && self.reload.is_none() => systemd::ready(),
-            Note::Pong => worker.heard_at = self.now,
-            Note::Sync(count) => worker.tell(&Order::Synced(count)),
+            Note::Pong => worker.last_seen_at = self.now,
+            Note::Sync(count) => worker.send_order(&Order::Synced(count)),
             Note::Keep { id, key } if self.stops == 0 => {
                 if let Some(descriptor) = descriptors.pop() {
                     store.kept.insert(id, (key, descriptor));
@@ -339,7 +339,7 @@ impl Supervisor {
             Note::Failed(cause) => drop(worker.failure.get_or_insert(cause)),
             Note::Replace(request) => {
                 self.enqueue(request, false);
-                self.tell(&Order::Confirm);
+                self.send_order(&Order::Confirm);
             }
             Note::Deferred { reason } => self.on_deferred(reason),
             Note::Leaving { kept, reset } => {
@@ -414,7 +414,7 @@ impl Supervisor {
     /// worker after `pause`.
     fn follow_worker(&mut self, pause: Duration) {
         self.start_at = Some(self.now + pause);
-        self.on_vacancy();
+        self.on_no_worker();
     }
 
     /// Re-executes the supervisor with the worker's binary once the worker is ready and no reload is pending, so that

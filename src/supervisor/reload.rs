@@ -28,7 +28,7 @@ use super::{
     life::Supervisor,
     program::Program,
     state::{Service, Setup},
-    worker::{Stage, Worker, because, ending},
+    worker::{Stage, Worker, describe_exit, detected_cause},
 };
 
 /// How long a candidate may take for its check, and then to become ready.
@@ -127,7 +127,7 @@ fn unexplained_exit(program: &Path, status: WaitStatus) -> Cause {
     } else {
         ""
     };
-    because(format!("the binary {} {} during its check{guess}", program.display(), ending(status)))
+    detected_cause(format!("the binary {} {} during its check{guess}", program.display(), describe_exit(status)))
 }
 
 impl Supervisor {
@@ -177,7 +177,7 @@ impl Supervisor {
         while self.reload.is_none()
             && let Some(queued) = self.queue.pop_front()
         {
-            self.begin_reload(&queued);
+            self.start_reload(&queued);
         }
     }
 
@@ -192,9 +192,9 @@ impl Supervisor {
             self.on_timeout(phase);
         } else if phase == Phase::Checked && worker_stage == Some(Stage::Ready) {
             self.enter_phase(Phase::Leaving, LEAVE_TIMEOUT);
-            self.tell(&Order::HandOver { force });
+            self.send_order(&Order::HandOver { force });
         } else if phase == Phase::Checked && worker_stage.is_none() {
-            self.on_vacancy();
+            self.on_no_worker();
         }
     }
 
@@ -204,7 +204,7 @@ impl Supervisor {
             let program = self.reported_reload().and_then(|reload| reload.program.clone()).unwrap_or_default();
             let limit = format::duration(START_TIMEOUT);
             let reason = format!("the binary {} did not finish its check within {limit}", program.display());
-            self.finish_reload(Outcome::Refused, Some(because(reason)));
+            self.finish_reload(Outcome::Refused, Some(detected_cause(reason)));
             return;
         }
         let Some(worker) = &mut self.state.worker else { return };
@@ -219,7 +219,7 @@ impl Supervisor {
 
     /// Chooses the binary and starts a candidate. A lazy reload of the same binary first asks the worker to refresh in
     /// place.
-    fn begin_reload(&mut self, queued: &Queued) {
+    fn start_reload(&mut self, queued: &Queued) {
         systemd::reloading();
         let service = &self.state.service;
         let choice = service.launch.data.as_ref().map(|data| choice::for_reload(data, &service.host_program));
@@ -239,7 +239,7 @@ impl Supervisor {
         }
         if queued.is_lazy && is_same_program && self.state.worker.is_some() {
             self.enter_phase(Phase::Refreshing, LEAVE_TIMEOUT);
-            self.tell(&Order::Refresh);
+            self.send_order(&Order::Refresh);
         } else {
             self.start_candidate();
         }
@@ -264,7 +264,7 @@ impl Supervisor {
         let path = program_path(step.choice.as_ref(), service);
         if let Err(error) = step.spawn_candidate(service, &path) {
             let reason = format!("could not run {}: {error}", path.display());
-            self.finish_reload(Outcome::Refused, Some(because(reason)));
+            self.finish_reload(Outcome::Refused, Some(detected_cause(reason)));
         }
     }
 
@@ -286,7 +286,7 @@ impl Supervisor {
                 Received::Message(..) | Received::Unreadable(_) => {}
                 Received::Nothing => return,
                 Received::Closed => {
-                    candidate.is_silent = true;
+                    candidate.is_channel_closed = true;
                     return;
                 }
             }
@@ -298,7 +298,7 @@ impl Supervisor {
         self.read_candidate();
         let Some(step) = &mut self.reload else { return };
         let Some(mut candidate) = step.candidate.take_if(|candidate| candidate.pid == pid) else { return };
-        // A handover cannot be canceled once it is ordered, so the reload continues and `begin_trial` starts another
+        // A handover cannot be canceled once it is ordered, so the reload continues and `start_trial` starts another
         // process.
         if step.phase == Phase::Leaving {
             return;
@@ -311,7 +311,7 @@ impl Supervisor {
     /// Defers the reload, because the old worker could not hand over and continues to serve.
     pub(super) fn on_deferred(&mut self, reason: String) {
         if self.reload.as_ref().is_some_and(|step| step.phase == Phase::Leaving) {
-            self.finish_reload(Outcome::Deferred, Some(because(reason)));
+            self.finish_reload(Outcome::Deferred, Some(detected_cause(reason)));
         }
     }
 
@@ -324,17 +324,17 @@ impl Supervisor {
     }
 
     /// Continues the reload when no worker is running, whether the last worker handed over or failed.
-    pub(super) fn on_vacancy(&mut self) {
+    pub(super) fn on_no_worker(&mut self) {
         let Some(step) = &self.reload else { return };
         match step.phase {
             Phase::Refreshing => self.start_candidate(),
-            Phase::Checked | Phase::Leaving => self.begin_trial(),
+            Phase::Checked | Phase::Leaving => self.start_trial(),
             Phase::Checking | Phase::Trial => {}
         }
     }
 
     /// Promotes the candidate to worker, and keeps the old binary and configuration for a rollback.
-    fn begin_trial(&mut self) {
+    fn start_trial(&mut self) {
         let Some(step) = &mut self.reload else { return };
         let Some(setup) = step.setup.take() else { return };
         self.state.worker = step.candidate.take();
@@ -400,7 +400,7 @@ impl Supervisor {
             self.end_step(
                 step,
                 Outcome::Deferred,
-                Some(because("the service was stopped during the reload".to_owned())),
+                Some(detected_cause("the service was stopped during the reload".to_owned())),
             );
         }
     }

@@ -150,7 +150,7 @@ impl Service {
         let mut worker = Worker::spawn(setup.program.command(), &setup.program.path, |command| {
             command.args(&self.arguments).env_remove(VARIABLE).envs(self.environment.iter().cloned());
         })?;
-        worker.tell(&Order::Launch(Launch { is_candidate, ..self.launch.clone() }, setup.texts.clone()));
+        worker.send_order(&Order::Launch(Launch { is_candidate, ..self.launch.clone() }, setup.texts.clone()));
         Ok(worker)
     }
 }

@@ -39,23 +39,23 @@ pub(super) struct Worker {
     pub(super) pid: Pid,
     pub(super) channel: Channel,
     /// The worker has closed its end of the channel, so there is nothing to wait for.
-    pub(super) is_silent: bool,
+    pub(super) is_channel_closed: bool,
     pub(super) stage: Stage,
     /// When the worker became ready and when it last replied to a ping, on the supervisor's clock.
     pub(super) ready_at: Option<Duration>,
-    pub(super) heard_at: Duration,
+    pub(super) last_seen_at: Duration,
     /// The exit reason that the worker reported, or the reason why it was killed.
     pub(super) failure: Option<Cause>,
 }
 
 /// Creates a cause that the supervisor detected itself.
-pub(super) const fn because(reason: String) -> Cause {
+pub(super) const fn detected_cause(reason: String) -> Cause {
     Cause { code: None, reason }
 }
 
 impl Worker {
     pub(super) const fn new(pid: Pid, channel: Channel, stage: Stage, now: Duration) -> Self {
-        Self { pid, channel, is_silent: false, stage, ready_at: None, heard_at: now, failure: None }
+        Self { pid, channel, is_channel_closed: false, stage, ready_at: None, last_seen_at: now, failure: None }
     }
 
     /// Spawns a worker. `command` has no arguments yet, and `finish` adds the arguments that follow the worker's own.
@@ -76,13 +76,13 @@ impl Worker {
         self.pid.as_raw_nonzero().get().cast_unsigned()
     }
 
-    pub(super) fn tell(&mut self, order: &Order) {
+    pub(super) fn send_order(&mut self, order: &Order) {
         self.send(order, &[]);
     }
 
     /// Sends an order. If that fails, the worker is killed, because a worker that missed an order cannot be used.
     pub(super) fn send(&mut self, order: &Order, descriptors: &[BorrowedFd<'_>]) {
-        if self.is_silent {
+        if self.is_channel_closed {
             return;
         }
         match self.channel.send(order, descriptors) {
@@ -94,19 +94,19 @@ impl Worker {
     }
 
     pub(super) fn kill(&mut self, reason: String) {
-        self.failure.get_or_insert(because(reason));
+        self.failure.get_or_insert(detected_cause(reason));
         // The process id cannot be reused until the supervisor has reaped the process.
         let _ = kill_process(self.pid, Signal::KILL);
     }
 
     /// Returns the reason why the worker exited.
     pub(super) fn cause(&mut self, status: WaitStatus) -> Cause {
-        self.failure.take().unwrap_or_else(|| because(format!("the worker {}", ending(status))))
+        self.failure.take().unwrap_or_else(|| detected_cause(format!("the worker {}", describe_exit(status))))
     }
 }
 
 /// Describes how a process ended as a predicate, such as "exited with status 1".
-pub(super) fn ending(status: WaitStatus) -> String {
+pub(super) fn describe_exit(status: WaitStatus) -> String {
     match (status.exit_status(), status.terminating_signal()) {
         (Some(status), _) => format!("exited with status {status}"),
         (None, signal) => {

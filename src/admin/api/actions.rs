@@ -39,20 +39,20 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 /// How long to delay an actor's restart so that the response can reach the control node first.
-const ANSWER_FIRST: Duration = Duration::from_millis(200);
+const RESTART_DELAY: Duration = Duration::from_millis(200);
 
 /// How many nodes are asked concurrently to retry their moves. This is well below a control node's request limit.
-const RETRIES_AT_ONCE: usize = 8;
+const CONCURRENT_RETRIES_MAX: usize = 8;
 
 /// The maximum number of audit entries in a response.
-const LINES: usize = 200;
+const AUDIT_ENTRIES_MAX: usize = 200;
 
 impl ApiState {
     /// Returns the latest audit entries, newest first. Other nodes forward the request to a control node.
     pub(super) async fn audit(&self, call: &ApiRequest) -> ApiResult {
         if self.consensus().is_err()
             && !call.forwarded
-            && let Some(answer) = self.of_control("/api/console/audit").await
+            && let Some(answer) = self.forward_to_control("/api/console/audit").await
         {
             return answer;
         }
@@ -66,12 +66,13 @@ impl ApiState {
         let with_names = |what: &str| {
             let mut what = what.to_owned();
             // Only relay entries need names. Other entries already include the name, or quote a user's text.
+            // The log stores only the text of an entry, which an older release may have written.
             if what.starts_with("relay ") {
                 names.replace_ids(&mut what, "");
             }
             what
         };
-        let lines = state.audit.iter().rev().take(LINES).map(|line| types::AuditEntry {
+        let lines = state.audit.iter().rev().take(AUDIT_ENTRIES_MAX).map(|line| types::AuditEntry {
             version: line.version.0,
             at: line.at,
             by: name(line.by),
@@ -93,7 +94,7 @@ impl ApiState {
         let wanted = query.get("node");
         let own = wanted.is_empty() || wanted == self.context().name.as_str();
         if call.forwarded {
-            return self.restart_for_another(path);
+            return self.restart_forwarded(path);
         }
         if own {
             return self.restart_here(path);
@@ -103,25 +104,25 @@ impl ApiState {
         if node == self.context().me {
             return self.restart_here(path);
         }
-        self.act_on(node, format!("/api/restart/{}", Query::default().address(path))).await
+        self.forward_action(node, format!("/api/restart/{}", Query::default().address(path))).await
     }
 
     /// Handles a restart that a control node forwarded on behalf of a console operator.
-    fn restart_for_another(&self, path: &str) -> ApiResult {
+    fn restart_forwarded(&self, path: &str) -> ApiResult {
         if self.acts {
             let directory = self.context().registry.clone();
             if !matches!(self.status_of_supervised(path)?, Status::Alive | Status::Busy) {
-                return Err(down(path));
+                return Err(actor_down_error(path));
             }
-            let told = data(json!({ "actor": path, "node": self.context().name }));
+            let response = data(json!({ "actor": path, "node": self.context().name }));
             let path = path.to_owned();
             // Respond first, because the actor may own the connection that carries the response.
             tokio::spawn(async move {
-                sleep(ANSWER_FIRST).await;
+                sleep(RESTART_DELAY).await;
                 // If it has stopped in the meantime, it restarts anyway.
                 let _ = directory.fail(&path, OPERATOR_RESTART);
             });
-            return Ok(told);
+            return Ok(response);
         }
         let name = &self.context().name;
         Err(Failure::refused(
@@ -146,13 +147,13 @@ impl ApiState {
         self.status_of_supervised(path)?;
         match self.context().registry.fail(path, OPERATOR_RESTART) {
             Some(true) => Ok(data(json!({ "actor": path, "node": self.context().name }))),
-            Some(false) => Err(down(path)),
+            Some(false) => Err(actor_down_error(path)),
             None => Err(self.no_actor(path)),
         }
     }
 
     /// Runs the action at this API path on another node.
-    async fn act_on(&self, node: NodeId, path: String) -> ApiResult {
+    async fn forward_action(&self, node: NodeId, path: String) -> ApiResult {
         let (status, body) = self.service()?.act_with_body(node, path, Vec::new()).await?;
         exchange::parse(status, &body)
     }
@@ -183,32 +184,32 @@ impl ApiState {
         let (moves, mut warnings) = self.rebalance_plan().await?;
         let state = self.consensus()?.state();
         let name = |id: NodeId| state.nodes.get(&id).map_or_else(|| id.to_string(), |record| record.name.to_string());
-        let mut told = Vec::new();
+        let mut descriptions = Vec::new();
         for next in moves {
             let circuit = &next.circuit;
             let query =
                 Query::default().with("peer", &circuit.peer.0.to_string()).with("relay", &next.to.0.to_string());
             let path = query.address(&format!("/api/moves/{}", circuit.circuit.0));
-            let failure = if wanted.dry_run { None } else { self.act_on(circuit.node, path).await.err() };
+            let failure = if wanted.dry_run { None } else { self.forward_action(circuit.node, path).await.err() };
             if let Some(failure) = &failure {
                 let one = name(circuit.node);
                 let other = name(circuit.peer);
                 warnings.push(format!("could not move the circuit between {one} and {other}: {failure}"));
             }
-            told.push(types::CircuitMove {
+            descriptions.push(types::CircuitMove {
                 node: name(circuit.node),
                 peer: name(circuit.peer),
                 circuit: circuit.circuit.0.to_string(),
                 from: name(circuit.relay),
                 to: name(next.to),
                 flows: circuit.flows,
-                why: why(&next, name),
+                why: describe_move(&next, name),
                 done: !wanted.dry_run && failure.is_none(),
             });
         }
         let retried = if wanted.dry_run { Vec::new() } else { self.retry_failed_moves(&mut warnings, name).await };
         Ok(endpoint::REBALANCE
-            .answer(&types::RebalanceResult { dry_run: wanted.dry_run, moves: told, retried })
+            .answer(&types::RebalanceResult { dry_run: wanted.dry_run, moves: descriptions, retried })
             .warn(warnings))
     }
 
@@ -220,13 +221,13 @@ impl ApiState {
         let failed =
             facts.reports.iter().filter(|(node, report)| facts.hears(**node) && !report.failed_moves.is_empty());
         let mut asking = JoinSet::new();
-        let permits = Arc::new(Semaphore::new(RETRIES_AT_ONCE));
+        let permits = Arc::new(Semaphore::new(CONCURRENT_RETRIES_MAX));
         for node in failed.map(|(node, _)| *node) {
             let api = Arc::clone(&api);
             let permits = Arc::clone(&permits);
             asking.spawn(async move {
                 let _permit = permits.acquire_owned().await;
-                (node, api.act_on(node, "/api/rebalance/retry".to_owned()).await)
+                (node, api.forward_action(node, "/api/rebalance/retry".to_owned()).await)
             });
         }
         let mut retried = Vec::new();
@@ -282,13 +283,13 @@ impl ApiState {
     }
 }
 
-fn down(path: &str) -> Failure {
+fn actor_down_error(path: &str) -> Failure {
     Failure::refused("ACTOR_DOWN", format!("{path} is not running, so it cannot be restarted"))
         .hint(format!("See why: postroad actor {path}"))
 }
 
 /// Explains a move in one sentence.
-fn why(next: &CircuitMove, name: impl Fn(NodeId) -> String) -> String {
+fn describe_move(next: &CircuitMove, name: impl Fn(NodeId) -> String) -> String {
     let ms = |us: u64| format!("{:.1} ms", us as f64 / 1e3);
     let before = next.from_round_trip_us.map_or_else(|| "not known".to_owned(), ms);
     format!(

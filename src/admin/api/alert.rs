@@ -28,7 +28,7 @@ impl ApiState {
             return;
         }
         if asks_nodes {
-            self.hear_all().await;
+            self.poll_all_nodes().await;
         }
         let cards = self.own_overview().await.cards;
         alert.observe(alerts_of_each(status.problems, &recent, &cards, self.context().me));
@@ -37,7 +37,7 @@ impl ApiState {
     /// Lists the alerts. Works on any node.
     async fn alerts_page(&self, call: &ApiRequest) -> ApiResult {
         if self.consensus().is_err() {
-            let page = if call.forwarded { None } else { self.of_control("/api/console/alerts").await };
+            let page = if call.forwarded { None } else { self.forward_to_control("/api/console/alerts").await };
             return page.unwrap_or_else(|| {
                 Err(Failure::unreachable("cannot list alerts, because no control node is reachable")
                     .hint("To see this node's own problems: postroad status"))

@@ -58,7 +58,11 @@ fn row(state: &ClusterState, name: &Name, record: &BalancerRecord, reports: &Rep
 }
 
 /// Describes a balancer using only this node's local state.
-fn own(node: &Name, role: &BalancerRoleStatus, databases: Option<BTreeMap<String, String>>) -> types::Balancer {
+fn local_balancer(
+    node: &Name,
+    role: &BalancerRoleStatus,
+    databases: Option<BTreeMap<String, String>>,
+) -> types::Balancer {
     let status = role.status.as_ref();
     let runner = types::BalancerNode {
         node: node.to_string(),
@@ -93,7 +97,8 @@ impl ApiState {
         let listed = context.snapshot().map(|accepted| accepted.content.balancers.clone()).unwrap_or_default();
         let databases =
             |role: &BalancerRoleStatus| Some(listed.get(&role.name.parse::<Name>().ok()?)?.databases.clone());
-        let rows = self.roles().into_iter().map(|role| own(&context.name, &role, databases(&role))).collect();
+        let rows =
+            self.roles().into_iter().map(|role| local_balancer(&context.name, &role, databases(&role))).collect();
         Ok((
             rows,
             vec!["showing only this node's balancers; run the command on a control node to see all of them".to_owned()],
@@ -109,8 +114,9 @@ impl ApiState {
         let name = call.parameter.as_str();
         let (balancers, warnings) = self.balancers().await?;
         let found = balancers.iter().find(|balancer| balancer.name == name);
-        let balancer =
-            found.ok_or_else(|| missing(name, balancers.iter().map(|balancer| balancer.name.as_str())))?.clone();
+        let balancer = found
+            .ok_or_else(|| not_found_error(name, balancers.iter().map(|balancer| balancer.name.as_str())))?
+            .clone();
         let here = self.roles().into_iter().find(|role| role.name == name);
         Ok(endpoint::BALANCER_SHOW.answer(&types::BalancerDetails { balancer, here }).warn(warnings))
     }
@@ -172,9 +178,9 @@ fn nodes(state: &ClusterState, names: &[String]) -> Result<BTreeSet<NodeId>, Fai
 
 fn balancer_of<'a>(state: &'a ClusterState, name: &str) -> Result<(&'a Name, &'a BalancerRecord), Failure> {
     let found = name.parse::<Name>().ok().and_then(|name| state.balancers.get_key_value(&name));
-    found.ok_or_else(|| missing(name, state.balancers.keys().map(Name::as_str)))
+    found.ok_or_else(|| not_found_error(name, state.balancers.keys().map(Name::as_str)))
 }
 
-fn missing<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) -> Failure {
+fn not_found_error<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) -> Failure {
     unknown("BALANCER_UNKNOWN", "balancer", name, names, "List the balancers: postroad balancer list")
 }

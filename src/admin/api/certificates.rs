@@ -29,7 +29,7 @@ impl ApiState {
         if self.consensus().is_ok() {
             return self.certificates().await;
         }
-        let page = if call.forwarded { None } else { self.of_control(&call.path).await };
+        let page = if call.forwarded { None } else { self.forward_to_control(&call.path).await };
         page.unwrap_or_else(|| {
             Err(Failure::unreachable("cannot list all certificates, because no control node is reachable")
                 .hint("Ingress nodes keep using their current certificates. Check this node: postroad status"))

@@ -44,7 +44,7 @@ impl ApiState {
         };
         // Open the tunnel first, so that the audit log never lists a command that could not have run.
         let (node, tunnel) = self.tunnel_to(&start.node).await?;
-        self.note_command(&start.workload, node, &start.command).await?;
+        self.audit_command(&start.workload, node, &start.command).await?;
         self.join(upgrade, Frame::Start(start), tunnel);
         Ok(Output::default())
     }

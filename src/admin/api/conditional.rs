@@ -24,12 +24,12 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 pub(super) const WAITING_MAX: usize = 256;
 
 /// The client's cached tags, from `If-None-Match`.
-pub(super) fn known(headers: &HeaderMap) -> &str {
+pub(super) fn cached_tags(headers: &HeaderMap) -> &str {
     headers.get(header::IF_NONE_MATCH).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 /// A response's status and body.
-pub(super) type Answered = (StatusCode, Vec<u8>);
+pub(super) type StatusAndBody = (StatusCode, Vec<u8>);
 
 /// How long the client wants to wait for a change.
 pub(super) fn wait(call: &ApiRequest) -> Result<Duration, Failure> {
@@ -47,25 +47,25 @@ pub(super) fn wait(call: &ApiRequest) -> Result<Duration, Failure> {
 }
 
 /// The error for too many waiting requests.
-pub(super) fn full() -> Failure {
+pub(super) fn too_many_waiting() -> Failure {
     let message = format!("{WAITING_MAX} requests are already waiting for a change");
     Failure::new(Kind::Unreachable, "TOO_MANY_WAIT", message).hint("Retry without ?wait=, or use another node")
 }
 
 /// Calls `look` after each `change`, until the response no longer matches the `known` tags or the wait times out.
-pub(super) async fn changed<C: Future<Output = ()>, L: Future<Output = Answered>>(
+pub(super) async fn wait_for_change<C: Future<Output = ()>, L: Future<Output = StatusAndBody>>(
     known: &str,
     wait: Duration,
     change: impl Fn() -> C,
     look: impl Fn() -> L,
-) -> Answered {
+) -> StatusAndBody {
     let deadline = Instant::now() + wait;
     loop {
         // Subscribe before reading, so that no change is missed between the two.
         let next = change();
-        let answered = look().await;
-        if !is_known(known, &answered) || timeout_at(deadline, next).await.is_err() {
-            return answered;
+        let response = look().await;
+        if !is_known(known, &response) || timeout_at(deadline, next).await.is_err() {
+            return response;
         }
     }
 }
@@ -78,7 +78,7 @@ fn tag(body: &[u8]) -> String {
 }
 
 /// Whether `If-None-Match` matches the response.
-fn is_known(known: &str, (status, body): &Answered) -> bool {
+fn is_known(known: &str, (status, body): &StatusAndBody) -> bool {
     let mut tags = known.split(',').map(|tag| tag.trim().trim_start_matches("W/"));
     *status == StatusCode::OK && !known.is_empty() && {
         let own = tag(body);
@@ -87,7 +87,7 @@ fn is_known(known: &str, (status, body): &Answered) -> bool {
 }
 
 /// Builds the HTTP response, which is a 304 if it matches one of the `known` tags.
-pub(super) fn response(known: &str, answered: Answered) -> Response {
+pub(super) fn response(known: &str, answered: StatusAndBody) -> Response {
     let is_known = is_known(known, &answered);
     let (status, body) = answered;
     let tag = (status == StatusCode::OK).then(|| HeaderValue::from_str(&tag(&body)));
@@ -139,17 +139,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn long_poll_waits_for_changed_response_or_timeout() {
-        let looks = Cell::new(0);
-        let look = || {
-            looks.set(looks.get() + 1);
-            ready((StatusCode::OK, if looks.get() < 4 { b"old".to_vec() } else { b"new".to_vec() }))
+        let fetches = Cell::new(0);
+        let fetch = || {
+            fetches.set(fetches.get() + 1);
+            ready((StatusCode::OK, if fetches.get() < 4 { b"old".to_vec() } else { b"new".to_vec() }))
         };
         let tick = || sleep(Duration::from_secs(2));
         let began = Instant::now();
         let seconds = Duration::from_secs;
-        assert_eq!(changed(&tag(b"old"), seconds(5), tick, &look).await.1, b"old");
-        assert_eq!((looks.get(), began.elapsed()), (3, seconds(5)));
-        assert_eq!(changed(&tag(b"old"), seconds(5), tick, &look).await.1, b"new");
-        assert_eq!((looks.get(), began.elapsed()), (4, seconds(5)), "a new answer does not wait");
+        assert_eq!(wait_for_change(&tag(b"old"), seconds(5), tick, &fetch).await.1, b"old");
+        assert_eq!((fetches.get(), began.elapsed()), (3, seconds(5)));
+        assert_eq!(wait_for_change(&tag(b"old"), seconds(5), tick, &fetch).await.1, b"new");
+        assert_eq!((fetches.get(), began.elapsed()), (4, seconds(5)), "a changed response is returned immediately");
     }
 }

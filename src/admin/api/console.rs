@@ -33,7 +33,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{task::JoinSet, time::timeout};
 
-use self::survey::{ASKED_MAX, FLEET_AGE, Survey};
+use self::survey::{FLEET_AGE, POLLED_NODES_MAX, Survey};
 use super::{
     ApiResult, ApiState, compat,
     names::NodeNames,
@@ -90,7 +90,7 @@ const TERMS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct FleetCache {
     status: Mutex<Option<(MonotonicTime, Arc<Status>)>>,
-    heard: Mutex<BTreeMap<NodeId, Last>>,
+    responses: Mutex<BTreeMap<NodeId, LastResponse>>,
     polled: tokio::sync::Mutex<Option<MonotonicTime>>,
     pages: Mutex<BTreeMap<String, (MonotonicTime, Value)>>,
     terms: Mutex<VecDeque<control::Term>>,
@@ -109,7 +109,7 @@ pub(super) type Rows = Arc<[ActorRow]>;
 
 /// A node's last response.
 #[derive(Debug, Default)]
-struct Last {
+struct LastResponse {
     stats: Option<(MonotonicTime, NodeStats)>,
     silence: Option<String>,
     /// The bytes per second that its relay forwarded between its last two reports.
@@ -118,13 +118,13 @@ struct Last {
 
 /// The usable interval between two reports, in milliseconds. A longer interval does not reflect the current load, and a
 /// shorter interval is too imprecise.
-const LOAD_APART: std::ops::RangeInclusive<u64> = 500..=30_000;
+const LOAD_INTERVAL_MS: std::ops::RangeInclusive<u64> = 500..=30_000;
 
 /// The bytes per second that a relay forwarded between two reports.
-fn forwarded(before: &NodeStats, after: &NodeStats) -> Option<u64> {
+fn forwarding_rate(before: &NodeStats, after: &NodeStats) -> Option<u64> {
     let relay = after.relay.as_ref()?;
     let earlier = before.relay.as_ref()?;
-    let ms = after.now.0.checked_sub(before.now.0).filter(|ms| LOAD_APART.contains(ms))?;
+    let ms = after.now.0.checked_sub(before.now.0).filter(|ms| LOAD_INTERVAL_MS.contains(ms))?;
     // A restarted relay counts from zero.
     Some(relay.bytes.checked_sub(earlier.bytes)?.saturating_mul(1_000) / ms)
 }
@@ -133,9 +133,9 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Fetches one node's part of a cluster-wide page, or returns why it is missing. The size is limited because the node
-/// may be compromised, and because the entire page has to fit in one message.
-async fn part_of<T: DeserializeOwned>(service: &ControlService, node: NodeId, path: String) -> Result<T, String> {
+/// Fetches one node's report for a cluster-wide page, or returns why it is missing. The size is limited because the
+/// node may be compromised, and because the entire page has to fit in one message.
+async fn fetch_report<T: DeserializeOwned>(service: &ControlService, node: NodeId, path: String) -> Result<T, String> {
     let get = |path| async move {
         let (status, body) = service.get_page(node, path).await?;
         if body.len() > PAGE_PART_BYTES_MAX {
@@ -147,29 +147,29 @@ async fn part_of<T: DeserializeOwned>(service: &ControlService, node: NodeId, pa
         }
         Ok((status, body))
     };
-    let said = match compat::page(&path, get).await {
+    let report = match compat::page(&path, get).await {
         Ok(Ok(output)) => compat::tolerant::known(&output.data).map_err(|error| error.to_string()),
         Ok(Err(Failure { message, .. })) | Err(Refusal { message, .. }) => Err(message),
     };
-    said.map_err(|reason| printable(&reason).chars().take(REASON_BYTES_MAX).collect())
+    report.map_err(|reason| printable(&reason).chars().take(REASON_BYTES_MAX).collect())
 }
 
 impl FleetCache {
-    fn note(&self, node: NodeId, now: MonotonicTime, said: Result<NodeStats, String>) {
-        let mut heard = lock(&self.heard);
-        let last = heard.entry(node).or_default();
-        match said {
+    fn record_response(&self, node: NodeId, now: MonotonicTime, report: Result<NodeStats, String>) {
+        let mut responses = lock(&self.responses);
+        let last = responses.entry(node).or_default();
+        match report {
             Ok(stats) => {
-                let forwards = last.stats.as_ref().and_then(|(_, before)| forwarded(before, &stats));
-                *last = Last { stats: Some((now, stats)), silence: None, forwards };
+                let forwards = last.stats.as_ref().and_then(|(_, before)| forwarding_rate(before, &stats));
+                *last = LastResponse { stats: Some((now, stats)), silence: None, forwards };
             }
             Err(reason) => last.silence = Some(reason),
         }
     }
 
-    fn heard(&self, node: NodeId, now: MonotonicTime) -> LastReport {
-        let heard = lock(&self.heard);
-        let Some(last) = heard.get(&node) else { return LastReport::default() };
+    fn last_report(&self, node: NodeId, now: MonotonicTime) -> LastReport {
+        let responses = lock(&self.responses);
+        let Some(last) = responses.get(&node) else { return LastReport::default() };
         LastReport {
             stats: last.stats.as_ref().map(|(_, stats)| stats.clone()),
             age_ms: last.stats.as_ref().map(|(at, _)| now.duration_since(*at).as_millis() as u64),
@@ -179,7 +179,7 @@ impl FleetCache {
     }
 
     /// Records the status's Raft term, with its leader and cause, if the term is new.
-    pub(super) fn note_term(&self, status: &Status) {
+    pub(super) fn record_term(&self, status: &Status) {
         let Some(view) = &status.control else { return };
         let leader = view.leader.map(|leader| {
             let member = view.members.iter().find(|member| member.id == leader);
@@ -203,7 +203,7 @@ impl FleetCache {
         lock(&self.terms).iter().cloned().collect()
     }
 
-    fn remember(&self, address: &str, now: MonotonicTime, page: &Value) {
+    fn cache_page(&self, address: &str, now: MonotonicTime, page: &Value) {
         let mut pages = lock(&self.pages);
         pages.insert(address.to_owned(), (now, page.clone()));
         while pages.len() > PAGES_MAX {
@@ -213,7 +213,7 @@ impl FleetCache {
         }
     }
 
-    fn recall(&self, address: &str) -> Option<(MonotonicTime, Value)> {
+    fn cached_page(&self, address: &str) -> Option<(MonotonicTime, Value)> {
         lock(&self.pages).get(address).cloned()
     }
 }
@@ -241,7 +241,7 @@ impl ApiState {
                 let output = answer?;
                 // Searching a workload's output would fill the cache with large pages that are only read once.
                 if !address.contains("before=") {
-                    self.cache.remember(address, now, &output.data);
+                    self.cache.cache_page(address, now, &output.data);
                 }
                 Ok(output)
             }
@@ -249,7 +249,7 @@ impl ApiState {
             Err(refusal) if refusal.code == code::NOT_ALLOWED => Err(refusal.into()),
             Err(refusal) => {
                 let reason = refusal.message;
-                let Some((at, page)) = self.cache.recall(address) else {
+                let Some((at, page)) = self.cache.cached_page(address) else {
                     let message = format!("{name} is unreachable, and this page is not cached: {reason}");
                     return Err(Failure::new(Kind::Unreachable, code::NODE_SILENT, message)
                         .hint(
@@ -277,7 +277,7 @@ impl ApiState {
         if let Ok(consensus) = self.consensus() {
             return super::node_of(&consensus.state(), name).map(|(node, _)| node);
         }
-        let overview = self.fleet_by_control().await;
+        let overview = self.fleet_from_control().await;
         let cards = overview.map(|overview| overview.cards).unwrap_or_default();
         let found = cards.iter().find(|card| card.name == name).map(|card| card.id);
         found.ok_or_else(|| {
@@ -363,7 +363,7 @@ impl ApiState {
 
     /// Fetches a page from the first control node that responds, or returns `None`. Used by nodes that are not control
     /// nodes.
-    pub(super) async fn of_control(&self, address: &str) -> Option<ApiResult> {
+    pub(super) async fn forward_to_control(&self, address: &str) -> Option<ApiResult> {
         for control in self.control().connections().into_keys() {
             if let Ok(answer) = self.get_page(control, address).await {
                 return Some(answer);
@@ -373,7 +373,7 @@ impl ApiState {
     }
 
     /// Fetches the overview from the first control node that responds. Used by nodes that are not control nodes.
-    async fn fleet_by_control(&self) -> Result<Overview, Refusal> {
+    async fn fleet_from_control(&self) -> Result<Overview, Refusal> {
         let mut last = Refusal::new(code::CONTROL_UNREACHABLE, "no control node is connected", "");
         for control in self.control().connections().into_keys() {
             let get = |path| remote::call_from_node(self.control(), control, path);
@@ -392,12 +392,12 @@ impl ApiState {
     async fn overview(&self, carried: bool) -> ApiResult {
         let context = self.context();
         if self.consensus().is_ok() {
-            self.hear_all().await;
+            self.poll_all_nodes().await;
         } else if !carried {
-            match self.fleet_by_control().await {
+            match self.fleet_from_control().await {
                 Ok(overview) => return Ok(endpoint::OVERVIEW_PAGE.answer(&overview)),
                 Err(refusal) => {
-                    self.cache.note(context.me, context.now(), Ok(self.stats().await));
+                    self.cache.record_response(context.me, context.now(), Ok(self.stats().await));
                     let warning = format!(
                         "no control node is reachable, so this is only the local view of {}: {}",
                         context.name, refusal.message
@@ -414,15 +414,15 @@ impl ApiState {
     }
 
     async fn topology_page(&self, call: &ApiRequest) -> ApiResult {
-        self.of_overview(call, topology::topology).await
+        self.page_from_overview(call, topology::topology).await
     }
 
     async fn control_page(&self, call: &ApiRequest) -> ApiResult {
-        self.of_overview(call, |overview| control::group(overview, self.cache.terms())).await
+        self.page_from_overview(call, |overview| control::group(overview, self.cache.terms())).await
     }
 
     /// A page that is computed from the overview.
-    pub(super) async fn of_overview<T: Serialize>(
+    pub(super) async fn page_from_overview<T: Serialize>(
         &self,
         call: &ApiRequest,
         make: impl Fn(&Overview) -> T,
@@ -449,8 +449,8 @@ impl ApiState {
         };
         let now = context.now();
         let since = |what: &str| self.seen.since(what, status.now);
-        let heard = |node| self.cache.heard(node, now);
-        let mut page = overview::overview(Status::clone(&status), context.wall(), members, heard, since);
+        let last_report = |node| self.cache.last_report(node, now);
+        let mut page = overview::overview(Status::clone(&status), context.wall(), members, last_report, since);
         if let Some(consensus) = &self.control().consensus {
             overview::add_records(&mut page.cards, &consensus.state());
         }
@@ -459,7 +459,7 @@ impl ApiState {
 
     /// Requests stats from every node, unless that was done recently. Only waits for fast responses. Slower responses
     /// appear on the next refresh.
-    pub(super) async fn hear_all(&self) {
+    pub(super) async fn poll_all_nodes(&self) {
         let Ok(mut polled) = self.cache.polled.try_lock() else { return };
         let now = self.context().now();
         if polled.is_some_and(|at| now.duration_since(at) < FLEET_AGE) {
@@ -467,30 +467,30 @@ impl ApiState {
         }
         *polled = Some(now);
         let own = self.stats().await;
-        self.cache.note(self.context().me, now, Ok(own));
+        self.cache.record_response(self.context().me, now, Ok(own));
         let Some(service) = self.node.service().cloned() else { return };
         let Some(consensus) = &self.control().consensus else { return };
         let state = consensus.state();
-        lock(&self.cache.heard).retain(|node, _| state.nodes.contains_key(node));
+        lock(&self.cache.responses).retain(|node, _| state.nodes.contains_key(node));
         let mut asking = JoinSet::new();
-        let permits = Arc::new(tokio::sync::Semaphore::new(ASKED_MAX));
+        let permits = Arc::new(tokio::sync::Semaphore::new(POLLED_NODES_MAX));
         for node in state.nodes.keys().copied().filter(|node| *node != self.context().me) {
             let service = Arc::clone(&service);
             let permits = Arc::clone(&permits);
             asking.spawn(async move {
                 let _permit = permits.acquire_owned().await;
-                let said = part_of::<NodeStats>(&service, node, "/api/console/stats".to_owned()).await;
-                (node, said.map(|stats| stats.checked(node)))
+                let report = fetch_report::<NodeStats>(&service, node, "/api/console/stats".to_owned()).await;
+                (node, report.map(|stats| stats.checked(node)))
             });
         }
         let core = self.me.upgrade();
         let collect = async move {
-            while let Some(Ok((node, mut said))) = asking.join_next().await {
+            while let Some(Ok((node, mut report))) = asking.join_next().await {
                 let Some(core) = &core else { return };
-                if let Err(reason) = &mut said {
+                if let Err(reason) = &mut report {
                     NodeNames::new(core.control()).replace_ids(reason, "");
                 }
-                core.cache.note(node, core.context().now(), said);
+                core.cache.record_response(node, core.context().now(), report);
             }
         };
         // The remaining requests continue in the background, each with its own timeout.

@@ -47,7 +47,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Transient errors that resolve within seconds.
-const PASSING: [Code; 4] =
+const TRANSIENT_ERRORS: [Code; 4] =
     [code::NO_LEADER, code::CONTROL_NOT_A_MEMBER, code::CONTROL_LEARNER_BEHIND, code::CONTROL_CHANGE_IN_PROGRESS];
 
 /// A membership change.
@@ -85,7 +85,7 @@ impl ApiState {
                 return Ok(data(types::Promoted { to_certify: Some(service.keys_to_certify()?), ..self.promoted() }));
             }
         }
-        self.learned().await?;
+        self.wait_for_log().await?;
         let me = self.context().me;
         let voted = !self.consensus()?.status().voters.contains_key(&me);
         if voted {
@@ -137,7 +137,7 @@ impl ApiState {
     }
 
     /// Waits until this node has received the log. A newly certified node does not know any nodes yet, not even itself.
-    async fn learned(&self) -> Result<(), Failure> {
+    async fn wait_for_log(&self) -> Result<(), Failure> {
         let me = self.context().me;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         while self.control().group().is_none_or(|group| !group.state().nodes.contains_key(&me)) {
@@ -200,7 +200,7 @@ impl ApiState {
 
     async fn remove_by(&self, call: &ApiRequest, node: NodeId, change: Change) -> Result<(), Failure> {
         match self.change(call, change).await {
-            Err(failure) if node == self.context().me && says_removed(&failure) => Ok(()),
+            Err(failure) if node == self.context().me && implies_removed(&failure) => Ok(()),
             changed => changed,
         }
     }
@@ -221,23 +221,23 @@ impl ApiState {
             let leader = self.consensus()?.leadership().get().leader;
             let tried = match leader {
                 Some(leader) if leader == self.context().me => self.change_here(change).await,
-                Some(leader) if !call.forwarded => self.carry(leader, change).await,
+                Some(leader) if !call.forwarded => self.apply_change(leader, change).await,
                 _ => Err(not_leader()),
             };
             let Err(failure) = tried else { return Ok(()) };
             let code = Code::from_word(&failure.code);
             let handed_over = call.forwarded && code == code::NO_LEADER;
-            if !PASSING.contains(&code) || handed_over || Instant::now() >= deadline {
+            if !TRANSIENT_ERRORS.contains(&code) || handed_over || Instant::now() >= deadline {
                 return Err(failure);
             }
-            if matches!(change, Change::StepDown) && leader.is_some() && self.leads_another(leader) {
+            if matches!(change, Change::StepDown) && leader.is_some() && self.is_other_leader(leader) {
                 return Ok(());
             }
             sleep(PAUSE).await;
         }
     }
 
-    fn leads_another(&self, before: Option<NodeId>) -> bool {
+    fn is_other_leader(&self, before: Option<NodeId>) -> bool {
         let now = self.control().consensus.as_ref().and_then(|consensus| consensus.leadership().get().leader);
         now.is_some() && now != before
     }
@@ -251,7 +251,7 @@ impl ApiState {
             Change::Remove(node) => return self.remove_here(node, Action::NodeRemove { node }).await,
             Change::RemoveForced(node) => return self.remove_here(node, Action::NodeRemoveForced { node }).await,
         };
-        changed.map_err(changing)
+        changed.map_err(change_failure)
     }
 
     /// Removes a control node. Runs on the leader, in this order:
@@ -269,16 +269,16 @@ impl ApiState {
             return Err(refused.into());
         }
         if consensus.status().voters.contains_key(&node) {
-            consensus.demote(node).await.map_err(changing)?;
+            consensus.demote(node).await.map_err(change_failure)?;
         }
         self.propose(action).await?;
         if consensus.status().learners.contains_key(&node) {
-            consensus.remove(node).await.map_err(changing)?;
+            consensus.remove(node).await.map_err(change_failure)?;
         }
         Ok(())
     }
 
-    async fn carry(&self, leader: NodeId, change: Change) -> Result<(), Failure> {
+    async fn apply_change(&self, leader: NodeId, change: Change) -> Result<(), Failure> {
         let state = self.consensus()?.state();
         // The leader uses the ID in the query. A 0.1.0 leader only reads the path, and tries it as a name first.
         let about = |prefix: &str, node: NodeId| {
@@ -330,7 +330,7 @@ fn node_by_id(state: &ClusterState, node: NodeId) -> Result<(NodeId, &NodeRecord
 
 /// Whether an error from removing this node means that the removal succeeded. The leader closes a removed node's
 /// connection, often before it has responded.
-pub(super) fn says_removed(failure: &Failure) -> bool {
+pub(super) fn implies_removed(failure: &Failure) -> bool {
     [code::NODE_UNKNOWN, code::CERTIFICATE_REVOKED].contains(&Code::from_word(&failure.code))
 }
 
@@ -349,7 +349,7 @@ fn not_leader() -> Failure {
     ))
 }
 
-fn changing(error: ChangeError) -> Failure {
+fn change_failure(error: ChangeError) -> Failure {
     match error {
         ChangeError::Refused(refused) => refused.into(),
         ChangeError::NotLeader { .. } => not_leader(),

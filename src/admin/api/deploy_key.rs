@@ -25,14 +25,14 @@ use tokio::net::UnixListener;
 use super::{
     ApiResult, ApiState,
     request::{ApiRequest, Caller, OpenTo, Route, data, serve},
-    workload::{described, find},
+    workload::{find, to_api_spec},
 };
 
 pub(super) const ROUTES: &[Route] =
     &[serve(endpoint::CONNECTION_LIMIT.pattern, &ApiState::connection_limit).open_to(OpenTo::ThisHost)];
 
 /// The read-only routes that a key may use for its own workloads.
-const OF_A_WORKLOAD: [Pattern; 6] = [
+const WORKLOAD_ROUTES: [Pattern; 6] = [
     endpoint::WORKLOAD_SHOW.pattern,
     endpoint::WORKLOAD_OUTPUT.pattern,
     endpoint::WORKLOAD_LAST_OUTPUT.pattern,
@@ -43,7 +43,7 @@ const OF_A_WORKLOAD: [Pattern; 6] = [
 
 /// The routes that a deploy needs for information about hosts. A job can only be found by the random ID that its caller
 /// received.
-const OF_THE_HOSTS: [Pattern; 3] =
+const HOST_ROUTES: [Pattern; 3] =
     [endpoint::ENGINE_LIST.pattern, endpoint::HOST_LIST.pattern, endpoint::JOB_FOLLOW.pattern];
 
 impl Connected<IncomingStream<'_, UnixListener>> for Caller {
@@ -57,28 +57,28 @@ fn refusal(key: &DeployKey, what: &str, hint: &str) -> Failure {
     Failure::refused(code::NOT_ALLOWED.as_str(), printable(&message)).hint(hint)
 }
 
-const BY_AN_OPERATOR: &str = "Run the command as an operator";
+const OPERATOR_HINT: &str = "Run the command as an operator";
 
-fn out_of_bounds(key: &DeployKey) -> Failure {
+fn out_of_scope_error(key: &DeployKey) -> Failure {
     let what = format!(
         "may only deploy images to {}, watch and roll back those deployments, and read logs",
         some(key.workloads.iter().map(Name::as_str))
     );
-    refusal(key, &what, BY_AN_OPERATOR)
+    refusal(key, &what, OPERATOR_HINT)
 }
 
 impl ApiState {
     async fn connection_limit(&self, call: &ApiRequest) -> ApiResult {
         let key = call.read(endpoint::CONNECTION_LIMIT)?;
-        call.caller.0.set(key.clone()).map_err(|key| out_of_bounds(&key))?;
+        call.caller.0.set(key.clone()).map_err(|key| out_of_scope_error(&key))?;
         Ok(data(key))
     }
 
     /// Rejects a request that the connection's key does not allow. Records allowed changes in the audit log.
     pub(super) async fn check_key(&self, call: &mut ApiRequest, route: Option<Pattern>) -> Result<(), Failure> {
         let Some(key) = &call.caller.0.get().cloned() else { return Ok(()) };
-        let route = route.ok_or_else(|| out_of_bounds(key))?;
-        if OF_THE_HOSTS.contains(&route) {
+        let route = route.ok_or_else(|| out_of_scope_error(key))?;
+        if HOST_ROUTES.contains(&route) {
             return Ok(());
         }
         if route == endpoint::JOB_BEGIN.pattern {
@@ -93,13 +93,13 @@ impl ApiState {
                     refusal(
                         key,
                         "may only use other versions of its workloads' images, and may not add mounts",
-                        BY_AN_OPERATOR,
+                        OPERATOR_HINT,
                     )
                 });
         }
         let name =
-            key.workloads.iter().find(|name| name.as_str() == call.parameter).ok_or_else(|| out_of_bounds(key))?;
-        if OF_A_WORKLOAD.contains(&route) {
+            key.workloads.iter().find(|name| name.as_str() == call.parameter).ok_or_else(|| out_of_scope_error(key))?;
+        if WORKLOAD_ROUTES.contains(&route) {
             return Ok(());
         }
         let what = self.check_change(key, name, call, route).await?;
@@ -117,7 +117,7 @@ impl ApiState {
     ) -> Result<String, Failure> {
         let (state, _) = self.state().await?;
         let (_, record) = find(&state, name.as_str())?;
-        let present = described(&state, &record.spec);
+        let current = to_api_spec(&state, &record.spec);
         let (wanted, what) = if route == endpoint::WORKLOAD_SET.pattern {
             let set = call.read(endpoint::WORKLOAD_SET)?;
             if set.definition_base64.is_some() {
@@ -145,39 +145,39 @@ impl ApiState {
             // Pin the revision, because the default may change before the request is executed.
             call.body = json!(WorkloadRollback { revision: number }).to_string().into_bytes();
             (
-                present.clone().with(revision.template.clone()),
+                current.clone().with(revision.template.clone()),
                 format!("roll {name} back to revision {}", revision.number),
             )
         } else if route == endpoint::WORKLOAD_PUSH.pattern {
             let image = call.read(endpoint::WORKLOAD_PUSH)?.image;
-            if !present
+            if !current
                 .containers
                 .as_ref()
                 .is_some_and(|containers| rules::is_version_of_own(&image.reference, containers))
             {
-                return Err(refusal(key, &format!("may only push versions of the images of {name}"), BY_AN_OPERATOR));
+                return Err(refusal(key, &format!("may only push versions of the images of {name}"), OPERATOR_HINT));
             }
-            (present.clone(), format!("push {} for {name}", image.reference))
+            (current.clone(), format!("push {} for {name}", image.reference))
         } else {
-            return Err(out_of_bounds(key));
+            return Err(out_of_scope_error(key));
         };
-        let changes = rules::changes(&present, &wanted);
+        let changes = rules::changes(&current, &wanted);
         if !changes.is_empty() {
             let what =
                 format!("may only change the image versions of {name}, but this request changes {}", some(changes));
-            return Err(refusal(key, &what, BY_AN_OPERATOR));
+            return Err(refusal(key, &what, OPERATOR_HINT));
         }
         let others = state.workloads.workloads.iter().filter(|(other, _)| *other != name);
         let revisions = others.flat_map(|(_, other)| other.history().revisions.clone());
         let foreign: Vec<_> = revisions.filter_map(|revision| revision.template.program.containers).collect();
-        if let Some(reference) = rules::borrowed_image(&present, &wanted, &foreign) {
-            return Err(refusal(key, &format!("may not use another workload's image as {reference}"), BY_AN_OPERATOR));
+        if let Some(reference) = rules::borrowed_image(&current, &wanted, &foreign) {
+            return Err(refusal(key, &format!("may not use another workload's image as {reference}"), OPERATOR_HINT));
         }
-        if let Some(access) = self.host_access(&state, &present).await {
+        if let Some(access) = self.host_access(&state, &current).await {
             let what = format!("cannot deploy to {name}, because a new image would have access to the host: {access}");
             return Err(refusal(key, &what, "Deploy as an operator, or remove that access"));
         }
-        Ok(what + &rules::new_images(&present, &wanted))
+        Ok(what + &rules::new_images(&current, &wanted))
     }
 
     /// Describes a workload's access to its host, if it has any. An unreadable definition counts as access.

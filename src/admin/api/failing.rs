@@ -35,7 +35,7 @@ const EXITS_WINDOW: Duration = Duration::from_mins(1);
 const ACCEPT_TIME: Duration = Duration::from_millis(100);
 
 /// The longest that slow clients may delay the next worker.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tells the commands waiting on the socket why this worker is exiting, unless the next worker is likely to serve them.
 pub async fn answer_waiting_commands(path: &Path, cause: &Failure) {
@@ -52,9 +52,9 @@ pub async fn answer_waiting_commands(path: &Path, cause: &Failure) {
     let failure = Failure::failed("NODE_FAILED", format!("the node's worker keeps failing: {reason}"))
         .hint("Fix the cause on the node's host. The node then starts automatically within 15 s");
     // Read the body, because a client that is still sending would not receive the response.
-    let app = Router::new().fallback(move |uri: Uri, _body: Bytes| ready(answer(&uri, &failure)));
+    let app = Router::new().fallback(move |uri: Uri, _body: Bytes| ready(respond(&uri, &failure)));
     let server = axum::serve(listener, app).with_graceful_shutdown(sleep(ACCEPT_TIME));
-    let _ = timeout(ANSWER_TIMEOUT, server).await;
+    let _ = timeout(RESPONSE_TIMEOUT, server).await;
 }
 
 fn keeps_failing(report: &Report, now: WallTime) -> bool {
@@ -63,7 +63,7 @@ fn keeps_failing(report: &Report, now: WallTime) -> bool {
     !is_reloading && recent.count() >= EXITS_MIN
 }
 
-fn answer(uri: &Uri, failure: &Failure) -> Response {
+fn respond(uri: &Uri, failure: &Failure) -> Response {
     // `postroad connect` treats an error here as a node of an older release, and would not try another host.
     let (status, envelope) = if uri.path() == endpoint::CONTACT_PAGE.request().call.address() {
         (StatusCode::OK, endpoint::CONTACT_PAGE.answer(&Contact::Silent).envelope())
@@ -97,7 +97,7 @@ mod tests {
     #[tokio::test]
     async fn failing_node_reports_itself_unreachable_so_commands_use_another_host() {
         let uri = endpoint::CONTACT_PAGE.request().call.address().parse().unwrap();
-        let response = answer(&uri, &Failure::failed("NODE_FAILED", "the disk is full"));
+        let response = respond(&uri, &Failure::failed("NODE_FAILED", "the disk is full"));
         let status = response.status().as_u16();
         let body = axum::body::to_bytes(response.into_body(), 1_000).await.unwrap();
         assert_eq!(postroad_api::envelope::parse(status, &body).unwrap().data, "silent");

@@ -23,9 +23,9 @@ use crate::model::health::{Mesh, past::bounded};
 
 pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::HEALTH_PAGE.pattern, &ApiState::health_page),
-    serve(endpoint::JUDGED_HEALTH.pattern, &ApiState::judged_health).open_to(OpenTo::ControlNodes),
-    serve(endpoint::ROUTE_LIST.pattern, &ApiState::route_list).of_snapshot(),
-    serve(endpoint::ROUTE_SHOW.pattern, &ApiState::route_show).of_snapshot(),
+    serve(endpoint::JUDGED_HEALTH.pattern, &ApiState::leader_health).open_to(OpenTo::ControlNodes),
+    serve(endpoint::ROUTE_LIST.pattern, &ApiState::route_list).snapshot_only(),
+    serve(endpoint::ROUTE_SHOW.pattern, &ApiState::route_show).snapshot_only(),
     serve(endpoint::SERVER_LIST.pattern, &ApiState::server_list),
     serve(endpoint::SERVER_ADD.pattern, &ApiState::server_add),
     serve(endpoint::SERVER_SHOW.pattern, &ApiState::server_show),
@@ -39,13 +39,13 @@ impl ApiState {
         let with_past = call.filters().get("past") == "1";
         let Ok(consensus) = self.consensus() else {
             let address = format!("/api/console/health?{}", call.query);
-            let page = if call.forwarded { None } else { self.of_control(&address).await };
+            let page = if call.forwarded { None } else { self.forward_to_control(&address).await };
             return page.unwrap_or_else(|| {
                 Err(Failure::unreachable("cannot list all servers, because no control node is reachable")
                     .hint("To see the routes known to this node: postroad health route list"))
             });
         };
-        if let Some(mesh) = self.judged(with_past) {
+        if let Some(mesh) = self.leader_mesh(with_past) {
             return Ok(self.mark_if_stale(endpoint::HEALTH_PAGE.answer(&mesh)));
         }
         if let Some(Ok(page)) = self.get_from_leader(&format!("/api/leader/health?past={}", u8::from(with_past))).await
@@ -68,13 +68,13 @@ impl ApiState {
     }
 
     /// Returns the verdicts to another control node, if this node is the leader.
-    async fn judged_health(&self, call: &ApiRequest) -> ApiResult {
-        let mesh = self.judged(call.filters().get("past") == "1");
+    async fn leader_health(&self, call: &ApiRequest) -> ApiResult {
+        let mesh = self.leader_mesh(call.filters().get("past") == "1");
         mesh.map(|mesh| self.mark_if_stale(endpoint::JUDGED_HEALTH.answer(&mesh)))
             .ok_or_else(|| Failure::unreachable("this node is not the leader"))
     }
 
-    fn judged(&self, with_past: bool) -> Option<Mesh> {
+    fn leader_mesh(&self, with_past: bool) -> Option<Mesh> {
         let consensus = self.consensus().ok()?;
         let servers = self.node.components().health.servers()?;
         Some(Mesh { judged_by: Some(self.context().name.to_string()), servers, ..self.mesh(consensus, with_past) })

@@ -24,7 +24,7 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 /// How many nodes are queried concurrently. A control node allows only a few concurrent requests to other nodes.
-const NODES_AT_ONCE: usize = 8;
+const CONCURRENT_NODES_MAX: usize = 8;
 
 fn last_owner(state: &ClusterState, workload: &str) -> Option<LastOwner> {
     let last = state.workloads.last_owners.get(&workload.parse::<Name>().ok()?)?;
@@ -58,7 +58,7 @@ impl ApiState {
         }
         if call.filters().get("ingress") == "asked" {
             let alive: Vec<_> = hosts.iter().map(|host| self.ingress_of(host.id, facts.hears(host.id))).collect();
-            let answers: Vec<_> = stream::iter(alive).buffered(NODES_AT_ONCE).collect().await;
+            let answers: Vec<_> = stream::iter(alive).buffered(CONCURRENT_NODES_MAX).collect().await;
             for (host, answer) in hosts.iter_mut().zip(answers) {
                 host.ingress = answer;
             }

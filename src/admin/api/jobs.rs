@@ -47,21 +47,21 @@ pub(super) use self::table::Jobs;
 
 pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::ENGINE_LIST.pattern, &ApiState::engine_list),
-    serve(endpoint::JOB_BEGIN.pattern, &ApiState::job_begin).open_to(OpenTo::ThisHost),
+    serve(endpoint::JOB_BEGIN.pattern, &ApiState::job_start).open_to(OpenTo::ThisHost),
     serve(endpoint::JOB_FOLLOW.pattern, &ApiState::job_follow).open_to(OpenTo::ThisHost),
     serve(endpoint::JOB_HERE.pattern, &ApiState::job_here).open_to(OpenTo::ControlNodes),
 ];
 
 /// How long a host holds a long poll for a running job. The response must arrive within the caller's timeout.
-const HELD_MAX: Duration = Duration::from_secs(REMOTE_ACTION_TIMEOUT.as_secs() / 2);
+const LONG_POLL_MAX: Duration = Duration::from_secs(REMOTE_ACTION_TIMEOUT.as_secs() / 2);
 
 impl ApiState {
     async fn engine_list(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         secrets::require_level_2(self.control()).await?;
         let has_asked_engines = |facts: &LeaderFacts| {
-            let mut heard = facts.reports.iter().filter(|(node, _)| facts.hears(**node));
-            heard.all(|(_, report)| report.workloads.engine != Some(EngineReport::default()))
+            let mut reachable = facts.reports.iter().filter(|(node, _)| facts.hears(**node));
+            reachable.all(|(_, report)| report.workloads.engine != Some(EngineReport::default()))
         };
         let Some(facts) = self.facts_when(has_asked_engines).await else {
             let message = "cannot list the hosts' container engines, because the leader did not respond";
@@ -88,7 +88,7 @@ impl ApiState {
     }
 
     /// Starts a job on a host. A command in a replica is recorded in the audit log before it runs.
-    async fn job_begin(&self, call: &ApiRequest) -> ApiResult {
+    async fn job_start(&self, call: &ApiRequest) -> ApiResult {
         let JobRequest { node, task } = call.read(endpoint::JOB_BEGIN)?;
         let (state, _) = self.state().await?;
         let (node, _) = node_of(&state, &node)?;
@@ -104,10 +104,10 @@ impl ApiState {
                 let max = Task::EXEC_SECONDS_MAX;
                 return Err(Failure::usage(format!("exec requires a command and a timeout between 1 and {max} s")));
             }
-            self.note_command(workload, node, command).await?;
+            self.audit_command(workload, node, command).await?;
         }
         let id = format!("{:016x}", self.context().entropy.next_u64());
-        match self.ask_host(node, JobCall { id: id.clone(), task: Some(task) }).await {
+        match self.forward_to_host(node, JobCall { id: id.clone(), task: Some(task) }).await {
             // The host may have started the job. The command finds out on its next poll.
             Err(failure) if failure.code == code::NODE_SILENT.as_str() => {
                 Ok(endpoint::JOB_BEGIN.answer(&Job { id, is_done: false, result: Value::Null }))
@@ -117,7 +117,7 @@ impl ApiState {
     }
 
     /// Records a command in the audit log.
-    pub(super) async fn note_command(&self, workload: &Name, node: NodeId, command: &[String]) -> Result<(), Failure> {
+    pub(super) async fn audit_command(&self, workload: &Name, node: NodeId, command: &[String]) -> Result<(), Failure> {
         let note = WorkloadAction::Exec { name: workload.clone(), node, command: audit_line(command) };
         self.propose(Action::Capability(note.into())).await.map(drop)
     }
@@ -126,10 +126,10 @@ impl ApiState {
     async fn job_follow(&self, call: &ApiRequest) -> ApiResult {
         let (node, _) = node_of(&self.consensus()?.state(), call.filters().get("node"))?;
         secrets::require_level_2(self.control()).await?;
-        self.ask_host(node, JobCall { id: call.parameter.clone(), task: None }).await
+        self.forward_to_host(node, JobCall { id: call.parameter.clone(), task: None }).await
     }
 
-    async fn ask_host(&self, node: NodeId, call: JobCall) -> ApiResult {
+    async fn forward_to_host(&self, node: NodeId, call: JobCall) -> ApiResult {
         let (status, body) =
             self.service()?.act_with_body(node, "/api/job".to_owned(), json!(call).to_string().into()).await?;
         exchange::parse(status, &body)
@@ -139,7 +139,7 @@ impl ApiState {
         let JobCall { id, task } = call.read(endpoint::JOB_HERE)?;
         if let Some(task) = task {
             let limit = task.time_limit();
-            let work = self.work(task)?;
+            let work = self.prepare_work(task)?;
             let counted = self.node.components().workload.count_job();
             let work = async move {
                 let _counted = counted;
@@ -147,16 +147,16 @@ impl ApiState {
             };
             self.jobs.begin(&id, limit, Box::pin(work))?;
         }
-        let result = self.jobs.result(&id, HELD_MAX).await?;
+        let result = self.jobs.result(&id, LONG_POLL_MAX).await?;
         Ok(endpoint::JOB_HERE.answer(&Job { id, is_done: result.is_some(), result: result.unwrap_or_default() }))
     }
 
-    fn work(&self, task: Task) -> Result<Work, Failure> {
+    fn prepare_work(&self, task: Task) -> Result<Work, Failure> {
         let workloads = &self.node.components().workload;
         let engine = workloads.engine().ok_or_else(no_engine);
         Ok(match task {
-            Task::Describe(query) => of_engine(engine?.describe(query)),
-            Task::ListRunning => of_engine(engine?.list_running()),
+            Task::Describe(query) => engine_work(engine?.describe(query)),
+            Task::ListRunning => engine_work(engine?.list_running()),
             Task::FindImage { reference } => {
                 let finding = engine?.find_image(reference);
                 Box::pin(async move {
@@ -234,7 +234,7 @@ fn describe_snapshots(snapshots: Result<Vec<Snapshot>, BackupError>) -> Result<V
     Ok(json!(listed))
 }
 
-fn of_engine<T: Serialize>(call: impl Future<Output = Result<T, EngineError>> + Send + 'static) -> Work {
+fn engine_work<T: Serialize>(call: impl Future<Output = Result<T, EngineError>> + Send + 'static) -> Work {
     Box::pin(async move { call.await.map(|result| json!(result)).map_err(engine_failed) })
 }
 
@@ -258,14 +258,14 @@ fn not_pinned(error: EngineError) -> Failure {
 
 /// Formats a command as one audit log line, with a marker if it was truncated.
 fn audit_line(command: &[String]) -> String {
-    const CUT: &str = " [cut]";
+    const TRUNCATION_MARK: &str = " [cut]";
     let is_plain = |word: &str| !word.is_empty() && !word.contains([' ', '"', '\\']) && printable(word) == word;
     let words = command.iter().map(|word| if is_plain(word) { word.clone() } else { format!("{word:?}") });
     let line = words.collect::<Vec<_>>().join(" ");
     if line.len() <= EXEC_NOTE_BYTES_MAX {
         return line;
     }
-    format!("{}{CUT}", &line[..line.floor_char_boundary(EXEC_NOTE_BYTES_MAX - CUT.len())])
+    format!("{}{TRUNCATION_MARK}", &line[..line.floor_char_boundary(EXEC_NOTE_BYTES_MAX - TRUNCATION_MARK.len())])
 }
 
 #[cfg(test)]

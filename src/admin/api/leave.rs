@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{
     ApiResult, ApiState,
-    control::says_removed,
+    control::implies_removed,
     request::{ApiRequest, OpenTo, Route, data, serve},
 };
 
@@ -31,7 +31,7 @@ impl ApiState {
         match left {
             Ok(()) => {}
             // Someone else removed the node, or the first response was lost. Either way, the node has left.
-            Err(failure) if says_removed(&failure) => {}
+            Err(failure) if implies_removed(&failure) => {}
             Err(failure) => return Err(failure),
         }
         request.succeed();

@@ -150,8 +150,8 @@ impl ApiState {
         warnings.extend(self.nodes_behind(&state, &[&link]).await);
         match self.propose(Action::LinkAdd { name: name.clone(), link }).await? {
             Outcome::LinkAdded { link, generation } => {
-                let answer = json!({ "id": link, "name": name, "generation": generation });
-                Ok(data(answer).warn(warnings))
+                let response = json!({ "id": link, "name": name, "generation": generation });
+                Ok(data(response).warn(warnings))
             }
             _ => Err(Failure::failed("ANSWER_MALFORMED", "the cluster's response does not describe a link")),
         }

@@ -38,13 +38,13 @@ impl ApiState {
     async fn media_page(&self, call: &ApiRequest) -> ApiResult {
         let media = &self.node.components().media;
         let context = self.context();
-        let answer = match media.agent_status() {
+        let response = match media.agent_status() {
             Some(status) => return Ok(endpoint::MEDIA_PAGE.answer(&status)),
             None if call.forwarded || self.consensus().is_ok() => self.get_from_leader("/api/leader/media").await,
             // The control node has to ask the leader in turn.
-            None => timeout(2 * FACTS_TIMEOUT, self.of_control("/api/console/media")).await.ok().flatten(),
+            None => timeout(2 * FACTS_TIMEOUT, self.forward_to_control("/api/console/media")).await.ok().flatten(),
         };
-        if let Some(Ok(page)) = answer {
+        if let Some(Ok(page)) = response {
             return Ok(page);
         }
         let report = media.balancer_report().filter(|_| !call.forwarded).ok_or_else(|| {

@@ -31,13 +31,13 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 /// What the nodes have reported about themselves.
-struct Heard {
+struct NodeReports {
     /// The leader's facts, if the leader responded.
     facts: Option<LeaderFacts>,
     releases: BTreeMap<NodeId, Release>,
 }
 
-fn row(state: &ClusterState, id: NodeId, record: &NodeRecord, heard: &Heard) -> types::Node {
+fn row(state: &ClusterState, id: NodeId, record: &NodeRecord, heard: &NodeReports) -> types::Node {
     let facts = heard.facts.as_ref();
     let release = heard.releases.get(&id);
     let links = || state.links.values();
@@ -60,7 +60,7 @@ fn row(state: &ClusterState, id: NodeId, record: &NodeRecord, heard: &Heard) -> 
 }
 
 impl ApiState {
-    async fn heard_of_nodes(&self, state: &ClusterState) -> Heard {
+    async fn node_reports(&self, state: &ClusterState) -> NodeReports {
         let facts = self.facts().await;
         let control = self.control();
         let mut releases = known_releases(control.announced(), facts.as_ref());
@@ -70,7 +70,7 @@ impl ApiState {
         if state.nodes.keys().any(is_missing) {
             releases = known_releases(control.client.announcements(control).await, facts.as_ref());
         }
-        Heard { facts, releases }
+        NodeReports { facts, releases }
     }
 
     async fn level_raise(&self, _: &ApiRequest) -> ApiResult {
@@ -81,15 +81,16 @@ impl ApiState {
 
     async fn node_list(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
-        let heard = self.heard_of_nodes(&state).await;
-        let nodes: Vec<types::Node> = state.nodes.iter().map(|(id, record)| row(&state, *id, record, &heard)).collect();
+        let node_reports = self.node_reports(&state).await;
+        let nodes: Vec<types::Node> =
+            state.nodes.iter().map(|(id, record)| row(&state, *id, record, &node_reports)).collect();
         Ok(endpoint::NODE_LIST.answer(&types::NodeList { nodes, level: state.level }).warn(warnings))
     }
 
     async fn node_show(&self, call: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let (id, record) = node_of(&state, &call.parameter)?;
-        Ok(endpoint::NODE_SHOW.answer(&row(&state, id, record, &self.heard_of_nodes(&state).await)).warn(warnings))
+        Ok(endpoint::NODE_SHOW.answer(&row(&state, id, record, &self.node_reports(&state).await)).warn(warnings))
     }
 
     /// Trusts this host's clock again.

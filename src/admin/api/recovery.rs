@@ -38,7 +38,7 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::RESTORE_REPORT.pattern, &ApiState::restore_report),
     serve(endpoint::RESTORE_ACCEPT.pattern, &ApiState::restore_accept),
     serve(endpoint::CONTROL_CONNECT.pattern, &ApiState::control_connect).open_to(OpenTo::ThisHost),
-    serve(endpoint::NODES_OFF.pattern, &ApiState::nodes_off),
+    serve(endpoint::NODES_OFF.pattern, &ApiState::declare_nodes_off),
     serve(endpoint::REENROLL_TOKEN.pattern, &ApiState::reenroll_token),
     serve(endpoint::REENROLL.pattern, &ApiState::reenroll).open_to(OpenTo::ThisHost),
     serve(endpoint::RECENT_LOG.pattern, &ApiState::recent_log).open_to(OpenTo::Operators),
@@ -120,7 +120,7 @@ impl ApiState {
     }
 
     /// Takes an operator's word that hosts are off, unless the leader hears one of them.
-    async fn nodes_off(&self, call: &ApiRequest) -> ApiResult {
+    async fn declare_nodes_off(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::NODES_OFF)?;
         if wanted.nodes.is_empty() {
             return Err(Failure::usage("no node was specified"));

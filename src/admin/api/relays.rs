@@ -17,7 +17,7 @@ use serde_json::json;
 use super::{
     ApiResult, ApiState, node_of,
     request::{ApiRequest, OpenTo, Route, data, serve},
-    status::heard_reports,
+    status::reachable_reports,
     types, unknown,
 };
 
@@ -121,9 +121,9 @@ impl ApiState {
             .into());
         };
         let now = self.context().wall();
-        let heard = facts.silent_ms.get(&id).map(|ms| now.before(Duration::from_millis(*ms)));
-        state.check_relay_removal(id, &heard_reports(&facts), heard, now).map_err(|refusal| {
-            let after = state.removable_after(id, heard, now);
+        let last_seen = facts.silent_ms.get(&id).map(|ms| now.before(Duration::from_millis(*ms)));
+        state.check_relay_removal(id, &reachable_reports(&facts), last_seen, now).map_err(|refusal| {
+            let after = state.removable_after(id, last_seen, now);
             let details = match refusal.code {
                 code::RELAY_OFFLINE_REMOVAL_UNSAFE => json!({ "removableAfter": after }),
                 _ => json!(null),

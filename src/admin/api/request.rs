@@ -22,7 +22,7 @@ pub(super) struct Route {
     pub(super) pattern: Pattern,
     pub(super) open_to: OpenTo,
     /// Whether the response depends only on the node's snapshot, so that a client can long-poll for changes.
-    pub(super) of_snapshot: bool,
+    pub(super) is_snapshot_only: bool,
     pub(super) handler: &'static dyn Handler,
 }
 
@@ -43,7 +43,7 @@ pub(super) enum OpenTo {
 
 /// Creates a route for an endpoint, open to commands.
 pub(super) const fn serve(pattern: Pattern, handler: &'static dyn Handler) -> Route {
-    Route { pattern, open_to: OpenTo::Commands, of_snapshot: false, handler }
+    Route { pattern, open_to: OpenTo::Commands, is_snapshot_only: false, handler }
 }
 
 impl Route {
@@ -53,8 +53,8 @@ impl Route {
     }
 
     /// Marks the route's response as depending only on the node's snapshot.
-    pub(super) const fn of_snapshot(self) -> Self {
-        Self { of_snapshot: true, ..self }
+    pub(super) const fn snapshot_only(self) -> Self {
+        Self { is_snapshot_only: true, ..self }
     }
 
     /// The path parameter, if the route matches the path.
@@ -74,14 +74,14 @@ impl Route {
 /// A route's handler: a method of [`ApiState`] such as `async fn link_list(&self, call: &ApiRequest) -> ApiResult`.
 pub(super) trait Handler: Sync {
     /// Handles a request.
-    fn answer<'a>(&self, api: &'a ApiState, call: &'a ApiRequest) -> Answer<'a>;
+    fn answer<'a>(&self, api: &'a ApiState, call: &'a ApiRequest) -> HandlerFuture<'a>;
 }
 
 /// A handler's boxed future.
-type Answer<'a> = Pin<Box<dyn Future<Output = ApiResult> + Send + 'a>>;
+type HandlerFuture<'a> = Pin<Box<dyn Future<Output = ApiResult> + Send + 'a>>;
 
 impl<F: for<'a> AsyncMethod<'a> + Sync> Handler for F {
-    fn answer<'a>(&self, api: &'a ApiState, call: &'a ApiRequest) -> Answer<'a> {
+    fn answer<'a>(&self, api: &'a ApiState, call: &'a ApiRequest) -> HandlerFuture<'a> {
         Box::pin(self.call(api, call))
     }
 }

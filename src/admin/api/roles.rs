@@ -22,7 +22,7 @@ use super::{
     control::Change,
     node_of,
     request::{ApiRequest, OpenTo, Route, data, serve},
-    status::heard_reports,
+    status::reachable_reports,
     types::{RoleChange, RoleProgress},
 };
 
@@ -36,7 +36,7 @@ pub const ROLE_RELOAD: &str = "role";
 
 /// The progress of a role change, as reported by the node itself.
 #[derive(Serialize, Deserialize)]
-struct Standing {
+struct RoleChangeStatus {
     running: Role,
     /// Its own `relay.advertised`.
     advertised: Option<String>,
@@ -44,7 +44,7 @@ struct Standing {
     to_certify: Option<ControlKeys>,
 }
 
-impl Standing {
+impl RoleChangeStatus {
     fn waits_for(&self, name: &str, role: Role) -> Option<String> {
         let obstacle = self.obstacle.as_ref().map_or_else(String::new, |obstacle| format!(": {obstacle}"));
         (self.running != role).then(|| format!("{name} to replace its worker{obstacle}"))
@@ -63,7 +63,7 @@ impl ApiState {
         });
         // A control node that gave up its own control role no longer has the cluster state to respond from.
         if call.parameter == me.name.as_str() && role != Role::Control && has_role {
-            let waits_for = self.standing().waits_for(me.name.as_str(), role);
+            let waits_for = self.role_change_status().waits_for(me.name.as_str(), role);
             return Ok(data(RoleProgress { node: me.name.to_string(), id: me.me, role, waits_for, to_certify: None }));
         }
         let (state, warnings) = self.state().await?;
@@ -71,9 +71,9 @@ impl ApiState {
         let mut progress = RoleProgress { node: record.name.to_string(), id, role, waits_for: None, to_certify: None };
         let is_moved = role != Role::Node && wanted.advertise.is_some() && wanted.advertise != record.advertised;
         if highest_role(&record.roles) != role || is_moved {
-            progress.waits_for = Some(self.begin_role(call, &state, id, &wanted).await?);
+            progress.waits_for = Some(self.start_role_change(call, &state, id, &wanted).await?);
         } else if id == me.me && role != Role::Control {
-            progress.waits_for = self.standing().waits_for(&progress.node, role);
+            progress.waits_for = self.role_change_status().waits_for(&progress.node, role);
         } else {
             self.complete_role(call, record, &wanted, &mut progress).await?;
         }
@@ -82,7 +82,7 @@ impl ApiState {
 
     /// Starts a role change. Demotes the node and drains its relay if the new role requires that, and then commits the
     /// role. All checks that can reject the change run before the first step. Returns what the change is waiting for.
-    async fn begin_role(
+    async fn start_role_change(
         &self,
         call: &ApiRequest,
         state: &ClusterState,
@@ -92,13 +92,13 @@ impl ApiState {
         let record = state.node(id)?;
         let role = wanted.role;
         let name = &record.name;
-        let present = highest_role(&record.roles);
+        let current = highest_role(&record.roles);
         // A missing address may be in the node's configuration.
         match state.check_new_role(id, role, wanted.advertise.as_deref()) {
             Err(refusal) if refusal.code != code::ADDRESS_MISSING => return Err(refusal.into()),
             _ => {}
         }
-        let configured = self.ask_standing(id, &RoleChange::new(role, None)).await?.advertised;
+        let configured = self.fetch_role_change_status(id, &RoleChange::new(role, None)).await?.advertised;
         if let Some((given, own)) = wanted.advertise.as_ref().zip(configured.as_ref()).filter(|(a, b)| a != b) {
             let message = format!("the configuration of {name} sets relay.advertised to {own}, not to {given}");
             return Err(Failure::usage(message).hint("Omit --advertise, or change that key"));
@@ -106,16 +106,16 @@ impl ApiState {
         let advertised = wanted.advertise.clone().or(configured).filter(|_| role != Role::Node);
         state.check_new_role(id, role, advertised.as_deref())?;
         let mut relay_waits = None;
-        if role == Role::Node && present != Role::Node {
+        if role == Role::Node && current != Role::Node {
             relay_waits = self.relay_waits_for(state, id).await?;
         }
         let members = self.consensus()?.status();
-        if present == Role::Control && role != Role::Control && members.voters.contains_key(&id) {
+        if current == Role::Control && role != Role::Control && members.voters.contains_key(&id) {
             if !secret_keys::fetch_missing(self.control()).await {
                 return Ok("this control node to get all the secret encryption keys".to_owned());
             }
             self.change(call, Change::Demote(id)).await?;
-        } else if present != Role::Control && members.learners.contains_key(&id) {
+        } else if current != Role::Control && members.learners.contains_key(&id) {
             // The leader would mistake the node's empty log for lost entries.
             return Ok(format!("the leader to forget {name} as a control node"));
         }
@@ -132,14 +132,14 @@ impl ApiState {
     /// Describes what still depends on a relay that is becoming a plain node.
     async fn relay_waits_for(&self, state: &ClusterState, id: NodeId) -> Result<Option<String>, Failure> {
         // A relay that just replaced its worker is briefly missing from the reports.
-        let facts = self.facts_when(|facts| state.check_orphans(id, &heard_reports(facts)).is_ok()).await;
+        let facts = self.facts_when(|facts| state.check_orphans(id, &reachable_reports(facts)).is_ok()).await;
         let Some(facts) = facts else { return Ok(Some("the leader to respond".to_owned())) };
-        let reports = heard_reports(&facts);
+        let reports = reachable_reports(&facts);
         let record = state.node(id)?;
         state.check_orphans(id, &reports)?;
-        let present = reports.keys().copied().collect_set();
+        let reporting = reports.keys().copied().collect_set();
         let now = self.context().wall();
-        let phase = record.drain.map(|drain| drain::progress(&drain, id, &reports, &present, now).phase);
+        let phase = record.drain.map(|drain| drain::progress(&drain, id, &reports, &reporting, now).phase);
         let name = &record.name;
         let leases = state.leases_of(id);
         Ok(if phase == Some(Phase::Over) {
@@ -161,26 +161,26 @@ impl ApiState {
         let name = record.name.as_str();
         let id = progress.id;
         let role = wanted.role;
-        let standing = self.ask_standing(id, wanted).await?;
+        let role_status = self.fetch_role_change_status(id, wanted).await?;
         let members = self.consensus()?.status();
         let votes = members.voters.contains_key(&id);
-        if standing.running != role {
-            progress.waits_for = standing.waits_for(name, role);
+        if role_status.running != role {
+            progress.waits_for = role_status.waits_for(name, role);
         } else if role != Role::Node && !record.ready {
             let address = record.advertised.as_deref().unwrap_or_default();
             progress.waits_for = Some(format!("another node to reach {name} at {address}, over UDP or TCP"));
         } else if role != Role::Control && (votes || members.learners.contains_key(&id)) {
             progress.waits_for = Some(format!("the leader to forget {name} as a control node"));
-        } else if standing.to_certify.is_some() {
+        } else if role_status.to_certify.is_some() {
             progress.waits_for = Some(format!("the authority to certify the keys of {name}"));
-            progress.to_certify = standing.to_certify;
+            progress.to_certify = role_status.to_certify;
         } else if role == Role::Control && !votes {
             self.change(call, Change::Promote(id)).await?;
         }
         Ok(())
     }
 
-    async fn ask_standing(&self, node: NodeId, wanted: &RoleChange) -> Result<Standing, Failure> {
+    async fn fetch_role_change_status(&self, node: NodeId, wanted: &RoleChange) -> Result<RoleChangeStatus, Failure> {
         let body = json!(wanted).to_string().into_bytes();
         let (status, body) = self.service()?.act_with_body(node, "/api/role".to_owned(), body).await?;
         serde_json::from_value(exchange::parse(status, &body)?.data)
@@ -202,8 +202,8 @@ impl ApiState {
             return Err(Failure::refused("HOST_PORT_BUSY", message)
                 .hint("Free that port, or set listen.relay there and run: postroad node reload"));
         }
-        let mut standing = self.standing();
-        if (wanted.role, standing.running) == (Role::Control, Role::Control) && !self.is_certified() {
+        let mut progress = self.role_change_status();
+        if (wanted.role, progress.running) == (Role::Control, Role::Control) && !self.is_certified() {
             let service = self.service()?;
             let keys = service.keys_to_certify()?;
             // Once the cluster has the keys, only this node's log is missing.
@@ -213,15 +213,15 @@ impl ApiState {
             match wanted.certificate {
                 _ if agreed == Some(keys.snapshot.0) => {}
                 Some(issuer) => service.certify(issuer).await?,
-                None => standing.to_certify = Some(keys),
+                None => progress.to_certify = Some(keys),
             }
         }
-        Ok(data(standing))
+        Ok(data(progress))
     }
 
-    fn standing(&self) -> Standing {
+    fn role_change_status(&self) -> RoleChangeStatus {
         let reload = || worker::report()?.reload(ROLE_RELOAD)?.reason.clone();
-        Standing {
+        RoleChangeStatus {
             running: self.node.role(),
             advertised: self.context().settings.advertised.clone(),
             obstacle: role::obstacle(self.control()).or_else(reload),

@@ -70,7 +70,7 @@ pub(crate) fn is_for_operators(path: &str) -> bool {
 
 /// Whether the response depends only on the node's snapshot.
 pub(super) fn changes_with_snapshot(call: &ApiRequest) -> bool {
-    find(call).is_some_and(|(route, _)| route.of_snapshot)
+    find(call).is_some_and(|(route, _)| route.is_snapshot_only)
 }
 
 /// Authorizes a request and dispatches it to its handler.
@@ -79,9 +79,9 @@ pub(super) async fn route(core: &ApiState, mut call: ApiRequest) -> ApiResult {
     let (route, parameter) = found.map(|(route, parameter)| (route, parameter.to_owned())).unzip();
     call.parameter = parameter.unwrap_or_default();
     Box::pin(core.check_key(&mut call, route.map(|route| route.pattern))).await?;
-    let mut answer = dispatch(core, route, &call).await;
-    name_nodes(core, &call, &mut answer);
-    answer
+    let mut response = dispatch(core, route, &call).await;
+    name_nodes(core, &call, &mut response);
+    response
 }
 
 async fn dispatch(core: &ApiState, route: Option<&Route>, call: &ApiRequest) -> ApiResult {
@@ -136,7 +136,7 @@ mod tests {
     fn every_endpoint_has_one_route() {
         let served: Vec<_> = ROUTES.iter().copied().flatten().map(|route| route.pattern).collect();
         for pattern in postroad_api::endpoint::ALL {
-            assert_eq!(served.iter().filter(|it| *it == pattern).count(), 1, "{pattern:?}");
+            assert_eq!(served.iter().filter(|served| *served == pattern).count(), 1, "{pattern:?}");
         }
     }
 

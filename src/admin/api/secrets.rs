@@ -30,7 +30,7 @@ pub(super) const ROUTES: &[Route] = &[
 impl ApiState {
     async fn secret_list(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
-        let secrets = state.workloads.secrets.0.keys().filter_map(|name| described(&state, name)).collect();
+        let secrets = state.workloads.secrets.0.keys().filter_map(|name| to_api_secret(&state, name)).collect();
         Ok(endpoint::SECRET_LIST.answer(&SecretList { secrets }).warn(warnings))
     }
 
@@ -93,7 +93,7 @@ fn version_used(record: &WorkloadRecord, name: &Name) -> Option<Version> {
     record.spec.program.secrets.iter().filter(|used| used.name == *name).filter_map(|used| used.version).min()
 }
 
-fn described(state: &ClusterState, name: &Name) -> Option<Secret> {
+fn to_api_secret(state: &ClusterState, name: &Name) -> Option<Secret> {
     let versions = state.workloads.secrets.0.get(name)?;
     let (version, newest) = versions.last_key_value()?;
     let workloads = state.workloads.workloads.iter();

@@ -76,11 +76,12 @@ const FLEET_OBSERVATION_EVERY: u64 = 6;
 const FOLLOWER_OBSERVATION_EVERY: u64 = 3;
 
 const SMALL_FLEET_MAX: usize = 50;
-const _: () = assert!(2 * FLEET_OBSERVATION_EVERY <= REMEMBERED_CHECKS, "no answer outlives the memory");
+const _: () =
+    assert!(2 * FLEET_OBSERVATION_EVERY <= REMEMBERED_CHECKS, "the check history must span two observation rounds");
 
 /// Routes a request with a timeout. A request that may change something is traced. It starts a new trace unless the
 /// forwarding node already started one.
-async fn followed(core: &ApiState, call: ApiRequest) -> ApiResult {
+async fn route_traced(core: &ApiState, call: ApiRequest) -> ApiResult {
     let late = || {
         Err(Failure::timed_out(format!("the node did not respond within {} s", REQUEST_TIMEOUT.as_secs()))
             .hint("The request may still succeed: check postroad status before you try again"))
@@ -89,23 +90,24 @@ async fn followed(core: &ApiState, call: ApiRequest) -> ApiResult {
         return timeout(REQUEST_TIMEOUT, route::route(core, call)).await.unwrap_or_else(|_| late());
     }
     let context = core.context();
-    let begun = context::context();
-    let trace = begun.trace.unwrap_or_else(|| TraceId::sampled(context.entropy.next_u64()));
+    let initial_context = context::context();
+    let trace = initial_context.trace.unwrap_or_else(|| TraceId::sampled(context.entropy.next_u64()));
     let at = context.now();
     let kind = format!("{} {}", call.method, call.path.chars().take(200).collect::<String>());
     let doing = TraceContext { trace: Some(trace), by: Some("api".into()) };
-    let answer = timeout(REQUEST_TIMEOUT, in_context(doing, route::route(core, call))).await.unwrap_or_else(|_| late());
+    let response =
+        timeout(REQUEST_TIMEOUT, in_context(doing, route::route(core, call))).await.unwrap_or_else(|_| late());
     context.trace_spans.note(TraceSpan {
         trace,
         place: "api",
         kind,
-        by: begun.by.unwrap_or_else(|| "this host".into()),
+        by: initial_context.by.unwrap_or_else(|| "this host".into()),
         at,
         took: context.now().duration_since(at),
-        outcome: answer.as_ref().map_or_else(|failure| failure.code.to_string(), |_| "done".to_owned()),
-        failed: answer.is_err(),
+        outcome: response.as_ref().map_or_else(|failure| failure.code.to_string(), |_| "done".to_owned()),
+        failed: response.is_err(),
     });
-    answer.map(|output| Output { trace: Some(trace), ..output })
+    response.map(|output| Output { trace: Some(trace), ..output })
 }
 
 /// Handles a request from the socket or from another node.
@@ -114,7 +116,7 @@ async fn answer(core: &ApiState, call: ApiRequest) -> (StatusCode, Vec<u8>) {
     // message between nodes. The node that the client contacted adds them.
     let path = call.path.clone();
     let needs_old_names = !call.forwarded || call.is_old;
-    match followed(core, call).await {
+    match route_traced(core, call).await {
         Ok(mut output) => {
             if needs_old_names {
                 compat::add_old_names(&path, &mut output.data, Some(core.context().settings.packet_bytes_max));
@@ -140,12 +142,12 @@ async fn respond(core: &ApiState, call: ApiRequest, known: &str) -> Response {
     };
     let permit = (!wait.is_zero()).then(|| core.waiting.try_acquire());
     if matches!(permit, Some(Err(_))) {
-        return refused(&conditional::full());
+        return refused(&conditional::too_many_waiting());
     }
     let context = core.context();
-    let look = || answer(core, call.clone());
-    let answered = conditional::changed(known, wait, || context.next_snapshot(), look).await;
-    conditional::response(known, answered)
+    let fetch = || answer(core, call.clone());
+    let response = conditional::wait_for_change(known, wait, || context.next_snapshot(), fetch).await;
+    conditional::response(known, response)
 }
 
 async fn handle(
@@ -154,7 +156,7 @@ async fn handle(
     request: Request,
 ) -> Response {
     let (mut parts, body) = request.into_parts();
-    let known = conditional::known(&parts.headers);
+    let known = conditional::cached_tags(&parts.headers);
     let Ok(body) = to_bytes(body, BODY_BYTES_MAX).await else {
         let failure = Failure::usage(format!("the request is incomplete or larger than {BODY_BYTES_MAX} bytes"));
         let body = failure.envelope().to_string().into_bytes();
@@ -165,7 +167,7 @@ async fn handle(
     let wants_streams = super::commands::has_streams(&call)
         && parts.headers.get(header::UPGRADE).is_some_and(|protocol| protocol == CommandStart::PROTOCOL);
     call.upgrade = parts.extensions.remove().filter(|_| wants_streams);
-    let over_ssh = SshChange::of(&core, &call, &parts.headers);
+    let over_ssh = SshChange::from_request(&core, &call, &parts.headers);
     let response = respond(&core, call, known).await;
     if let Some(change) = over_ssh
         && response.status() == StatusCode::OK
@@ -181,9 +183,9 @@ async fn handle(
 
 /// Serves the API over the control protocol. The reference is weak because the node owns the service that holds it, and
 /// a strong reference would create a cycle.
-struct Carried(Weak<ApiState>);
+struct ControlProtocolApi(Weak<ApiState>);
 
-impl service::ApiHandler for Carried {
+impl service::ApiHandler for ControlProtocolApi {
     fn answer(
         &self,
         method: String,
@@ -229,17 +231,17 @@ impl service::ApiHandler for Carried {
 pub struct ApiServer {
     state: Arc<ApiState>,
     /// `None` while the server is paused.
-    accepting: Option<Accepting>,
+    accepting: Option<AcceptTask>,
     observing: JoinHandle<()>,
 }
 
 /// The task that serves the socket.
-struct Accepting {
+struct AcceptTask {
     end: oneshot::Sender<()>,
     server: JoinHandle<()>,
 }
 
-impl Accepting {
+impl AcceptTask {
     fn start(listener: UnixListener, state: &Arc<ApiState>) -> Self {
         let (end, ended) = oneshot::channel::<()>();
         let app = Router::new().fallback(handle).with_state(Arc::clone(state));
@@ -278,8 +280,8 @@ pub fn serve(path: &Path, node: Arc<NodeHandle>, stop: StopSignal, acts: bool) -
         link_test: tokio::sync::Mutex::default(),
         waiting: tokio::sync::Semaphore::new(conditional::WAITING_MAX),
     });
-    state.control().serve_api(Arc::new(Carried(Arc::downgrade(&state))));
-    let accepting = Some(Accepting::start(listener, &state));
+    state.control().serve_api(Arc::new(ControlProtocolApi(Arc::downgrade(&state))));
+    let accepting = Some(AcceptTask::start(listener, &state));
     let observer = Arc::clone(&state);
     let sampler = Arc::clone(&state);
     let problems = async move {
@@ -320,7 +322,7 @@ impl ConsoleApi {
 
     /// Fetches the page at an API path, which may include a query.
     pub(crate) async fn get(&self, address: &str) -> ApiResult {
-        Box::pin(followed(&self.0, ApiRequest::new("GET", address, Vec::new()))).await
+        Box::pin(route_traced(&self.0, ApiRequest::new("GET", address, Vec::new()))).await
     }
 
     /// Like [`Self::get`], but returns an HTTP response with JSON. `known` is the client's `If-None-Match` header.
@@ -332,7 +334,7 @@ impl ConsoleApi {
     pub(crate) async fn act(&self, method: &str, path: &str, body: &str, by: &str) -> ApiResult {
         let context = TraceContext { trace: None, by: Some(by.into()) };
         let request = ApiRequest::new(method, path, body.as_bytes().to_vec());
-        in_context(context, Box::pin(followed(&self.0, request))).await
+        in_context(context, Box::pin(route_traced(&self.0, request))).await
     }
 
     /// Records in the audit log what an operator is about to do.
@@ -410,14 +412,14 @@ impl ApiServer {
     /// Undoes [`Self::pause`].
     pub fn resume(&mut self) {
         match socket::bind(&self.state.socket) {
-            Ok(listener) => self.accepting = Some(Accepting::start(listener, &self.state)),
+            Ok(listener) => self.accepting = Some(AcceptTask::start(listener, &self.state)),
             Err(failure) => tracing::error!(code = %failure.code, "API stopped: {failure}"),
         }
     }
 
     async fn stop_accepting(&mut self, patience: Duration) {
         socket::remove(&self.state.socket);
-        let Some(Accepting { end, mut server }) = self.accepting.take() else { return };
+        let Some(AcceptTask { end, mut server }) = self.accepting.take() else { return };
         let _ = end.send(());
         if timeout(patience, &mut server).await.is_err() {
             server.abort();

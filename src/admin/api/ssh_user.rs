@@ -15,10 +15,10 @@ use super::{ApiState, compat, request::ApiRequest};
 
 /// The timeout for writing the audit entry. The change is already done, and its response must not hang if the change
 /// left the cluster without a leader.
-const NOTE_TIMEOUT: Duration = Duration::from_secs(2);
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Long enough for a user name and a host name.
-const USER_LETTERS_MAX: usize = 100;
+const USER_CHARS_MAX: usize = 100;
 
 /// A request over ssh that may change something.
 pub(super) struct SshChange {
@@ -31,14 +31,14 @@ pub(super) struct SshChange {
 impl SshChange {
     /// Returns `None` unless the request is a change over ssh. Also returns `None` for a deploy key, whose own audit
     /// entry has the key's name, which its user cannot choose.
-    pub(super) fn of(core: &ApiState, call: &ApiRequest, headers: &HeaderMap) -> Option<Self> {
+    pub(super) fn from_request(core: &ApiState, call: &ApiRequest, headers: &HeaderMap) -> Option<Self> {
         let user = headers.get(USER_HEADER)?.to_str().ok()?;
         let path = call.route_path()?;
         // Commands send these requests repeatedly.
         let steps = [endpoint::JOB_FOLLOW.pattern, endpoint::RELEASE_PART.pattern, endpoint::RELEASE_SPREAD.pattern];
         let is_step = steps.iter().any(|step| compat::parameter(step.path, path).is_some());
         (call.method != "GET" && !is_step && call.caller.0.get().is_none()).then(|| Self {
-            user: cleaned(user, USER_LETTERS_MAX),
+            user: cleaned(user, USER_CHARS_MAX),
             what: format!("{} {}", call.method, call.path),
             before: core.consensus().ok().map(|consensus| consensus.state().version),
         })
@@ -56,7 +56,7 @@ impl SshChange {
             }
             Ok::<_, Failure>(())
         };
-        if !matches!(timeout(NOTE_TIMEOUT, noted).await, Ok(Ok(()))) {
+        if !matches!(timeout(AUDIT_TIMEOUT, noted).await, Ok(Ok(()))) {
             tracing::warn!("the audit log may not show the user of this request");
         }
     }

@@ -37,21 +37,21 @@ pub(super) const ROUTES: &[Route] = &[
 /// The timeout for the leader's response. `status` must work even if the leader does not respond.
 pub(super) const FACTS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long it takes for every connected node to report again. `LOOK_INTERVAL` is the polling interval during that
+/// How long it takes for every connected node to report again. `POLL_INTERVAL` is the polling interval during that
 /// time.
 const REPORTS_TIMEOUT: Duration = REPORT_INTERVAL.saturating_add(Duration::from_secs(1));
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The reports of the nodes that the leader considers reachable, which also depends on what other nodes report.
-pub(super) fn heard_reports(facts: &LeaderFacts) -> BTreeMap<NodeId, FleetReport> {
-    let heard = facts.reports.iter().filter(|(node, _)| facts.hears(**node));
-    heard.map(|(node, report)| (*node, report.clone())).collect_map()
+pub(super) fn reachable_reports(facts: &LeaderFacts) -> BTreeMap<NodeId, FleetReport> {
+    let reachable = facts.reports.iter().filter(|(node, _)| facts.hears(**node));
+    reachable.map(|(node, report)| (*node, report.clone())).collect_map()
 }
 
 /// A status, which handlers return in full or in part.
-pub(super) struct Found(Status);
+pub(super) struct StatusResponse(Status);
 
-impl Found {
+impl StatusResponse {
     pub(super) fn into_inner(self) -> Status {
         self.0
     }
@@ -92,7 +92,7 @@ impl ApiState {
         if self.consensus().is_ok() || call.forwarded {
             return (status, None);
         }
-        let page = timeout(FACTS_TIMEOUT, self.of_control("/api/console/problems")).await.ok().flatten();
+        let page = timeout(FACTS_TIMEOUT, self.forward_to_control("/api/console/problems")).await.ok().flatten();
         let fleet = page.and_then(Result::ok).and_then(|page| tolerant::known::<Vec<Problem>>(&page.data).ok());
         let Some(fleet) = fleet else {
             let warning = "showing only this node's local view, because no control node has reported the cluster state";
@@ -120,7 +120,7 @@ impl ApiState {
         if call.forwarded {
             return false;
         }
-        match self.of_control(&call.path).await {
+        match self.forward_to_control(&call.path).await {
             Some(Ok(page)) => matches!(tolerant::known::<Contact>(&page.data), Ok(Contact::Leader)),
             // A control node of an older release does not have this page.
             Some(Err(_)) => true,
@@ -135,13 +135,13 @@ impl ApiState {
     }
 
     /// The status of this node. On a control node, it also covers the cluster.
-    pub(super) async fn status(&self) -> Found {
+    pub(super) async fn status(&self) -> StatusResponse {
         let facts = self.facts().await;
         let rows = self.rows(ROWS_SECONDS);
         let mut found = status::status(self.node.components(), facts, &rows, &self.seen);
         NodeNames::new(self.control()).replace_in_status(&mut found);
-        self.cache.note_term(&found);
-        Found(found)
+        self.cache.record_term(&found);
+        StatusResponse(found)
     }
 
     /// Returns the facts that only the leader knows.
@@ -187,7 +187,7 @@ impl ApiState {
             if facts.as_ref().map_or(is_late, |facts| is_settled(facts) && (is_late || is_complete(facts))) {
                 return facts;
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

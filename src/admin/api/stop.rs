@@ -83,13 +83,13 @@ mod tests {
         for (succeeds, expected) in [(true, Departure::Left), (false, Departure::Removed)] {
             let (stop, left) = StopSignal::new();
             let request = stop.request();
-            let answered = async move {
+            let respond = async move {
                 tokio::task::yield_now().await;
                 if succeeds {
                     request.succeed();
                 }
             };
-            assert_eq!(tokio::join!(stop.departure(left, ready(())), answered).0, expected);
+            assert_eq!(tokio::join!(stop.departure(left, ready(())), respond).0, expected);
         }
     }
 

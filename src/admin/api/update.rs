@@ -30,7 +30,7 @@ use tokio::time::timeout;
 use super::{
     ApiResult, ApiState, node_of,
     request::{ApiRequest, Route, serve},
-    status::heard_reports,
+    status::reachable_reports,
 };
 
 pub(super) const ROUTES: &[Route] = &[
@@ -63,7 +63,7 @@ impl ApiState {
     /// Returns the latest run. Works on any node.
     async fn update_page(&self, call: &ApiRequest) -> ApiResult {
         let Ok(consensus) = self.consensus() else {
-            let page = if call.forwarded { None } else { self.of_control("/api/console/updates").await };
+            let page = if call.forwarded { None } else { self.forward_to_control("/api/console/updates").await };
             return page.unwrap_or_else(|| {
                 Err(Failure::unreachable("cannot get the update status, because no control node is reachable")
                     .hint("To see this node's own problems: postroad status"))
@@ -90,7 +90,7 @@ impl ApiState {
     }
 
     fn fleet_of(&self, state: &ClusterState, facts: &LeaderFacts) -> Fleet {
-        let mut fleet = update::fleet(state, &heard_reports(facts), self.context().wall());
+        let mut fleet = update::fleet(state, &reachable_reports(facts), self.context().wall());
         fleet.leader = facts.control.leader;
         for voter in facts.control.voters() {
             let follows = update::follows(voter.silent_ms, voter.lag_entries.unwrap_or_default());

@@ -56,7 +56,7 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::WORKLOAD_ORDER.pattern, &ApiState::workload_order),
     serve(endpoint::WORKLOAD_DATA_ORDER.pattern, &ApiState::workload_data_order),
     serve(endpoint::WORKLOAD_RESTORE.pattern, &ApiState::workload_restore),
-    serve(endpoint::WORKLOAD_GIVE_BACK.pattern, &ApiState::workload_give_back),
+    serve(endpoint::WORKLOAD_GIVE_BACK.pattern, &ApiState::workload_release),
     serve(endpoint::WORKLOAD_COMPARE.pattern, &ApiState::workload_compare).open_to(OpenTo::ThisHost),
     serve(endpoint::NODE_DRAIN.pattern, &ApiState::node_drain),
     serve(endpoint::NODE_RESUME.pattern, &ApiState::node_resume),
@@ -69,7 +69,7 @@ pub(super) const ROUTES: &[Route] = &[
 impl ApiState {
     /// Forwards a page request to a control node. Used by nodes that are not control nodes.
     async fn page_of_control(&self, call: &ApiRequest) -> ApiResult {
-        let page = if call.forwarded { None } else { self.of_control(&call.path).await };
+        let page = if call.forwarded { None } else { self.forward_to_control(&call.path).await };
         page.unwrap_or_else(|| {
             Err(Failure::unreachable("cannot list all workloads, because no control node is reachable").hint(
                 "Replicas keep running, but a replica with a lease needs a majority of its voting relays. To see this \
@@ -122,7 +122,7 @@ impl ApiState {
         }
         let address = format!("/api/console/rollouts/{}/output", call.parameter);
         if !call.forwarded
-            && let Some(Ok(page)) = self.of_control(&address).await
+            && let Some(Ok(page)) = self.forward_to_control(&address).await
         {
             return Ok(page);
         }
@@ -138,7 +138,7 @@ impl ApiState {
         let (name, record) = find(&state, text)?;
         let status = self.workload_status(name).await;
         let history = record.history();
-        let spec = described(&state, &record.spec);
+        let spec = to_api_spec(&state, &record.spec);
         let revisions = history.revisions.iter().map(|revision| WorkloadRevision {
             number: revision.number,
             made: revision.made,
@@ -147,7 +147,7 @@ impl ApiState {
             spec: spec.clone().with(revision.template.clone()),
         });
         let rollouts = history.rollouts.iter().map(|rollout| RolloutRecord {
-            rollout: RolloutStatus::of(rollout, &|node| named(&state, node)),
+            rollout: RolloutStatus::of(rollout, &|node| node_name_or_id(&state, node)),
             output: has_output.then(|| rollout.output.clone()),
             output_lines: if has_output { rollout.output.lines().map(str::to_owned).collect() } else { Vec::new() },
         });
@@ -189,20 +189,20 @@ impl ApiState {
         let wanted = call.read(endpoint::WORKLOAD_ADD)?;
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let (state, _) = self.state().await?;
-        let spec = stored(&state, wanted.spec)?;
-        self.put(&name, spec, None, wanted.definition_base64.as_deref(), wanted.original).await
+        let spec = to_stored_spec(&state, wanted.spec)?;
+        self.upsert_workload(&name, spec, None, wanted.definition_base64.as_deref(), wanted.original).await
     }
 
     async fn workload_set(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::WORKLOAD_SET)?;
         let (state, _) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
-        let spec = stored(&state, wanted.spec)?;
-        self.put(name, spec, Some(Version(wanted.changed)), wanted.definition_base64.as_deref(), None).await
+        let spec = to_stored_spec(&state, wanted.spec)?;
+        self.upsert_workload(name, spec, Some(Version(wanted.changed)), wanted.definition_base64.as_deref(), None).await
     }
 
     /// Adds or changes a workload. A container definition is encrypted before it is written to the log.
-    async fn put(
+    async fn upsert_workload(
         &self,
         name: &Name,
         spec: WorkloadSpec,
@@ -239,7 +239,7 @@ impl ApiState {
         Ok(data(json!(compared)))
     }
 
-    async fn workload_give_back(&self, call: &ApiRequest) -> ApiResult {
+    async fn workload_release(&self, call: &ApiRequest) -> ApiResult {
         let before = self.workload(&call.parameter, None).await?;
         let (state, _) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
@@ -374,10 +374,11 @@ fn to_api_workload(
     certificates: &[CertificateStatus],
 ) -> Workload {
     let history = record.history();
-    let rollouts = history.rollouts.iter().map(|rollout| RolloutStatus::of(rollout, &|node| named(state, node)));
+    let rollouts =
+        history.rollouts.iter().map(|rollout| RolloutStatus::of(rollout, &|node| node_name_or_id(state, node)));
     Workload {
         name: name.clone(),
-        spec: described(state, &record.spec),
+        spec: to_api_spec(state, &record.spec),
         made: record.made,
         changed: record.changed.0,
         status,
@@ -392,14 +393,14 @@ fn definition(base64: &str) -> Result<SecretValue, Failure> {
     SecretValue::from_base64(base64).ok_or_else(|| Failure::usage("definition_base64 is not valid Base64"))
 }
 
-fn named(state: &ClusterState, node: NodeId) -> String {
+fn node_name_or_id(state: &ClusterState, node: NodeId) -> String {
     state.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.to_string())
 }
 
-pub(super) fn described(state: &ClusterState, spec: &WorkloadSpec) -> types::WorkloadSpec {
+pub(super) fn to_api_spec(state: &ClusterState, spec: &WorkloadSpec) -> types::WorkloadSpec {
     let placement = types::WorkloadSpec {
-        on: spec.on.iter().map(|node| named(state, *node)).collect(),
-        from: spec.consumers.iter().map(|(node, listen)| (named(state, *node), listen.clone())).collect(),
+        on: spec.on.iter().map(|node| node_name_or_id(state, *node)).collect(),
+        from: spec.consumers.iter().map(|(node, listen)| (node_name_or_id(state, *node), listen.clone())).collect(),
         unordered: spec.is_unordered,
         failover: spec.failover,
         policy: spec.policy,
@@ -417,7 +418,7 @@ pub(super) fn described(state: &ClusterState, spec: &WorkloadSpec) -> types::Wor
     placement.with(Template::of(spec))
 }
 
-fn stored(state: &ClusterState, spec: types::WorkloadSpec) -> Result<WorkloadSpec, Failure> {
+fn to_stored_spec(state: &ClusterState, spec: types::WorkloadSpec) -> Result<WorkloadSpec, Failure> {
     let template = spec.template();
     let request_buffer_bytes = spec.request_buffer_bytes;
     let types::WorkloadSpec { on, failover, from, policy, prove_after_seconds, links, protocol, reserved, .. } = spec;

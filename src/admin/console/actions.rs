@@ -39,7 +39,7 @@ impl Role {
         }
     }
 
-    fn of(word: &str) -> Option<Self> {
+    fn parse(word: &str) -> Option<Self> {
         [Self::Read, Self::Act, Self::Operate].into_iter().find(|role| role.as_str() == word)
     }
 }
@@ -81,7 +81,7 @@ pub enum OperatorAction {
 }
 
 impl OperatorAction {
-    fn of(form: &Query) -> Result<Self, Failure> {
+    fn from_form(form: &Query) -> Result<Self, Failure> {
         let what = form.get("what").trim().to_owned();
         let named = |action: &dyn Fn(String) -> Self| {
             let message = "the action requires a name";
@@ -193,7 +193,7 @@ impl ActionFiles {
                 format!("the reason is {} bytes long; it must be a single line of {min} to {max} bytes", reason.len());
             return Err(Failure::usage(message).hint("The reason is shown in the audit log"));
         }
-        Ok(ActionRequest { action: OperatorAction::of(form)?, by, reason: reason.to_owned() })
+        Ok(ActionRequest { action: OperatorAction::from_form(form)?, by, reason: reason.to_owned() })
     }
 
     pub(super) fn sessions(&self) -> Sessions {
@@ -219,14 +219,14 @@ impl ActionFiles {
         }
         let hash = hash(token);
         let is = |(_, role, known): &(String, String, String)| {
-            Role::of(role).is_some_and(|role| role >= min) && *known == hash
+            Role::parse(role).is_some_and(|role| role >= min) && *known == hash
         };
-        let known = self.known()?.into_iter().find(is);
+        let known = self.read_tokens()?.into_iter().find(is);
         known.and_then(|(name, ..)| name.parse().ok()).ok_or_else(wrong)
     }
 
     /// The name, role and hash of every token.
-    fn known(&self) -> Result<Vec<(String, String, String)>, Failure> {
+    fn read_tokens(&self) -> Result<Vec<(String, String, String)>, Failure> {
         let mut text = String::new();
         match fs::File::open(&self.tokens) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -256,7 +256,7 @@ impl ActionFiles {
     ///
     /// Fails if a token with that name exists, or if the file cannot be written.
     pub fn make_token(&self, name: &Name, role: Role) -> Result<String, Failure> {
-        let known = self.known()?;
+        let known = self.read_tokens()?;
         if known.iter().any(|(taken, ..)| taken == name.as_str()) {
             let message = format!("a token named {name} already exists in {}", self.tokens.display());
             return Err(Failure::refused("TOKEN_TAKEN", message).hint("Remove its line there, or choose another name"));
@@ -349,8 +349,9 @@ mod tests {
 
     #[test]
     fn names_are_encoded_in_paths() {
-        let action =
-            |what: &str| OperatorAction::of(&Query::default().with("do", "drain").with("what", what)).unwrap().path();
+        let action = |what: &str| {
+            OperatorAction::from_form(&Query::default().with("do", "drain").with("what", what)).unwrap().path()
+        };
         assert_eq!(action("fra?x=1"), "/api/relays/fra%3Fx%3D1/drain");
         assert_eq!(action("a b"), "/api/relays/a%20b/drain");
     }

@@ -50,13 +50,13 @@ impl Gate {
     pub(super) async fn close(&self) {
         self.is_closed.send_replace(true);
         let accepted_at = *lock(&self.accepted_at);
-        let answered = async {
+        let drained = async {
             if let Some(at) = accepted_at {
                 sleep_until(at + REQUEST_GRACE).await;
             }
             drop(self.requests.write().await);
         };
-        _ = timeout(CLOSE_TIMEOUT, answered).await;
+        _ = timeout(CLOSE_TIMEOUT, drained).await;
     }
 
     pub(super) fn open(&self) {

@@ -40,7 +40,7 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-type Arrived = (Box<dyn Stream>, SocketAddr);
+type Accepted = (Box<dyn Stream>, SocketAddr);
 
 /// The remote address of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -58,8 +58,8 @@ pub(super) struct TlsListener {
     gate: Arc<Gate>,
     tls: Option<TlsAcceptor>,
     handshakes: Arc<Semaphore>,
-    done: mpsc::Receiver<Arrived>,
-    ready: mpsc::Sender<Arrived>,
+    done: mpsc::Receiver<Accepted>,
+    ready: mpsc::Sender<Accepted>,
 }
 
 impl TlsListener {
@@ -69,7 +69,7 @@ impl TlsListener {
     }
 
     /// Runs a TLS handshake in its own task, so that a slow handshake does not delay others.
-    fn greet(&self, certified: TlsAcceptor, tcp: TcpStream, from: SocketAddr, permit: OwnedSemaphorePermit) {
+    fn spawn_handshake(&self, certified: TlsAcceptor, tcp: TcpStream, from: SocketAddr, permit: OwnedSemaphorePermit) {
         let ready = self.ready.clone();
         tokio::spawn(async move {
             let _permit = permit;
@@ -87,7 +87,7 @@ impl Listener for TlsListener {
     type Io = Box<dyn Stream>;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> Arrived {
+    async fn accept(&mut self) -> Accepted {
         loop {
             let permit = tokio::select! {
                 biased;
@@ -101,7 +101,7 @@ impl Listener for TlsListener {
             };
             match (accepted, self.tls.clone()) {
                 (Ok((tcp, from)), None) => return (Box::new(tcp), from),
-                (Ok((tcp, from)), Some(certified)) => self.greet(certified, tcp, from, permit),
+                (Ok((tcp, from)), Some(certified)) => self.spawn_handshake(certified, tcp, from, permit),
                 (Err(error), _) => {
                     tracing::warn!(%error, "the console cannot accept a connection");
                     sleep(ACCEPT_PAUSE).await;
@@ -142,7 +142,7 @@ impl Authenticator {
     ///
     /// Returns `TOKEN_MISSING`, `TOKEN_WRONG` after a delay, or `TOKEN_RATE_LIMITED` if too many wrong tokens arrive
     /// concurrently.
-    pub(super) async fn visitor(&self, from: SocketAddr, authorization: &str) -> Result<Requester, Failure> {
+    pub(super) async fn identify(&self, from: SocketAddr, authorization: &str) -> Result<Requester, Failure> {
         if from.ip().to_canonical().is_loopback() {
             return Ok(Requester::Local);
         }
@@ -189,12 +189,12 @@ pub(super) fn token_in(authorization: &str) -> Option<String> {
 
 /// Decodes Base64, or returns `None` if it is invalid.
 fn base64(text: &str) -> Option<Vec<u8>> {
-    const SIGNS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut bits = 0_u32;
     let mut count = 0;
     let mut bytes = Vec::new();
     for byte in text.trim_end_matches('=').bytes() {
-        let value = SIGNS.iter().position(|sign| *sign == byte)?;
+        let value = ALPHABET.iter().position(|sign| *sign == byte)?;
         bits = bits << 6 | value as u32;
         count += 6;
         if count >= 8 {
@@ -228,9 +228,9 @@ mod tests {
         let authenticator = Authenticator::new(actions);
         let (here, v6, there) = ("127.0.0.1:1", "[::ffff:127.0.0.1]:1", "192.0.2.7:1");
         for local in [here, v6, "[::1]:1"] {
-            assert_eq!(authenticator.visitor(local.parse().unwrap(), "").await.unwrap(), Requester::Local);
+            assert_eq!(authenticator.identify(local.parse().unwrap(), "").await.unwrap(), Requester::Local);
         }
-        let visit = async |header: &str| authenticator.visitor(there.parse().unwrap(), header).await;
+        let visit = async |header: &str| authenticator.identify(there.parse().unwrap(), header).await;
         assert_eq!(visit("").await.unwrap_err().code, "TOKEN_MISSING");
         assert_eq!(visit("Bearer guess").await.unwrap_err().code, "TOKEN_WRONG");
         assert_eq!(visit(&format!("Bearer {token}")).await.unwrap(), Requester::Token("ann".into()));

@@ -340,7 +340,7 @@ mod tests {
             let kind = lines[at + 1].strip_prefix(&format!("# TYPE {name} ")).unwrap_or_else(|| panic!("{line}"));
             assert!(families.insert(name), "{name} twice");
             assert!(
-                name.starts_with("postroad_") && name.bytes().all(|it| it.is_ascii_lowercase() || it == b'_'),
+                name.starts_with("postroad_") && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'),
                 "{name}"
             );
             assert_eq!(kind == "counter", name.ends_with("_total"), "{name} is a {kind}");
@@ -423,7 +423,7 @@ mod tests {
             "postroad_knock_seconds_sum{server=\"fra-1\",step=\"connect\"} 0.0615",
             "postroad_knock_seconds_count{server=\"fra-1\",step=\"connect\"} 2",
         ] {
-            assert!(text.lines().any(|it| it == line), "{line} is not in\n{text}");
+            assert!(text.lines().any(|written| written == line), "{line} is not in\n{text}");
         }
     }
 
@@ -511,7 +511,7 @@ mod tests {
             "postroad_flow_stall_seconds_sum{cause=\"ack-timeout\"} 0.50025",
             "postroad_flow_stall_seconds_count{cause=\"ack-timeout\"} 3",
         ] {
-            assert!(text.lines().any(|it| it == line), "{line} is not in\n{text}");
+            assert!(text.lines().any(|written| written == line), "{line} is not in\n{text}");
         }
     }
 }

@@ -39,7 +39,7 @@ use tokio::{sync::Semaphore, task::JoinHandle};
 
 pub use self::responses::plain;
 use self::{
-    responses::{kept, to},
+    responses::{redirect, static_file},
     source::{NodeSide, Source},
 };
 use super::{
@@ -54,7 +54,7 @@ use crate::{
 };
 
 /// The maximum number of concurrent requests. Further requests wait, so that many browsers cannot slow the node down.
-const ANSWERED_MAX: usize = 8;
+const CONCURRENT_REQUESTS_MAX: usize = 8;
 
 pub const STYLE: &str = concat!(
     include_str!("style.css"),
@@ -84,13 +84,13 @@ impl Console {
             source,
             runner: Arc::new(Runner::new(flags)),
             gate: Arc::default(),
-            followed: Arc::new(Semaphore::new(live::FOLLOWED_MAX)),
-            answered: Arc::new(Semaphore::new(ANSWERED_MAX)),
+            followed: Arc::new(Semaphore::new(live::STREAMS_MAX)),
+            answered: Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX)),
         }
     }
 
     async fn serve(self, door: TlsListener) -> std::io::Result<()> {
-        let app = Router::new().fallback(answer).with_state(self);
+        let app = Router::new().fallback(handle_request).with_state(self);
         axum::serve(door, app.into_make_service_with_connect_info::<Peer>()).await
     }
 }
@@ -169,7 +169,11 @@ pub fn is_ours(host: &str) -> bool {
     name == "localhost" || name.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok()
 }
 
-async fn answer(State(console): State<Console>, ConnectInfo(from): ConnectInfo<Peer>, request: Request) -> Response {
+async fn handle_request(
+    State(console): State<Console>,
+    ConnectInfo(from): ConnectInfo<Peer>,
+    request: Request,
+) -> Response {
     let gate = Arc::clone(&console.gate);
     let _request = gate.request().await;
     let mut response = Box::pin(route(console, from, request)).await;
@@ -195,12 +199,12 @@ async fn route(console: Console, Peer(from): Peer, request: Request) -> Response
     let (request, body) = request.into_parts();
     let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let host = header(header::HOST);
-    let visitor = match console.source.visitor(from, header(header::AUTHORIZATION)).await {
-        Ok(visitor) => visitor,
-        Err(failure) => return stranger(from, &failure),
+    let requester = match console.source.identify(from, header(header::AUTHORIZATION)).await {
+        Ok(requester) => requester,
+        Err(failure) => return unauthorized(from, &failure),
     };
     // A request with a token cannot come from another site, because a browser has no token for that site's name.
-    if visitor == Requester::Local && !is_ours(host) {
+    if requester == Requester::Local && !is_ours(host) {
         let failure = Failure::refused("HOST_FOREIGN", "the console only accepts requests addressed to this host")
             .hint("Use http://127.0.0.1 and its port");
         return plain(StatusCode::FORBIDDEN, "text/plain", failure.to_string());
@@ -213,10 +217,10 @@ async fn route(console: Console, Peer(from): Peer, request: Request) -> Response
         if path == "/act" {
             return match &console.source {
                 Source::Node(node) => node.act(ours, body).await,
-                Source::Afar(afar) => to(&afar.node_address("/act")),
+                Source::Afar(afar) => redirect(&afar.node_address("/act")),
             };
         }
-        if operating::takes(&path) {
+        if operating::handles_post(&path) {
             return console.operate(ours, header(header::AUTHORIZATION), &path, &query, body).await;
         }
     }
@@ -233,19 +237,19 @@ async fn route(console: Console, Peer(from): Peer, request: Request) -> Response
     }
     let wants_json = header(header::ACCEPT).split(',').any(|kind| kind.trim_start().starts_with("application/json"));
     match path.as_str() {
-        "/style.css" => kept("text/css; charset=utf-8", STYLE),
-        "/script.js" => kept("text/javascript; charset=utf-8", SCRIPT),
-        "/operate.js" => kept("text/javascript; charset=utf-8", OPERATE_SCRIPT),
-        "/icon.svg" | "/favicon.ico" => kept("image/svg+xml", ICON),
+        "/style.css" => static_file("text/css; charset=utf-8", STYLE),
+        "/script.js" => static_file("text/javascript; charset=utf-8", SCRIPT),
+        "/operate.js" => static_file("text/javascript; charset=utf-8", OPERATE_SCRIPT),
+        "/icon.svg" | "/favicon.ico" => static_file("image/svg+xml", ICON),
         "/metrics" => match &console.source {
             Source::Node(node) => {
                 plain(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", node.metrics().await)
             }
-            Source::Afar(afar) => to(&afar.node_address("/metrics")),
+            Source::Afar(afar) => redirect(&afar.node_address("/metrics")),
         },
         _ if path.starts_with("/live/") => console.follow(path["/live".len()..].to_owned(), query),
         // The trace search form, which works without JavaScript.
-        "/trace" => to(&Query::default().address(&format!("/trace/{}", query.get("id").trim()))),
+        "/trace" => redirect(&Query::default().address(&format!("/trace/{}", query.get("id").trim()))),
         _ if path.starts_with("/recording/") => console.recording(&path, &query).await,
         _ if wants_json || path.starts_with("/api/") => {
             console.json(&path, &query, header(header::IF_NONE_MATCH)).await
@@ -255,7 +259,7 @@ async fn route(console: Console, Peer(from): Peer, request: Request) -> Response
 }
 
 /// Responds to a client that has no valid token, and asks it to authenticate.
-fn stranger(from: SocketAddr, failure: &Failure) -> Response {
+fn unauthorized(from: SocketAddr, failure: &Failure) -> Response {
     tracing::info!(%from, code = %failure.code, "console access denied");
     let status =
         if failure.code == "TOKEN_RATE_LIMITED" { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::UNAUTHORIZED };

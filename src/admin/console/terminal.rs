@@ -31,19 +31,19 @@ use ratatui::{
     },
 };
 
-use self::screen::{PageAnswer, Screen};
+use self::screen::{PageResponse, Screen};
 use crate::api::client::Client;
 
 /// How often the open page is polled.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long to wait for a key before redrawing, so that new responses appear promptly.
-const DRAW_EVERY: Duration = Duration::from_millis(50);
+const DRAW_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Restores the terminal on drop, no matter how the console exits.
-struct Restore;
+struct TerminalGuard;
 
-impl Drop for Restore {
+impl Drop for TerminalGuard {
     fn drop(&mut self) {
         // A closed terminal does not need to be restored.
         let _ = disable_raw_mode();
@@ -63,23 +63,23 @@ fn failed(error: &io::Error) -> Failure {
 /// Fails if the terminal cannot be used.
 pub fn run(client: Client, node: Option<String>) -> Result<(), Failure> {
     enable_raw_mode().map_err(|error| failed(&error))?;
-    let _restore = Restore;
+    let _restore = TerminalGuard;
     execute!(stdout(), EnterAlternateScreen).map_err(|error| failed(&error))?;
     let terminal = Terminal::new(CrosstermBackend::new(stdout())).map_err(|error| failed(&error))?;
-    // Its `Drop` panics if the terminal is closed. It only shows the cursor, which `Restore` also does.
+    // Its `Drop` panics if the terminal is closed. It only shows the cursor, which `TerminalGuard` also does.
     let mut terminal = ManuallyDrop::new(terminal);
     let mut screen = Screen::new(node);
     let wanted = Arc::new(Mutex::new(screen.address()));
     let (answers, answered) = channel();
     let (nudge, nudged) = channel();
     let asked = Arc::clone(&wanted);
-    thread::spawn(move || ask(&client, &asked, &answers, &nudged));
+    thread::spawn(move || poll_page(&client, &asked, &answers, &nudged));
     // Unprocessed keys wait in the terminal's own buffer.
     let (events, typed) = sync_channel(0);
     thread::spawn(move || read_events(&events));
     loop {
         terminal.draw(|frame| draw::draw(&mut screen, frame)).map_err(|error| failed(&error))?;
-        if let Ok(event) = typed.recv_timeout(DRAW_EVERY)
+        if let Ok(event) = typed.recv_timeout(DRAW_INTERVAL)
             && let Event::Key(key) = event.map_err(|error| failed(&error))?
             && key.kind != KeyEventKind::Release
             && !screen.key(key.code, key.modifiers)
@@ -107,16 +107,16 @@ fn read_events(events: &SyncSender<io::Result<Event>>) {
 }
 
 /// Polls the open page until the console exits. Polls immediately when another page is opened.
-fn ask(client: &Client, wanted: &Mutex<String>, answers: &Sender<PageAnswer>, nudged: &Receiver<()>) {
+fn poll_page(client: &Client, wanted: &Mutex<String>, answers: &Sender<PageResponse>, nudged: &Receiver<()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return };
     loop {
         let address = wanted.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let result = runtime.block_on(client.request(Method::GET, &address, None));
-        if answers.send(PageAnswer { address, result }).is_err() {
+        if answers.send(PageResponse { address, result }).is_err() {
             return;
         }
-        match nudged.recv_timeout(ASK_EVERY) {
+        match nudged.recv_timeout(POLL_INTERVAL) {
             Err(RecvTimeoutError::Disconnected) => return,
             Ok(()) | Err(RecvTimeoutError::Timeout) => while nudged.try_recv().is_ok() {},
         }

@@ -8,7 +8,7 @@ use postroad_api::page::{node_stats::NodeStats, overview::NodeCard};
 use postroad_cluster::{id::NodeId, printable::some};
 
 /// The problem that the cluster-wide checks already report for every node.
-const SAID_OF_ALL: &str = "POLICY_LEASE_ENDING";
+const CLUSTER_WIDE_CODE: &str = "POLICY_LEASE_ENDING";
 
 /// For how many checks a cluster-wide problem is remembered. Nodes are queried on every sixth check, so this is two
 /// rounds.
@@ -37,12 +37,12 @@ impl RecentProblems {
 /// becomes one alert, and consequences of a known problem are omitted.
 pub fn alerts(mut known: Vec<Problem>, cards: &[NodeCard], me: NodeId) -> Vec<Problem> {
     let fleet: Vec<Problem> = known.iter().filter(|problem| !problem.local).cloned().collect();
-    known.retain(|problem| !problem.local || problem.code == SAID_OF_ALL || !is_said(problem, &fleet));
+    known.retain(|problem| !problem.local || problem.code == CLUSTER_WIDE_CODE || !is_reported(problem, &fleet));
     let mut found: Vec<(Problem, Vec<&str>)> = Vec::new();
     let mut places: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for card in cards.iter().filter(|card| card.id != me && !card.silent()) {
-        let told = card.heard.stats.iter().flat_map(|stats| &stats.alerts);
-        for alert in told.filter(|alert| !is_said_of(alert, &card.name, &known)) {
+        let reported = card.heard.stats.iter().flat_map(|stats| &stats.alerts);
+        for alert in reported.filter(|alert| !is_reported_for(alert, &card.name, &known)) {
             match places.entry((&alert.code, &alert.subject)) {
                 Entry::Occupied(at) => {
                     let (first, nodes) = &mut found[*at.get()];
@@ -56,7 +56,7 @@ pub fn alerts(mut known: Vec<Problem>, cards: &[NodeCard], me: NodeId) -> Vec<Pr
             }
         }
     }
-    known.extend(found.into_iter().map(|(alert, nodes)| of(alert, &nodes)));
+    known.extend(found.into_iter().map(|(alert, nodes)| alert_problem(alert, &nodes)));
     known
 }
 
@@ -70,12 +70,12 @@ pub fn alerts_of_each(
     me: NodeId,
 ) -> Vec<(Problem, Option<String>)> {
     let fleet: Vec<Problem> = known.iter().filter(|problem| !problem.local).cloned().collect();
-    known.retain(|problem| !problem.local || problem.code == SAID_OF_ALL || !is_said(problem, &fleet));
+    known.retain(|problem| !problem.local || problem.code == CLUSTER_WIDE_CODE || !is_reported(problem, &fleet));
     let mut found: Vec<(Problem, Option<String>)> = known.into_iter().map(|problem| (problem, None)).collect();
     for card in cards.iter().filter(|card| card.id != me && !card.silent()) {
         let reported = card.heard.stats.iter().flat_map(|stats| &stats.alerts);
-        let reported = reported.filter(|alert| !is_said_of(alert, &card.name, recent));
-        found.extend(reported.map(|alert| (of(alert.clone(), &[&card.name]), Some(card.name.clone()))));
+        let reported = reported.filter(|alert| !is_reported_for(alert, &card.name, recent));
+        found.extend(reported.map(|alert| (alert_problem(alert.clone(), &[&card.name]), Some(card.name.clone()))));
     }
     found
 }
@@ -83,27 +83,27 @@ pub fn alerts_of_each(
 /// The severity of a node's own alerts, ignoring consequences of the `known` cluster-wide problems.
 pub fn own_severity(stats: Option<&NodeStats>, known: &[Problem]) -> Severity {
     let own = stats.into_iter().flat_map(|stats| &stats.alerts);
-    own.filter(|alert| alert.code == SAID_OF_ALL || !is_said(alert, known))
+    own.filter(|alert| alert.code == CLUSTER_WIDE_CODE || !is_reported(alert, known))
         .map(|alert| alert.severity)
         .max()
         .unwrap_or_default()
 }
 
 /// Whether `known` already contains this problem or its cause.
-fn is_said(alert: &Problem, known: &[Problem]) -> bool {
+fn is_reported(alert: &Problem, known: &[Problem]) -> bool {
     let by = |problem: &Problem| {
         problem.code == alert.code || (alert.code == "SESSION_DOWN" && problem.code.starts_with("RELAY_"))
     };
-    alert.code == SAID_OF_ALL
+    alert.code == CLUSTER_WIDE_CODE
         || known.iter().any(|problem| !problem.local && problem.subject == alert.subject && by(problem))
 }
 
-/// Like [`is_said`], but also matches `known` problems that cover the alert for this particular node.
-fn is_said_of(alert: &Problem, node: &str, known: &[Problem]) -> bool {
-    is_said(alert, known) || known.iter().any(|problem| !problem.local && problem.covers(alert, node))
+/// Like [`is_reported`], but also matches `known` problems that cover the alert for this particular node.
+fn is_reported_for(alert: &Problem, node: &str, known: &[Problem]) -> bool {
+    is_reported(alert, known) || known.iter().any(|problem| !problem.local && problem.covers(alert, node))
 }
 
-fn of(alert: Problem, nodes: &[&str]) -> Problem {
+fn alert_problem(alert: Problem, nodes: &[&str]) -> Problem {
     let Some((first, others)) = nodes.split_first() else { return alert };
     let others = if others.is_empty() { String::new() } else { format!("; also {}", some(others)) };
     // These hints end with a command about an actor, which needs to specify the node.
@@ -158,7 +158,7 @@ mod tests {
             for _ in 0..REMEMBERED_CHECKS {
                 assert_eq!(check(Vec::new()), [], "{code}");
             }
-            assert_eq!(check(Vec::new()).len(), 1, "a node that goes on saying so is believed");
+            assert_eq!(check(Vec::new()).len(), 1, "an alert that the node keeps reporting stays active");
         }
     }
 
@@ -185,10 +185,10 @@ mod tests {
             (told.hint.as_str(), told.since),
             ("web suggests: See what it does: postroad actor node/self --on web", WallTime(3))
         );
-        let standing = |card: &NodeCard| own_severity(card.heard.stats.as_ref(), &known);
-        assert_eq!(cards.each_ref().map(standing), [Severity::AtRisk; 3]);
+        let severity_of = |card: &NodeCard| own_severity(card.heard.stats.as_ref(), &known);
+        assert_eq!(cards.each_ref().map(severity_of), [Severity::AtRisk; 3]);
         let only_follows = node(4, "par", vec![alert("SESSION_DOWN", "relay fra", "no session", 1, true)]);
-        assert_eq!((standing(&only_follows), own_severity(None, &known)), (Severity::Ok, Severity::Ok));
+        assert_eq!((severity_of(&only_follows), own_severity(None, &known)), (Severity::Ok, Severity::Ok));
         let each = alerts_of_each(known.clone(), &known, &cards, NodeId(1));
         let subjects: Vec<_> = each.iter().map(|(problem, node)| (problem.subject.as_str(), node.as_deref())).collect();
         let of_each = [
@@ -198,10 +198,14 @@ mod tests {
             ("actor node/self on db", Some("db")),
         ];
         assert_eq!(subjects, of_each, "people are notified of each, and of no consequence");
-        let mut silent = cards;
-        for card in &mut silent {
+        let mut unreachable = cards;
+        for card in &mut unreachable {
             card.heard.silence = Some("gone".to_owned());
         }
-        assert_eq!(alerts(known.clone(), &silent, NodeId(1)), known, "the problems of an unreachable node may be over");
+        assert_eq!(
+            alerts(known.clone(), &unreachable, NodeId(1)),
+            known,
+            "the problems of an unreachable node may be over"
+        );
     }
 }

@@ -116,7 +116,7 @@ impl Diagnosis {
     /// step, because its later failures are consequences.
     fn check_relays(&mut self, overview: &Overview) -> Vec<String> {
         let relays: Vec<RelayFacts<'_>> =
-            overview.relays.list.iter().map(|relay| RelayFacts::of(overview, relay)).collect();
+            overview.relays.list.iter().map(|relay| RelayFacts::new(overview, relay)).collect();
         let mut explained = Vec::new();
         for (check, run) in CHECKS {
             let before = self.checks.len();
@@ -152,20 +152,20 @@ impl Diagnosis {
             };
             let mut codes: Vec<&str> = problems().map(|problem| problem.code.as_str()).collect();
             codes.dedup();
-            let (verdict, finding) = match (at_once(overview, check), problems().map(|problem| problem.severity).max())
-            {
-                (Some(found), _) => (Verdict::Failed, found),
-                (None, Some(Severity::Degraded | Severity::Failing)) => (Verdict::Failed, some(codes)),
-                (None, Some(_)) => (Verdict::Warning, some(codes)),
-                (None, None) => (Verdict::Ok, String::new()),
-            };
+            let (verdict, finding) =
+                match (early_fault(overview, check), problems().map(|problem| problem.severity).max()) {
+                    (Some(found), _) => (Verdict::Failed, found),
+                    (None, Some(Severity::Degraded | Severity::Failing)) => (Verdict::Failed, some(codes)),
+                    (None, Some(_)) => (Verdict::Warning, some(codes)),
+                    (None, None) => (Verdict::Ok, String::new()),
+                };
             self.add(check, None, verdict, finding);
         }
     }
 }
 
 /// Detects a fault that already shows in the nodes' stats, but has not lasted long enough to be reported as a problem.
-fn at_once(overview: &Overview, check: &str) -> Option<String> {
+fn early_fault(overview: &Overview, check: &str) -> Option<String> {
     let (is_affected, what): (fn(&NodeCard) -> bool, _) = match check {
         "reconnects" => (
             |card| card.silent() || card.current().is_some_and(|stats| stats.ways.iter().any(|session| !session.up)),

@@ -34,13 +34,13 @@ fn outcome(circuit: &Circuit, now: MonotonicTime, relay: NodeId, name: &impl Fn(
 
 /// Each of a circuit's relays, with its ranking and what would happen if it failed.
 pub fn choices(circuit: &Circuit, now: MonotonicTime, name: impl Fn(NodeId) -> String) -> Vec<RankedRelay> {
-    let present = circuit.path().relay;
+    let current = circuit.path().relay;
     let mut ranks: Vec<RelayRank> = circuit.ranks(now);
     // List the active relay first, then the candidates by rank, then the rest.
-    ranks.stable_sort_by_key(|rank| (Some(rank.relay) != present, !rank.candidate, *rank));
+    ranks.stable_sort_by_key(|rank| (Some(rank.relay) != current, !rank.candidate, *rank));
     let mut place = 0;
     let choice = |rank: RelayRank| {
-        let carries = Some(rank.relay) == present;
+        let carries = Some(rank.relay) == current;
         let place = (rank.candidate && !carries).then(|| {
             place += 1;
             place

@@ -24,12 +24,12 @@ const CIRCUITS_MIN: usize = 2;
 /// The relay pool is meant to absorb a single failure. After this many, someone should investigate the relay.
 const FAILURES_MIN: u32 = 3;
 
-struct Finder<'a> {
+struct ProblemCollector<'a> {
     found: Vec<Problem>,
     since: &'a dyn Fn(&str) -> WallTime,
 }
 
-impl Finder<'_> {
+impl ProblemCollector<'_> {
     fn add(&mut self, severity: Severity, code: &str, subject: String, message: String, next: &str) {
         let since = (self.since)(&format!("{code} {subject}"));
         let code = code.to_owned();
@@ -40,17 +40,17 @@ impl Finder<'_> {
 
 /// Runs all cluster-wide checks. `since` returns when a problem was first seen.
 pub fn lints(cards: &[NodeCard], relays: &Relays, now: WallTime, since: &dyn Fn(&str) -> WallTime) -> Vec<Problem> {
-    let mut finder = Finder { found: Vec::new(), since };
+    let mut finder = ProblemCollector { found: Vec::new(), since };
     for card in cards.iter().filter(|card| !card.silent()) {
         clock(&mut finder, card, now);
-        ends(&mut finder, card, now);
+        check_expiry(&mut finder, card, now);
     }
     one_domain(&mut finder, cards, relays);
     unstable(&mut finder, cards, relays);
     finder.found
 }
 
-fn clock(finder: &mut Finder<'_>, card: &NodeCard, now: WallTime) {
+fn clock(finder: &mut ProblemCollector<'_>, card: &NodeCard, now: WallTime) {
     let difference = card.heard.clock_ahead_ms(now).unwrap_or_default();
     if difference.unsigned_abs() <= SKEW_MAX_MS {
         return;
@@ -62,7 +62,7 @@ fn clock(finder: &mut Finder<'_>, card: &NodeCard, now: WallTime) {
     finder.add(Severity::AtRisk, "CLOCK_SKEW", format!("node {}", card.name), what, next);
 }
 
-fn ends(finder: &mut Finder<'_>, card: &NodeCard, now: WallTime) {
+fn check_expiry(finder: &mut ProblemCollector<'_>, card: &NodeCard, now: WallTime) {
     let Some(stats) = &card.heard.stats else { return };
     let watch = &stats.watch;
     let left = watch.certificate_expires.since(now);
@@ -89,7 +89,7 @@ fn ends(finder: &mut Finder<'_>, card: &NodeCard, now: WallTime) {
 }
 
 /// Reports relays that nodes avoid because of repeated failures.
-fn unstable(finder: &mut Finder<'_>, cards: &[NodeCard], relays: &Relays) {
+fn unstable(finder: &mut ProblemCollector<'_>, cards: &[NodeCard], relays: &Relays) {
     for relay in &relays.list {
         let failures = |card: &NodeCard| {
             let (_, count) = card.current()?.failing_relays.iter().find(|(failing, _)| *failing == relay.id)?;
@@ -107,7 +107,7 @@ fn unstable(finder: &mut Finder<'_>, cards: &[NodeCard], relays: &Relays) {
 }
 
 /// Reports if all circuits use relays in one failure domain, even though other relays are ready.
-fn one_domain(finder: &mut Finder<'_>, cards: &[NodeCard], relays: &Relays) {
+fn one_domain(finder: &mut ProblemCollector<'_>, cards: &[NodeCard], relays: &Relays) {
     let stats = cards.iter().filter_map(NodeCard::current);
     let mut carried: BTreeMap<NodeId, usize> = BTreeMap::new();
     for circuit in stats.flat_map(|stats| &stats.circuits) {
@@ -199,7 +199,7 @@ pub(crate) mod tests {
         }
     }
 
-    fn said(cards: &[NodeCard], relays: &Relays) -> Vec<(String, String)> {
+    fn messages(cards: &[NodeCard], relays: &Relays) -> Vec<(String, String)> {
         let found = lints(cards, relays, NOW, &|_| NOW);
         assert!(found.iter().all(|problem| !problem.hint.is_empty()), "each has a hint");
         found.into_iter().map(|problem| (problem.code, problem.message)).collect()
@@ -208,7 +208,7 @@ pub(crate) mod tests {
     fn changed(change: impl FnOnce(&mut NodeStats)) -> Vec<(String, String)> {
         let mut card = card("web", 1_500);
         change(card.heard.stats.as_mut().unwrap());
-        said(&[card], &Relays::default())
+        messages(&[card], &Relays::default())
     }
 
     fn one(found: Vec<(String, String)>) -> (String, String) {
@@ -218,11 +218,11 @@ pub(crate) mod tests {
 
     #[test]
     fn healthy_and_unreachable_nodes_raise_no_problems() {
-        assert_eq!(said(&[card("web", 0), card("db", 1_999)], &Relays::default()), []);
-        let mut silent = card("web", 1_500);
-        silent.heard.stats.as_mut().unwrap().now = WallTime(0);
-        silent.heard.silence = Some("no answer".to_owned());
-        assert_eq!(said(&[silent], &Relays::default()), [], "its clock is unknown");
+        assert_eq!(messages(&[card("web", 0), card("db", 1_999)], &Relays::default()), []);
+        let mut unreachable = card("web", 1_500);
+        unreachable.heard.stats.as_mut().unwrap().now = WallTime(0);
+        unreachable.heard.silence = Some("no answer".to_owned());
+        assert_eq!(messages(&[unreachable], &Relays::default()), [], "its clock is unknown");
     }
 
     #[test]
@@ -275,7 +275,7 @@ pub(crate) mod tests {
             fleet.cards[node].heard.stats.as_mut().unwrap().failing_relays = vec![(NodeId(2), count), (NodeId(3), 2)];
         }
         let what = "relay fra or the path to it has failed 4 times recently, so it is being avoided by web";
-        assert_eq!(one(said(&fleet.cards, &fleet.relays)), ("RELAY_UNSTABLE".to_owned(), what.to_owned()));
+        assert_eq!(one(messages(&fleet.cards, &fleet.relays)), ("RELAY_UNSTABLE".to_owned(), what.to_owned()));
     }
 
     #[test]
@@ -319,7 +319,7 @@ pub(crate) mod tests {
                 card.heard.stats.as_mut().unwrap().circuits = carriers.iter().map(carried).collect();
                 card
             });
-            said(&ends, &relays)
+            messages(&ends, &relays)
         };
         let (code, what) = one(over(&[7, 8]));
         assert_eq!(

@@ -14,7 +14,7 @@ use super::{
 };
 
 /// A relay is reported as overloaded after this many load-related rejections, if they are also 1% of its tunnels.
-const OFTEN: u64 = 10;
+const OVERLOAD_REJECTIONS: u64 = 10;
 
 /// The relays' forwarding capacity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl Bandwidth {
         if let Self::Measured(all) = self { all.get(&relay.name) } else { None }
     }
 
-    fn of(&self, relay: &Relay) -> Option<u64> {
+    fn bits_per_second(&self, relay: &Relay) -> Option<u64> {
         if let Self::Given(bits) = self {
             return Some(*bits);
         }
@@ -93,7 +93,7 @@ pub fn test(overview: &Overview, nodes: &[&NodeStats], bandwidth: &Bandwidth) ->
         let holds = |other: &&Relay| other.id != relay.id && users().all(|(node, _)| session(node, other).is_some());
         let together = |other: &Relay| Some(load(other)?.saturating_add(load(relay)?));
         let left = |other: &Relay| {
-            let used_percent = together(other)?.saturating_mul(100).div_ceil(bandwidth.of(other)?.max(1));
+            let used_percent = together(other)?.saturating_mul(100).div_ceil(bandwidth.bits_per_second(other)?.max(1));
             Some(100 - used_percent.min(10_000).cast_signed())
         };
         // Unknown headroom counts as the lowest.
@@ -104,7 +104,7 @@ pub fn test(overview: &Overview, nodes: &[&NodeStats], bandwidth: &Bandwidth) ->
             reached_by: users().count(),
             round_trip_us: users().filter_map(|(_, session)| session.round_trip_us).max(),
             bits_per_second: load(relay),
-            bandwidth_bits_per_second: bandwidth.of(relay),
+            bandwidth_bits_per_second: bandwidth.bits_per_second(relay),
             successor: successor.map(|other| other.name.clone()),
             successor_bits_per_second: successor.and_then(together),
             headroom_percent: successor.and_then(left),
@@ -112,8 +112,9 @@ pub fn test(overview: &Overview, nodes: &[&NodeStats], bandwidth: &Bandwidth) ->
     };
     let relays: Vec<RelayHeadroom> = all.iter().map(headroom).collect();
     let in_service = relays.iter().filter(|relay| relay.state == RelayState::Ready);
-    let lacks: Vec<String> = in_service.filter_map(|relay| lack(relay, *bandwidth != Bandwidth::Unknown)).collect();
-    let passed = lacks.is_empty() && ready().next().is_some();
+    let shortfalls: Vec<String> =
+        in_service.filter_map(|relay| explain_shortfall(relay, *bandwidth != Bandwidth::Unknown)).collect();
+    let passed = shortfalls.is_empty() && ready().next().is_some();
     let failures = all.iter().filter_map(|relay| failure(relay, nodes));
     let unmeasured = all.iter().flat_map(|relay| unmeasured(relay, bandwidth));
     let refusals = all.iter().filter_map(|relay| refusals(relay, card(overview, relay)?.current()?));
@@ -121,13 +122,13 @@ pub fn test(overview: &Overview, nodes: &[&NodeStats], bandwidth: &Bandwidth) ->
         passed,
         nodes: nodes.iter().map(|node| node.name.clone()).collect(),
         largest_spread: ready().filter(|relay| nodes.iter().all(|node| session(node, relay).is_some())).count(),
-        advice: failures.chain(unmeasured).chain(lacks).chain(refusals).collect(),
+        advice: failures.chain(unmeasured).chain(shortfalls).chain(refusals).collect(),
         relays,
     }
 }
 
 /// Explains why the pool could not absorb the loss of a relay.
-fn lack(relay: &RelayHeadroom, knows_bandwidth: bool) -> Option<String> {
+fn explain_shortfall(relay: &RelayHeadroom, knows_bandwidth: bool) -> Option<String> {
     let name = &relay.relay;
     let Some(successor) = &relay.successor else {
         return Some(format!(
@@ -167,7 +168,7 @@ fn refusals(relay: &Relay, own: &NodeStats) -> Option<String> {
     let under_load = [code::RELAY_OVERLOADED, code::TOO_MANY, code::ACTOR_BUSY, code::ACTOR_TIMEOUT];
     let refused = under_load.iter().filter_map(|code| service.refused.get(code.as_str()));
     let refused = refused.fold(0_u64, |sum, count| sum.saturating_add(*count));
-    (refused >= OFTEN.max(service.admitted / 100)).then(|| {
+    (refused >= OVERLOAD_REJECTIONS.max(service.admitted / 100)).then(|| {
         let name = &relay.name;
         format!("{name} rejected {refused} requests under load. Give it more CPU and memory, or add a relay")
     })
@@ -196,7 +197,8 @@ mod tests {
             card.heard.forwards = Some(bytes);
         }
         let roomy = tested(&overview, &["web", "db"], Some(64_000));
-        let headroom: Vec<_> = roomy.relays.iter().map(|it| (it.successor.as_deref(), it.headroom_percent)).collect();
+        let headroom: Vec<_> =
+            roomy.relays.iter().map(|relay| (relay.successor.as_deref(), relay.headroom_percent)).collect();
         assert_eq!(headroom, [(Some("fra"), Some(37)), (Some("par"), Some(25)), (Some("fra"), Some(25))]);
         assert_eq!((roomy.passed, roomy.largest_spread, roomy.advice.len()), (true, 3, 0));
         let tight = tested(&overview, &["web", "db"], Some(40_000));
@@ -226,7 +228,8 @@ mod tests {
         let all = [("ams", 160_000), ("fra", 64_000), ("par", 8_000)];
         let mut all: BTreeMap<_, _> = all.map(|(relay, bits)| (relay.to_owned(), measured(bits))).into();
         let test = tested_with(&overview, &["web", "db"], &Bandwidth::Measured(all.clone()));
-        let headroom: Vec<_> = test.relays.iter().map(|it| (it.successor.as_deref(), it.headroom_percent)).collect();
+        let headroom: Vec<_> =
+            test.relays.iter().map(|relay| (relay.successor.as_deref(), relay.headroom_percent)).collect();
         assert_eq!(headroom, [(Some("par"), Some(-100)), (Some("par"), Some(-100)), (Some("fra"), Some(75))]);
         assert!(!test.passed);
 

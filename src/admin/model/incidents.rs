@@ -45,7 +45,7 @@ pub fn incidents(problems: &[Problem]) -> Vec<Incident<'_>> {
     let alone = |cause| Incident { cause, consequences: Vec::new() };
     let mut found: Vec<Incident<'_>> = losses.iter().copied().map(alone).collect();
     for problem in others {
-        match losses.iter().position(|loss| follows(problem, name(loss), problems)) {
+        match losses.iter().position(|loss| is_consequence(problem, name(loss), problems)) {
             Some(at) => found[at].consequences.push(problem),
             None => found.push(alone(problem)),
         }
@@ -55,7 +55,7 @@ pub fn incidents(problems: &[Problem]) -> Vec<Incident<'_>> {
 }
 
 /// Whether a problem is a consequence of losing a node.
-fn follows(problem: &Problem, lost: &str, all: &[Problem]) -> bool {
+fn is_consequence(problem: &Problem, lost: &str, all: &[Problem]) -> bool {
     match problem.code.as_str() {
         "RELAY_UNREACHABLE" | "RELAY_UNSTABLE" | "SESSION_DOWN" | "RELAY_STALE" | "RELAY_REVOCATION_PENDING" => {
             name(problem) == lost
@@ -102,7 +102,9 @@ mod tests {
             Problem { severity, code, subject, since: WallTime(0), message, hint: String::new(), local: false }
         });
         let found = incidents(&problems);
-        let found = found.iter().map(|it| (it.cause.subject.as_str(), it.consequences.len(), it.outages().count()));
+        let found = found
+            .iter()
+            .map(|incident| (incident.cause.subject.as_str(), incident.consequences.len(), incident.outages().count()));
         let expected = [("control fra", 4, 1), ("link fra", 0, 0), ("relay par", 0, 0), ("node fra", 0, 0)];
         assert_eq!(found.collect::<Vec<_>>(), expected);
     }

@@ -96,19 +96,19 @@ pub struct Rate {
 /// Builds the page for a query.
 pub fn links(definitions: &[Definition<'_>], answers: &Answers<LinkReport>, query: &Query) -> Links {
     let assess = |link| {
-        let seen = Seen { link, answers };
+        let seen = LinkReports { link, answers };
         let (state, why) = seen.state();
-        Assessed { is_idle: seen.connections().unwrap_or(0) == 0, seen, state, why }
+        RankedLink { is_idle: seen.connections().unwrap_or(0) == 0, seen, state, why }
     };
-    let mut all: Vec<Assessed<'_>> = definitions.iter().map(assess).collect();
+    let mut all: Vec<RankedLink<'_>> = definitions.iter().map(assess).collect();
     all.stable_sort_by_key(|assessed| (assessed.state, assessed.is_idle, assessed.seen.link.name));
     let causes = causes(&all);
     let excerpt =
         Excerpt::take(&mut all, query, LIMIT, |assessed| assessed.state, |assessed, text| assessed.seen.has_text(text));
-    Links { excerpt, causes, links: all.into_iter().map(Assessed::row).collect() }
+    Links { excerpt, causes, links: all.into_iter().map(RankedLink::row).collect() }
 }
 
-fn causes(all: &[Assessed<'_>]) -> Vec<Cause> {
+fn causes(all: &[RankedLink<'_>]) -> Vec<Cause> {
     let mut by_cause = BTreeMap::<&str, (Condition, Vec<&str>)>::new();
     for assessed in all {
         if let Some(why) = &assessed.why {
@@ -124,16 +124,16 @@ fn causes(all: &[Assessed<'_>]) -> Vec<Cause> {
 }
 
 /// A link and its sort keys. Only the links on the current page are turned into rows.
-struct Assessed<'a> {
-    seen: Seen<'a>,
+struct RankedLink<'a> {
+    seen: LinkReports<'a>,
     state: Condition,
     why: Option<String>,
     is_idle: bool,
 }
 
-impl Assessed<'_> {
+impl RankedLink<'_> {
     fn row(self) -> Link {
-        let Seen { link, answers } = self.seen;
+        let LinkReports { link, answers } = self.seen;
         let endpoint = |(node, address): (NodeId, Option<&str>)| Endpoint {
             node: answers.name(node),
             address: address.map(str::to_owned),
@@ -153,12 +153,12 @@ impl Assessed<'_> {
 
 /// A link together with the nodes' reports. Only reports from the link's own ends are used.
 #[derive(Clone, Copy)]
-struct Seen<'a> {
+struct LinkReports<'a> {
     link: &'a Definition<'a>,
     answers: &'a Answers<LinkReport>,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> LinkReports<'a> {
     /// The consumers that need a path. An ingress on the target node does not.
     fn consumers(self) -> impl Iterator<Item = NodeId> {
         self.link.consumers.iter().map(|(node, _)| *node).filter(move |node| *node != self.link.target.0)
@@ -235,17 +235,17 @@ impl<'a> Seen<'a> {
 
     /// The ends that together count every connection exactly once: the target's end, or failing that, all consumers'
     /// ends.
-    fn counting(self) -> Option<Vec<(NodeId, &'a End)>> {
+    fn counted_ends(self) -> Option<Vec<(NodeId, &'a End)>> {
         let with_end = |node| Some((node, self.end(node)?));
         with_end(self.link.target.0).map(|end| vec![end]).or_else(|| self.consumers().map(with_end).collect())
     }
 
     fn connections(self) -> Option<u64> {
-        Some(self.counting()?.iter().fold(0, |sum: u64, (_, end)| sum.saturating_add(end.connections)))
+        Some(self.counted_ends()?.iter().fold(0, |sum: u64, (_, end)| sum.saturating_add(end.connections)))
     }
 
     fn rate(self) -> Option<Rate> {
-        self.counting()?.into_iter().try_fold(Rate::default(), |sum, (node, end)| {
+        self.counted_ends()?.into_iter().try_fold(Rate::default(), |sum, (node, end)| {
             let (to, from) =
                 if node == self.link.target.0 { (end.receives, end.sends) } else { (end.sends, end.receives) };
             let to_target = sum.to_target.saturating_add(to);
@@ -255,7 +255,7 @@ impl<'a> Seen<'a> {
     }
 
     fn relays(self) -> BTreeSet<&'a str> {
-        let ends = self.counting().unwrap_or_default();
+        let ends = self.counted_ends().unwrap_or_default();
         let used: BTreeSet<&str> = ends.into_iter().flat_map(|(_, end)| &end.relays).map(String::as_str).collect();
         if !used.is_empty() {
             return used;

@@ -16,7 +16,7 @@ pub fn lines(status: &WorkloadStatus) -> Vec<String> {
         }
         return vec!["no forecast is available, because the responding node runs an older release".to_owned()];
     };
-    if let Some(line) = lost_majority(status) {
+    if let Some(line) = lost_quorum(status) {
         return vec![line];
     }
     let mut lines = Vec::new();
@@ -38,13 +38,14 @@ pub fn lines(status: &WorkloadStatus) -> Vec<String> {
 }
 
 /// Describes a workload that already cannot renew its lease. Further failures make no difference to it.
-fn lost_majority(status: &WorkloadStatus) -> Option<String> {
+fn lost_quorum(status: &WorkloadStatus) -> Option<String> {
     let relays = status.voters.iter().map(|voter| &voter.relay);
-    let silent: Vec<&String> = relays.filter(|relay| status.unreached.iter().any(|(node, _)| node == *relay)).collect();
-    if silent.is_empty() || silent.len() * 2 < status.voters.len() {
+    let unreachable: Vec<&String> =
+        relays.filter(|relay| status.unreached.iter().any(|(node, _)| node == *relay)).collect();
+    if unreachable.is_empty() || unreachable.len() * 2 < status.voters.len() {
         return None;
     }
-    Some(format!("it stops until the voting relays {} are back, because its lease has lost quorum", some(silent)))
+    Some(format!("it stops until the voting relays {} are back, because its lease has lost quorum", some(unreachable)))
 }
 
 /// Describes losing all control nodes. It lists the replicas on those hosts, so that this is not mistaken for an outage

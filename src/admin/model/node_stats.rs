@@ -29,7 +29,7 @@ fn session_stats(session: &Session) -> SessionStats {
     }
 }
 
-fn carried(circuit: &Circuit) -> CircuitStats {
+fn circuit_stats(circuit: &Circuit) -> CircuitStats {
     CircuitStats {
         peer: circuit.peer,
         circuit: circuit.circuit,
@@ -74,7 +74,7 @@ pub fn node_stats(
         turns,
         flows: status.flows.clone(),
         ways: status.sessions.iter().take(SHOWN_MAX).map(session_stats).collect(),
-        circuits: status.circuits.iter().take(SHOWN_MAX).map(carried).collect(),
+        circuits: status.circuits.iter().take(SHOWN_MAX).map(circuit_stats).collect(),
         relay: status.relay_service.clone(),
         watch: status.renewals.clone(),
         member,

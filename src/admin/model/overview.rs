@@ -28,13 +28,13 @@ pub fn within(stall: &Stall, percent: u64) -> String {
 }
 
 /// Spells out numbers below ten.
-fn words(count: u64) -> String {
-    const WORDS: [&str; 10] = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
-    WORDS.get(count as usize).map_or_else(|| count.to_string(), |word| (*word).to_owned())
+fn spell_number(count: u64) -> String {
+    const NUMBER_WORDS: [&str; 10] = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
+    NUMBER_WORDS.get(count as usize).map_or_else(|| count.to_string(), |word| (*word).to_owned())
 }
 
 fn plural(count: u64, one: &str) -> String {
-    format!("{} more {one}{}", words(count), if count == 1 { "" } else { "s" })
+    format!("{} more {one}{}", spell_number(count), if count == 1 { "" } else { "s" })
 }
 
 /// Summarizes the severity, the worst problem and the remaining redundancy in one sentence.
@@ -57,7 +57,7 @@ fn describe_state(severity: Severity, problems: &[Problem]) -> String {
         [] => severity.to_owned(),
         [worst] => format!("{severity}: {}", headline(worst, problems)),
         [worst, more @ ..] => {
-            format!("{severity}: {}, and {} more", headline(worst, problems), words(more.len() as u64))
+            format!("{severity}: {}, and {} more", headline(worst, problems), spell_number(more.len() as u64))
         }
     }
 }
@@ -117,8 +117,8 @@ pub fn overview(
     let is_known = |lint: &Problem| {
         known.iter().any(|(code, about)| *code == lint.code && (*about == lint.subject || lint.subject == own))
     };
-    let seen = lints(&cards, &status.relays, now, &since).into_iter();
-    problems.extend(seen.filter(|lint| !is_known(lint)));
+    let findings = lints(&cards, &status.relays, now, &since).into_iter();
+    problems.extend(findings.filter(|lint| !is_known(lint)));
     problems.stable_sort_by(|one, other| other.severity.cmp(&one.severity).then(one.since.cmp(&other.since)));
     let health = problems.iter().map(|problem| problem.severity).max().unwrap_or_default();
     let verdict = match &status.control {

@@ -55,7 +55,7 @@ pub struct Lines {
 
 /// Renders `after` as lines, diffed against `before` if that is given.
 pub fn lines(before: Option<&Value>, after: &Value) -> Lines {
-    let mut maker = Maker { made: Lines::default() };
+    let mut maker = LineBuilder { made: Lines::default() };
     match before {
         Some(before) => maker.compare("", Some(before), Some(after), 0),
         None => maker.compare("", Some(after), Some(after), 0),
@@ -63,7 +63,7 @@ pub fn lines(before: Option<&Value>, after: &Value) -> Lines {
     maker.made
 }
 
-struct Maker {
+struct LineBuilder {
     made: Lines,
 }
 
@@ -99,7 +99,7 @@ fn is_leaf(value: &Value) -> bool {
     }
 }
 
-impl Maker {
+impl LineBuilder {
     fn push(&mut self, line: Line) {
         self.made.changed += usize::from(line.change != Change::Same);
         if self.made.lines.len() < LINES_MAX {
@@ -151,10 +151,10 @@ fn folded(value: &Value) -> String {
     }
 }
 
-type Part<'a> = (String, Option<&'a Value>, Option<&'a Value>);
+type Member<'a> = (String, Option<&'a Value>, Option<&'a Value>);
 
 /// Pairs up the children of two values.
-fn parts<'a>(before: Option<&'a Value>, after: Option<&'a Value>) -> Vec<Part<'a>> {
+fn parts<'a>(before: Option<&'a Value>, after: Option<&'a Value>) -> Vec<Member<'a>> {
     if let Some(Value::Array(_)) = after.or(before) {
         let items = |value: Option<&'a Value>| value.and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
         let before = items(before);
@@ -192,8 +192,10 @@ mod tests {
             Change::Changed => '~',
         };
         let before = |line: &Line| line.before.as_ref().map(|before| format!(" was {before}")).unwrap_or_default();
-        let shown =
-            lines.lines.iter().map(|it| format!("{}{} {}={}{}", mark(it), it.depth, it.key, it.value, before(it)));
+        let shown = lines
+            .lines
+            .iter()
+            .map(|line| format!("{}{} {}={}{}", mark(line), line.depth, line.key, line.value, before(line)));
         shown.collect()
     }
 

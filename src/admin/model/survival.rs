@@ -29,19 +29,19 @@ pub fn verdict(control: &ControlView, relays: &Relays, workloads: &[WorkloadStat
     if control.leader.is_none() || live <= control.voters().count() / 2 {
         return (false, UNKNOWN.to_owned());
     }
-    let mut lacks = Vec::new();
+    let mut missing = Vec::new();
     if control.voters().any(|voter| takes_control_majority(control, relays, &voter.name)) {
-        lacks.push("the control plane could lose quorum");
+        missing.push("the control plane could lose quorum");
     }
     if has_relays_on_one_host(relays) {
-        lacks.push("there might be no relay left");
+        missing.push("there might be no relay left");
     }
-    if !lacks.is_empty() {
+    if !missing.is_empty() {
         return (
             false,
             format!(
                 "No redundancy left: if a host fails, {}.{}",
-                lacks.join(", and "),
+                missing.join(", and "),
                 warning_about_voters(workloads)
             ),
         );
@@ -49,7 +49,7 @@ pub fn verdict(control: &ControlView, relays: &Relays, workloads: &[WorkloadStat
     if workloads.iter().any(WorkloadStatus::is_of_earlier_release) {
         return (false, EARLIER_RELEASE.to_owned());
     }
-    sum_up(workloads)
+    summarize(workloads)
 }
 
 /// Whether the control plane would lose quorum if this node's host failed.
@@ -74,7 +74,7 @@ fn host_name<'a>(relays: &'a Relays, node: &'a str) -> &'a str {
 }
 
 /// The verdict when the control plane and the relays can tolerate losing a host. Only running workloads can survive.
-fn sum_up(workloads: &[WorkloadStatus]) -> (bool, String) {
+fn summarize(workloads: &[WorkloadStatus]) -> (bool, String) {
     let mut down = Vec::new();
     let mut weak = Vec::new();
     let mut running = Vec::new();

@@ -48,6 +48,11 @@ impl TraceSpan {
         self.began_us.saturating_sub(self.waited_us)
     }
 
+    /// Whether this step proposes a log entry. The Raft group's only other steps apply entries, and come from the log.
+    fn is_proposal(&self) -> bool {
+        self.place == "group" && self.sender != "log"
+    }
+
     /// The sort key for chronological order.
     fn order(&self) -> (u64, &str, &str, Option<u64>) {
         (self.began_us, &self.node, &self.place, self.event)
@@ -199,7 +204,7 @@ pub fn trace(
     cut.extend(steps.drain(steps.len().min(TRACE_PAGE_STEPS_MAX)..).map(|step| step.node));
     let first = steps.iter().map(TraceSpan::sent_us).min();
     let last = steps.iter().map(TraceSpan::ended_us).max();
-    let causes = Causes::of(&steps).all();
+    let causes = Causes::new(&steps).all();
     for (step, cause) in steps.iter_mut().zip(causes) {
         step.after_us = step.began_us - first.unwrap_or_default().min(step.began_us);
         step.cause = cause;
@@ -232,12 +237,12 @@ struct Causes<'a> {
 }
 
 impl<'a> Causes<'a> {
-    fn of(steps: &'a [TraceSpan]) -> Self {
+    fn new(steps: &'a [TraceSpan]) -> Self {
         let mut causes = Self { steps, by_place: BTreeMap::new(), by_node: BTreeMap::new(), proposals: Vec::new() };
         for (at, step) in steps.iter().enumerate() {
             causes.by_place.entry((&step.node, &step.place)).or_default().push(at);
             causes.by_node.entry(&step.node).or_default().push(at);
-            if step.kind.starts_with("propose ") {
+            if step.is_proposal() {
                 causes.proposals.push(at);
             }
         }
@@ -302,13 +307,14 @@ mod tests {
             ],
             cut: true,
         };
-        let silent = vec![UnreachableNode { node: "par".into(), reason: "no answer".into() }];
+        let unreachable = vec![UnreachableNode { node: "par".into(), reason: "no answer".into() }];
         let names = BTreeMap::from([("n1".to_owned(), "ams".to_owned())]);
         let parts = vec![("web".to_owned(), two), ("ams".to_owned(), one), ("db".to_owned(), NodeTrace::default())];
-        let page = trace(TraceId::unsampled(1), WallTime(2_000), parts, silent, &names);
-        let seen: Vec<_> = page.steps.iter().map(|it| (&*it.node, &*it.place, it.after_us, it.cause)).collect();
+        let page = trace(TraceId::unsampled(1), WallTime(2_000), parts, unreachable, &names);
+        let actual: Vec<_> =
+            page.steps.iter().map(|step| (&*step.node, &*step.place, step.after_us, step.cause)).collect();
         assert_eq!(
-            seen,
+            actual,
             [
                 ("ams", "api", 0, None),
                 ("ams", "group", 100, Some(0)),

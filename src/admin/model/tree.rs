@@ -113,7 +113,7 @@ impl Tree {
 
 /// The totals for a branch's descendants.
 #[derive(Clone, Debug, Default)]
-struct Sum {
+struct BranchTotals {
     below: usize,
     depth: usize,
     rate: f64,
@@ -192,8 +192,8 @@ pub fn tree(node: &str, rows: &[ActorRow], query: &Query, history: impl Fn(&str)
 }
 
 /// The totals for each branch's descendants, by path.
-fn sums(rows: &[ActorRow]) -> BTreeMap<&str, Sum> {
-    let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
+fn sums(rows: &[ActorRow]) -> BTreeMap<&str, BranchTotals> {
+    let mut sums: BTreeMap<&str, BranchTotals> = BTreeMap::new();
     for row in rows {
         let condition = condition(row);
         for (at, _) in row.path.match_indices('/') {

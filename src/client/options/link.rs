@@ -363,9 +363,9 @@ mod tests {
 
     #[test]
     fn parses_link_end_as_node_and_address() {
-        let made = |node: &str, address: &str| End { node: node.into(), address: address.into() };
-        assert_eq!(end("web-1=127.0.0.1:5432"), Ok(made("web-1", "127.0.0.1:5432")));
-        assert_eq!(end("db=[::1]:5432"), Ok(made("db", "[::1]:5432")));
+        let expected_end = |node: &str, address: &str| End { node: node.into(), address: address.into() };
+        assert_eq!(end("web-1=127.0.0.1:5432"), Ok(expected_end("web-1", "127.0.0.1:5432")));
+        assert_eq!(end("db=[::1]:5432"), Ok(expected_end("db", "[::1]:5432")));
         for bad in ["web-1", "web-1=", "web-1=5432", "web-1=:5432", "web-1=a:0", "web-1=a:70000", "Web=a:1", "=a:1"] {
             assert!(end(bad).is_err(), "{bad}");
         }

@@ -20,7 +20,7 @@ use postroad_core::time::WallTime;
 use super::{jobs, outcome::Outcome};
 use crate::{Client, answer::read};
 
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long the command waits while no workload backup is running or no node responds. The leader starts the next
 /// backup within seconds, unless it has to wait for a move or a restore.
@@ -134,7 +134,7 @@ pub fn follow(
 ) -> Result<(Outcome, BackupPage, Output), Failure> {
     let mut page: BackupPage = read(&first)?;
     let entry = page.entry.unwrap_or(page.as_of);
-    let mut answer = first;
+    let mut response = first;
     let mut progressed = Instant::now();
     let mut is_unreachable = false;
     let outcome = loop {
@@ -144,8 +144,8 @@ pub fn follow(
         if progressed.elapsed() >= IDLE_MAX {
             break if is_unreachable { Outcome::Unknown } else { Outcome::TimedOut };
         }
-        report(&page, &answer);
-        sleep(ASK_EVERY);
+        report(&page, &response);
+        sleep(POLL_INTERVAL);
         match client.call(endpoint::BACKUPS_PAGE.request()) {
             Ok((newer, newer_answer)) => {
                 is_unreachable = false;
@@ -156,14 +156,14 @@ pub fn follow(
                         progressed = Instant::now();
                     }
                     page = newer;
-                    answer = newer_answer;
+                    response = newer_answer;
                 }
             }
             Err(failure) if failure.kind.may_help_elsewhere() => is_unreachable = failure.kind == Kind::Unreachable,
             Err(failure) => return Err(failure),
         }
     };
-    Ok((outcome, page, answer))
+    Ok((outcome, page, response))
 }
 
 #[cfg(test)]

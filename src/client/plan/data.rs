@@ -15,19 +15,19 @@ use postroad_cluster::workload::{
 
 use super::{
     outcome::Outcome,
-    rollout::{Progress, Until, View, Watch},
+    rollout::{Progress, Until, View, WorkloadPoller},
 };
 use crate::Client;
 pub use crate::options::workload::data::{has_data, has_standby};
 
 /// How long the leader may take to start moving data off a drained owner. It checks every second.
-const BEGIN_MAX: Duration = Duration::from_secs(30);
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for the new owner's replica in order to measure the downtime. Database recovery takes less.
-const START_MAX: Duration = Duration::from_mins(2);
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long to wait for a deletion. Deleting millions of files takes about a minute.
-const DISCARD_MAX: Duration = Duration::from_mins(15);
+const DISCARD_TIMEOUT: Duration = Duration::from_mins(15);
 
 pub fn status(workload: &Workload) -> Option<&DataStatus> {
     workload.status.as_ref()?.data.as_deref()
@@ -77,9 +77,9 @@ pub fn follow(
     aim: Aim<'_>,
     report: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Followed, Failure> {
-    let mut watch = Watch::new(client, first, Until::End)?;
+    let mut watch = WorkloadPoller::new(client, first, Until::End)?;
     let (Aim::To(entry, _) | Aim::Off(entry, _)) = aim;
-    let mut seen = Instant::now();
+    let mut last_seen = Instant::now();
     let mut served = None;
     let mut ended = None;
     let outcome = loop {
@@ -95,9 +95,9 @@ pub fn follow(
                 (Some(ended), _) if matches!(aim, Aim::To(..)) && ended.id > entry => break Outcome::Superseded,
                 (Some(_), _) => break Outcome::Failed,
                 (None, Some(change)) => {
-                    seen = Instant::now();
+                    last_seen = Instant::now();
                     if change.step == DataStep::Copying {
-                        served = status.serving().next().map(|_| seen);
+                        served = status.serving().next().map(|_| last_seen);
                     }
                 }
                 (None, None) if is_there && (workload.as_of >= entry || matches!(aim, Aim::Off(..))) => {
@@ -106,12 +106,12 @@ pub fn follow(
                 (None, None) => {}
             }
         }
-        let is_late = !watch.is_silent() && seen.elapsed() >= BEGIN_MAX;
-        if let Some(outcome) = watch.gives_up(is_late) {
+        let is_late = !watch.is_unresponsive() && last_seen.elapsed() >= BEGIN_TIMEOUT;
+        if let Some(outcome) = watch.should_abort(is_late) {
             break outcome;
         }
         report(Progress::Continues(&watch.view));
-        watch.ask_again(report)?;
+        watch.poll_again(report)?;
     };
     let has_started = outcome == Outcome::Done && await_start(&mut watch, report)?;
     let gap = served.filter(|_| has_started).map(|served| served.elapsed());
@@ -119,10 +119,10 @@ pub fn follow(
 }
 
 /// Waits for the owner's replica to start serving, and returns whether it did.
-fn await_start(watch: &mut Watch<'_>, report: &mut dyn FnMut(Progress<'_>)) -> Result<bool, Failure> {
+fn await_start(watch: &mut WorkloadPoller<'_>, report: &mut dyn FnMut(Progress<'_>)) -> Result<bool, Failure> {
     let began = Instant::now();
     let failed = watch.view.workload.status.as_ref().and_then(WorkloadStatus::last_failure);
-    while began.elapsed() < START_MAX {
+    while began.elapsed() < START_TIMEOUT {
         let workload = &watch.view.workload;
         if let Some((status, data)) = workload.status.as_ref().zip(status(workload)) {
             if status.serving().any(|replica| replica.node == data.owner) {
@@ -133,14 +133,14 @@ fn await_start(watch: &mut Watch<'_>, report: &mut dyn FnMut(Progress<'_>)) -> R
             }
         }
         report(Progress::Continues(&watch.view));
-        watch.ask_again(report)?;
+        watch.poll_again(report)?;
     }
     Ok(false)
 }
 
 /// Waits until a node has deleted its data or is currently unable to. `first` is the response to the delete request.
 pub fn await_discard(client: &Client, first: Output, node: &str) -> Result<(Outcome, View), Failure> {
-    let mut watch = Watch::new(client, first, Until::End)?;
+    let mut watch = WorkloadPoller::new(client, first, Until::End)?;
     let began = Instant::now();
     let entry = watch.view.workload.entry.unwrap_or_default();
     let outcome = loop {
@@ -149,10 +149,12 @@ pub fn await_discard(client: &Client, first: Output, node: &str) -> Result<(Outc
             break Outcome::Done;
         }
         let is_stuck = data.is_some_and(|data| data.is_unreachable(node) || data.trouble_of(node).is_some());
-        if let Some(outcome) = watch.gives_up(began.elapsed() >= if is_stuck { BEGIN_MAX } else { DISCARD_MAX }) {
+        if let Some(outcome) =
+            watch.should_abort(began.elapsed() >= if is_stuck { BEGIN_TIMEOUT } else { DISCARD_TIMEOUT })
+        {
             break outcome;
         }
-        watch.ask_again(&mut |_| {})?;
+        watch.poll_again(&mut |_| {})?;
     };
     Ok((outcome, watch.view))
 }

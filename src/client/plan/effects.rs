@@ -1,5 +1,5 @@
-//! Predicts which replicas of a running workload a change starts, stops, moves or replaces. `gaps` does the same for the
-//! services within a project's replica.
+//! Predicts which replicas of a running workload a change starts, stops, moves or replaces. `gaps` does the same for
+//! the services within a project's replica.
 
 use postroad_api::{
     format::plural,
@@ -9,7 +9,7 @@ use postroad_api::{
 use postroad_cluster::workload::{WorkloadKind, report::ServiceReport};
 
 /// Describes a rollout. `has_free_node` is true if a new replica may start on another node before an old one stops.
-pub(super) fn of_rollout(before: &Workload, new: &WorkloadSpec, has_free_node: bool) -> Vec<String> {
+pub(super) fn rollout_effects(before: &Workload, new: &WorkloadSpec, has_free_node: bool) -> Vec<String> {
     if WorkloadKind::new(new.kind()).has_services() {
         let line = "if another node is ready, a replica with all services starts there and replaces the current one";
         return has_free_node.then(|| line.to_owned()).into_iter().collect();
@@ -27,7 +27,7 @@ pub(super) fn of_rollout(before: &Workload, new: &WorkloadSpec, has_free_node: b
 }
 
 /// Describes what a rollout does with the services that were stopped manually.
-pub(super) fn of_stopped_services(status: &WorkloadStatus) -> Vec<String> {
+pub(super) fn stopped_service_effects(status: &WorkloadStatus) -> Vec<String> {
     let mut lines = Vec::new();
     for ReplicaStatus { node, services, .. } in &status.replicas {
         let stopped: Vec<_> = services.iter().filter(|service| service.was_stopped_by_hand()).collect();
@@ -49,11 +49,11 @@ pub(super) fn of_stopped_services(status: &WorkloadStatus) -> Vec<String> {
 
 /// Describes a change of the nodes, the number of replicas or the mode. A replica on a node that is still allowed keeps
 /// running through all of these, unless it is surplus.
-pub(super) fn of_placement(old: &WorkloadSpec, new: &WorkloadSpec, status: &WorkloadStatus) -> Vec<String> {
+pub(super) fn placement_effects(old: &WorkloadSpec, new: &WorkloadSpec, status: &WorkloadStatus) -> Vec<String> {
     let running = status.replicas.iter().map(|replica| replica.node.as_str());
     let is_allowed = |node: &&str| new.on.is_empty() || new.on.iter().any(|listed| listed == node);
     let (staying, leaving): (Vec<&str>, Vec<&str>) = running.partition(is_allowed);
-    let present = old.policy.replicas;
+    let current = old.policy.replicas;
     let wanted = new.policy.replicas;
     let mut lines = Vec::new();
     if !leaving.is_empty() {
@@ -66,9 +66,9 @@ pub(super) fn of_placement(old: &WorkloadSpec, new: &WorkloadSpec, status: &Work
     {
         lines.push(format!("it moves to {first} once that node has been healthy for {seconds} s"));
     }
-    if wanted != present {
-        let verb = if wanted > present { "starts" } else { "stops" };
-        lines.push(format!("it {verb} {}", plural(wanted.abs_diff(present).into(), "replica")));
+    if wanted != current {
+        let verb = if wanted > current { "starts" } else { "stops" };
+        lines.push(format!("it {verb} {}", plural(wanted.abs_diff(current).into(), "replica")));
     }
     lines
 }
@@ -102,7 +102,7 @@ mod tests {
                 "candidates": [], "voters": [],
             });
             let new = WorkloadSpec { on: on.split_whitespace().map(str::to_owned).collect(), policy, ..old.clone() };
-            let lines = of_placement(&old, &new, &serde_json::from_value(status).unwrap());
+            let lines = placement_effects(&old, &new, &serde_json::from_value(status).unwrap());
             assert_eq!(lines.join("; "), expected, "from {running} to {on}");
         }
     }

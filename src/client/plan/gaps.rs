@@ -120,7 +120,7 @@ pub(super) fn describe(
 
 /// The first service in `restarted` that takes this service along. A service that is updated with an overlap does not
 /// restart the services that follow it. A one-off does not restart a follower that can overlap.
-fn followed<'a>(
+fn restart_trigger<'a>(
     name: &str,
     traits: &'a ServiceTraits,
     gaps: &BTreeMap<String, Option<Gap>>,
@@ -142,7 +142,7 @@ fn with_followers(
 ) -> BTreeSet<String> {
     let mut restarted = replaced.clone();
     while let Some((name, _)) = services.iter().find(|(name, traits)| {
-        !restarted.contains(*name) && followed(name, traits, gaps, replaced, &restarted).is_some()
+        !restarted.contains(*name) && restart_trigger(name, traits, gaps, replaced, &restarted).is_some()
     }) {
         restarted.insert(name.clone());
     }
@@ -163,7 +163,7 @@ fn lines(
             lines.extend(replaced.contains(name).then(|| format!("~ {name} runs again")));
             continue;
         };
-        match (replaced.contains(name), gap, followed(name, traits, gaps, replaced, &restarted)) {
+        match (replaced.contains(name), gap, restart_trigger(name, traits, gaps, replaced, &restarted)) {
             (true, Some(gap), _) => lines.push(format!("! {name} has downtime, because {gap}")),
             (true, None, _) if moved == Some(name.as_str()) => {
                 lines.push(format!("! {name} has downtime, because its port changes"));
@@ -226,9 +226,9 @@ mod tests {
             (&with_variable, "", vec!["! db", "~ migrate", "! proxy", "~ web", "! worker", "! zipper"]),
         ] {
             let replaced = changed_services(&old, new, &redefined.split(' ').collect());
-            let said = lines(&services, &find_gaps(&services, new, false), &replaced, None);
-            let is_expected = said.iter().zip(&expected).all(|(line, beginning)| line.starts_with(*beginning));
-            assert!(is_expected && said.len() == expected.len(), "{redefined}: {said:?}");
+            let printed = lines(&services, &find_gaps(&services, new, false), &replaced, None);
+            let is_expected = printed.iter().zip(&expected).all(|(line, beginning)| line.starts_with(*beginning));
+            assert!(is_expected && printed.len() == expected.len(), "{redefined}: {printed:?}");
         }
     }
 }

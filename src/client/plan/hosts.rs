@@ -78,12 +78,12 @@ pub fn spread(
     let is_http = |addresses: &String| HttpAddresses::new(addresses).is_some();
     from.retain(|node, addresses| !is_http(addresses) || named.contains(&node.as_str()));
     let mut warnings = Vec::new();
-    let mut silent = Vec::new();
+    let mut unreachable = Vec::new();
     let mut is_served = false;
     for Host { node, ingress, .. } in page.hosts.iter().filter(|_| !urls.is_empty()) {
         match (ingress, from.get(node)) {
             (Some(ingress), _) if ingress.listeners.is_empty() => {}
-            (None, _) if !before.get(node).is_some_and(is_http) => silent.push(node),
+            (None, _) if !before.get(node).is_some_and(is_http) => unreachable.push(node),
             (_, Some(port)) if !is_http(port) => {
                 warnings
                     .push(format!("{node} will not serve the URL, because it already accepts connections at {port}"));
@@ -96,8 +96,9 @@ pub fn spread(
             }
         }
     }
-    if !silent.is_empty() {
-        warnings.push(format!("{} did not respond. If that is an ingress node, pass --url again later", some(silent)));
+    if !unreachable.is_empty() {
+        warnings
+            .push(format!("{} did not respond. If that is an ingress node, pass --url again later", some(unreachable)));
     }
     if !is_served && !urls.is_empty() {
         let message = ["no node can accept HTTP requests for the URL".to_owned()].into_iter().chain(warnings);
@@ -145,8 +146,8 @@ mod tests {
         ] {
             let holders: Vec<String> = holders.iter().map(ToString::to_string).collect();
             let chosen = only_node(&by_room(&page), &holders).map(Option::unwrap);
-            let said = chosen.map_or_else(|failure| failure.message, |(node, why)| format!("{node}, {why}"));
-            assert!(said.starts_with(expected), "{said}");
+            let message = chosen.map_or_else(|failure| failure.message, |(node, why)| format!("{node}, {why}"));
+            assert!(message.starts_with(expected), "{message}");
         }
     }
 
@@ -166,8 +167,12 @@ mod tests {
             ("a b?", &["http://n"], &[], "", None, 0),
         ] {
             let mut from = map(before);
-            let said = spread(&page(hosts), urls, named, &map(before), &mut from).ok();
-            assert_eq!(said.map(|said| (from, said.len())), expected.map(|it| (map(it), warnings)), "{hosts} {before}");
+            let printed = spread(&page(hosts), urls, named, &map(before), &mut from).ok();
+            assert_eq!(
+                printed.map(|printed| (from, printed.len())),
+                expected.map(|pairs| (map(pairs), warnings)),
+                "{hosts} {before}"
+            );
         }
     }
 }

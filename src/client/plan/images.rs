@@ -109,7 +109,7 @@ impl Draft {
         let (mut pushed, send) = supply.pushed.map(|(images, send)| (images, Some(send))).unwrap_or_default();
         pushed.retain(|pushed| images.values().any(|image| image.reference == pushed.reference));
         let mut known = pushed.iter().map(|image| (image.reference.clone(), image.clone())).collect_map();
-        leave_out_unfit(&mut hosts, &pushed)?;
+        exclude_unsuitable(&mut hosts, &pushed)?;
         // If an image is pulled or pushed anyway, it does not matter what the hosts have under its name.
         let mut held = images.clone();
         held.retain(|service, image| pulls.get(service) != Some(&true) && !known.contains_key(&image.reference));
@@ -123,11 +123,11 @@ impl Draft {
                 let policies = sharing.filter_map(|(service, _)| pulls.get(service).copied()).collect_set();
                 report(Progress::Pinning { reference: &image.reference, node: &host.node });
                 let pin = self.pin_by_policy(client, &host, image, &policies).or_else(|failure| {
-                    let present = earlier.and_then(|earlier| earlier.images.get(service));
+                    let current = earlier.and_then(|earlier| earlier.images.get(service));
                     self.keep_pushed(
                         client,
                         &host,
-                        present.filter(|present| is_meant(present, &image.reference)),
+                        current.filter(|current| is_meant(current, &image.reference)),
                         failure,
                     )
                 })?;
@@ -153,7 +153,7 @@ impl Draft {
         containers.images = pinned;
         containers.pinned_on = Some(host.id);
         for image in known.values() {
-            confirm(image, &host, &hosts.usable, &mut |other| {
+            verify_digest(image, &host, &hosts.usable, &mut |other| {
                 report(Progress::Pinning { reference: &image.reference, node: &other.node });
                 pin_on(client, other, &UsedImage { reference: image.reference.clone(), id: None })
             })?;
@@ -302,7 +302,7 @@ impl Draft {
 }
 
 /// Drops the hosts that cannot run a pushed image. Only a registry can provide an image for other platforms.
-fn leave_out_unfit(hosts: &mut Hosts, pushed: &[PinnedImage]) -> Result<(), Failure> {
+fn exclude_unsuitable(hosts: &mut Hosts, pushed: &[PinnedImage]) -> Result<(), Failure> {
     for image in pushed {
         let (fit, unfit): (Vec<_>, Vec<_>) = hosts.usable.drain(..).partition(|host| image.fits(&host.engine.platform));
         hosts.usable = fit;
@@ -401,13 +401,13 @@ fn stale_tag(
 
 fn pin_on(client: &Client, host: &EngineHost, image: &UsedImage) -> Result<PinnedImage, Failure> {
     let task = Task::Pin { reference: image.reference.clone(), id: image.id.clone() };
-    Ok(as_named(jobs::run(client, &host.node, task)?, &image.reference))
+    Ok(with_requested_name(jobs::run(client, &host.node, task)?, &image.reference))
 }
 
 /// Overwrites the image name in a host's response with the requested name, and does the same for a digest that the
 /// operator specified. Otherwise, a compromised host could return another name to make the other hosts run another
 /// workload's image and send it that image.
-fn as_named(pinned: PinnedImage, reference: &str) -> PinnedImage {
+fn with_requested_name(pinned: PinnedImage, reference: &str) -> PinnedImage {
     let upstream =
         match (reference.split_once('@'), pinned.upstream.as_ref().and_then(|upstream| upstream.split_once('@'))) {
             (Some((_, given)), Some((repository, _))) => Some(format!("{repository}@{given}")),
@@ -418,7 +418,7 @@ fn as_named(pinned: PinnedImage, reference: &str) -> PinnedImage {
 
 /// Verifies an image that was specified by registry digest, by asking a second host to pin it too. The engine does not
 /// keep the manifest for that digest, so the first host's content cannot be checked against the digest itself.
-fn confirm(
+fn verify_digest(
     image: &PinnedImage,
     first: &EngineHost,
     hosts: &[EngineHost],

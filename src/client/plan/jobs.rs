@@ -14,13 +14,13 @@ use tokio::time::{sleep, timeout};
 use crate::{Client, answer::read, runtime};
 
 /// The delay between polls for a job. These are long polls, which the host holds open for a while.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a host may be unreachable during a job. Reconnecting to a control node takes less.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How many hosts are queried concurrently. A control node allows only a few concurrent requests to other nodes.
-const HOSTS_AT_ONCE: usize = 8;
+const CONCURRENT_HOSTS_MAX: usize = 8;
 
 /// The hosts that have a container engine.
 pub fn engines(client: &Client) -> Result<EnginePage, Failure> {
@@ -103,11 +103,11 @@ fn run_on(client: &Client, node: &str, task: Task) -> Result<Output, Failure> {
 
 fn run_on_all(client: &Client, hosts: &[EngineHost], task: &Task) -> Result<Vec<Result<Output, Failure>>, Failure> {
     let asked = stream::iter(hosts).map(|host| follow(client, &host.node, task.clone()));
-    Ok(runtime()?.block_on(asked.buffered(HOSTS_AT_ONCE).collect()))
+    Ok(runtime()?.block_on(asked.buffered(CONCURRENT_HOSTS_MAX).collect()))
 }
 
 /// A node's name and its response.
-type Answer = (String, Result<Output, Failure>);
+type HostResponse = (String, Result<Output, Failure>);
 
 /// Runs a read-only task on all hosts, with `wait` as the overall timeout. The responses are unordered, so that an
 /// unresponsive host does not delay the others.
@@ -117,10 +117,10 @@ pub fn run_on_all_within(
     hosts: &[EngineHost],
     task: &Task,
     wait: Duration,
-) -> Result<Vec<Answer>, Failure> {
+) -> Result<Vec<HostResponse>, Failure> {
     let deadline = Instant::now() + wait;
     let asked = stream::iter(hosts).map(|host| follow_until(client, &host.node, task.clone(), deadline));
-    Ok(runtime()?.block_on(asked.buffer_unordered(HOSTS_AT_ONCE).collect()))
+    Ok(runtime()?.block_on(asked.buffer_unordered(CONCURRENT_HOSTS_MAX).collect()))
 }
 
 /// Runs tasks that change nothing, each on its node, and waits no longer than `wait` for all of them together. The
@@ -132,36 +132,36 @@ pub(super) fn run_each_within(
 ) -> Result<Vec<Result<Output, Failure>>, Failure> {
     let deadline = Instant::now() + wait;
     let asked = stream::iter(tasks).map(|(node, task)| follow_until(client, node, task.clone(), deadline));
-    Ok(runtime()?.block_on(asked.buffered(HOSTS_AT_ONCE).map(|(_, result)| result).collect()))
+    Ok(runtime()?.block_on(asked.buffered(CONCURRENT_HOSTS_MAX).map(|(_, result)| result).collect()))
 }
 
-async fn follow_until(client: &Client, node: &str, task: Task, deadline: Instant) -> Answer {
+async fn follow_until(client: &Client, node: &str, task: Task, deadline: Instant) -> HostResponse {
     let left = deadline.saturating_duration_since(Instant::now());
-    let answer = timeout(left, follow(client, node, task)).await;
-    (node.to_owned(), answer.unwrap_or_else(|_| Err(Failure::timed_out(format!("{node}: the request timed out")))))
+    let response = timeout(left, follow(client, node, task)).await;
+    (node.to_owned(), response.unwrap_or_else(|_| Err(Failure::timed_out(format!("{node}: the request timed out")))))
 }
 
 /// Starts a job and polls until it is done. The output's data is the job's result.
 async fn follow(client: &Client, node: &str, task: Task) -> Result<Output, Failure> {
     let at_node = |failure: Failure| Failure { message: format!("{node}: {}", failure.message), ..failure };
-    let deadline = Instant::now() + task.time_limit() + SILENCE_MAX;
+    let deadline = Instant::now() + task.time_limit() + UNRESPONSIVE_TIMEOUT;
     let begin = endpoint::JOB_BEGIN.with(&JobRequest { node: node.to_owned(), task });
     let mut job: Job = read(&client.fetch(&begin).await.map_err(at_node)?)?;
     let again = endpoint::JOB_FOLLOW.request(segment(&job.id)?).query("node", node);
-    let mut heard = Instant::now();
+    let mut last_response = Instant::now();
     while !job.is_done {
         if Instant::now() > deadline {
             return Err(at_node(Failure::timed_out("the task timed out").hint("Check that node's log")));
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let may_pass =
             |failure: &Failure| [code::NODE_SILENT, code::REMOTE_BUSY].iter().any(|code| failure.code == code.as_str());
         match client.fetch(&again).await {
             Ok(answer) => {
                 job = read(&answer)?;
-                heard = Instant::now();
+                last_response = Instant::now();
             }
-            Err(failure) if may_pass(&failure) && heard.elapsed() < SILENCE_MAX => {}
+            Err(failure) if may_pass(&failure) && last_response.elapsed() < UNRESPONSIVE_TIMEOUT => {}
             Err(failure) => return Err(at_node(failure)),
         }
     }

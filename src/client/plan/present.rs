@@ -56,19 +56,19 @@ pub fn settled_workload(client: &Client, name: &Name) -> Result<Output, Failure>
 /// Fetches a workload in order to change it. Fails if it has an option that this release would drop. Its strings are
 /// exactly as stored, and may not be safe to print.
 pub fn workload_to_change(client: &Client, name: &Name) -> Result<(Workload, Output), Failure> {
-    let answer = settled_workload(client, name)?;
-    Ok((read_to_change::<_, WorkloadSpec>(&with_exact_spec(answer.clone()))?, answer))
+    let response = settled_workload(client, name)?;
+    Ok((read_to_change::<_, WorkloadSpec>(&with_exact_spec(response.clone()))?, response))
 }
 
 /// Fetches all workloads like [`workload_to_change`]. Falls back to one request per workload on older nodes.
 #[doc(hidden)]
 pub fn workloads_to_change(client: &Client) -> Result<Vec<Workload>, Failure> {
-    let answer = match client.send(endpoint::WORKLOAD_LIST.request()) {
+    let response = match client.send(endpoint::WORKLOAD_LIST.request()) {
         Err(failure) if failure.code == "NODE_TOO_OLD" => return workloads_one_by_one(client),
         answer => answer?,
     };
     let mut workloads = Vec::new();
-    for item in read::<Vec<Value>>(&answer)? {
+    for item in read::<Vec<Value>>(&response)? {
         workloads.push(read_to_change::<_, WorkloadSpec>(&with_exact_spec(Output::new(item, "")))?);
     }
     Ok(workloads)
@@ -98,9 +98,9 @@ pub fn server_to_change(client: &Client, name: &Name) -> Result<Server, Failure>
 
 /// Fetches a workload's revisions and rollouts, and returns them together with the raw response.
 pub fn history(client: &Client, name: &Name) -> Result<(WorkloadHistory, Output), Failure> {
-    let mut answer = client.send(endpoint::WORKLOAD_HISTORY.request(name))?;
-    restore_lines(&mut answer.data);
-    Ok((read(&answer)?, answer))
+    let mut response = client.send(endpoint::WORKLOAD_HISTORY.request(name))?;
+    restore_lines(&mut response.data);
+    Ok((read(&response)?, response))
 }
 
 /// Restores the newlines in each rollout's output. The client replaced them along with all other control characters.

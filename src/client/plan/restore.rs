@@ -20,13 +20,13 @@ use postroad_cluster::id::Name;
 use super::{
     jobs,
     outcome::Outcome,
-    rollout::{Progress, Until, View, Watch},
+    rollout::{Progress, Until, View, WorkloadPoller},
 };
 use crate::Client;
 
 /// How long to keep following a restore while its host is unreachable. This is longer than a reboot. The restore itself
 /// keeps waiting after the client gives up.
-const HOST_SILENCE_MAX: Duration = Duration::from_mins(3);
+const HOST_UNRESPONSIVE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// How long to wait for the replica after a restore, in order to measure the downtime. A database recovers within this
 /// time.
@@ -68,7 +68,7 @@ pub fn follow(
     id: u64,
     report: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Followed, Failure> {
-    let mut watch = Watch::new(client, first, Until::End)?;
+    let mut watch = WorkloadPoller::new(client, first, Until::End)?;
     let mut host_heard = Instant::now();
     let mut served = None;
     let mut ended = None;
@@ -91,12 +91,12 @@ pub fn follow(
                 (None, None) => {}
             }
         }
-        let is_late = !watch.is_silent() && host_heard.elapsed() >= HOST_SILENCE_MAX;
-        if let Some(outcome) = watch.gives_up(is_late) {
+        let is_late = !watch.is_unresponsive() && host_heard.elapsed() >= HOST_UNRESPONSIVE_TIMEOUT;
+        if let Some(outcome) = watch.should_abort(is_late) {
             break outcome;
         }
         report(Progress::Continues(&watch.view));
-        watch.ask_again(report)?;
+        watch.poll_again(report)?;
     };
     let was_stopped = ended.as_ref().is_some_and(|last| last.was_writing);
     let has_started = was_stopped && await_start(&mut watch, report)?;
@@ -105,7 +105,7 @@ pub fn follow(
 }
 
 /// Waits for a replica to start serving, and returns whether one did.
-fn await_start(watch: &mut Watch<'_>, report: &mut dyn FnMut(Progress<'_>)) -> Result<bool, Failure> {
+fn await_start(watch: &mut WorkloadPoller<'_>, report: &mut dyn FnMut(Progress<'_>)) -> Result<bool, Failure> {
     let began = Instant::now();
     let failed = watch.view.workload.status.as_ref().and_then(WorkloadStatus::last_failure);
     while began.elapsed() < START_MAX {
@@ -123,7 +123,7 @@ fn await_start(watch: &mut Watch<'_>, report: &mut dyn FnMut(Progress<'_>)) -> R
             }
         }
         report(Progress::Continues(&watch.view));
-        watch.ask_again(report)?;
+        watch.poll_again(report)?;
     }
     Ok(false)
 }

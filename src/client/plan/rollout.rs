@@ -16,16 +16,16 @@ use postroad_api::{
 use postroad_cluster::{id::Name, refusal::Kind, workload::rollout::RolloutState};
 use tokio::time::timeout;
 
-use self::subject::Found;
+use self::subject::RolloutLookup;
 pub use self::subject::Subject;
 use super::{outcome::Outcome, present, starting::StartTime};
 use crate::{Client, answer::read, runtime};
 
-const ASK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// How long the command keeps waiting without a response from a node that has a leader. An election or a restart takes
 /// less. While there is a leader, the cluster itself aborts a rollout that makes no progress.
-const SILENCE_MAX: Duration = Duration::from_mins(2);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// How long to wait after a rollout for the nodes' reports to confirm it. A new leader has to collect them again.
 const REPORTS_MAX: Duration = Duration::from_secs(30);
@@ -81,19 +81,19 @@ pub fn follow(
     until: Until,
     report: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Option<Followed>, Failure> {
-    let mut watch = Watch::new(client, first, until)?;
+    let mut watch = WorkloadPoller::new(client, first, until)?;
     let mut ended = None;
     let mut start_time = StartTime::default();
     let mut is_first = true;
     let outcome = loop {
         watch.view.rollout = match subject.find(&watch.view.workload) {
-            Found::Nothing => return Ok(None),
-            Found::Forgotten => {
+            RolloutLookup::Nothing => return Ok(None),
+            RolloutLookup::Forgotten => {
                 watch.view.rollout = None;
                 break Outcome::Superseded;
             }
-            Found::NotYet => None,
-            Found::Rollout(rollout) => Some(rollout),
+            RolloutLookup::NotYet => None,
+            RolloutLookup::Rollout(rollout) => Some(rollout),
         };
         if until == Until::Accepted {
             break Outcome::Detached;
@@ -103,21 +103,21 @@ pub fn follow(
         let is_late = watch.deadline.is_some_and(|deadline| Instant::now() >= deadline);
         if let Some(verdict) = rollout.and_then(|rollout| subject.verdict(rollout, workload, is_first)) {
             // A replica may still be starting long after the rollout, for example after a failover.
-            if start_time.spend(workload, ASK_EVERY) {
+            if start_time.spend(workload, POLL_INTERVAL) {
                 ended = None;
             }
             let is_overdue = is_late || ended.get_or_insert_with(Instant::now).elapsed() >= REPORTS_MAX;
-            if let Some(outcome) = confirmed(verdict, rollout, workload, is_overdue) {
+            if let Some(outcome) = confirmed_outcome(verdict, rollout, workload, is_overdue) {
                 break outcome;
             }
-        } else if let Some(outcome) = watch.gives_up(is_late) {
+        } else if let Some(outcome) = watch.should_abort(is_late) {
             break if rollout.is_some_and(|rollout| subject.is_lost(rollout)) { Outcome::Failed } else { outcome };
         }
         report(Progress::Continues(&watch.view));
         is_first = false;
-        watch.ask_again(report)?;
+        watch.poll_again(report)?;
     };
-    let Watch { view, silence, .. } = watch;
+    let WorkloadPoller { view, silence, .. } = watch;
     let failed_output = match &view.rollout {
         Some(rollout) if outcome == Outcome::Failed => failed_output(client, &view.workload.name, rollout.id),
         _ => Ok(None),
@@ -131,7 +131,7 @@ pub fn await_turn(
     first: Output,
     report: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Option<WorkloadStatus>, Failure> {
-    let mut watch = Watch::new(client, first, Until::End)?;
+    let mut watch = WorkloadPoller::new(client, first, Until::End)?;
     let mut last = None;
     while let Some(status) =
         watch.view.workload.status.clone().filter(|status| status.is_restart_queued && status.is_wanted())
@@ -139,13 +139,13 @@ pub fn await_turn(
         if last.is_none() {
             report(Progress::Queued(&status.name));
         }
-        if let Some((_, failure)) = watch.silence.take_if(|(since, _)| since.elapsed() >= SILENCE_MAX) {
+        if let Some((_, failure)) = watch.silence.take_if(|(since, _)| since.elapsed() >= UNRESPONSIVE_TIMEOUT) {
             return Err(failure);
         }
         watch.view.rollout.clone_from(&status.rollout);
         report(Progress::Continues(&watch.view));
         last = Some(status);
-        watch.ask_again(report)?;
+        watch.poll_again(report)?;
     }
     Ok(last)
 }
@@ -156,7 +156,7 @@ fn failed_output(client: &Client, name: &Name, id: u64) -> Result<Option<String>
 }
 
 /// Returns the outcome once the nodes' reports agree with the log, so that the command shows what is actually serving.
-fn confirmed(
+fn confirmed_outcome(
     verdict: Outcome,
     rollout: Option<&RolloutStatus>,
     workload: &Workload,
@@ -178,7 +178,7 @@ fn confirmed(
 }
 
 /// Polls a node for a workload's state.
-pub(super) struct Watch<'a> {
+pub(super) struct WorkloadPoller<'a> {
     client: &'a Client,
     deadline: Option<Instant>,
     pub(super) view: View,
@@ -186,7 +186,7 @@ pub(super) struct Watch<'a> {
     silence: Option<(Instant, Failure)>,
 }
 
-impl<'a> Watch<'a> {
+impl<'a> WorkloadPoller<'a> {
     pub(super) fn new(client: &'a Client, answer: Output, until: Until) -> Result<Self, Failure> {
         let deadline = match until {
             Until::Deadline(deadline) => Some(deadline),
@@ -196,20 +196,20 @@ impl<'a> Watch<'a> {
     }
 
     /// Sleeps, then polls the workload. Transient errors are recorded instead of returned.
-    pub(super) fn ask_again(&mut self, report: &mut dyn FnMut(Progress<'_>)) -> Result<(), Failure> {
-        sleep(ASK_EVERY);
+    pub(super) fn poll_again(&mut self, report: &mut dyn FnMut(Progress<'_>)) -> Result<(), Failure> {
+        sleep(POLL_INTERVAL);
         let request = endpoint::WORKLOAD_SHOW.request(&self.view.workload.name);
         // Let the last request run slightly past the deadline, so that it can still return the result.
         let left = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let limit = left.map_or(SILENCE_MAX, |left| left + Duration::from_secs(2));
-        let answer = runtime()?.block_on(async { timeout(limit, self.client.fetch(&request)).await });
-        let failure = match answer.unwrap_or_else(|_| Err(Failure::timed_out("the node did not respond in time"))) {
-            Ok(mut answer) => {
-                let workload: Workload = read(&answer)?;
+        let limit = left.map_or(UNRESPONSIVE_TIMEOUT, |left| left + Duration::from_secs(2));
+        let response = runtime()?.block_on(async { timeout(limit, self.client.fetch(&request)).await });
+        let failure = match response.unwrap_or_else(|_| Err(Failure::timed_out("the node did not respond in time"))) {
+            Ok(mut response) => {
+                let workload: Workload = read(&response)?;
                 // This endpoint only warns when the leader did not confirm the response.
-                let doubt = answer.warnings.pop().map(Failure::timed_out);
+                let doubt = response.warnings.pop().map(Failure::timed_out);
                 if workload.as_of >= self.view.workload.as_of {
-                    self.view.answer = answer;
+                    self.view.answer = response;
                     self.view.workload = workload;
                 }
                 doubt
@@ -225,13 +225,13 @@ impl<'a> Watch<'a> {
         Ok(())
     }
 
-    pub(super) const fn is_silent(&self) -> bool {
+    pub(super) const fn is_unresponsive(&self) -> bool {
         self.silence.is_some()
     }
 
     /// The outcome to report if the command should stop waiting for an unfinished change.
-    pub(super) fn gives_up(&self, is_late: bool) -> Option<Outcome> {
-        match self.silence.as_ref().filter(|(since, _)| since.elapsed() >= SILENCE_MAX) {
+    pub(super) fn should_abort(&self, is_late: bool) -> Option<Outcome> {
+        match self.silence.as_ref().filter(|(since, _)| since.elapsed() >= UNRESPONSIVE_TIMEOUT) {
             Some((_, failure)) if failure.kind == Kind::Unreachable => Some(Outcome::Unknown),
             Some(_) => Some(Outcome::TimedOut),
             None => is_late.then_some(Outcome::TimedOut),

@@ -12,8 +12,8 @@ const SERVICES_MAX: Duration = Duration::from_mins(15);
 /// The time that a wait has spent on starting replicas.
 #[derive(Default)]
 pub(super) struct StartTime {
-    of_services: Duration,
-    of_period: Duration,
+    services_wait: Duration,
+    period_used: Duration,
 }
 
 impl StartTime {
@@ -21,12 +21,12 @@ impl StartTime {
     pub(super) fn spend(&mut self, workload: &Workload, pause: Duration) -> bool {
         let Some(period) = start_period(workload) else { return false };
         let mut services = starting(workload).flat_map(|replica| &replica.services);
-        if self.of_services < SERVICES_MAX && services.any(ServiceReport::is_coming_up) {
-            self.of_services += pause;
+        if self.services_wait < SERVICES_MAX && services.any(ServiceReport::is_coming_up) {
+            self.services_wait += pause;
             return true;
         }
-        self.of_period += pause;
-        self.of_period <= period
+        self.period_used += pause;
+        self.period_used <= period
     }
 }
 

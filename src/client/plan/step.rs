@@ -40,11 +40,11 @@ pub enum Step {
 ///
 /// Returns the error of the first step that fails. The remaining steps are not sent.
 pub fn carry_out(client: &Client, steps: &[Step]) -> Result<Output, Failure> {
-    let mut answer = Output::default();
+    let mut response = Output::default();
     for step in steps {
-        answer = step.carry_out(client)?;
+        response = step.carry_out(client)?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 impl Step {
@@ -65,13 +65,13 @@ impl Step {
     pub fn carry_out(&self, client: &Client) -> Result<Output, Failure> {
         match self.clone() {
             Self::AddWorkload(new) => {
-                let answer = client.send(endpoint::WORKLOAD_ADD.with(&new));
-                answer.map_err(|failure| with_conversion_hint(failure, &new.name, &new.spec))
+                let response = client.send(endpoint::WORKLOAD_ADD.with(&new));
+                response.map_err(|failure| with_conversion_hint(failure, &new.name, &new.spec))
             }
             Self::ReplaceWorkload { name, version, spec, definition_base64 } => {
                 let body = WorkloadSet { spec: *spec, changed: version, definition_base64 };
-                let answer = client.send(endpoint::WORKLOAD_SET.with(&name, &body));
-                answer.map_err(|failure| with_conversion_hint(failure, name.as_str(), &body.spec))
+                let response = client.send(endpoint::WORKLOAD_SET.with(&name, &body));
+                response.map_err(|failure| with_conversion_hint(failure, name.as_str(), &body.spec))
             }
             Self::RollBack { name, revision } => {
                 client.send(endpoint::WORKLOAD_ROLLBACK.with(&name, &WorkloadRollback { revision }))

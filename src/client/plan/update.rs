@@ -37,8 +37,8 @@ pub struct Update {
 }
 
 pub(super) fn compare(client: &Client, name: &Name, definition_base64: String) -> Result<Comparison, Failure> {
-    let answer = client.send(endpoint::WORKLOAD_COMPARE.with(name, &WorkloadDefinition { definition_base64 }))?;
-    crate::answer::read(&answer)
+    let response = client.send(endpoint::WORKLOAD_COMPARE.with(name, &WorkloadDefinition { definition_base64 }))?;
+    crate::answer::read(&response)
 }
 
 /// What a project was created from. If that was not recorded, its current services stay enabled.
@@ -91,7 +91,7 @@ impl Update {
             differences.insert(Difference { service, key, change });
         }
         let differences: Vec<Difference> = differences.into_iter().collect();
-        let warning = loss(&origin.files, files, &differences);
+        let warning = missing_files_warning(&origin.files, files, &differences);
         Ok(Self { warning, differences, kept: kept_images(draft), ..Self::default() })
     }
 
@@ -121,10 +121,10 @@ impl Update {
                 has_free_node = gaps::may_surge(new, &hosts);
                 self.gaps = gaps::describe(before, new, &self.redefined_services(), services.as_ref(), &hosts);
             }
-            self.effects = effects::of_rollout(before, new, has_free_node);
-            self.effects.extend(effects::of_stopped_services(status));
+            self.effects = effects::rollout_effects(before, new, has_free_node);
+            self.effects.extend(effects::stopped_service_effects(status));
         }
-        self.effects.extend(effects::of_placement(&before.spec, new, status));
+        self.effects.extend(effects::placement_effects(&before.spec, new, status));
         Ok(())
     }
 
@@ -148,7 +148,7 @@ impl Update {
                 KeyChange::Changed => '~',
                 KeyChange::Removed => '-',
             };
-            format!("\n  {sign} {}", named(difference))
+            format!("\n  {sign} {}", describe_difference(difference))
         };
         let kept = self.kept.iter().map(|kept| format!("\n  = {kept}"));
         let effects = self.effects.iter().map(|effect| format!("\n  ~ {}", printable(effect)));
@@ -186,7 +186,7 @@ fn kept_images(draft: &Draft) -> Vec<String> {
     lines
 }
 
-fn named(Difference { service, key, .. }: &Difference) -> String {
+fn describe_difference(Difference { service, key, .. }: &Difference) -> String {
     let name = match (service.as_str(), key.as_str()) {
         ("", _) => key.clone(),
         (_, "") => format!("the service {service}"),
@@ -198,7 +198,7 @@ fn named(Difference { service, key, .. }: &Difference) -> String {
 
 /// Warns about files in `made_from` that are missing from `files`. Only file names are compared, because an update may
 /// come from another checkout.
-fn loss(made_from: &[String], files: &[PathBuf], differences: &[Difference]) -> Option<String> {
+fn missing_files_warning(made_from: &[String], files: &[PathBuf], differences: &[Difference]) -> Option<String> {
     let mut absent: Vec<&str> = made_from.iter().map(String::as_str).collect();
     for name in files.iter().filter_map(|file| file.file_name()) {
         if let Some(place) = absent.iter().position(|known| name == *known) {
@@ -206,7 +206,7 @@ fn loss(made_from: &[String], files: &[PathBuf], differences: &[Difference]) -> 
         }
     }
     let lost = differences.iter().filter(|difference| difference.change != KeyChange::Added);
-    let lost: Vec<String> = lost.map(named).collect();
+    let lost: Vec<String> = lost.map(describe_difference).collect();
     // If the project had only one file, a different file is a replacement rather than an omission.
     (made_from.len() > 1 && !absent.is_empty() && !lost.is_empty()).then(|| {
         format!(
@@ -236,7 +236,7 @@ mod tests {
             let made_from: Vec<String> = made_from.split_whitespace().map(Into::into).collect();
             let files: Vec<PathBuf> = files.split(' ').map(Into::into).collect();
             let difference = Difference { service: "web".to_owned(), key: "user".to_owned(), change };
-            let warning = loss(&made_from, &files, &[difference]);
+            let warning = missing_files_warning(&made_from, &files, &[difference]);
             assert_eq!(warning.is_some(), absent.is_some(), "{made_from:?} {files:?}");
             if let Some((warning, absent)) = warning.zip(absent) {
                 assert!(warning.contains(&format!("omits {absent},")) && warning.contains("web: user."), "{warning}");

@@ -34,11 +34,11 @@ pub const ASK_EVERY: Duration = Duration::from_millis(300);
 const EXPLAINED_AFTER: Duration = Duration::from_secs(9);
 
 /// How many consecutive polls must show the same replicas running. A program that cannot run has exited by then.
-const STEADY_ANSWERS: usize = 4;
+const STEADY_RESPONSES: usize = 4;
 
 /// Once the workload is running, the maximum number of polls to wait until another node could take it over. That takes
 /// one step by the leader and one report.
-const SPARE_ANSWERS_MAX: usize = 16;
+const SPARE_RESPONSES_MAX: usize = 16;
 
 /// How long to wait for an original to be released, in addition to the replicas' stop timeout. Even the longest lease
 /// expires sooner.
@@ -66,7 +66,7 @@ pub struct Waited {
 
 /// The counters used to detect progress. Replicas are started, moved and replaced one at a time.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Counts {
+struct ProgressCounts {
     serving: usize,
     outdated: usize,
     from_before: usize,
@@ -100,14 +100,14 @@ pub struct Wait<'a> {
     goal: Goal<'a>,
     last_failure: Option<WallTime>,
     last_epochs: Vec<u64>,
-    same_answers: usize,
-    last_counts: Option<Counts>,
-    spare_answers: usize,
-    spent: Spent,
+    same_responses: usize,
+    last_counts: Option<ProgressCounts>,
+    spare_responses: usize,
+    spent: BudgetUsed,
 }
 
 /// How much of its time and failure budgets a wait has used.
-struct Spent {
+struct BudgetUsed {
     failures: usize,
     start_time: StartTime,
     progressed: Instant,
@@ -116,7 +116,7 @@ struct Spent {
     is_explained: bool,
 }
 
-impl Spent {
+impl BudgetUsed {
     fn nothing() -> Self {
         Self {
             failures: 0,
@@ -137,10 +137,10 @@ impl<'a> Wait<'a> {
             goal,
             last_failure: before.and_then(WorkloadStatus::last_failure),
             last_epochs: Vec::new(),
-            same_answers: 0,
+            same_responses: 0,
             last_counts: None,
-            spare_answers: 0,
-            spent: Spent::nothing(),
+            spare_responses: 0,
+            spent: BudgetUsed::nothing(),
         }
     }
 
@@ -148,7 +148,7 @@ impl<'a> Wait<'a> {
     /// nor failures count against it.
     pub fn is_reached_early(&mut self, workload: &Workload) -> bool {
         let verdict = self.judge(workload, None, &mut |_| {});
-        self.spent = Spent::nothing();
+        self.spent = BudgetUsed::nothing();
         verdict == Some(true)
     }
 
@@ -162,8 +162,8 @@ impl<'a> Wait<'a> {
         let Some(status) = &workload.status else { return Some(false) };
         let spent = &mut self.spent;
         let epochs: Vec<u64> = status.replicas.iter().map(|replica| replica.epoch).collect();
-        self.same_answers = if self.last_epochs == epochs { self.same_answers + 1 } else { 1 };
-        let is_steady = epochs.is_empty() || self.same_answers >= STEADY_ANSWERS;
+        self.same_responses = if self.last_epochs == epochs { self.same_responses + 1 } else { 1 };
+        let is_steady = epochs.is_empty() || self.same_responses >= STEADY_RESPONSES;
         self.last_epochs = epochs;
         let is_starting = matches!(self.goal, Goal::Added | Goal::Running);
         if is_starting && status.failed_command().is_some() {
@@ -171,14 +171,15 @@ impl<'a> Wait<'a> {
         }
         let awaits_command = is_starting && status.awaits_command;
         let is_at_goal = self.goal.is_reached(self.before, status) && !awaits_command;
-        let counts = Counts {
+        let counts = ProgressCounts {
             serving: status.serving().count(),
             outdated: status.replicas.iter().filter(|replica| replica.is_old).count(),
             from_before: count_from_before(self.before, status),
             is_on_trial: status.is_restart_on_trial,
         };
         if self.last_counts != Some(counts) && !is_at_goal {
-            let has_advanced = |last: Counts| last.serving != counts.serving || last.outdated != counts.outdated;
+            let has_advanced =
+                |last: ProgressCounts| last.serving != counts.serving || last.outdated != counts.outdated;
             if status.wanted > 1 && self.last_counts.is_some_and(has_advanced) {
                 report(Progress::Advanced(workload));
             }
@@ -209,8 +210,8 @@ impl<'a> Wait<'a> {
         let runs_command = awaits_command && status.command_node.is_some();
         let is_preparing = is_preparing || runs_command && spent.preparing < PREPARING_MAX + BEFORE_ROLLOUT_TIMEOUT;
         let is_reached = is_steady && is_at_goal;
-        if is_reached && status.awaits_spare() && self.spare_answers < SPARE_ANSWERS_MAX {
-            self.spare_answers += 1;
+        if is_reached && status.awaits_spare() && self.spare_responses < SPARE_RESPONSES_MAX {
+            self.spare_responses += 1;
             return None;
         }
         let has_halted = self.goal == Goal::Replaced && status.restart_error.is_some();

@@ -20,7 +20,7 @@ const PAUSE_MAX: Duration = Duration::from_mins(1);
 const BYTES_MAX: u64 = 1 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct HostCache {
     file: Option<PathBuf>,
     /// The most recently chosen target.
     pub(super) target: String,
@@ -32,7 +32,7 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-impl Memory {
+impl HostCache {
     pub(super) fn read(file: PathBuf) -> Self {
         let mut text = String::new();
         let _ = File::open(&file).and_then(|open| open.take(BYTES_MAX).read_to_string(&mut text));

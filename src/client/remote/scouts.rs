@@ -18,17 +18,17 @@ use crate::ssh::{Target, terminal};
 const HEAD_START: Duration = Duration::from_secs(5);
 
 /// Enough to get past two dead hosts.
-const SCOUTS_MAX: usize = 2;
+const PROBE_LOGINS_MAX: usize = 2;
 
 const POLL: Duration = Duration::from_millis(250);
 
 /// A trial login, which is killed on drop.
-struct Scout {
+struct ProbeLogin {
     index: usize,
     child: Child,
 }
 
-impl Scout {
+impl ProbeLogin {
     fn start(target: &Target, index: usize) -> Option<Self> {
         let mut command = target.command(&["true"]).ok()?;
         // Outside the terminal's process group, an ssh that tries to prompt is stopped and cannot steal input.
@@ -36,12 +36,12 @@ impl Scout {
         Some(Self { index, child: command.spawn().ok()? })
     }
 
-    fn has_arrived(&mut self) -> bool {
+    fn has_logged_in(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(Some(status)) if status.success())
     }
 }
 
-impl Drop for Scout {
+impl Drop for ProbeLogin {
     fn drop(&mut self) {
         // It may have exited already.
         let _ = self.child.kill();
@@ -51,23 +51,23 @@ impl Drop for Scout {
 
 /// Returns the index of the first candidate that accepts a login. If none does, this never returns, and the caller
 /// cancels it when the earlier login finishes.
-pub(super) async fn first_to_answer(targets: &[Target], candidates: &[usize]) -> usize {
-    let mut waiting = candidates.iter().copied().take(SCOUTS_MAX);
-    let mut scouts: Vec<Scout> = Vec::new();
+pub(super) async fn first_to_respond(targets: &[Target], candidates: &[usize]) -> usize {
+    let mut waiting = candidates.iter().copied().take(PROBE_LOGINS_MAX);
+    let mut scouts: Vec<ProbeLogin> = Vec::new();
     let mut next_start = Instant::now() + HEAD_START;
     sleep(HEAD_START).await;
     loop {
         // A login that is waiting for the operator's passphrase does not count as slow.
         if !terminal::is_reading_hidden() {
             for scout in &mut scouts {
-                if scout.has_arrived() {
+                if scout.has_logged_in() {
                     return scout.index;
                 }
             }
             if Instant::now() >= next_start
                 && let Some(index) = waiting.next()
             {
-                scouts.extend(Scout::start(&targets[index], index));
+                scouts.extend(ProbeLogin::start(&targets[index], index));
                 next_start = Instant::now() + HEAD_START;
             }
         }

@@ -22,7 +22,7 @@ const CONNECT_SECONDS: u32 = 5;
 const JUMP_SECONDS: u32 = 30;
 
 /// On a terminal, a jump host may also prompt for a passphrase or a second factor. Its sshd does not wait longer.
-const ASKED_JUMP_SECONDS: u32 = 120;
+const INTERACTIVE_JUMP_SECONDS: u32 = 120;
 
 /// The keepalive interval. ssh disconnects after three keepalives without a response.
 const ALIVE_SECONDS: u32 = 3;
@@ -65,7 +65,7 @@ pub(super) fn connection(target: &Target) -> Result<Connection, Failure> {
     let connect_seconds = match (has_jump_host, io::stderr().is_terminal()) {
         (false, _) => CONNECT_SECONDS,
         (true, false) => JUMP_SECONDS,
-        (true, true) => ASKED_JUMP_SECONDS,
+        (true, true) => INTERACTIVE_JUMP_SECONDS,
     };
     let mut options = Vec::new();
     for (name, seconds) in [("connecttimeout", connect_seconds), ("serveraliveinterval", ALIVE_SECONDS)] {

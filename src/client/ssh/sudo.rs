@@ -206,8 +206,8 @@ fn check(target: &Target, password: &[u8]) -> Result<Verdict, Failure> {
     if checked.status.success() {
         return Ok(Verdict::Accepted);
     }
-    let said = String::from_utf8_lossy(&checked.stderr);
-    if said.contains("incorrect") || said.contains("try again") {
+    let stderr = String::from_utf8_lossy(&checked.stderr);
+    if stderr.contains("incorrect") || stderr.contains("try again") {
         return Ok(Verdict::Wrong);
     }
     Ok(Verdict::Denied(last_words(&checked.stderr)))

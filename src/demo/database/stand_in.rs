@@ -38,7 +38,7 @@ struct State {
 }
 
 impl State {
-    fn answer(&mut self, query: &[u8]) -> Vec<u8> {
+    fn respond(&mut self, query: &[u8]) -> Vec<u8> {
         if query == wire::terminated(PROBE) {
             return self.status();
         }
@@ -66,12 +66,12 @@ impl State {
 
 /// A database node. Its port and its connections close when it is dropped.
 #[derive(Debug)]
-pub(super) struct StandIn {
+pub(super) struct FakeDatabase {
     state: Arc<Mutex<State>>,
     serving: JoinSet<()>,
 }
 
-impl StandIn {
+impl FakeDatabase {
     pub(super) fn start(name: &'static str, address: SocketAddr, role: Role, epoch: u64) -> io::Result<Self> {
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
@@ -116,15 +116,15 @@ async fn serve(listener: TcpListener, state: Arc<Mutex<State>>) {
 async fn serve_session(mut stream: TcpStream, state: Arc<Mutex<State>>) -> io::Result<()> {
     // Every user may log in.
     wire::read_body(&mut stream).await?;
-    let mut answer = wire::authentication_ok();
+    let mut response = wire::authentication_ok();
     loop {
-        answer.extend(wire::ready_for_query());
-        stream.write_all(&answer).await?;
+        response.extend(wire::ready_for_query());
+        stream.write_all(&response).await?;
         let (kind, body) = wire::read_message(&mut stream).await?;
         if kind != wire::QUERY {
             return Ok(());
         }
-        answer = lock(&state).answer(&body);
+        response = lock(&state).respond(&body);
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
         let search_seed = std::process::id() + 1;
         let port = ports::free(1, search_seed).unwrap()[0];
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let node = StandIn::start("a", address, Role::Replica, 1).unwrap();
+        let node = FakeDatabase::start("a", address, Role::Replica, 1).unwrap();
         let refusal = write(address).await.unwrap_err();
         assert!(refusal.to_string().contains("read-only"), "{refusal}");
         assert_eq!(node.writes(), 0);

@@ -48,8 +48,8 @@ fn draw(frame: u64) -> Picture {
         picture.disc(at, 3, if (dot <= part) == second.is_multiple_of(2) { AMBER } else { DIM });
     }
     picture.text((centre.0 - 46, centre.1 - 7), &format!("{:02}:{:02}:{part:02}", second / 60 % 60, second % 60));
-    let way = WIDTH - bar;
-    picture.rectangle(((frame as usize * 4 % (2 * way)).abs_diff(way), 168), (bar, 6), AMBER);
+    let travel = WIDTH - bar;
+    picture.rectangle(((frame as usize * 4 % (2 * travel)).abs_diff(travel), 168), (bar, 6), AMBER);
     picture
 }
 

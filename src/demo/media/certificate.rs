@@ -22,8 +22,8 @@ pub fn files(directory: &Path) -> CertificateFiles {
 
 /// Writes a new certificate, and returns its fingerprint.
 pub fn create(files: &CertificateFiles) -> Result<String, Failure> {
-    let made = browser_certificate(format::now());
-    let (certificate, key) = made.map_err(|error| Failure::failed(UNUSABLE, error.to_string()))?;
+    let generated = browser_certificate(format::now());
+    let (certificate, key) = generated.map_err(|error| Failure::failed(UNUSABLE, error.to_string()))?;
     for (path, label, bytes) in [(&files.certificate, "CERTIFICATE", &certificate), (&files.key, "PRIVATE KEY", &key)] {
         let lines: Vec<String> = bytes.chunks(48).map(|line| BASE64.encode(line)).collect();
         write_private(path, &format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n")))?;

@@ -27,7 +27,7 @@ use crate::demo::stall_meter::StallMeter;
 /// Well below the idle timeout of an outgoing session.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a viewer keeps retrying if it starts before the publisher, and how long it pauses between attempts.
-const PUBLISHER_WITHIN: Duration = Duration::from_secs(20);
+const PUBLISHER_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A balancer or relay on loopback, with the fingerprint of its certificate.
@@ -65,7 +65,7 @@ impl Viewer {
                 self.silence.progress();
             }
         };
-        let until = Instant::now() + PUBLISHER_WITHIN;
+        let until = Instant::now() + PUBLISHER_TIMEOUT;
         loop {
             let reason = run(dialer, server, kind::SUBSCRIBE, &Track::default(), on_object).await;
             if self.newest().is_some() || Instant::now() > until {

@@ -118,8 +118,8 @@ impl<'a> Cluster<'a> {
     /// would lag by seconds.
     pub(super) async fn status(&mut self) -> Result<Status, Failure> {
         self.fleet.check_alive()?;
-        let answer = self.fleet.step(FIRST, &["media", "status"], None)?.run().await?;
-        let agent: AgentStatus = tolerant::known(&answer).map_err(|error| {
+        let response = self.fleet.step(FIRST, &["media", "status"], None)?.run().await?;
+        let agent: AgentStatus = tolerant::known(&response).map_err(|error| {
             Failure::failed("DEMO_STATUS_UNKNOWN", format!("the agent's status has an unknown format: {error}"))
         })?;
         let states = agent.relays.iter().filter_map(|relay| Some((relay.name.clone(), relay.state?)));

@@ -99,8 +99,8 @@ async fn publish(fleet: &Fleet, relays: &[(&str, u16)], fingerprint: &str) -> Re
     write_private(&file, &format!("balancers = [\"{CONSUMER}\"]\n{}", cluster::table(relays, fingerprint)))?;
     let file = file.display().to_string();
     let reason = format!("the test card goes to {}", relays[0].0);
-    let answer = fleet.step(FIRST, &["media", "publish", &file, "--reason", &reason], None)?.run().await?;
-    tolerant::known(&answer["version"]).map_err(|error| {
+    let response = fleet.step(FIRST, &["media", "publish", &file, "--reason", &reason], None)?.run().await?;
+    tolerant::known(&response["version"]).map_err(|error| {
         Failure::failed("DEMO_STATUS_UNKNOWN", format!("the table's version has an unknown format: {error}"))
     })
 }

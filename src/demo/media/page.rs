@@ -46,12 +46,12 @@ impl Page {
     pub(super) async fn serve(self: Arc<Self>) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
-        let answer = |State(page): State<Arc<Self>>, request: Request| async move {
+        let handler = |State(page): State<Arc<Self>>, request: Request| async move {
             let policy = format!("default-src 'self'; connect-src 'self' {}; frame-ancestors 'none'", page.balancer);
             let headers = [(header::CONTENT_SECURITY_POLICY, policy), (header::CACHE_CONTROL, "no-store".to_owned())];
             (headers, page.route(&request))
         };
-        tokio::spawn(axum::serve(listener, Router::new().fallback(answer).with_state(self)).into_future());
+        tokio::spawn(axum::serve(listener, Router::new().fallback(handler).with_state(self)).into_future());
         Ok(address)
     }
 

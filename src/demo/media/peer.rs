@@ -22,7 +22,7 @@ use super::track::{self, Location, NAME, NAMESPACE, Track};
 pub(super) const DRAFT: u8 = 18;
 
 /// Longer than the balancer's own timeout for a relay, so that the balancer's error arrives first.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One end of a session.
 pub(super) struct Peer {
@@ -41,7 +41,7 @@ impl Peer {
         answer: impl Fn(Request, RequestStream) -> F,
         on_object: impl Fn(Location, Bytes),
     ) {
-        let answer = &answer;
+        let handler = &answer;
         let on_object = &on_object;
         let mut requests = FuturesUnordered::new();
         let mut streams = FuturesUnordered::new();
@@ -56,7 +56,7 @@ impl Peer {
                     if let Ok(Some(message)) = stream.receiver.message().await
                         && let Some(request) = Request::read(&message, DRAFT)
                     {
-                        answer(request, stream).await;
+                        handler(request, stream).await;
                     }
                 }),
                 else => return,
@@ -72,11 +72,13 @@ impl Peer {
                 let accepted = Writer::default().integer(request.id).integer(0).message(kind::SUBSCRIBE_OK);
                 tokio::select! {
                     biased;
-                    () = hold(&mut stream, &accepted) => {}
+                    () = accept_until_canceled(&mut stream, &accepted) => {}
                     () = track.send(&self.session, request.id) => {}
                 }
             }
-            kind::PUBLISH_NAMESPACE | kind::SUBSCRIBE_NAMESPACE => hold(&mut stream, &Message::ok()).await,
+            kind::PUBLISH_NAMESPACE | kind::SUBSCRIBE_NAMESPACE => {
+                accept_until_canceled(&mut stream, &Message::ok()).await
+            }
             _ => stream.end_with(&Message::error(error::DOES_NOT_EXIST, None, "no publisher for this track")).await,
         }
     }
@@ -88,7 +90,7 @@ impl Peer {
         let last_message = async {
             let mut stream = self.session.open_request().await.ok()?;
             stream.sender.send(&body.integer(0).message(kind)).await.ok()?;
-            let mut message = timeout(ANSWER_TIMEOUT, stream.receiver.message()).await.ok()?.ok()??;
+            let mut message = timeout(RESPONSE_TIMEOUT, stream.receiver.message()).await.ok()?.ok()??;
             while !matches!(message.kind, kind::REQUEST_ERROR | kind::PUBLISH_DONE) {
                 message = stream.receiver.message().await.ok()??;
             }
@@ -103,7 +105,7 @@ impl Peer {
 }
 
 /// Accepts a request with this response, and waits until it is canceled.
-async fn hold(stream: &mut RequestStream, answer: &Message) {
+async fn accept_until_canceled(stream: &mut RequestStream, answer: &Message) {
     if stream.sender.send(answer).await.is_ok() {
         stream.cancelled().await;
     }

@@ -37,7 +37,7 @@ pub(super) async fn serve(port: u16, directory: &Path) -> Result<(), Failure> {
             tokio::spawn(async move {
                 let peer = Peer::new(Session::accept(incoming.await.ok()?, &[DRAFT]).await.ok()?);
                 let on_object = |location, payload| track.push(location, payload);
-                peer.serve(|request, stream| answer(&peer, request, stream, &track), on_object).await;
+                peer.serve(|request, stream| handle_request(&peer, request, stream, &track), on_object).await;
                 Some(())
             });
         }
@@ -46,7 +46,7 @@ pub(super) async fn serve(port: u16, directory: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn answer(peer: &Peer, request: Request, stream: RequestStream, track: &Track) {
+async fn handle_request(peer: &Peer, request: Request, stream: RequestStream, track: &Track) {
     let is_publisher = request.kind == kind::PUBLISH_NAMESPACE;
     tokio::select! {
         biased;

@@ -9,7 +9,7 @@ use std::{
 use serde_json::{Value, json};
 use unicode_width::UnicodeWidthStr as _;
 
-use super::secrecy::{Shown, covered};
+use super::secrecy::{Visibility, masked};
 
 /// The longest source line that an error quotes. For longer lines, the error shows only the location.
 const SHOWN_COLUMNS_MAX: usize = 160;
@@ -39,7 +39,7 @@ impl Location {
     /// Locates the byte range `span` in `text`, the content of the file at `path`. Any other value on the same line is
     /// redacted.
     pub fn in_file(path: &Path, text: &str, span: &Range<usize>) -> Self {
-        Lines::new(path, text).locate(span, Shown::Span)
+        Lines::new(path, text).locate(span, Visibility::Span)
     }
 }
 
@@ -63,7 +63,7 @@ impl<'a> Lines<'a> {
         (index, self.text[self.starts[index]..end].trim_end_matches('\r'))
     }
 
-    pub(super) fn locate(&self, span: &Range<usize>, shown: Shown) -> Location {
+    pub(super) fn locate(&self, span: &Range<usize>, shown: Visibility) -> Location {
         let (index, line) = self.line_at(span.start);
         let within = |at: usize| line.floor_char_boundary(at.max(span.start) - self.starts[index]);
         let span = within(span.start)..within(span.end);
@@ -72,7 +72,7 @@ impl<'a> Lines<'a> {
             path: self.path.to_owned(),
             line: index + 1,
             column: line[..span.start].chars().count() + 1,
-            source: if is_short { covered(line, &span, shown) } else { String::new() },
+            source: if is_short { masked(line, &span, shown) } else { String::new() },
             width: line[span].trim_end().chars().count().max(1),
         }
     }

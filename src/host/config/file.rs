@@ -18,7 +18,7 @@ use toml_edit::{
 use super::{
     error::{ConfigError, Lines, Location},
     keys::{self, Key, Kind, List, Schema, Value},
-    secrecy::{Shown, only_key, shown_value},
+    secrecy::{Visibility, only_key, shown_value},
 };
 use crate::{
     input,
@@ -58,14 +58,14 @@ fn read_from_disk(path: &Path) -> io::Result<String> {
     let with_line_feeds = |text: String| if text.contains('\n') { text } else { text.replace('\r', "\n") };
     input::decode(&[mark, &bytes].concat()).map(with_line_feeds).or_else(|error| {
         let text = with_line_feeds(String::from_utf8_lossy(&bytes).into_owned());
-        if has_its_values(&text) { Ok(text) } else { Err(error) }
+        if has_intact_values(&text) { Ok(text) } else { Err(error) }
     })
 }
 
 /// Whether `text` is valid TOML in which lossy decoding affected only comments.
-fn has_its_values(text: &str) -> bool {
-    struct Lost(bool);
-    impl<'doc> Visit<'doc> for Lost {
+fn has_intact_values(text: &str) -> bool {
+    struct ReplacementFinder(bool);
+    impl<'doc> Visit<'doc> for ReplacementFinder {
         fn visit_table_like_kv(&mut self, key: &'doc str, item: &'doc Item) {
             self.0 |= key.contains(char::REPLACEMENT_CHARACTER);
             visit_table_like_kv(self, key, item);
@@ -76,7 +76,7 @@ fn has_its_values(text: &str) -> bool {
         }
     }
     parse(Path::new(""), text, |_| false).is_ok_and(|document| {
-        let mut lost = Lost(false);
+        let mut lost = ReplacementFinder(false);
         lost.visit_table(document.as_table());
         !lost.0
     })
@@ -108,7 +108,7 @@ pub(super) fn parse<'a>(
     let lines = Lines::new(path, text);
     let span = span.unwrap_or(0..0);
     let (_, line) = lines.line_at(span.start);
-    let shown = if only_key(line).is_some_and(is_harmless) { Shown::Line } else { Shown::Nothing };
+    let shown = if only_key(line).is_some_and(is_harmless) { Visibility::Line } else { Visibility::Nothing };
     let cause = pasted_cause(line).map(|cause| format!("; {cause}")).unwrap_or_default();
     Err(ConfigError::new(lines.locate(&span, shown), message + &cause, String::new()))
 }
@@ -158,17 +158,17 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn complain(&mut self, span: &Range<usize>, message: impl AsRef<str>, reason: &str) {
-        self.complain_at(self.lines.locate(span, Shown::Span), message, reason);
+    fn report_error(&mut self, span: &Range<usize>, message: impl AsRef<str>, reason: &str) {
+        self.report_error_at(self.lines.locate(span, Visibility::Span), message, reason);
     }
 
-    fn complain_at(&mut self, location: Location, message: impl AsRef<str>, reason: &str) {
+    fn report_error_at(&mut self, location: Location, message: impl AsRef<str>, reason: &str) {
         let message = cleaned(message.as_ref(), MESSAGE_CHARACTERS_MAX);
         self.content.errors.push(ConfigError::new(location, message, reason.to_owned()));
     }
 
     fn unknown(&mut self, span: &Range<usize>, message: String) {
-        self.complain(span, message, "");
+        self.report_error(span, message, "");
         if let Some(error) = self.content.errors.last_mut() {
             error.is_unknown_name = true;
         }
@@ -176,7 +176,7 @@ impl Reader<'_> {
 
     /// Locates a value. A table is redacted, because it may contain other keys that could be secret.
     fn locate_value(&self, kind: Kind, item: &Item) -> Location {
-        let shown = if kind.is_secret() || item.is_table_like() { Shown::Nothing } else { Shown::Span };
+        let shown = if kind.is_secret() || item.is_table_like() { Visibility::Nothing } else { Visibility::Span };
         self.lines.locate(&item.span().unwrap_or(0..0), shown)
     }
 
@@ -187,7 +187,7 @@ impl Reader<'_> {
                 (Some(section), Some(table)) => self.keys(section, table),
                 (Some(section), None) => {
                     let sentence = format!("{section} is {}, must be a section: [{section}]", found(item));
-                    self.complain(&span, sentence, "");
+                    self.report_error(&span, sentence, "");
                 }
                 (None, Some(_)) => {
                     let known = self.schema.sections();
@@ -198,8 +198,8 @@ impl Reader<'_> {
                     self.unknown(&span, format!("unknown section [{section}]; {meant}"));
                 }
                 (None, None) => {
-                    let sentence = format!("{section} is not in a section{}", self.elsewhere(section));
-                    self.complain(&span, sentence, "every key must be in a section");
+                    let sentence = format!("{section} is not in a section{}", self.other_section_hint(section));
+                    self.report_error(&span, sentence, "every key must be in a section");
                 }
             }
         }
@@ -214,7 +214,7 @@ impl Reader<'_> {
                 let known = self.schema.keys.iter().filter(|key| key.section == section).map(|key| key.name);
                 let meant = match keys::closest_match(name, known.clone()) {
                     Some(nearest) => format!("; did you mean {nearest}?"),
-                    None if !self.elsewhere(name).is_empty() => self.elsewhere(name),
+                    None if !self.other_section_hint(name).is_empty() => self.other_section_hint(name),
                     None => format!("; valid keys in [{section}] are {}", known.collect::<Vec<_>>().join(", ")),
                 };
                 self.unknown(&key_span(table, name, item), format!("unknown key {section}.{name}{meant}"));
@@ -223,7 +223,7 @@ impl Reader<'_> {
             if name != key.name && table.contains_key(key.name) {
                 let sentence =
                     format!("{section}.{name} is the old name of {}, and both are set; remove the old key", key.path());
-                self.complain(&key_span(table, name, item), sentence, "");
+                self.report_error(&key_span(table, name, item), sentence, "");
                 continue;
             }
             self.value(key, item);
@@ -234,7 +234,7 @@ impl Reader<'_> {
         self.content.lists.entry(list.section).or_default();
         for (name, item) in table.iter() {
             if let Err(wrong) = (list.name)(name) {
-                self.complain(&key_span(table, name, item), format!("{}.{name} {wrong}", list.section), list.why);
+                self.report_error(&key_span(table, name, item), format!("{}.{name} {wrong}", list.section), list.why);
                 continue;
             }
             match check(list.kind, item) {
@@ -243,7 +243,7 @@ impl Reader<'_> {
                 }
                 Err(wrong) => {
                     let sentence = format!("{}.{name} is {wrong}", list.section);
-                    self.complain_at(self.locate_value(list.kind, item), sentence, list.why);
+                    self.report_error_at(self.locate_value(list.kind, item), sentence, list.why);
                 }
             }
         }
@@ -252,17 +252,17 @@ impl Reader<'_> {
     fn value(&mut self, key: &'static Key, item: &Item) {
         let place = self.locate_value(key.kind, item);
         let choice = item.as_str().filter(|_| matches!(key.kind, Kind::Choice(_)));
-        let present = choice.map(|choice| toml_edit::value(self.schema.present_name(choice)));
-        match check(key.kind, present.as_ref().unwrap_or(item)) {
+        let current = choice.map(|choice| toml_edit::value(self.schema.present_name(choice)));
+        match check(key.kind, current.as_ref().unwrap_or(item)) {
             Ok(value) => {
                 self.content.values.insert((key.section, key.name), (value, place));
             }
-            Err(wrong) => self.complain_at(place, format!("{} is {wrong}", key.path()), key.reason),
+            Err(wrong) => self.report_error_at(place, format!("{} is {wrong}", key.path()), key.reason),
         }
     }
 
     /// Returns a hint that names the section containing the key `name`, if there is one.
-    fn elsewhere(&self, name: &str) -> String {
+    fn other_section_hint(&self, name: &str) -> String {
         match self.schema.keys.iter().find(|key| key.name == name) {
             Some(key) => format!("; it belongs in [{}]", key.section),
             None => String::new(),

@@ -1,6 +1,6 @@
 //! Reads a configuration written for a newer release, just well enough to locate its node.
 
-use super::{Config, Sources, config, environment, file, keys, read_file, settle};
+use super::{Config, Sources, config, environment, file, keys, read_file, resolve_values};
 
 /// Loads the configuration, ignoring the keys and values that this release rejects. Returns `None` if the file is not
 /// valid TOML, because the defaults could then point to a different node.
@@ -11,5 +11,5 @@ pub fn load(sources: &Sources) -> Option<Config> {
     let mut values = file::read(&keys::NODE, &path, &text).values;
     environment::read(sources, &mut values);
     sources.apply_flags(&mut values);
-    Some(config(&settle(sources, values).ok()?))
+    Some(config(&resolve_values(sources, values).ok()?))
 }

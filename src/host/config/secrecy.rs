@@ -8,7 +8,7 @@ const VALUE_CHARACTERS_MAX: usize = 200;
 
 /// How much of a line is shown in addition to its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shown {
+pub(super) enum Visibility {
     Nothing,
     /// The part that the error is about.
     Span,
@@ -16,11 +16,12 @@ pub(super) enum Shown {
 }
 
 /// Replaces each hidden character with `*`, which keeps the columns aligned. `span` is a byte range within `line`.
-pub(super) fn covered(line: &str, span: &Range<usize>, shown: Shown) -> String {
+pub(super) fn masked(line: &str, span: &Range<usize>, shown: Visibility) -> String {
     let before_comment = line.get(..span.end).filter(|_| line[span.end..].trim_start().starts_with('#'));
-    let line = before_comment.filter(|_| shown == Shown::Span && !span.is_empty()).unwrap_or(line);
+    let line = before_comment.filter(|_| shown == Visibility::Span && !span.is_empty()).unwrap_or(line);
     let key_end = key_end(line);
-    let is_shown = |at: usize| at < key_end || shown == Shown::Line || (shown == Shown::Span && span.contains(&at));
+    let is_shown =
+        |at: usize| at < key_end || shown == Visibility::Line || (shown == Visibility::Span && span.contains(&at));
     let harmless = without_credentials(line);
     let cover = |((at, letter), harmless): ((usize, char), char)| match letter {
         _ if letter == ' ' || letter.is_control() => ' ',

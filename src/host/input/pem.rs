@@ -21,7 +21,7 @@ pub fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>
     let text = read(path)?;
     match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(lacks("certificate", &text, path)),
+        Ok(_) => Err(missing_section_error("certificate", &text, path)),
         Err(_) => Err(invalid(encrypted(&text, path).unwrap_or_else(|| DAMAGED.to_owned()))),
     }
 }
@@ -36,7 +36,7 @@ pub fn read_private_key(path: &Path) -> io::Result<PrivateKeyDer<'static>> {
         (Some(Ok(key)), _) => Ok(key),
         (_, Some(why)) => Err(invalid(why)),
         (Some(Err(_)), None) => Err(invalid(DAMAGED.to_owned())),
-        (None, None) => Err(lacks("private key", &text, path)),
+        (None, None) => Err(missing_section_error("private key", &text, path)),
     }
 }
 
@@ -66,7 +66,7 @@ fn encrypted(text: &str, path: &Path) -> Option<String> {
 }
 
 /// Builds the error for a file that does not contain the wanted kind of PEM section.
-fn lacks(wanted: &str, text: &str, path: &Path) -> io::Error {
+fn missing_section_error(wanted: &str, text: &str, path: &Path) -> io::Error {
     let convert = |command: &str| format!("; to convert it, run: openssl {command} -in {}", quoted_path(path));
     let others = [
         ("CERTIFICATE REQUEST-----", "certificate request", String::new()),

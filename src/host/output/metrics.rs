@@ -13,11 +13,11 @@ pub struct Family<'a> {
 
 impl Family<'_> {
     pub fn value(&mut self, labels: &[(&str, &str)], value: impl Display) {
-        self.part("", labels, value);
+        self.sample_with_suffix("", labels, value);
     }
 
     /// Writes a sample with a name suffix, such as a histogram's `_bucket`.
-    fn part(&mut self, part: &str, labels: &[(&str, &str)], value: impl Display) {
+    fn sample_with_suffix(&mut self, part: &str, labels: &[(&str, &str)], value: impl Display) {
         let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
         let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
         // Writing into a string does not fail.
@@ -28,11 +28,11 @@ impl Family<'_> {
     pub fn histogram(&mut self, labels: &[(&str, &str)], within_ms: &BTreeMap<u64, u64>, count: u64, sum_seconds: f64) {
         for (ms, count) in within_ms {
             let le = (*ms as f64 / 1e3).to_string();
-            self.part("_bucket", &[labels, &[("le", &le)]].concat(), count);
+            self.sample_with_suffix("_bucket", &[labels, &[("le", &le)]].concat(), count);
         }
-        self.part("_bucket", &[labels, &[("le", "+Inf")]].concat(), count);
-        self.part("_sum", labels, sum_seconds);
-        self.part("_count", labels, count);
+        self.sample_with_suffix("_bucket", &[labels, &[("le", "+Inf")]].concat(), count);
+        self.sample_with_suffix("_sum", labels, sum_seconds);
+        self.sample_with_suffix("_count", labels, count);
     }
 }
 

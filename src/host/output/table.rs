@@ -91,8 +91,8 @@ impl Table {
         if width == Width::Console {
             return widths.into_iter().map(|width| width.min(CONSOLE_COLUMN_MAX)).collect();
         }
-        let room = COLUMNS_MAX.saturating_sub(2 * widths.len().saturating_sub(1));
-        while widths.iter().sum::<usize>() > room {
+        let available = COLUMNS_MAX.saturating_sub(2 * widths.len().saturating_sub(1));
+        while widths.iter().sum::<usize>() > available {
             match widths.iter_mut().max() {
                 Some(widest) if *widest > COLUMN_MIN => *widest -= 1,
                 _ => break,
@@ -103,7 +103,7 @@ impl Table {
 
     fn line(&self, cells: &[String], widths: &[usize]) -> String {
         let columns = cells.iter().zip(widths).zip(&self.numeric).map(|((cell, &width), is_numeric)| {
-            let cut = cut(cell, width);
+            let cut = truncate(cell, width);
             let padding = " ".repeat(width.saturating_sub(cut.width()));
             if *is_numeric { padding + &cut } else { cut + &padding }
         });
@@ -112,7 +112,7 @@ impl Table {
 }
 
 /// Truncates a cell to `width` terminal columns. A character takes zero, one or two columns.
-fn cut(cell: &str, width: usize) -> String {
+fn truncate(cell: &str, width: usize) -> String {
     if cell.width() <= width {
         return cell.to_owned();
     }
@@ -157,7 +157,7 @@ mod tests {
         let lines = table.lines(Width::Command);
         assert!(lines.iter().all(|line| line.width() == COLUMNS_MAX), "{lines:#?}");
         assert_eq!(
-            [cut("東京都", 6), cut("東京都", 5), cut("東京都", 4), cut("abcd", 3)],
+            [truncate("東京都", 6), truncate("東京都", 5), truncate("東京都", 4), truncate("abcd", 3)],
             ["東京都", "東京…", "東…", "ab…"]
         );
     }

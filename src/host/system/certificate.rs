@@ -182,14 +182,14 @@ impl ServerCertificate {
             loop {
                 let _ = timeout(LOOK_INTERVAL, reloads.changed()).await;
                 let Some(served) = weak.upgrade() else { return };
-                served.look(&mut failed);
+                served.reload_files(&mut failed);
             }
         });
         Ok(served)
     }
 
     /// Reloads the files. `failed` holds the previous error, so that the same error is logged only once.
-    fn look(&self, failed: &mut Option<String>) {
+    fn reload_files(&self, failed: &mut Option<String>) {
         match self.files.load() {
             Ok(found) => {
                 *failed = None;
@@ -256,11 +256,11 @@ mod tests {
     use super::*;
 
     fn write_files(files: &CertificateFiles) {
-        let made = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
+        let generated = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
         let pem =
             |of: &str, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
-        fs::write(&files.certificate, pem("CERTIFICATE", made.cert.der())).unwrap();
-        fs::write(&files.key, pem("PRIVATE KEY", &made.signing_key.serialize_der())).unwrap();
+        fs::write(&files.certificate, pem("CERTIFICATE", generated.cert.der())).unwrap();
+        fs::write(&files.key, pem("PRIVATE KEY", &generated.signing_key.serialize_der())).unwrap();
         fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).unwrap();
     }
 
@@ -276,10 +276,10 @@ mod tests {
         let (first, mut failed) = (shown(), None);
         // An empty file simulates a write in progress.
         fs::write(&files.certificate, "").unwrap();
-        served.look(&mut failed);
+        served.reload_files(&mut failed);
         assert!(failed.is_some() && shown() == first);
         write_files(&files);
-        served.look(&mut failed);
+        served.reload_files(&mut failed);
         assert!(failed.is_none() && shown() != first);
         fs::set_permissions(&files.key, fs::Permissions::from_mode(0o644)).unwrap();
         assert_eq!(ServerCertificate::follow(files).unwrap_err().code, "EXPOSED");

@@ -21,10 +21,10 @@ use crate::output::errors::Failure;
 /// This host's clock, which is used to measure leases. Unlike `std::time::Instant` and tokio's timers, it keeps running
 /// while the host is suspended.
 #[derive(Clone)]
-pub struct BootClock(Arc<Driven>);
+pub struct BootClock(Arc<TimerDriver>);
 
 /// The sleepers and the task that wakes them. The task stops when the last clock and timer are dropped.
-struct Driven {
+struct TimerDriver {
     sleepers: Arc<Sleepers>,
     driver: JoinHandle<()>,
 }
@@ -56,7 +56,7 @@ impl BootClock {
         let timer = AsyncFd::new(timer)?;
         let sleepers = Arc::new(Sleepers { timer, queue: Mutex::new(queue) });
         let driver = tokio::spawn(drive(Arc::clone(&sleepers)));
-        Ok(Self(Arc::new(Driven { sleepers, driver })))
+        Ok(Self(Arc::new(TimerDriver { sleepers, driver })))
     }
 }
 
@@ -81,7 +81,7 @@ impl fmt::Debug for BootClock {
     }
 }
 
-impl Drop for Driven {
+impl Drop for TimerDriver {
     fn drop(&mut self) {
         self.driver.abort();
     }
@@ -141,7 +141,7 @@ impl Sleepers {
 
 /// One timer. It is in the queue from its first poll until it completes or is dropped.
 struct Sleep {
-    clock: Arc<Driven>,
+    clock: Arc<TimerDriver>,
     deadline: MonotonicTime,
     number: Option<u64>,
 }

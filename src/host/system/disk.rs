@@ -347,7 +347,7 @@ fn lock(directory: &Path) -> Result<Option<Lock>, DiskError> {
     let found = file.metadata().map_err(|error| failed("open lock file", error))?;
     let key = format!("lock {} {}", found.dev(), found.ino());
     if let Some((_, keeping)) = kept::claim(&key).map_err(|error| failed("lock", error))? {
-        keeping.for_good();
+        keeping.keep_permanently();
         return Ok(None);
     }
     let deadline = Instant::now() + ORPHAN_TIMEOUT;
@@ -367,7 +367,7 @@ fn lock(directory: &Path) -> Result<Option<Lock>, DiskError> {
     file.set_len(0)
         .and_then(|()| writeln!(file, "{}", supervisor.unwrap_or_else(std::process::id)))
         .map_err(|error| failed("write lock file", error))?;
-    let is_kept = kept::keep(&key, file.as_fd()).map_err(|error| failed("lock", error))?.for_good();
+    let is_kept = kept::keep(&key, file.as_fd()).map_err(|error| failed("lock", error))?.keep_permanently();
     Ok((!is_kept).then(|| Lock(file)))
 }
 

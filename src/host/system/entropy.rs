@@ -10,23 +10,23 @@ use rustix::rand::{GetRandomFlags, getrandom};
 pub struct SystemEntropy;
 
 /// How many numbers are fetched per system call. A request for 256 bytes is never cut short.
-const STORED: usize = 32;
+const BUFFER_LEN: usize = 32;
 
 /// A per-thread buffer of random numbers. Every actor turn takes one number, and a system call each time would cost
 /// more than the turn itself.
-struct Store {
-    numbers: [u64; STORED],
+struct RandomBuffer {
+    numbers: [u64; BUFFER_LEN],
     left: usize,
 }
 
 thread_local! {
-    static STORE: RefCell<Store> = const { RefCell::new(Store { numbers: [0; STORED], left: 0 }) };
+    static BUFFER: RefCell<RandomBuffer> = const { RefCell::new(RandomBuffer { numbers: [0; BUFFER_LEN], left: 0 }) };
 }
 
-impl Store {
+impl RandomBuffer {
     fn next(&mut self) -> u64 {
         if self.left == 0 {
-            let mut bytes = [0; 8 * STORED];
+            let mut bytes = [0; 8 * BUFFER_LEN];
             SystemEntropy.fill(&mut bytes);
             for (number, bytes) in self.numbers.iter_mut().zip(bytes.as_chunks().0) {
                 *number = u64::from_le_bytes(*bytes);
@@ -41,7 +41,7 @@ impl Store {
 
 impl Entropy for SystemEntropy {
     fn next_u64(&self) -> u64 {
-        STORE.with_borrow_mut(Store::next)
+        BUFFER.with_borrow_mut(RandomBuffer::next)
     }
 
     fn fill(&self, bytes: &mut [u8]) {

@@ -80,7 +80,7 @@ impl SystemFiles {
             return Ok(root);
         }
         let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-        unix::openat2(root, place.path, FINDING, Mode::empty(), within).map_err(not_found_through_link)
+        unix::openat2(root, place.path, LOOKUP_FLAGS, Mode::empty(), within).map_err(not_found_through_link)
     }
 
     /// Returns the parent directory of `place` and its file name.
@@ -129,13 +129,13 @@ impl SystemFiles {
     }
 }
 
-const FINDING: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const LOOKUP_FLAGS: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// The file system type that `statfs` reports for btrfs.
 const BTRFS_MAGIC: u32 = 0x9123_683E;
 
 fn find(path: &Path) -> io::Result<OwnedFd> {
-    unix::openat2(CWD, path, FINDING, Mode::empty(), ResolveFlags::NO_SYMLINKS).map_err(not_found_through_link)
+    unix::openat2(CWD, path, LOOKUP_FLAGS, Mode::empty(), ResolveFlags::NO_SYMLINKS).map_err(not_found_through_link)
 }
 
 fn not_found_through_link(error: Errno) -> io::Error {

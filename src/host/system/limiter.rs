@@ -14,11 +14,11 @@ use postroad_runtime::locks::lock;
 pub struct Limiter {
     max: usize,
     max_per_address: usize,
-    taken: Mutex<Taken>,
+    taken: Mutex<PermitCounts>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct PermitCounts {
     all: usize,
     by_address: BTreeMap<IpAddr, usize>,
 }

@@ -61,7 +61,7 @@ pub fn start_in(log: &Log, file: Option<&Path>) -> Result<(), Failure> {
     started.map_err(|error| Failure::failed("LOG_STARTED_TWICE", format!("could not start logging: {error}")))?;
     let is_json = log.format == LogFormat::Json;
     let settings = LogSettings { is_json, level: log.level.clone(), file: file.map(Path::to_owned) };
-    tell_supervisor(settings.clone());
+    notify_supervisor(settings.clone());
     FILTER.get_or_init(|| (handle, settings));
     OUTPUT.get_or_init(|| output);
     Ok(())
@@ -87,9 +87,9 @@ pub fn follow(LogSettings { is_json, level, file }: &LogSettings) {
     }
 }
 
-fn tell_supervisor(settings: LogSettings) {
+fn notify_supervisor(settings: LogSettings) {
     if let Some(link) = link() {
-        link.tell(&Note::Log(settings));
+        link.notify(&Note::Log(settings));
     }
 }
 
@@ -99,7 +99,7 @@ pub fn set_level(level: &str) {
     if let Err(error) = handle.reload(filter(level)) {
         tracing::warn!(%error, "could not change the log level");
     }
-    tell_supervisor(LogSettings { level: level.to_owned(), ..started.clone() });
+    notify_supervisor(LogSettings { level: level.to_owned(), ..started.clone() });
 }
 
 fn filter(level: &str) -> EnvFilter {

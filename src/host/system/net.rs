@@ -41,19 +41,19 @@ impl Default for SystemNetwork {
 impl Network for SystemNetwork {
     fn udp_bind(&self, address: SocketAddr) -> io::Result<Arc<dyn UdpSocket>> {
         let socket =
-            udp::SystemUdp::bind(address).map_err(|error| tried(&error, format_args!("bind UDP {address}")))?;
+            udp::SystemUdp::bind(address).map_err(|error| with_context(&error, format_args!("bind UDP {address}")))?;
         Ok(Arc::new(socket))
     }
 
     fn tcp_listen(&self, address: SocketAddr) -> io::Result<Arc<dyn TcpListener>> {
         let listener = tcp::SystemListener::bind(address)
-            .map_err(|error| tried(&error, format_args!("listen on TCP {address}")))?;
+            .map_err(|error| with_context(&error, format_args!("listen on TCP {address}")))?;
         Ok(Arc::new(listener))
     }
 
     fn tcp_connect(&self, address: SocketAddr) -> Pending<TcpStream> {
         Box::pin(async move {
-            tcp::connect(address).await.map_err(|error| tried(&error, format_args!("connect to TCP {address}")))
+            tcp::connect(address).await.map_err(|error| with_context(&error, format_args!("connect to TCP {address}")))
         })
     }
 
@@ -61,8 +61,8 @@ impl Network for SystemNetwork {
         Box::pin(async move {
             let connected = tcp::connect_from(source, address).await;
             connected.map_err(|error| match source {
-                Some(source) => tried(&error, format_args!("connect from {source} to TCP {address}")),
-                None => tried(&error, format_args!("connect to TCP {address}")),
+                Some(source) => with_context(&error, format_args!("connect from {source} to TCP {address}")),
+                None => with_context(&error, format_args!("connect to TCP {address}")),
             })
         })
     }
@@ -70,13 +70,13 @@ impl Network for SystemNetwork {
     fn tcp_connect_to_node(&self, source: Option<IpAddr>, address: SocketAddr) -> Pending<TcpStream> {
         Box::pin(async move {
             let connected = node_tcp::connect(source, address).await;
-            connected.map_err(|error| tried(&error, format_args!("connect to TCP {address}")))
+            connected.map_err(|error| with_context(&error, format_args!("connect to TCP {address}")))
         })
     }
 
     fn tcp_listen_for_nodes(&self, address: SocketAddr) -> io::Result<Arc<dyn TcpListener>> {
         let listener =
-            node_tcp::listen(address).map_err(|error| tried(&error, format_args!("listen on TCP {address}")))?;
+            node_tcp::listen(address).map_err(|error| with_context(&error, format_args!("listen on TCP {address}")))?;
         Ok(Arc::new(listener))
     }
 
@@ -89,14 +89,14 @@ impl Network for SystemNetwork {
         Box::pin(async move {
             let found = tokio::net::lookup_host(&host_port)
                 .await
-                .map_err(|error| tried(&error, format_args!("look up {host_port}")))?;
+                .map_err(|error| with_context(&error, format_args!("look up {host_port}")))?;
             Ok(found.collect())
         })
     }
 }
 
 /// Adds the attempted operation to an error, and preserves the error kind so that callers can match on it.
-fn tried(error: &io::Error, what: fmt::Arguments<'_>) -> io::Error {
+fn with_context(error: &io::Error, what: fmt::Arguments<'_>) -> io::Error {
     // A kernel without IPv6 returns `EAFNOSUPPORT`, for which the standard library has no error kind.
     let lacks_family = error.raw_os_error() == Some(libc::EAFNOSUPPORT);
     let kind = if lacks_family { io::ErrorKind::AddrNotAvailable } else { error.kind() };

@@ -27,7 +27,7 @@ struct Owner {
 impl Owner {
     /// Returns the directory's owner if this process is root and only root could have assigned that owner. Anyone can
     /// create a directory in `/tmp`, and must not be able to obtain a node's keys that way.
-    fn of(data: &Path) -> Option<Self> {
+    fn from_directory(data: &Path) -> Option<Self> {
         let found = fs::metadata(data).ok().filter(|found| found.is_dir() && found.uid() != 0)?;
         let is_roots = |above: &Path| {
             fs::metadata(above).is_ok_and(|metadata| metadata.uid() == 0 && metadata.mode() & 0o022 == 0)
@@ -71,7 +71,7 @@ impl Drop for AsOwner {
 /// # Errors
 /// Fails if the user cannot be changed.
 pub fn act_as(data: &Path) -> Result<Option<AsOwner>, DiskError> {
-    let Some(owner) = Owner::of(data) else { return Ok(None) };
+    let Some(owner) = Owner::from_directory(data) else { return Ok(None) };
     let change = || -> nix::Result<AsOwner> {
         let before = AsOwner { group: Gid::effective(), groups: unistd::getgroups()? };
         unistd::setgroups(&owner.groups)?;
@@ -90,7 +90,7 @@ pub fn act_as(data: &Path) -> Result<Option<AsOwner>, DiskError> {
 /// Fails if the user cannot be changed.
 pub fn run_as(data: &Path) -> Result<(), DiskError> {
     // A service runs as the user that its unit names, or not at all.
-    let Some(owner) = Owner::of(data) else { return Ok(()) };
+    let Some(owner) = Owner::from_directory(data) else { return Ok(()) };
     if systemd::is_service() {
         return Ok(());
     }

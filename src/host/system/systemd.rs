@@ -28,14 +28,14 @@ pub fn is_service() -> bool {
 /// Reports that the node is ready.
 pub fn ready() {
     match link() {
-        Some(link) => link.tell(&Note::Announce),
-        None => tell("READY=1"),
+        Some(link) => link.notify(&Note::Announce),
+        None => notify_state("READY=1"),
     }
 }
 
 /// Sets the status line that `systemctl status` shows.
 pub fn status(text: &str) {
-    tell(&format!("STATUS={}", text.replace('\n', " ")));
+    notify_state(&format!("STATUS={}", text.replace('\n', " ")));
 }
 
 /// Reports that the node is reloading its configuration. Call [`ready`] afterwards.
@@ -43,12 +43,12 @@ pub fn reloading() {
     // systemd also requires the time of the monotonic clock.
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     let microseconds = now.tv_sec.cast_unsigned() * 1_000_000 + now.tv_nsec.cast_unsigned() / 1_000;
-    tell(&format!("RELOADING=1\nMONOTONIC_USEC={microseconds}"));
+    notify_state(&format!("RELOADING=1\nMONOTONIC_USEC={microseconds}"));
 }
 
 /// Reports that the node is stopping.
 pub fn stopping() {
-    tell("STOPPING=1");
+    notify_state("STOPPING=1");
 }
 
 /// How long this process may go without a notification before systemd kills it. `None` if the watchdog is disabled.
@@ -63,7 +63,7 @@ pub fn watchdog_timeout() -> Option<Duration> {
 
 /// Notifies the watchdog.
 pub fn alive() {
-    tell("WATCHDOG=1");
+    notify_state("WATCHDOG=1");
 }
 
 /// Notifies the watchdog twice per timeout period. Returns immediately if the watchdog is disabled.
@@ -80,7 +80,7 @@ fn socket() -> Option<OsString> {
     std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty())
 }
 
-fn tell(state: &str) {
+fn notify_state(state: &str) {
     let Some(socket) = socket() else { return };
     if link().is_some() {
         return;

@@ -20,7 +20,7 @@ use crate::api::{ApiState, jobs::no_engine};
 
 /// The heartbeat interval while the command prints nothing. If the command does not read its input, we never read EOF
 /// from the connection, and only a failed write reveals that the client disconnected.
-const BEAT_INTERVAL: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 impl ApiState {
     /// Serves a tunnel from a control node.
@@ -44,7 +44,7 @@ impl ApiState {
             workloads.start_command(&start.workload, request)
         };
         match starting.await {
-            Ok(command) => attend(client, command, &start.workload).await,
+            Ok(command) => serve_session(client, command, &start.workload).await,
             Err(reason) => drop(Frame::Failed(failure(reason, &start.workload)).write(&mut client).await),
         }
     }
@@ -58,16 +58,16 @@ fn failure(reason: String, workload: &Name) -> Failure {
     Failure::failed("EXEC_FAILED", reason).hint(format!("List its replicas: postroad workload show {workload}"))
 }
 
-async fn attend(client: impl PeerStream, command: StartedCommand, workload: &Name) {
+async fn serve_session(client: impl PeerStream, command: StartedCommand, workload: &Name) {
     let StartedCommand { mut input, mut output, control } = command;
     let (mut from_client, mut to_client) = split(client);
     let end = tokio::select! {
         biased;
-        () = pass_input(&mut from_client, &mut input, &*control) => None,
-        end = pass_output(&mut to_client, &mut output, &*control) => end.ok(),
+        () = forward_input(&mut from_client, &mut input, &*control) => None,
+        end = forward_output(&mut to_client, &mut output, &*control) => end.ok(),
     };
     let has_exited = matches!(end, Some(Ok(_)));
-    let last_words = async move {
+    let send_last_frame = async move {
         let last = match end {
             Some(Ok(status)) => Frame::Exit(status),
             Some(Err(reason)) => Frame::Failed(failure(format!("the command was interrupted: {reason}"), workload)),
@@ -82,11 +82,11 @@ async fn attend(client: impl PeerStream, command: StartedCommand, workload: &Nam
             abandon(StartedCommand { input, output, control }).await;
         }
     };
-    tokio::join!(last_words, ending);
+    tokio::join!(send_last_frame, ending);
 }
 
 /// Forwards the client's input to the command until the client disconnects.
-async fn pass_input(client: &mut (impl AsyncRead + Unpin), input: &mut CommandInput, control: &dyn CommandControl) {
+async fn forward_input(client: &mut (impl AsyncRead + Unpin), input: &mut CommandInput, control: &dyn CommandControl) {
     // A command may close its input or exit at any time, so write errors are ignored.
     while let Ok(frame) = Frame::read(client).await {
         match frame {
@@ -99,12 +99,12 @@ async fn pass_input(client: &mut (impl AsyncRead + Unpin), input: &mut CommandIn
 }
 
 /// Forwards the command's output and returns its exit status. Fails if the client disconnects.
-async fn pass_output(
+async fn forward_output(
     client: &mut (impl AsyncWrite + Unpin),
     output: &mut CommandOutput,
     control: &dyn CommandControl,
 ) -> io::Result<Result<i32, String>> {
-    while let Some(part) = beating(client, output.recv()).await? {
+    while let Some(part) = with_heartbeats(client, output.recv()).await? {
         let frame = match part {
             Ok(part) if part.is_error => Frame::ErrorOutput(part.bytes),
             Ok(part) => Frame::Output(part.bytes),
@@ -112,16 +112,16 @@ async fn pass_output(
         };
         frame.write_padded(client).await?;
     }
-    beating(client, control.ended()).await
+    with_heartbeats(client, control.ended()).await
 }
 
-async fn beating<T>(client: &mut (impl AsyncWrite + Unpin), awaited: impl Future<Output = T>) -> io::Result<T> {
+async fn with_heartbeats<T>(client: &mut (impl AsyncWrite + Unpin), awaited: impl Future<Output = T>) -> io::Result<T> {
     let mut awaited = pin!(awaited);
     loop {
         tokio::select! {
             biased;
             done = &mut awaited => return Ok(done),
-            () = sleep(BEAT_INTERVAL) => Frame::Beat.write_padded(client).await?,
+            () = sleep(HEARTBEAT_INTERVAL) => Frame::Beat.write_padded(client).await?,
         }
     }
 }
@@ -188,13 +188,13 @@ mod tests {
         let (control, (_sender, output)) = (Arc::new(Stubborn::default()), mpsc::channel(1));
         Frame::Input(vec![0; 100].into()).write(&mut client).await.unwrap();
         let command = StartedCommand { input: Box::pin(input), output, control: control.clone() };
-        let attending = tokio::spawn(async { attend(host, command, &"db".parse().unwrap()).await });
+        let attending = tokio::spawn(async { serve_session(host, command, &"db".parse().unwrap()).await });
         for _ in 0..2_000 {
             assert_eq!(Frame::read(&mut client).await.unwrap(), Frame::Beat);
         }
         assert!(lock(&control.0).is_empty(), "there is no time limit");
         drop(client);
-        timeout(BEAT_INTERVAL + 2 * HANG_UP_GRACE, attending).await.unwrap().unwrap();
+        timeout(HEARTBEAT_INTERVAL + 2 * HANG_UP_GRACE, attending).await.unwrap().unwrap();
         assert_eq!(*lock(&control.0), ["hang up", "kill"]);
     }
 
@@ -205,7 +205,7 @@ mod tests {
         sender.send(Ok(Written { is_error: false, bytes: "half".into() })).await.unwrap();
         sender.send(Err("the engine is gone".to_owned())).await.unwrap();
         let command = StartedCommand { input: Box::pin(tokio::io::sink()), output, control: control.clone() };
-        attend(host, command, &"db".parse().unwrap()).await;
+        serve_session(host, command, &"db".parse().unwrap()).await;
         assert_eq!(Frame::read(&mut client).await.unwrap(), Frame::Output("half".into()));
         assert_eq!(Frame::read(&mut client).await.unwrap(), Frame::Beat);
         assert!(matches!(Frame::read(&mut client).await, Ok(Frame::Failed(it)) if it.code == "EXEC_FAILED"));

@@ -9,7 +9,7 @@ use postroad_core::collect::StableSort;
 use postroad_host::output::errors::Failure;
 use tokio::task::JoinSet;
 
-use super::part_of;
+use super::fetch_report;
 use crate::{
     api::{ApiResult, ApiState, compat::tolerant, request::ApiRequest, unknown},
     model::{
@@ -73,7 +73,7 @@ impl ApiState {
         let query = &call.filters();
         if self.consensus().is_err() && !call.forwarded {
             let address = query.with("node", "").address("/api/console/explain");
-            if let Some(answer) = self.of_control(&address).await {
+            if let Some(answer) = self.forward_to_control(&address).await {
                 return answer;
             }
         }
@@ -134,7 +134,7 @@ impl ApiState {
         let Some(service) = self.node.service() else { return (circuits, Vec::new()) };
         let address = query.only(&["link"]).address("/api/console/circuits");
         let mut asking = JoinSet::new();
-        let mut silent = Vec::new();
+        let mut unreachable = Vec::new();
         // An unresponsive node may have opened circuits since its last response.
         let may_have_circuits = overview
             .cards
@@ -143,14 +143,16 @@ impl ApiState {
         for card in may_have_circuits.filter(|card| card.id != self.context().me) {
             // Do not wait for unreachable nodes. All nodes are polled again every two seconds anyway.
             if card.silent() {
-                silent.push(card.name.clone());
+                unreachable.push(card.name.clone());
                 continue;
             }
             let service = std::sync::Arc::clone(service);
             let address = address.clone();
             let id = card.id;
             let name = card.name.clone();
-            asking.spawn(async move { (name, part_of::<Vec<CircuitExplanation>>(&service, id, address).await.ok()) });
+            asking.spawn(
+                async move { (name, fetch_report::<Vec<CircuitExplanation>>(&service, id, address).await.ok()) },
+            );
         }
         while let Some(Ok((name, found))) = asking.join_next().await {
             match found {
@@ -160,10 +162,10 @@ impl ApiState {
                         found.into_iter().map(|explanation| CircuitExplanation { node: name.clone(), ..explanation }),
                     );
                 }
-                None => silent.push(name),
+                None => unreachable.push(name),
             }
         }
-        silent.stable_sort();
-        (circuits, silent)
+        unreachable.stable_sort();
+        (circuits, unreachable)
     }
 }

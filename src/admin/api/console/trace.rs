@@ -11,7 +11,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{ASKED_MAX, part_of};
+use super::{POLLED_NODES_MAX, fetch_report};
 use crate::{
     api::{
         ApiResult, ApiState,
@@ -29,7 +29,7 @@ const SPANS_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long a trace page is cached, in case several people view it.
 const TRACE_AGE: Duration = Duration::from_millis(900);
 
-fn wanted(id: &str) -> Result<TraceId, Failure> {
+fn parse_trace_id(id: &str) -> Result<TraceId, Failure> {
     id.trim().to_lowercase().parse().map_err(|error: String| {
         Failure::usage(error).hint(
             "Find trace IDs in an actor's messages: postroad actor PATH. Commands that make a change print their \
@@ -41,11 +41,11 @@ fn wanted(id: &str) -> Result<TraceId, Failure> {
 impl ApiState {
     /// Returns this node's part of a trace.
     pub(super) async fn steps_page(&self, call: &ApiRequest) -> ApiResult {
-        let trace = wanted(call.filters().get("trace"))?;
-        Ok(data(self.own_part(trace)))
+        let trace = parse_trace_id(call.filters().get("trace"))?;
+        Ok(data(self.local_spans(trace)))
     }
 
-    fn own_part(&self, trace: TraceId) -> NodeTrace {
+    fn local_spans(&self, trace: TraceId) -> NodeTrace {
         let context = self.context();
         let (turns, mut times) = context.registry.traced(trace, TRACE_SHOWN_MAX + 1);
         times.note(context.now(), context.wall());
@@ -55,36 +55,36 @@ impl ApiState {
     /// Builds the page from all nodes on a control node. Other nodes ask a control node, and fall back to their own
     /// steps.
     pub(super) async fn trace_page(&self, call: &ApiRequest) -> ApiResult {
-        let trace = wanted(&call.parameter)?;
+        let trace = parse_trace_id(&call.parameter)?;
         let address = format!("/api/console/trace/{trace}");
         let mut warnings = Vec::new();
         if self.consensus().is_err() && !call.forwarded {
-            if let Some(answer) = self.of_control(&address).await {
+            if let Some(answer) = self.forward_to_control(&address).await {
                 return answer;
             }
             let name = &self.context().name;
             warnings.push(format!("no control node is reachable, so this is only the local view of {name}"));
         }
         let now = self.context().now();
-        if let Some((at, page)) = self.cache.recall(&address)
+        if let Some((at, page)) = self.cache.cached_page(&address)
             && now.duration_since(at) < TRACE_AGE
         {
             return Ok(data(page));
         }
-        let (parts, silent, names) = self.all_parts(trace).await;
+        let (parts, silent, names) = self.collect_spans(trace).await;
         let page = trace::trace(trace, self.context().wall(), parts, silent, &names);
         let output = data(page).warn(warnings);
-        self.cache.remember(&address, now, &output.data);
+        self.cache.cache_page(&address, now, &output.data);
         Ok(output)
     }
 
     /// Returns the parts from the nodes that respond in time, the unreachable nodes, and the node names by ID.
-    async fn all_parts(
+    async fn collect_spans(
         &self,
         trace: TraceId,
     ) -> (Vec<(String, NodeTrace)>, Vec<UnreachableNode>, BTreeMap<String, String>) {
         let context = self.context();
-        let mut parts = vec![(context.name.to_string(), self.own_part(trace))];
+        let mut parts = vec![(context.name.to_string(), self.local_spans(trace))];
         let mut names = BTreeMap::from([(context.me.to_string(), context.name.to_string())]);
         let (Some(service), Ok(consensus)) = (self.node.service(), self.consensus()) else {
             return (parts, Vec::new(), names);
@@ -95,7 +95,7 @@ impl ApiState {
             state.nodes.iter().map(|(id, record)| (*id, record.name.to_string())).collect();
         missing.remove(&context.me);
         let mut asking = JoinSet::new();
-        let permits = Arc::new(Semaphore::new(ASKED_MAX));
+        let permits = Arc::new(Semaphore::new(POLLED_NODES_MAX));
         let address = Query::default().with("trace", &trace.to_string()).address("/api/console/steps");
         for id in missing.keys().copied() {
             let service = Arc::clone(service);
@@ -103,21 +103,21 @@ impl ApiState {
             let address = address.clone();
             asking.spawn(async move {
                 let _permit = permits.acquire_owned().await;
-                (id, part_of::<NodeTrace>(&service, id, address).await)
+                (id, fetch_report::<NodeTrace>(&service, id, address).await)
             });
         }
         let until = Instant::now() + SPANS_TIMEOUT;
-        let mut silent = Vec::new();
+        let mut unreachable = Vec::new();
         while let Ok(Some(Ok((id, part)))) = timeout_at(until, asking.join_next()).await {
             let Some(node) = missing.remove(&id) else { continue };
             match part {
                 Ok(part) => parts.push((node, part)),
-                Err(reason) => silent.push(UnreachableNode { node, reason }),
+                Err(reason) => unreachable.push(UnreachableNode { node, reason }),
             }
         }
         let late = format!("no response within {} ms", SPANS_TIMEOUT.as_millis());
-        silent.extend(missing.into_values().map(|node| UnreachableNode { node, reason: late.clone() }));
-        silent.stable_sort_by(|one, other| one.node.cmp(&other.node));
-        (parts, silent, names)
+        unreachable.extend(missing.into_values().map(|node| UnreachableNode { node, reason: late.clone() }));
+        unreachable.stable_sort_by(|one, other| one.node.cmp(&other.node));
+        (parts, unreachable, names)
     }
 }

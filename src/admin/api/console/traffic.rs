@@ -18,10 +18,13 @@ use postroad_cluster::{
 use postroad_host::output::{errors::Failure, result::Output};
 use serde::de::DeserializeOwned;
 
-use super::{lock, part_of, survey::Survey};
+use super::{
+    fetch_report, lock,
+    survey::{Survey, missing_report},
+};
 use crate::{
     api::{
-        ApiResult, ApiState, compat,
+        ApiResult, ApiState,
         request::{ApiRequest, data},
     },
     model::{
@@ -46,16 +49,15 @@ enum Source {
 }
 
 /// Fetches a node's report from `path` and sanitizes it with `check`.
-async fn answer<T: DeserializeOwned>(
+async fn fetch_response<T: DeserializeOwned>(
     service: Arc<ControlService>,
     node: NodeId,
     path: &str,
     check: fn(T) -> T,
 ) -> Answer<T> {
-    match part_of(&service, node, path.to_owned()).await {
+    match fetch_report(&service, node, path.to_owned()).await {
         Ok(report) => Answer::Given(Arc::new(check(report))),
-        Err(reason) if reason.starts_with(compat::NO_PAGE) => Answer::OlderRelease,
-        Err(reason) => Answer::Silent(reason),
+        Err(reason) => missing_report(reason),
     }
 }
 
@@ -69,7 +71,7 @@ impl ApiState {
         if call.forwarded {
             return Source::Own(own);
         }
-        match self.of_control(&call.filters().with("node", "").address(&call.path)).await {
+        match self.forward_to_control(&call.filters().with("node", "").address(&call.path)).await {
             Some(Ok(page)) => Source::Forwarded(page),
             Some(Err(failure)) => {
                 Source::Own(format!("a control node rejected the request ({}), so {own}", failure.message))
@@ -79,7 +81,12 @@ impl ApiState {
     }
 
     /// Combines the responses from other nodes with this node's own report and the node names that it knows.
-    fn answers<T>(&self, mut by_node: BTreeMap<NodeId, Answer<T>>, own: T, state: Option<&ClusterState>) -> Answers<T> {
+    fn combine_responses<T>(
+        &self,
+        mut by_node: BTreeMap<NodeId, Answer<T>>,
+        own: T,
+        state: Option<&ClusterState>,
+    ) -> Answers<T> {
         let context = self.context();
         by_node.insert(context.me, Answer::Given(Arc::new(own)));
         let mut names = BTreeMap::from([(context.me, context.name.to_string())]);
@@ -112,8 +119,8 @@ impl ApiState {
         let ends: BTreeSet<NodeId> =
             specs.flat_map(|spec| spec.consumers.keys().chain([&spec.target])).copied().collect();
         let service = self.service()?;
-        let request = |node| answer(Arc::clone(service), node, "/api/console/node-links", LinkReport::checked);
-        let others = self.cache.links.ask(self.context(), ends, request);
+        let request = |node| fetch_response(Arc::clone(service), node, "/api/console/node-links", LinkReport::checked);
+        let others = self.cache.links.poll_nodes(self.context(), ends, request);
         let (others, own) = tokio::join!(others, self.link_report());
         let now = self.context().wall();
         let definitions = state.links.iter().map(|(id, link)| links::Definition {
@@ -123,12 +130,12 @@ impl ApiState {
             target: (link.spec.target, Some(link.spec.target_address.as_str())),
             age: Some(now.since(link.made)),
         });
-        let answers = self.answers(others, own, Some(&*state));
+        let answers = self.combine_responses(others, own, Some(&*state));
         Ok(data(links::links(&definitions.collect::<Vec<_>>(), &answers, &call.filters())).warn(warning))
     }
 
     async fn own_links_page(&self, call: &ApiRequest) -> Output {
-        let answers = self.answers(BTreeMap::new(), self.link_report().await, None);
+        let answers = self.combine_responses(BTreeMap::new(), self.link_report().await, None);
         let me = self.context().me;
         let accepted = self.context().snapshot();
         let known = accepted.iter().flat_map(|accepted| &accepted.content.links);
@@ -165,7 +172,7 @@ impl ApiState {
         NodeBalancers { databases: status.balancers.clone(), media: status.media.clone(), ingress, addresses }
     }
 
-    async fn ask_balancers(
+    async fn poll_balancers(
         &self,
         survey: &Survey<NodeBalancers>,
         nodes: BTreeSet<NodeId>,
@@ -173,9 +180,10 @@ impl ApiState {
     ) -> Result<Answers<NodeBalancers>, Failure> {
         let service = self.service()?;
         // The reports' strings are sanitized when they are turned into rows.
-        let request = |node| answer(Arc::clone(service), node, "/api/console/node-balancers", std::convert::identity);
-        let (others, own) = tokio::join!(survey.ask(self.context(), nodes, request), self.node_balancers());
-        Ok(self.answers(others, own, Some(state)))
+        let request =
+            |node| fetch_response(Arc::clone(service), node, "/api/console/node-balancers", std::convert::identity);
+        let (others, own) = tokio::join!(survey.poll_nodes(self.context(), nodes, request), self.node_balancers());
+        Ok(self.combine_responses(others, own, Some(state)))
     }
 
     pub(super) async fn addresses_page(&self, call: &ApiRequest) -> ApiResult {
@@ -195,14 +203,14 @@ impl ApiState {
             }
         }
         let nodes = definitions.iter().map(|definition| definition.node).collect();
-        let answers = self.ask_balancers(&self.cache.addresses, nodes, &state).await?;
+        let answers = self.poll_balancers(&self.cache.addresses, nodes, &state).await?;
         let status = self.recent_status().await;
         let findings = Findings { answers: &answers, certificates: Some(&status.certificates), now: status.now };
         Ok(data(findings.page(definitions, &call.filters())).warn(warning))
     }
 
     async fn own_addresses_page(&self, call: &ApiRequest) -> Output {
-        let answers = self.answers(BTreeMap::new(), self.node_balancers().await, None);
+        let answers = self.combine_responses(BTreeMap::new(), self.node_balancers().await, None);
         let node = self.context().me;
         let accepted = self.context().snapshot();
         let routes = accepted.iter().flat_map(|accepted| route::all(&accepted.content.workloads));
@@ -240,7 +248,7 @@ impl ApiState {
             }
         }
         let nodes = definitions.iter().map(|(node, _)| *node).collect();
-        let answers = self.ask_balancers(&self.cache.balancers, nodes, &state).await?;
+        let answers = self.poll_balancers(&self.cache.balancers, nodes, &state).await?;
         Ok(data(balancers::balancers(&definitions, &answers, &call.filters())).warn(warning))
     }
 
@@ -259,6 +267,10 @@ impl ApiState {
             let addresses = link.listen.as_deref().unwrap_or_default();
             definitions.push((me, balancers::Definition::Http { name: &link.name, addresses, workload: None }));
         }
-        data(balancers::balancers(&definitions, &self.answers(BTreeMap::new(), own.clone(), None), &call.filters()))
+        data(balancers::balancers(
+            &definitions,
+            &self.combine_responses(BTreeMap::new(), own.clone(), None),
+            &call.filters(),
+        ))
     }
 }

@@ -17,10 +17,10 @@ use postroad_cluster::{
 use postroad_core::{collect::Collect, time::WallTime};
 use postroad_host::output::errors::Failure;
 
-use super::{lock, part_of, usage_cache::Viewed};
+use super::{fetch_report, lock, survey::missing_report, usage_cache::ViewedWorkload};
 use crate::{
     api::{
-        ApiResult, ApiState, compat,
+        ApiResult, ApiState,
         lookup::node_of,
         request::{ApiRequest, data},
         workload::find,
@@ -29,9 +29,9 @@ use crate::{
         answers::Answer,
         usage::{
             INTERVAL, Usage,
-            history::{Part, Reading},
+            history::{CounterSnapshot, NodeUsage},
             interval_of,
-            merge::{Contact, Contributor, Scope, merge},
+            merge::{Contributor, Reachability, Scope, merge},
         },
     },
 };
@@ -44,24 +44,23 @@ const READING_AGE: Duration = Duration::from_millis(900);
 const SEARCH_INTERVAL: Duration = Duration::from_mins(5);
 
 /// An older part no longer reflects the current state. Polling 500 nodes takes less than half of this.
-const PART_AGE_MAX: Duration = Duration::from_secs(15);
+const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// Fetches a node's part and caches it.
 async fn fetch(
     context: Arc<NodeContext>,
     service: Arc<ControlService>,
-    viewed: Arc<Viewed>,
+    viewed: Arc<ViewedWorkload>,
     node: NodeId,
     path: String,
 ) -> Answer<()> {
-    match part_of::<Part>(&service, node, path).await {
+    match fetch_report::<NodeUsage>(&service, node, path).await {
         Ok(part) => {
             let part = Arc::new(part.checked(context.wall()));
             lock(&viewed.parts).insert(node, (context.now(), part));
             Answer::Given(Arc::new(()))
         }
-        Err(reason) if reason.starts_with(compat::NO_PAGE) => Answer::OlderRelease,
-        Err(reason) => Answer::Silent(reason),
+        Err(reason) => missing_report(reason),
     }
 }
 
@@ -96,7 +95,7 @@ impl ApiState {
         let snapshot = self.context().snapshot();
         let served = snapshot.iter().flat_map(|accepted| accepted.content.workloads.routes.keys());
         let workloads = &self.node.components().workload;
-        history.record(Reading {
+        history.record(CounterSnapshot {
             at,
             served: served.cloned().collect_set(),
             requests: workloads.routing.requests.counts(),
@@ -105,13 +104,17 @@ impl ApiState {
         at
     }
 
-    fn own_usage(&self, workload: &Name) -> Part {
+    fn own_usage(&self, workload: &Name) -> NodeUsage {
         self.read_counters(READING_AGE);
         lock(&self.cache.usage.history).part(workload)
     }
 
-    fn own_contributor(&self, part: Part) -> Contributor {
-        Contributor { node: self.context().name.to_string(), contact: Contact::Answers, part: Some(Arc::new(part)) }
+    fn own_contributor(&self, part: NodeUsage) -> Contributor {
+        Contributor {
+            node: self.context().name.to_string(),
+            reachability: Reachability::Reachable,
+            part: Some(Arc::new(part)),
+        }
     }
 
     pub(super) async fn node_usage_page(&self, call: &ApiRequest) -> ApiResult {
@@ -120,7 +123,7 @@ impl ApiState {
 
     /// Returns the usage page. Works on any node.
     pub(super) async fn usage_page(&self, call: &ApiRequest) -> ApiResult {
-        let Ok(consensus) = self.consensus() else { return self.usage_by_control(call).await };
+        let Ok(consensus) = self.consensus() else { return self.usage_from_control(call).await };
         let state = consensus.state();
         let (workload, record) = find(&state, &call.parameter)?;
         let filters = call.filters();
@@ -133,16 +136,16 @@ impl ApiState {
         let has_http = !nodes.is_empty();
         nodes.extend(record.targets());
         let contributors = self.contributors(&state, workload, nodes).await?;
-        let scope = Scope { now: self.context().wall(), made: record.made, on, has_http };
+        let scope = Scope { now: self.context().wall(), created_at: record.made, on, has_http };
         Ok(data(merge(&scope, &contributors)))
     }
 
     /// Fetches the page from a control node, and falls back to this node's own part.
-    async fn usage_by_control(&self, call: &ApiRequest) -> ApiResult {
+    async fn usage_from_control(&self, call: &ApiRequest) -> ApiResult {
         let workload = workload_name(call)?;
         let filters = call.filters().only(&["on"]);
         if !call.forwarded {
-            match self.of_control(&filters.address(&call.path)).await {
+            match self.forward_to_control(&filters.address(&call.path)).await {
                 Some(Err(failure)) if is_unknown_request(&failure) => {}
                 Some(answer) => return answer,
                 None => {}
@@ -151,7 +154,7 @@ impl ApiState {
         let on = Some(filters.get("on")).filter(|on| !on.is_empty());
         let own = self.own_contributor(self.own_usage(&workload));
         // Other nodes may have HTTP addresses that this node does not know about.
-        let scope = Scope { now: self.context().wall(), made: WallTime(0), on, has_http: true };
+        let scope = Scope { now: self.context().wall(), created_at: WallTime(0), on, has_http: true };
         let only_from = Some(own.node.clone());
         Ok(data(Usage { only_from, ..merge(&scope, &[own]) }))
     }
@@ -167,14 +170,14 @@ impl ApiState {
         let viewed = self.cache.usage.view(workload, context.now());
         let with_former = || {
             let mut parts = lock(&viewed.parts);
-            parts.retain(|node, (_, part)| present.contains(node) || part.is_of_use(context.wall()));
+            parts.retain(|node, (_, part)| present.contains(node) || part.has_data(context.wall()));
             present.iter().chain(parts.keys()).copied().collect_set()
         };
-        let answers = self.ask_for_parts(state, workload, &viewed, with_former()).await?;
+        let answers = self.poll_reports(state, workload, &viewed, with_former()).await?;
 
         let mut contributors = Vec::new();
         let own = self.own_usage(workload);
-        if present.contains(&context.me) || own.is_of_use(context.wall()) {
+        if present.contains(&context.me) || own.has_data(context.wall()) {
             contributors.push(self.own_contributor(own));
         }
         // The search may have found more nodes.
@@ -182,24 +185,24 @@ impl ApiState {
         others.remove(&context.me);
         for node in others {
             let last = lock(&viewed.parts).get(&node).cloned();
-            let is_recent = last.as_ref().is_some_and(|(at, _)| context.now().duration_since(*at) < PART_AGE_MAX);
-            let contact = match answers.get(&node) {
-                Some(Answer::OlderRelease) => Contact::OlderRelease,
-                Some(Answer::Given(_)) | None if is_recent => Contact::Answers,
-                _ => Contact::Silent,
+            let is_recent = last.as_ref().is_some_and(|(at, _)| context.now().duration_since(*at) < REPORT_AGE_MAX);
+            let reachability = match answers.get(&node) {
+                Some(Answer::OlderRelease) => Reachability::OlderRelease,
+                Some(Answer::Given(_)) | None if is_recent => Reachability::Reachable,
+                _ => Reachability::Unreachable,
             };
             let name = state.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.name.to_string());
-            contributors.push(Contributor { node: name, contact, part: last.map(|(_, part)| part) });
+            contributors.push(Contributor { node: name, reachability, part: last.map(|(_, part)| part) });
         }
         Ok(contributors)
     }
 
     /// Queries `nodes`, and occasionally the rest of the cluster. Late parts appear on the next refresh.
-    async fn ask_for_parts(
+    async fn poll_reports(
         &self,
         state: &ClusterState,
         workload: &Name,
-        viewed: &Arc<Viewed>,
+        viewed: &Arc<ViewedWorkload>,
         nodes: BTreeSet<NodeId>,
     ) -> Result<BTreeMap<NodeId, Answer<()>>, Failure> {
         let context = self.context();
@@ -221,10 +224,10 @@ impl ApiState {
         };
         let search = async {
             if !rest.is_empty() {
-                self.cache.usage.search.ask(context, rest, search_request).await;
+                self.cache.usage.search.poll_nodes(context, rest, search_request).await;
             }
         };
-        let (answers, ()) = tokio::join!(viewed.survey.ask(context, nodes, request), search);
+        let (answers, ()) = tokio::join!(viewed.survey.poll_nodes(context, nodes, request), search);
         Ok(answers)
     }
 }

@@ -12,7 +12,7 @@ use postroad_runtime::locks::lock;
 use super::survey::Survey;
 use crate::model::usage::{
     SPAN,
-    history::{History, Part},
+    history::{History, NodeUsage},
 };
 
 /// How many workloads a control node caches parts for. This is more than a few operators would have open.
@@ -22,22 +22,22 @@ const VIEWED_MAX: usize = 16;
 pub(super) struct UsageCache {
     pub(super) history: Mutex<History>,
     /// The viewed workloads, each with the time when it was last viewed.
-    viewed: Mutex<BTreeMap<Name, (MonotonicTime, Arc<Viewed>)>>,
+    viewed: Mutex<BTreeMap<Name, (MonotonicTime, Arc<ViewedWorkload>)>>,
     /// Shared by all workloads, so that only one cluster-wide search runs at a time.
     pub(super) search: Survey<()>,
 }
 
 /// The cached data for a workload that someone is viewing.
 #[derive(Debug, Default)]
-pub(super) struct Viewed {
+pub(super) struct ViewedWorkload {
     pub(super) survey: Survey<()>,
     pub(super) searched: Mutex<Option<MonotonicTime>>,
     /// The last part from each node, and when it arrived. It is kept if the node becomes unreachable.
-    pub(super) parts: Mutex<BTreeMap<NodeId, (MonotonicTime, Arc<Part>)>>,
+    pub(super) parts: Mutex<BTreeMap<NodeId, (MonotonicTime, Arc<NodeUsage>)>>,
 }
 
 impl UsageCache {
-    pub(super) fn view(&self, workload: &Name, now: MonotonicTime) -> Arc<Viewed> {
+    pub(super) fn view(&self, workload: &Name, now: MonotonicTime) -> Arc<ViewedWorkload> {
         let mut all = lock(&self.viewed);
         let viewed = all.remove(workload).map(|(_, viewed)| viewed).unwrap_or_default();
         if all.len() >= VIEWED_MAX

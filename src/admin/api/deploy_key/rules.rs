@@ -38,7 +38,7 @@ pub(super) fn serves_deploy(task: &Task, name: &Name, containers: &ContainerSpec
         Task::Storage(StorageTask::Directory { workload }) => workload == name,
         Task::Storage(StorageTask::Compare { path, digests }) => {
             containers.mounts.iter().any(|mount| mount.is_relative() && mount.source == *path)
-                && digests.keys().all(|name| stays_below(name))
+                && digests.keys().all(|name| stays_within_directory(name))
         }
         // An image that the key deploys could write there anyway.
         Task::Storage(StorageTask::Filling { workload, path } | StorageTask::Refill { workload, path, .. }) => {
@@ -49,7 +49,7 @@ pub(super) fn serves_deploy(task: &Task, name: &Name, containers: &ContainerSpec
     }
 }
 
-fn stays_below(path: &str) -> bool {
+fn stays_within_directory(path: &str) -> bool {
     Path::new(path).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
 }
 
@@ -70,16 +70,17 @@ pub(super) fn changes(present: &WorkloadSpec, wanted: &WorkloadSpec) -> Vec<Stri
     }
     let present = json!(present);
     let wanted = json!(wanted);
-    let found =
-        differing(&present, &wanted).into_iter().flat_map(|key| match differing(&present[&key], &wanted[&key]) {
+    let found = differing_keys(&present, &wanted).into_iter().flat_map(|key| {
+        match differing_keys(&present[&key], &wanted[&key]) {
             inner if key == "containers" && !inner.is_empty() => inner,
             _ => vec![key],
-        });
+        }
+    });
     let found: Vec<String> = found.collect();
     if found.is_empty() { vec!["its settings".to_owned()] } else { found }
 }
 
-fn differing(one: &Value, other: &Value) -> Vec<String> {
+fn differing_keys(one: &Value, other: &Value) -> Vec<String> {
     let keys = [one, other].into_iter().filter_map(Value::as_object).flat_map(|object| object.keys()).collect_set();
     keys.into_iter().filter(|key| one[*key] != other[*key]).cloned().collect()
 }
@@ -139,7 +140,9 @@ fn is_own(mount: &Mount) -> bool {
         MountKind::Host => mount.is_read_only && PUBLIC_FILES.contains(&mount.source.as_str()),
         MountKind::Data if mount.origin != MountOrigin::Bind => true,
         // The project directory itself contains the Compose file, which an operator may run again.
-        MountKind::Data if mount.is_relative() => stays_below(&mount.name) && Path::new(&mount.name) != Path::new("."),
+        MountKind::Data if mount.is_relative() => {
+            stays_within_directory(&mount.name) && Path::new(&mount.name) != Path::new(".")
+        }
         MountKind::Data => DATA_TREES.iter().any(|tree| source.starts_with(tree) && source != Path::new(tree)),
     }
 }
@@ -174,18 +177,18 @@ mod tests {
         }
         type Change = fn(&mut WorkloadSpec);
         let cases: [(Change, &str); 12] = [
-            (|it| give(it, "web", "git.example.org:5000/shop/web:22"), ""),
-            (|it| inner(it).pinned_on = Some(NodeId(2)), ""),
-            (|it| give(it, "web", "git.example.org:5000/shop/vault:1"), "images"),
-            (|it| give(it, "web", "postgres:16"), "images"),
-            (|it| give(it, "mail", "postgres:16"), "images"),
-            (|it| give(it, "db", "postgres:1 removed"), "images"),
-            (|it| inner(it).mounts.push(Mount::default()), "mounts"),
-            (|it| inner(it).definition = Some(Version(7)), "definition"),
-            (|it| it.containers = None, "containers"),
-            (|it| it.on.push("fra-1".to_owned()), "on"),
-            (|it| it.before_rollout.push("sh".to_owned()), "before_rollout"),
-            (|it| drop(it.from.insert("fra-1".to_owned(), "https://bank.example.org".to_owned())), "from"),
+            (|spec| give(spec, "web", "git.example.org:5000/shop/web:22"), ""),
+            (|spec| inner(spec).pinned_on = Some(NodeId(2)), ""),
+            (|spec| give(spec, "web", "git.example.org:5000/shop/vault:1"), "images"),
+            (|spec| give(spec, "web", "postgres:16"), "images"),
+            (|spec| give(spec, "mail", "postgres:16"), "images"),
+            (|spec| give(spec, "db", "postgres:1 removed"), "images"),
+            (|spec| inner(spec).mounts.push(Mount::default()), "mounts"),
+            (|spec| inner(spec).definition = Some(Version(7)), "definition"),
+            (|spec| spec.containers = None, "containers"),
+            (|spec| spec.on.push("fra-1".to_owned()), "on"),
+            (|spec| spec.before_rollout.push("sh".to_owned()), "before_rollout"),
+            (|spec| drop(spec.from.insert("fra-1".to_owned(), "https://bank.example.org".to_owned())), "from"),
         ];
         for (change, expected) in cases {
             let mut wanted = shop();

@@ -21,7 +21,7 @@ impl ApiState {
     pub(super) async fn server_list(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let servers: Vec<Server> =
-            state.health.servers.iter().map(|(name, record)| described(&state, name, record)).collect();
+            state.health.servers.iter().map(|(name, record)| to_api_server(&state, name, record)).collect();
         Ok(endpoint::SERVER_LIST.answer(&ServerList { servers }).warn(warnings))
     }
 
@@ -34,7 +34,7 @@ impl ApiState {
         let wanted = call.read(endpoint::SERVER_ADD)?;
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let (state, _) = self.state().await?;
-        let spec = stored(&state, wanted.spec)?;
+        let spec = to_stored_spec(&state, wanted.spec)?;
         self.change_server(HealthAction::Add { name: name.clone(), spec: Box::new(spec) }, &name).await
     }
 
@@ -44,7 +44,7 @@ impl ApiState {
         let name = name_of(&state, &call.parameter)?;
         let action = HealthAction::Set {
             name: name.clone(),
-            spec: Box::new(stored(&state, wanted.spec)?),
+            spec: Box::new(to_stored_spec(&state, wanted.spec)?),
             changed: Version(wanted.changed),
         };
         self.change_server(action, name).await
@@ -66,7 +66,7 @@ impl ApiState {
     }
 }
 
-fn described(state: &ClusterState, name: &Name, record: &ServerRecord) -> Server {
+fn to_api_server(state: &ClusterState, name: &Name, record: &ServerRecord) -> Server {
     let ServerSpec { node, address, probe, local, domain, routes, checker } = record.spec.clone();
     let node =
         node.map(|node| state.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.to_string()));
@@ -74,7 +74,7 @@ fn described(state: &ClusterState, name: &Name, record: &ServerRecord) -> Server
     Server { name: name.to_string(), spec, made: record.made, changed: record.changed.0 }
 }
 
-fn stored(state: &ClusterState, spec: types::ServerSpec) -> Result<ServerSpec, Failure> {
+fn to_stored_spec(state: &ClusterState, spec: types::ServerSpec) -> Result<ServerSpec, Failure> {
     let types::ServerSpec { address, probe, node, local, domain, routes, checker } = spec;
     let node = node.map(|node| node_of(state, &node).map(|(node, _)| node)).transpose()?;
     Ok(ServerSpec { node, address, probe, local, domain, routes, checker })
@@ -91,5 +91,5 @@ fn name_of<'a>(state: &'a ClusterState, text: &str) -> Result<&'a Name, Failure>
 
 fn find(state: &ClusterState, text: &str) -> Result<Server, Failure> {
     let name = name_of(state, text)?;
-    Ok(described(state, name, &state.health.servers[name]))
+    Ok(to_api_server(state, name, &state.health.servers[name]))
 }

@@ -84,9 +84,9 @@ mod tests {
         ] {
             let (id, name, level) = (NodeId(2), "web".parse().unwrap(), level.map(Level));
             let node = NodeSummary { id, name, flows: None, snapshot, heard_ms, release: None, level };
-            let said = warning(&state, &node, WallTime(60_000));
-            assert_eq!(said.is_some(), expected.is_some(), "{node:?}: {said:?}");
-            assert!(said.unwrap_or_default().contains(expected.unwrap_or_default()), "{node:?}");
+            let message = warning(&state, &node, WallTime(60_000));
+            assert_eq!(message.is_some(), expected.is_some(), "{node:?}: {message:?}");
+            assert!(message.unwrap_or_default().contains(expected.unwrap_or_default()), "{node:?}");
         }
     }
 }

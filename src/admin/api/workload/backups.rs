@@ -55,14 +55,14 @@ impl ApiState {
         if verify_days.is_some() {
             state.check_level(Level(5))?;
         }
-        let present = state.workloads.backups.settings.as_ref().map(|settings| &settings.target);
-        let present_minute = present.map(|target| target.minute_of_day);
+        let current = state.workloads.backups.settings.as_ref().map(|settings| &settings.target);
+        let present_minute = current.map(|target| target.minute_of_day);
         let minute_of_day = minute_of_day.or(present_minute).unwrap_or(DEFAULT_MINUTE_OF_DAY);
-        let verify_days = verify_days.or(present.and_then(|target| target.verify_days));
+        let verify_days = verify_days.or(current.and_then(|target| target.verify_days));
         // Reuse the stored variables only for the same location, so that one storage's credentials are never sent to
         // another.
         let at_location =
-            present.filter(|target| target.location.trim_end_matches('/') == location.trim_end_matches('/'));
+            current.filter(|target| target.location.trim_end_matches('/') == location.trim_end_matches('/'));
         let variables = self.choose_variables(variables.as_ref(), at_location).await?;
         let key = SecretValue::new(key.into_bytes());
 
@@ -81,7 +81,7 @@ impl ApiState {
             cluster: None,
         };
         let was_missing = self.open_cluster_repository(repository).await?;
-        if is_same && !was_missing && !lacks_repository(&state) {
+        if is_same && !was_missing && !is_repository_missing(&state) {
             return self.change_backups(BackupAction::Request { workload: None }).await;
         }
         let variables = secrets::seal(self.control(), &variables).await?;
@@ -134,14 +134,14 @@ impl ApiState {
     /// Opens the cluster's repository, creating it if necessary. Returns whether it was missing.
     async fn open_cluster_repository(&self, repository: Repository) -> Result<bool, Failure> {
         let location = repository.location.clone();
-        let opened = timeout(OPEN_TIMEOUT, self.open_or_make(repository)).await.unwrap_or_else(|_| {
+        let opened = timeout(OPEN_TIMEOUT, self.open_or_create(repository)).await.unwrap_or_else(|_| {
             let reason = format!("restic got no response within {} s", OPEN_TIMEOUT.as_secs());
             Err(BackupError::new(BackupCause::Unreachable, reason))
         });
-        opened.map_err(|error| refuse_location(self.context().name.as_str(), &location, &error))
+        opened.map_err(|error| reject_location(self.context().name.as_str(), &location, &error))
     }
 
-    async fn open_or_make(&self, repository: Repository) -> Result<bool, BackupError> {
+    async fn open_or_create(&self, repository: Repository) -> Result<bool, BackupError> {
         let store = self.node.components().workload.backup_store()?;
         match store.open(repository.clone(), false).await {
             Ok(()) => return Ok(false),
@@ -179,12 +179,12 @@ impl ApiState {
 }
 
 /// Whether any workload's repository has gone missing. Its host recreates it only after backups are configured again.
-fn lacks_repository(state: &ClusterState) -> bool {
+fn is_repository_missing(state: &ClusterState) -> bool {
     let mut failures = state.workloads.workloads.values().filter_map(|record| record.backups.log.failure.as_ref());
     failures.any(|failure| failure.error.cause == BackupCause::Absent)
 }
 
-fn refuse_location(node: &str, location: &str, error: &BackupError) -> Failure {
+fn reject_location(node: &str, location: &str, error: &BackupError) -> Failure {
     let message = format!("nothing was changed, because {node} cannot use {location} for backups: {}", error.reason);
     let hint = match error.cause {
         BackupCause::NoRestic => "Install restic on every control node and every host that runs workloads",

@@ -101,7 +101,7 @@ fn differences(old: Map<String, Value>, new: Map<String, Value>) -> Vec<Differen
     let old = Value::Object(old);
     let new = Value::Object(new);
     let mut found = BTreeSet::new();
-    for (service, old, new) in differing(&old, &new) {
+    for (service, old, new) in differing_members(&old, &new) {
         let mut add = |key: String, old: &Value, new: &Value| {
             let change = match (old, new) {
                 (Value::Null, _) => KeyChange::Added,
@@ -114,10 +114,10 @@ fn differences(old: Map<String, Value>, new: Map<String, Value>) -> Vec<Differen
             add(String::new(), old, new);
             continue;
         }
-        for (key, old, new) in differing(old, new) {
+        for (key, old, new) in differing_members(old, new) {
             // A definition stores a project's networks under three keys.
             let key = if service.is_empty() && key.contains("network") { "networks" } else { key.as_str() };
-            let inner = differing(old, new);
+            let inner = differing_members(old, new);
             if inner.is_empty() {
                 add(key.to_owned(), old, new);
             }
@@ -130,7 +130,7 @@ fn differences(old: Map<String, Value>, new: Map<String, Value>) -> Vec<Differen
 }
 
 /// The members that differ between two objects. Other JSON values have no members.
-fn differing<'a>(old: &'a Value, new: &'a Value) -> Vec<(&'a String, &'a Value, &'a Value)> {
+fn differing_members<'a>(old: &'a Value, new: &'a Value) -> Vec<(&'a String, &'a Value, &'a Value)> {
     let keys = [old, new].into_iter().filter_map(Value::as_object).flat_map(Map::keys).collect_set();
     keys.into_iter().map(|key| (key, &old[key], &new[key])).filter(|(_, old, new)| old != new).collect()
 }
@@ -174,7 +174,8 @@ mod tests {
             let mut wanted = stored.clone();
             *wanted.pointer_mut(path).unwrap() = value;
             let compared = compare(&encoded(&stored), &encoded(&wanted));
-            let line = |it: &Difference| format!("{} {} {:?}", it.service, it.key, it.change);
+            let line =
+                |difference: &Difference| format!("{} {} {:?}", difference.service, difference.key, difference.change);
             assert_eq!(compared.differences.iter().map(line).collect::<Vec<_>>().join(", "), expected);
             assert_eq!(compared.is_same, expected.is_empty());
             assert!(!json!(compared).to_string().contains("hush"));

@@ -16,7 +16,7 @@ use postroad_cluster::{
 use postroad_core::level::Level;
 use postroad_host::output::errors::Failure;
 
-use super::{find, named};
+use super::{find, node_name_or_id};
 use crate::api::{ApiResult, ApiState, node_of, request::ApiRequest};
 
 impl ApiState {
@@ -64,10 +64,10 @@ impl ApiState {
             )
             .into());
         };
-        let heard = facts.reports.iter().filter(|(node, _)| facts.hears(**node));
-        let reports = heard.map(|(node, report)| (*node, report.workloads.clone()));
+        let reachable = facts.reports.iter().filter(|(node, _)| facts.hears(**node));
+        let reports = reachable.map(|(node, report)| (*node, report.workloads.clone()));
         let planner = Planner::of_reports(Agreed::of(&state.workloads, state), reports);
-        planner.check_data_order(name, order, &|node| named(state, node))?;
+        planner.check_data_order(name, order, &|node| node_name_or_id(state, node))?;
         if let DataOrder::Promote(node) = order
             && !may_lack_roots
             && let Some(report) = facts.reports.get(&node).and_then(|report| report.workloads.data.get(name))
@@ -89,7 +89,7 @@ fn check_copy_is_complete(state: &ClusterState, name: &Name, node: NodeId, repor
     let roots = some(uncopied.iter().map(ToString::to_string));
     let found = format!(
         "the copy on {} is missing {roots}, which was added to the data of {name} after the copy was taken",
-        named(state, node)
+        node_name_or_id(state, node)
     );
     let hint = format!(
         "Bring its owner back. To continue without that data, use release 0.4.0 or later: postroad workload promote \

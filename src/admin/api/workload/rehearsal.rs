@@ -11,7 +11,7 @@ use postroad_cluster::{
 };
 use postroad_trust::SecretKey;
 
-use super::{definition, described, find, named, stored};
+use super::{definition, find, node_name_or_id, to_api_spec, to_stored_spec};
 use crate::api::{ApiResult, ApiState, request::ApiRequest};
 
 impl ApiState {
@@ -20,7 +20,7 @@ impl ApiState {
         let wanted = call.read(endpoint::WORKLOAD_REHEARSE)?;
         let (state, warnings) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
-        let spec = Box::new(stored(&state, wanted.spec)?);
+        let spec = Box::new(to_stored_spec(&state, wanted.spec)?);
         let changed = Some(Version(wanted.changed));
         let put = match &wanted.definition_base64 {
             None => WorkloadAction::Put { name: name.clone(), spec, changed },
@@ -45,10 +45,11 @@ impl ApiState {
         }
         let (_, record) = find(&tried, name.as_str())?;
         let history = record.history();
-        let rollouts = history.rollouts.iter().map(|rollout| RolloutStatus::of(rollout, &|node| named(&tried, node)));
+        let rollouts =
+            history.rollouts.iter().map(|rollout| RolloutStatus::of(rollout, &|node| node_name_or_id(&tried, node)));
         let workload = Workload {
             name: name.clone(),
-            spec: described(&tried, &record.spec),
+            spec: to_api_spec(&tried, &record.spec),
             made: record.made,
             changed: record.changed.0,
             status: None,

@@ -23,7 +23,7 @@ use postroad_cluster::{
 use postroad_core::{level::Level, time::WallTime};
 use postroad_host::output::errors::Failure;
 
-use super::{find, named};
+use super::{find, node_name_or_id};
 use crate::api::{ApiResult, ApiState, node_of, request::ApiRequest};
 
 impl ApiState {
@@ -48,9 +48,9 @@ impl ApiState {
                     }
                 }
                 if let Some(release) = backup {
-                    let answer = self.change_workload(WorkloadAction::Backup(release), name).await?;
+                    let response = self.change_workload(WorkloadAction::Backup(release), name).await?;
                     if released.is_empty() {
-                        return Ok(answer);
+                        return Ok(response);
                     }
                 }
                 RestoreAction::Release(released)
@@ -59,7 +59,7 @@ impl ApiState {
                 state.check_level(Level(5))?;
                 let (node, _) = node_of(&state, &node)?;
                 let status = self.reported_status(name).await?;
-                if status.restore.is_none() && status.standby_for_restore() != Some(&named(&state, node)) {
+                if status.restore.is_none() && status.standby_for_restore() != Some(&node_name_or_id(&state, node)) {
                     let message = format!(
                         "{name} can be restored on a standby only while the standby is reachable and the owner is not"
                     );
@@ -86,7 +86,7 @@ impl ApiState {
                 let status = self.reported_status(name).await?;
                 // If there is no host, the log's rules reject the restore and explain what the data is waiting for.
                 if let Some(host) = record.backup_host() {
-                    status.check_host_for_restore(&named(&state, host))?;
+                    status.check_host_for_restore(&node_name_or_id(&state, host))?;
                 }
                 RestoreAction::Begin(to_order(&state, &status, source, directory)?)
             }

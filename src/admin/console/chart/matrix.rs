@@ -27,8 +27,8 @@ const STRIP_WIDTH: f64 = 6.0;
 const STRIP_HEIGHT: f64 = 9.0;
 
 /// The approximate width of a character. Names are truncated to fit.
-const LETTER: f64 = 6.7;
-const NAME_LETTERS: usize = 20;
+const CHAR_WIDTH: f64 = 6.7;
+const NAME_CHARS_MAX: usize = 20;
 const ZONE_GAP: f64 = 9.0;
 const ZONE_HEIGHT: f64 = 30.0;
 /// The width of the state label to the right of each row.
@@ -178,7 +178,7 @@ fn state(row: &Row<'_>) -> (&'static str, &'static str) {
 }
 
 /// Truncates and escapes a name. The tooltip has the full name.
-fn cut(name: &str, letters: usize) -> String {
+fn truncate(name: &str, letters: usize) -> String {
     if name.chars().count() <= letters {
         return text(name);
     }
@@ -187,7 +187,7 @@ fn cut(name: &str, letters: usize) -> String {
 
 /// The width of the longest name.
 fn widest<'a>(names: impl Iterator<Item = &'a str>) -> f64 {
-    names.map(|name| name.chars().count()).max().unwrap_or(0).min(NAME_LETTERS) as f64 * LETTER
+    names.map(|name| name.chars().count()).max().unwrap_or(0).min(NAME_CHARS_MAX) as f64 * CHAR_WIDTH
 }
 
 impl<'a> Layout<'a> {
@@ -201,7 +201,7 @@ impl<'a> Layout<'a> {
         for zone in &matrix.zones {
             zones.push(x);
             // A zone is at least as wide as its name.
-            let name = zone.name.unwrap_or_default().chars().count().min(NAME_LETTERS) as f64 * LETTER + 14.0;
+            let name = zone.name.unwrap_or_default().chars().count().min(NAME_CHARS_MAX) as f64 * CHAR_WIDTH + 14.0;
             x += (slots(matrix, zone, is_large) as f64 * side).max(name) + ZONE_GAP;
         }
         Self { matrix, zones, left, top: ZONE_HEIGHT + names, right: x, side, is_large }
@@ -226,7 +226,7 @@ impl<'a> Layout<'a> {
             "<g class=\"zone{class}\" role=\"img\" aria-label=\"{title}\"><title>{title}</title><text x=\"{:.1}\" \
              y=\"13\">{sign}{}</text><path d=\"M{:.1},20h{:.1}\"/></g>",
             left + 1.0,
-            cut(name, NAME_LETTERS),
+            truncate(name, NAME_CHARS_MAX),
             left + 1.0,
             width - 2.0,
             title = text(&title),
@@ -237,7 +237,7 @@ impl<'a> Layout<'a> {
     fn column(&self, body: &mut String, column: &Column<'_>, middle: f64) {
         let x = middle + 4.0;
         let y = self.top - 7.0;
-        let name = cut(column.name, NAME_LETTERS);
+        let name = truncate(column.name, NAME_CHARS_MAX);
         let Some(doubt) = column.doubt else {
             let _ = write!(body, "<text transform=\"translate({x:.1} {y:.1}) rotate(-90)\">{name}</text>");
             return;
@@ -268,7 +268,7 @@ impl<'a> Layout<'a> {
              x=\"{:.1}\" y=\"{baseline:.1}\">{word}</text>",
             text(&row.describe()),
             self.left - 8.0,
-            cut(&server.name, NAME_LETTERS),
+            truncate(&server.name, NAME_CHARS_MAX),
             self.right,
         );
         // Only link servers that need attention, because the others are not described below the chart.

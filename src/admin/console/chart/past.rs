@@ -23,8 +23,8 @@ const TICK_MIN: f64 = 5.0;
 /// Draws the ticks. Each links to the start of its incident.
 pub fn draw(mesh: &Mesh, selected: Option<WallTime>) -> Markup {
     let Some(first) = mesh.past.first().map(|moment| moment.at) else { return html! {} };
-    let whole = mesh.now.since(first).as_millis().max(1) as f64;
-    let x = |at: WallTime| WIDTH * (at.since(first).as_millis() as f64 / whole).min(1.0);
+    let total_ms = mesh.now.since(first).as_millis().max(1) as f64;
+    let x = |at: WallTime| WIDTH * (at.since(first).as_millis() as f64 / total_ms).min(1.0);
     let mut body = format!("<path class=\"base\" d=\"M0,{:.1}H{WIDTH}\"/>", HEIGHT - 0.5);
     for stretch in mesh.stretches() {
         let hidden = stretch.moment.verdicts.len();

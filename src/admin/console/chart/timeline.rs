@@ -40,7 +40,7 @@ struct Stretch {
 struct Scale(Vec<Stretch>);
 
 impl Scale {
-    fn of(steps: &[TraceSpan]) -> Self {
+    fn from_steps(steps: &[TraceSpan]) -> Self {
         let duration = |step: &TraceSpan| {
             let end = step.after_us.saturating_add(step.took_us.unwrap_or(0));
             (step.after_us.saturating_sub(step.waited_us), end)
@@ -57,11 +57,11 @@ impl Scale {
         }
         let gaps = GAP_WIDTH * stretches.len().saturating_sub(1) as f64;
         let floors = STRETCH_MIN * stretches.len() as f64;
-        let room = (RIGHT - LEFT - gaps - floors).max(0.0);
+        let available_width = (RIGHT - LEFT - gaps - floors).max(0.0);
         let active = stretches.iter().map(|(from, to)| to - from).sum::<u64>().max(1) as f64;
         let mut left = LEFT;
         let placed = stretches.into_iter().map(|(from, to)| {
-            let right = left + STRETCH_MIN + room * (to - from) as f64 / active;
+            let right = left + STRETCH_MIN + available_width * (to - from) as f64 / active;
             let stretch = Stretch { from, to, left, right };
             left = right + GAP_WIDTH;
             stretch
@@ -109,7 +109,7 @@ struct Drawing<'a> {
 
 /// Draws the timeline.
 pub fn draw(page: &Trace) -> Markup {
-    let scale = Scale::of(&page.steps);
+    let scale = Scale::from_steps(&page.steps);
     let mut drawing = Drawing {
         page,
         scale,
@@ -120,7 +120,7 @@ pub fn draw(page: &Trace) -> Markup {
         height: 22.0,
     };
     drawing.lay_out();
-    drawing.silent();
+    drawing.draw_unreachable();
     drawing.axis();
     for at in 0..page.steps.len() {
         drawing.step(at);
@@ -151,7 +151,7 @@ impl<'a> Drawing<'a> {
                     "<line class=\"lane\" x1=\"{LEFT}\" x2=\"{RIGHT}\" y1=\"{y:.0}\" y2=\"{y:.0}\"/>\
                      <text class=\"place\" x=\"18\" y=\"{:.0}\">{}</text>",
                     y + 4.0,
-                    text(&cut(short, 27))
+                    text(&truncate(short, 27))
                 );
                 self.lanes.push(Lane { node, place: &step.place, y });
                 self.height += LANE_HEIGHT;
@@ -164,13 +164,13 @@ impl<'a> Drawing<'a> {
             self.ground,
             "<text class=\"{class}\" x=\"4\" y=\"{:.0}\">{}</text>",
             self.height + NODE_HEIGHT - 8.0,
-            text(&cut(name, 24))
+            text(&truncate(name, 24))
         );
         self.height += NODE_HEIGHT;
     }
 
     /// Draws a full-width bar for each unresponsive node, because it may have had steps at any time.
-    fn silent(&mut self) {
+    fn draw_unreachable(&mut self) {
         for silent in self.page.silent.iter().take(12) {
             let y = self.height + 5.0;
             let _ = write!(
@@ -264,7 +264,7 @@ impl<'a> Drawing<'a> {
     /// Labels a bar with the message's kind, if there is enough space before the next bar in the lane.
     fn label(&mut self, at: usize, right: f64, y: f64) {
         let step = &self.page.steps[at];
-        let words = cut(&step.kind, 26);
+        let words = truncate(&step.kind, 26);
         let width = words.chars().count() as f64 * 6.1 + 8.0;
         let same = |other: &&TraceSpan| other.node == step.node && other.place == step.place;
         let next = self.page.steps[at + 1..].iter().find(same);
@@ -282,7 +282,7 @@ impl<'a> Drawing<'a> {
 }
 
 /// Truncates text to `max` characters. Keeps the end, which is more useful than the start.
-fn cut(text: &str, max: usize) -> String {
+fn truncate(text: &str, max: usize) -> String {
     let count = text.chars().count();
     if count <= max { text.to_owned() } else { ['…'].into_iter().chain(text.chars().skip(count - max + 1)).collect() }
 }
@@ -319,7 +319,7 @@ mod tests {
             .into_iter()
             .map(|at| TraceSpan { after_us: at, ..step("a", "x", 0, 50) })
             .collect();
-        let scale = Scale::of(&steps);
+        let scale = Scale::from_steps(&steps);
         assert_eq!(scale.0.len(), 2, "one gap of five seconds");
         let places: Vec<f64> = steps.iter().map(|step| scale.x(step.after_us)).collect();
         assert!(places.windows(2).all(|pair| pair[0] < pair[1]), "{places:?}");
@@ -327,13 +327,13 @@ mod tests {
         // Everything stays within bounds, no matter how many gaps there are.
         let many: Vec<TraceSpan> =
             (0..200).map(|at| TraceSpan { after_us: at * at * 1_000_000, ..step("a", "x", 0, 1) }).collect();
-        let scale = Scale::of(&many);
+        let scale = Scale::from_steps(&many);
         assert!(scale.0.len() <= STRETCHES_MAX && scale.x(200 * 200 * 1_000_000) <= RIGHT + 0.1);
-        assert!((Scale::of(&[]).x(5) - LEFT).abs() < f64::EPSILON);
+        assert!((Scale::from_steps(&[]).x(5) - LEFT).abs() < f64::EPSILON);
         // Nodes can report arbitrary times.
         let last =
             |at: u64| TraceSpan { after_us: u64::MAX - at * 1_000, took_us: Some(2_000), ..step("a", "x", 0, 1) };
-        let scale = Scale::of(&(0..20).map(last).chain([step("a", "x", 0, 1)]).collect::<Vec<_>>());
+        let scale = Scale::from_steps(&(0..20).map(last).chain([step("a", "x", 0, 1)]).collect::<Vec<_>>());
         assert!(scale.0.len() <= STRETCHES_MAX && scale.x(u64::MAX) <= RIGHT + 0.1);
     }
 
@@ -341,8 +341,8 @@ mod tests {
     fn draws_every_lane_and_unreachable_node() {
         let part =
             NodeTrace { steps: vec![step("ams", "node/self", 1_000, 50), step("ams", "api", 900, 5)], cut: false };
-        let silent = vec![UnreachableNode { node: "par".into(), reason: "gone".into() }];
-        let page = trace(TraceId::unsampled(1), WallTime(1), vec![("ams".into(), part)], silent, &BTreeMap::new());
+        let unreachable = vec![UnreachableNode { node: "par".into(), reason: "gone".into() }];
+        let page = trace(TraceId::unsampled(1), WallTime(1), vec![("ams".into(), part)], unreachable, &BTreeMap::new());
         let text = draw(&page).into_string();
         assert!(
             text.contains(">self</text>") && text.contains(">api</text>") && text.contains(">par</text>"),
@@ -350,6 +350,6 @@ mod tests {
         );
         assert!(text.contains("no response: its steps are unknown"), "{text}");
         assert!(text.contains("/actor/node/self?at=7&amp;node=ams") && text.contains("a&lt;b"), "{text}");
-        assert_eq!(cut("node/links/link-1", 9), "…s/link-1");
+        assert_eq!(truncate("node/links/link-1", 9), "…s/link-1");
     }
 }

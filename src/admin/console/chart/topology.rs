@@ -127,7 +127,7 @@ impl Drawing {
             RelayState::Unreachable => ("bad", "unreachable"),
         };
         let load = relay.forwards.map_or_else(String::new, |bytes| format!(" · {}/s", format::bytes(bytes)));
-        let said = match (relay.flows, relay.state) {
+        let caption = match (relay.flows, relay.state) {
             (1.., RelayState::Ready) => format!("{} flows{load}", format::count(relay.flows)),
             // A problem matters more than the load, so show the state instead.
             (1.., _) => format!("{word} · {} flows", format::count(relay.flows)),
@@ -140,7 +140,7 @@ impl Drawing {
             y,
             &format!("hub {class}{leads}"),
             &relay.name,
-            if relay.silent { word } else { &said },
+            if relay.silent { word } else { &caption },
         );
     }
 
@@ -149,9 +149,9 @@ impl Drawing {
             let y = self.row(if at == 0 { "nodes" } else { "" });
             for (leaf, x) in part.iter().zip(spread(part.len())) {
                 let class = if leaf.silent { "leaf silent" } else { "leaf" };
-                let said =
+                let caption =
                     if leaf.silent { "unreachable".to_owned() } else { format!("{} flows", format::count(leaf.flows)) };
-                self.place(leaf.id, x, y, class, &leaf.name, &said);
+                self.place(leaf.id, x, y, class, &leaf.name, &caption);
             }
         }
     }

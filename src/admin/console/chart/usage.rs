@@ -146,7 +146,7 @@ fn chart(metric: Metric, points: &[Point], on: Option<&str>, marks: &str) -> Mar
     let highest = values.iter().flatten().copied().reduce(f64::max);
     let top = metric.top(highest.unwrap_or(0.0));
     let newest = points.last().copied().unwrap_or_default();
-    let present = match metric.value(&newest) {
+    let current = match metric.value(&newest) {
         // This is a bucket bound, so it must not look like an exact measurement.
         Some(value) if metric == Metric::Latency && (value as u64) < LATENCY_BEYOND_MS => {
             format!("≤ {}", metric.text(value))
@@ -157,7 +157,7 @@ fn chart(metric: Metric, points: &[Point], on: Option<&str>, marks: &str) -> Mar
     };
     let name = metric.name();
     let alternative = match highest {
-        Some(highest) => format!("{name} in the last hour: at most {}, now {present}", metric.text(highest)),
+        Some(highest) => format!("{name} in the last hour: at most {}, now {current}", metric.text(highest)),
         None => format!("{name} in the last hour: no data"),
     };
     let has_errors = metric == Metric::Errors && highest.is_some_and(|highest| highest > 0.0);
@@ -166,7 +166,7 @@ fn chart(metric: Metric, points: &[Point], on: Option<&str>, marks: &str) -> Mar
     let view_box = format!("0 0 {POINTS} {HEIGHT}");
     html! {
         figure class=(class) {
-            figcaption { span { (name) } " " b { (present) } " " small { (metric.caption(on)) } }
+            figcaption { span { (name) } " " b { (current) } " " small { (metric.caption(on)) } }
             div class="usage-scale" aria-hidden="true" { span { (metric.text(top)) } span { "0" } }
             svg viewBox=(view_box) preserveAspectRatio="none" role="img" aria-label=(alternative) {
                 path class="area" d=(area) {}

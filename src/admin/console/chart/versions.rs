@@ -16,7 +16,7 @@ const HEADING_HEIGHT: usize = 36;
 const ROW_HEIGHT: usize = 30;
 
 /// The width of one character of a name. `STATE_WIDTH` is the width of the state label after the name.
-const LETTER_WIDTH: usize = 8;
+const CHAR_WIDTH: usize = 8;
 const STATE_WIDTH: usize = 64;
 
 const fn middle(column: usize) -> usize {
@@ -27,7 +27,7 @@ const fn middle(column: usize) -> usize {
 pub fn draw(status: &AgentStatus) -> Markup {
     let versions: Vec<_> = status.versions.iter().take(VERSIONS_MAX).rev().collect();
     let longest = status.balancers.iter().map(|balancer| balancer.name.as_str().len()).max().unwrap_or(0);
-    let width = versions.len() * COLUMN_WIDTH + longest * LETTER_WIDTH + STATE_WIDTH;
+    let width = versions.len() * COLUMN_WIDTH + longest * CHAR_WIDTH + STATE_WIDTH;
     let height = HEADING_HEIGHT + status.balancers.len() * ROW_HEIGHT + 4;
     html! {
         svg.versions width=(width) height=(height) role="img" aria-label="The versions of all balancers" {

@@ -248,9 +248,15 @@ pub fn messages(page: &Actor) -> Grid {
         .column(">took", |message| message.took_ns.map(nanoseconds))
         .column("effects", effects)
         .column(">age", |message| {
-            let age = relative_time(WallTime(message.wall_ms), page.now);
+            let time = WallTime(message.wall_ms);
+            let elapsed = page.now.since(time);
+            let age = if elapsed < Duration::from_secs(1) {
+                relative_time(time, page.now)
+            } else {
+                format::duration(elapsed)
+            };
             let tooltip = "Trace this message through actors and nodes".to_owned();
-            cell(age.trim_end_matches(" ago")).to(Target::Trace(message.trace)).tooltip(tooltip)
+            cell(age).to(Target::Trace(message.trace)).tooltip(tooltip)
         })
         .wide_heading("age, trace")
         .narrow("trace", |message| message.trace.to_string())

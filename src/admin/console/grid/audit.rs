@@ -15,7 +15,7 @@ pub fn cluster(audit: &Audit, limit: usize) -> Grid {
         .column(">entry", |entry| count(entry.version))
         .column("when", |entry| relative_time(entry.at, audit.now))
         .column("by", |entry| &entry.by)
-        .column("what", |entry| cell(&entry.action).layout(Layout::Wrap))
+        .column("action", |entry| cell(&entry.action).layout(Layout::Wrap))
         .rows(|entry, row| row.key = Some(entry.version.to_string()))
         .done()
 }
@@ -28,8 +28,8 @@ pub fn console(node: &str, entries: &[ConsoleAuditEntry], now: WallTime) -> Grid
         .of(entries)
         .column("when", |entry| relative_time(entry.at, now))
         .column("who", |entry| &entry.by)
-        .column("what", |entry| &entry.action)
-        .column("why", |entry| cell(&entry.reason).layout(Layout::Wrap))
+        .column("action", |entry| &entry.action)
+        .column("reason", |entry| cell(&entry.reason).layout(Layout::Wrap))
         .column("result", |entry| {
             let style = if entry.outcome == "done" { CellStyle::Good } else { CellStyle::Bad };
             cell(&entry.outcome).style(style).to(entry.trace.map(Target::Trace))

@@ -20,7 +20,7 @@ pub(in crate::console) fn backups(page: &WorkloadPage) -> Option<Grid> {
     }
     let grid = Grid::new("Backups")
         .about("available restore points")
-        .lines(listed.iter().copied().flat_map(remarks))
+        .lines(listed.iter().copied().flat_map(notes))
         .of(listed.iter().copied())
         .column("workload", linked_name)
         .column("last backup", last_backup)
@@ -41,7 +41,7 @@ pub(in crate::console) fn is_data_busy(workload: &WorkloadStatus) -> bool {
 }
 
 /// The moments of one workload that its status knows: the copies, and the last backup. Only restic knows the others.
-pub(in crate::console) fn moments(workload: &WorkloadStatus, now: WallTime) -> Grid {
+pub(in crate::console) fn restore_points(workload: &WorkloadStatus, now: WallTime) -> Grid {
     let last = workload.backup.as_ref().and_then(|backup| backup.last.as_ref());
     let backup = last.map(|last| Moment {
         id: Moment::id_of_backup(&last.snapshot),
@@ -58,7 +58,7 @@ pub(in crate::console) fn moments(workload: &WorkloadStatus, now: WallTime) -> G
         Some(button_with("Restore", &catalog::RESTORE, workload.name.as_str(), &[("at", moment.id.as_str())]))
     };
     let mut lines = vec![schedule(workload.backup.as_deref(), now)];
-    lines.extend(remarks(workload));
+    lines.extend(notes(workload));
     if let Some(last) = &workload.last_restore {
         let line = cell(format!("{}: {}", relative_time(last.ended, now), last.summary()));
         lines.push(line.style_if(last.failure.is_some(), CellStyle::Warn));
@@ -98,7 +98,7 @@ fn last_backup(workload: &WorkloadStatus) -> Cell {
     cell(age).style_if(backup.is_stale, CellStyle::Warn)
 }
 
-fn remarks(workload: &WorkloadStatus) -> Vec<Cell> {
+fn notes(workload: &WorkloadStatus) -> Vec<Cell> {
     let name = &workload.name;
     let mut lines = Vec::new();
     if let Some(restore) = &workload.restore {

@@ -35,11 +35,11 @@ fn role(leads: bool, live: Option<bool>, votes: bool) -> Cell {
     }
 }
 
-fn behind(entries: Option<u64>) -> Cell {
+fn lag_cell(entries: Option<u64>) -> Cell {
     cell(entries.map(nonzero)).style_if(entries > Some(LAG_ENTRIES), CellStyle::Warn)
 }
 
-fn answered(silent_ms: Option<u64>) -> Option<Cell> {
+fn last_response_cell(silent_ms: Option<u64>) -> Option<Cell> {
     silent_ms.map(|ms| {
         cell(if ms < 1_000 { format!("{ms} ms") } else { duration(Duration::from_millis(ms)) }).and(cell(" ago").wide())
     })
@@ -62,8 +62,8 @@ pub fn summary(view: &ControlView, now: WallTime) -> Grid {
         .of(&view.members)
         .column("node", |member| node(&member.name))
         .column("role", |member| role(view.leader == Some(member.id), member.live, member.votes))
-        .column(">behind", |member| behind(member.lag_entries))
-        .column(">answered", |member| answered(member.silent_ms))
+        .column(">behind", |member| lag_cell(member.lag_entries))
+        .column(">last reply", |member| last_response_cell(member.silent_ms))
         .rows(|member, row| {
             row.key = Some(format!("member {}", member.name));
             row.target = Some(Target::Node(member.name.clone()));
@@ -110,12 +110,12 @@ pub fn members(page: &Group) -> Grid {
         .column(">term", |voter| own(voter, |own| own.term))
         .column(">log", |voter| own(voter, |own| own.log))
         .column(">matches", |voter| voter.matched.map(count))
-        .wide(">behind", |voter| behind(voter.lag_entries))
+        .wide(">behind", |voter| lag_cell(voter.lag_entries))
         .wide(">committed", |voter| own(voter, |own| own.committed))
         .column(">applied", |voter| own(voter, |own| own.applied))
         .wide(">snapshot", |voter| if_any(voter, |own| own.snapshot))
         .wide(">removed up to", |voter| if_any(voter, |own| own.purged))
-        .column(">answered", |voter| answered(voter.silent_ms))
+        .column(">last reply", |voter| last_response_cell(voter.silent_ms))
         .wide("certified", |voter| if voter.certified { cell("yes") } else { cell("no").style(CellStyle::Warn) })
         .rows(|voter, row| {
             row.key = Some(format!("member {}", voter.name));

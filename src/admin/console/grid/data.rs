@@ -15,7 +15,7 @@ pub fn data(page: &WorkloadPage) -> Option<Grid> {
     all().next()?;
     let grid = Grid::new("Data")
         .about("the owner runs the replica and sends copies to the standby")
-        .lines(all().flat_map(|(workload, data)| remarks(workload, data, page.now)))
+        .lines(all().flat_map(|(workload, data)| notes(workload, data, page.now)))
         .of(all())
         .column("workload", |(workload, _)| linked_name(workload))
         .column("owner", |(_, data)| host(data, &data.owner))
@@ -52,13 +52,13 @@ fn age(data: &DataStatus) -> Cell {
     }
 }
 
-fn remarks(workload: &WorkloadStatus, data: &DataStatus, now: WallTime) -> Vec<Cell> {
+fn notes(workload: &WorkloadStatus, data: &DataStatus, now: WallTime) -> Vec<Cell> {
     let name = &workload.name;
     let change = data.change.iter().map(|change| cell(format!("{name}: {}", change.summary())));
     let failed = data.outcome.iter().filter(|outcome| outcome.failure.is_some() && data.change.is_none());
     let failed =
         failed.map(|outcome| cell(format!("{name}, {}: {}", relative_time(outcome.ended, now), outcome.summary())));
-    let troubles = data.troubles.iter().map(|trouble| cell(format!("{name} on {}: {}", trouble.node, trouble.reason)));
+    let problems = data.troubles.iter().map(|trouble| cell(format!("{name} on {}: {}", trouble.node, trouble.reason)));
     let kept = data.replaced.iter().filter(|replaced| !data.discarding.contains(&replaced.node)).map(|replaced| {
         let node = &replaced.node;
         let since = relative_time(replaced.since, now);
@@ -67,5 +67,5 @@ fn remarks(workload: &WorkloadStatus, data: &DataStatus, now: WallTime) -> Vec<C
              --discard {node}"
         ))
     });
-    change.chain(failed.chain(troubles).map(|line| line.style(CellStyle::Warn))).chain(kept).collect()
+    change.chain(failed.chain(problems).map(|line| line.style(CellStyle::Warn))).chain(kept).collect()
 }

@@ -32,7 +32,7 @@ pub fn assignment(page: &Explanation) -> Grid {
         .column("and from", |row| cost(&row.peer, row.peer_us))
         .column(">end to end", |row| row.path_us.map(microseconds))
         .column("role", |row| row.role.as_str())
-        .column("why", |row| cell(&row.why).layout(Layout::Wrap))
+        .column("reason", |row| cell(&row.why).layout(Layout::Wrap))
         .rows(|assigned, row| {
             row.style = match assigned.role {
                 RelayRole::Primary => CellStyle::Good,
@@ -85,7 +85,7 @@ pub fn circuit(circuit: &CircuitExplanation) -> Grid {
             }
         })
         .column(">round trip", |choice| choice.round_trip_us.map(microseconds))
-        .column("drawbacks", |choice| cell(against(choice)).dim().layout(Layout::Wrap))
+        .column("drawbacks", |choice| cell(describe_drawbacks(choice)).dim().layout(Layout::Wrap))
         .column(">rank", |choice| choice.place.map(|place| format!("{place}.")))
         .column("if it fails", |choice| match &choice.on_loss {
             Outcome::Stays => cell("stays").dim(),
@@ -120,7 +120,7 @@ fn note(circuit: &CircuitExplanation) -> Cell {
     cell(opens).and(cell(moves).and(chooses).wide()).dim()
 }
 
-fn against(choice: &RankedRelay) -> String {
+fn describe_drawbacks(choice: &RankedRelay) -> String {
     let reasons = [
         (choice.last_resort, "draining, or its MTU is too small"),
         (choice.shares_domain && !choice.carries, "shares a failure domain"),

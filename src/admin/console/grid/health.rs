@@ -67,7 +67,7 @@ pub fn health(page: &Mesh) -> Vec<Grid> {
             row.target = server_row.server.node.clone().map(Target::Node);
         })
         .done();
-    [Some(servers), wrong(&matrix, page.now), Some(changes(page, EVENTS_SHOWN))].into_iter().flatten().collect()
+    [Some(servers), problem_rows(&matrix, page.now), Some(changes(page, EVENTS_SHOWN))].into_iter().flatten().collect()
 }
 
 /// The last `limit` verdict changes.
@@ -78,7 +78,7 @@ pub fn changes(page: &Mesh, limit: usize) -> Grid {
         .of(page.events.iter().take(limit))
         .column(">when", |event| cell(relative_time(event.at, page.now)).dim().tooltip(time_of_day(event.at)))
         .column("server", |event| event.server.as_str())
-        .column("became", |event| {
+        .column("new state", |event| {
             event.verdict.map_or_else(|| State::Good.named("reached"), |verdict| State::Bad.named(verdict.as_str()))
         })
         .column("votes", |event| cell(&event.evidence).layout(Layout::Wrap))
@@ -87,7 +87,7 @@ pub fn changes(page: &Mesh, limit: usize) -> Grid {
 }
 
 /// The problems that need attention, each with its cause and what would resolve it (MH-24).
-fn wrong(matrix: &Matrix<'_>, now: WallTime) -> Option<Grid> {
+fn problem_rows(matrix: &Matrix<'_>, now: WallTime) -> Option<Grid> {
     let mut grid = Grid::new("Problems");
     for zone in matrix.zones.iter().filter_map(Zone::describe) {
         grid = grid.line(zone, CellStyle::Bad);

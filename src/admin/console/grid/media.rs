@@ -100,14 +100,14 @@ pub fn relays(relays: &[RelayStatus]) -> Grid {
 /// Each balancer with its table version and the age of that version (CA-4).
 pub fn balancers(status: &AgentStatus) -> Grid {
     /// The balancer's report and its age, unless the balancer is unreachable.
-    fn fresh(balancer: &BalancerStatus) -> Option<(&BalancerReport, u64)> {
+    fn current_report(balancer: &BalancerStatus) -> Option<(&BalancerReport, u64)> {
         balancer.report.as_ref().zip(balancer.heard_ms).filter(|_| !balancer.is_silent)
     }
-    let totals = |balancer: &BalancerStatus| fresh(balancer).map(|(report, _)| report.totals);
+    let totals = |balancer: &BalancerStatus| current_report(balancer).map(|(report, _)| report.totals);
     let current = status.versions.first().map(|version| version.version);
     let problems = status.balancers.iter().flat_map(|balancer| {
         let name = balancer.name.as_str();
-        if let Some((report, _)) = fresh(balancer) {
+        if let Some((report, _)) = current_report(balancer) {
             return refusal_lines(name, report);
         }
         let since = balancer.heard_ms.map_or_else(|| "to this leader".to_owned(), |ms| format!("for {}", duration(ms)));
@@ -131,7 +131,7 @@ pub fn balancers(status: &AgentStatus) -> Grid {
                 .map(|report| report.version.map_or_else(|| "none".to_owned(), |version| version.to_string()))
         })
         .column(">age", |balancer| {
-            let (report, heard_ms) = fresh(balancer)?;
+            let (report, heard_ms) = current_report(balancer)?;
             Some(report.age_ms.map_or_else(|| "unknown".to_owned(), |age| duration(age.saturating_add(heard_ms))))
         })
         .column(">clients", |balancer| totals(balancer).map(|totals| nonzero(totals.clients)))
@@ -159,10 +159,10 @@ pub fn placed(status: &AgentStatus) -> Grid {
     if status.table.as_ref().is_some_and(|table| table.mode == Mode::Redirect) {
         grid = grid.line("balancers cannot see what redirected clients are watching", CellStyle::Dim);
     }
-    let silent =
+    let unreachable =
         some(status.balancers.iter().filter(|balancer| balancer.is_silent).map(|balancer| balancer.name.as_str()));
-    if !silent.is_empty() {
-        grid = grid.line(format!("these figures exclude {silent}, whose traffic is unknown"), CellStyle::Warn);
+    if !unreachable.is_empty() {
+        grid = grid.line(format!("these figures exclude {unreachable}, whose traffic is unknown"), CellStyle::Warn);
     }
     if status.overflow > 0 {
         let moved = plural(status.overflow as u64, "namespace");
@@ -204,6 +204,6 @@ pub fn history(status: &AgentStatus) -> Grid {
         .column("when", |version| relative_time(version.at, status.now))
         .column("used by", |version| some(version.used_by.iter().map(Name::as_str)))
         .column("slowest", slowest)
-        .column("why", |version| cell(&version.reason).layout(Layout::Wrap))
+        .column("reason", |version| cell(&version.reason).layout(Layout::Wrap))
         .done()
 }

@@ -72,8 +72,10 @@ pub fn overview(page: &Overview) -> Vec<Grid> {
 
 /// The relays, with the load that their `cards` report. `relay list` adds more columns.
 pub fn relays<'a>(relays: &'a Relays, cards: &[NodeCard]) -> Columns<&'a Relay> {
-    let heard = |relay: &Relay| cards.iter().find(|card| card.name == relay.name).map(|card| &card.heard);
-    let service = |relay: &Relay| heard(relay).filter(|heard| heard.silence.is_none())?.stats.as_ref()?.relay.as_ref();
+    let last_report = |relay: &Relay| cards.iter().find(|card| card.name == relay.name).map(|card| &card.heard);
+    let service = |relay: &Relay| {
+        last_report(relay).filter(|last_report| last_report.silence.is_none())?.stats.as_ref()?.relay.as_ref()
+    };
     let shared = relays.shared.iter().take(SHARED_SHOWN).map(|pair| {
         let names = cell(format!("{} and {}", pair.one, pair.other)).form(&Form::Strong).style(CellStyle::Warn);
         names.and(format!(" {}", pair.what)).wide()
@@ -91,7 +93,7 @@ pub fn relays<'a>(relays: &'a Relays, cards: &[NodeCard]) -> Columns<&'a Relay> 
         .column("state", describe_relay)
         .wide(">sessions", |relay| service(relay).map(|service| nonzero(service.sessions as u64)))
         .column(">flows", |relay| relay.flows.map(format::count))
-        .column(">load", |relay| heard(relay)?.forwards.map(|bytes| format!("{}/s", format::bytes(bytes))))
+        .column(">load", |relay| last_report(relay)?.forwards.map(|bytes| format!("{}/s", format::bytes(bytes))))
         .wide(">forwarded", |relay| service(relay).map(|service| format::bytes(service.bytes)))
         .column(">reached by", |relay| {
             let reached = relay.reachable_from.len();
@@ -258,7 +260,7 @@ pub fn stalls(page: &Overview) -> Option<Grid> {
         .about("time until traffic resumed")
         .of(&page.flows.stalls)
         .column("cause", |stall| &stall.cause)
-        .column(">times", |stall| nonzero(stall.count))
+        .column(">count", |stall| nonzero(stall.count))
         .column(">p50", |stall| within(stall, 50))
         .column(">p99", |stall| within(stall, 99))
         .rows(|stall, row| row.key = Some(format!("stall {}", stall.cause)));

@@ -53,7 +53,7 @@ pub fn rollouts(history: &WorkloadHistory) -> Grid {
         .about("newest first; expand a failed rollout to see its replica's output")
         .empty("No rollouts yet.")
         .of(history.rollouts.iter().rev())
-        .column("began", |record| relative_time(record.rollout.began, history.now))
+        .column("started", |record| relative_time(record.rollout.began, history.now))
         .column("state", |record| state(&record.rollout).named(record.rollout.state.as_str()))
         .column("what happened", course)
         .rows(|record, row| row.key = Some(format!("rollout {}", record.rollout.id)))
@@ -72,7 +72,7 @@ pub fn describe_revision(history: &WorkloadHistory, revision: &WorkloadRevision)
 
 /// The revisions, newest first. The caller provides the last text column.
 pub fn revisions(history: &WorkloadHistory, heading: &str, describe: impl Fn(&WorkloadRevision) -> String) -> Grid {
-    let standing = |revision: &WorkloadRevision| {
+    let status_cell = |revision: &WorkloadRevision| {
         let rollouts = history.rollouts.iter().map(|record| &record.rollout);
         let mut own = rollouts.filter(|rollout| rollout.revision == revision.number && !rollout.is_manual_rollback);
         let (state, word) = match revision.proven {
@@ -98,8 +98,8 @@ pub fn revisions(history: &WorkloadHistory, heading: &str, describe: impl Fn(&Wo
     Grid::new("Revisions")
         .of(history.revisions.iter().rev())
         .column(">revision", |revision| revision.number.to_string())
-        .column("made", |revision| relative_time(revision.made, history.now))
-        .column("state", standing)
+        .column("created", |revision| relative_time(revision.made, history.now))
+        .column("state", status_cell)
         .column(heading, |revision| cell(describe(revision)).layout(Layout::Wrap))
         .wide("", roll_back)
         .rows(|revision, row| row.key = Some(format!("revision {}", revision.number)))

@@ -104,7 +104,8 @@ mod tests {
     #[test]
     fn addresses_are_never_truncated() {
         let address = format!("{}.example.com:443", "a".repeat(120));
-        let text = |heading| Grid::default().of([&address]).column(heading, |it| it).done().text(Style::default());
+        let text =
+            |heading| Grid::default().of([&address]).column(heading, |value| value).done().text(Style::default());
         assert!(text("address").contains(&address) && text("reason").contains('…'));
     }
 

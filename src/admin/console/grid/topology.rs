@@ -51,7 +51,7 @@ pub fn circuits(circuits: &[CircuitLine], name: &impl Fn(NodeId) -> String) -> G
             None => cell("waiting for a relay").style(CellStyle::Bad),
         })
         .column(">flows", |circuit| nonzero(circuit.flows))
-        .column(">carried", |circuit| format::bytes(circuit.bytes))
+        .column(">traffic", |circuit| format::bytes(circuit.bytes))
         .column(">moves", |circuit| nonzero(circuit.moves))
         .column("why this relay", |circuit| cell(&circuit.choice).dim().layout(Layout::Wrap))
         .rows(|circuit, row| {

@@ -22,11 +22,11 @@ fn depths(steps: &[TraceSpan]) -> Vec<usize> {
 
 /// Notes about steps that are missing from the trace.
 pub fn gaps(page: &Trace) -> impl Iterator<Item = String> {
-    let silent = page
+    let unreachable = page
         .silent
         .iter()
         .map(|silent| format!("{} is unreachable, so its steps are missing: {}", silent.node, silent.reason));
-    silent.chain(page.cut.iter().map(|node| format!("{node} has more steps than are shown")))
+    unreachable.chain(page.cut.iter().map(|node| format!("{node} has more steps than are shown")))
 }
 
 /// The steps in chronological order.
@@ -45,17 +45,17 @@ pub fn trace(page: &Trace) -> Grid {
             let place = step.place.strip_prefix("node/").unwrap_or(&step.place);
             format!("{}{place} {}", " ".repeat(depths[at].min(DEPTH_MAX)), step.kind)
         })
-        .wide("actor", |(_, step)| cell(&step.place).to(turn(step)).layout(Layout::Path))
+        .wide("actor", |(_, step)| cell(&step.place).to(event_target(step)).layout(Layout::Path))
         .wide("message", |(_, step)| cell(&step.kind).form(&Form::Code))
         .wide("from", |(_, step)| cell(&step.sender).dim())
         .column(">waited", |(_, step)| step.event.map(|_| microseconds(step.waited_us)))
-        .column(">took", |(_, step)| took(step))
+        .column(">took", |(_, step)| duration_cell(step))
         .column("led to", |(_, step)| {
             cell(step.failure.clone().unwrap_or_else(|| step.effects.join(", "))).layout(Layout::Wrap)
         })
         .rows(|(at, step), row| {
             row.key = Some(at.to_string());
-            row.target = turn(step);
+            row.target = event_target(step);
             if step.failure.is_some() {
                 row.style = CellStyle::Bad;
                 row.mark = Some(Mark::Failed);
@@ -64,11 +64,11 @@ pub fn trace(page: &Trace) -> Grid {
         .done()
 }
 
-fn turn(step: &TraceSpan) -> Option<Target> {
+fn event_target(step: &TraceSpan) -> Option<Target> {
     Some(Target::Turn { node: step.node.clone(), path: step.place.clone(), event: step.event? })
 }
 
-fn took(step: &TraceSpan) -> Cell {
+fn duration_cell(step: &TraceSpan) -> Cell {
     match step.took_us {
         Some(us) => cell(microseconds(us)),
         None => cell(if step.failure.is_some() { "failed" } else { "running" }).dim(),

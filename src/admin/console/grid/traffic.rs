@@ -30,7 +30,7 @@ const fn state(condition: Condition) -> State {
     }
 }
 
-fn named(condition: Condition) -> Cell {
+fn condition_cell(condition: Condition) -> Cell {
     state(condition).named(condition.as_str())
 }
 
@@ -94,7 +94,7 @@ pub fn links(page: &Links) -> Grid {
         .lines(causes)
         .of(&page.links)
         .column("link", |link| cell(&link.name).to(explain(explained(link))))
-        .column("state", |link| named(link.state))
+        .column("state", |link| condition_cell(link.state))
         .column("from", consumers)
         .column("to", |link| endpoint(&link.to))
         .column(">connections", |link| link.connections.map(nonzero))
@@ -104,7 +104,7 @@ pub fn links(page: &Links) -> Grid {
             let linked = cell(relays.reduce(|all, relay| all.and(", ").and(relay)));
             linked.wide().and(cell(some(&link.relays)).narrow())
         })
-        .column("why", |link| {
+        .column("reason", |link| {
             cell(&link.why).style_if(link.state == Condition::Ok, CellStyle::Dim).layout(Layout::Wrap)
         })
         // Internal links to workload replicas are not on this page, so every link here can be removed.
@@ -133,7 +133,7 @@ pub fn addresses(page: &Addresses) -> Grid {
         .column("address", |address| {
             cell(&address.url).and(address.hsts.clone().map(|policy| cell(" HSTS").dim().tooltip(policy)))
         })
-        .column("state", |address| named(address.state))
+        .column("state", |address| condition_cell(address.state))
         .column("node", |address| node(&address.node))
         .column("leads to", |address| match &address.redirect {
             Some(to) => cell("redirect ").dim().and(to),
@@ -147,7 +147,7 @@ pub fn addresses(page: &Addresses) -> Grid {
         .column("expires", |address| {
             address.certificate.as_ref().and_then(|shown| Some(relative_time(shown.expires?, page.now)))
         })
-        .wide("why", |address| cell(&address.why).layout(Layout::Wrap))
+        .wide("reason", |address| cell(&address.why).layout(Layout::Wrap))
         .rows(|address, row| {
             row.key = Some(key(address));
             row.target = Some(details(address));
@@ -195,7 +195,7 @@ pub fn balancers(page: &Balancers) -> Grid {
         .lines(causes)
         .of(&page.balancers)
         .column("balancer", |balancer| cell(&balancer.name).to(details(balancer)))
-        .column("state", |balancer| named(balancer.state))
+        .column("state", |balancer| condition_cell(balancer.state))
         .column("kind", |balancer| cell(balancer.kind.as_str()).dim())
         .column("node", |balancer| node(&balancer.node))
         .column("listens on", |balancer| {
@@ -206,7 +206,7 @@ pub fn balancers(page: &Balancers) -> Grid {
         })
         .column("sends", routing)
         .column(">connections", |balancer| balancer.connections.map(nonzero))
-        .wide("why", |balancer| cell(balancer.why.as_ref()).layout(Layout::Wrap))
+        .wide("reason", |balancer| cell(balancer.why.as_ref()).layout(Layout::Wrap))
         .rows(|balancer, row| {
             row.key = Some(key(balancer));
             row.target = Some(details(balancer));
@@ -227,12 +227,12 @@ pub fn backends(page: &Balancers) -> Option<Grid> {
         .of(page.balancers.iter().flat_map(|balancer| balancer.backends.iter().map(move |backend| (balancer, backend))))
         .column("balancer", |(of, _)| cell(&of.name).to(details(of)).and(cell(format!(" on {}", of.node)).dim()))
         .column("backend", |(_, backend)| &backend.name)
-        .column("health", |(_, backend)| named(backend.state))
+        .column("health", |(_, backend)| condition_cell(backend.state))
         .column("address", |(_, backend)| cell(backend.address.as_ref()).dim())
         .column("role", |(_, backend)| backend.role.as_ref())
         .column(">lag", |(_, backend)| lag(backend))
         .column(">connections", |(_, backend)| backend.connections.map(nonzero))
-        .column("why", |(_, backend)| cell(backend.why.as_ref()).layout(Layout::Wrap))
+        .column("reason", |(_, backend)| cell(backend.why.as_ref()).layout(Layout::Wrap))
         .rows(|(of, backend), row| {
             row.key = Some(format!("{} {}", key(of), backend.name));
             row.target = Some(details(of));

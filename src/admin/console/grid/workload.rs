@@ -68,13 +68,13 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
         .wide("address", addresses)
         .column("replicas", |workload| format!("{} of {}", workload.serving().count(), workload.wanted))
         .column("revision", revision)
-        .column("nodes", |workload| Cell::list(workload.replicas.iter().map(place)))
+        .column("nodes", |workload| Cell::list(workload.replicas.iter().map(node_cell)))
         .narrow("since", |workload| {
             workload.replicas.iter().map(|replica| replica.since).max().map(|since| relative_time(since, page.now))
         })
         .column("could take over", successors)
-        .narrow("relays that vote", votes)
-        .wide("why", |workload| cell(workload.reason.as_ref()).layout(Layout::Wrap))
+        .narrow("voting relays", votes)
+        .wide("reason", |workload| cell(workload.reason.as_ref()).layout(Layout::Wrap))
         .rows(|workload, row| {
             row.key = Some(format!("workload {}", workload.name));
             row.target = workload.replicas.first().map(|replica| Target::Node(replica.node.clone()));
@@ -137,7 +137,7 @@ pub fn worst_first(workloads: &[WorkloadStatus], count: usize) -> Vec<&WorkloadS
 /// One line for each workload, for `status` and the overview: whether it runs, where, and at which address.
 #[doc(hidden)]
 pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
-    let has_remarks = workloads.iter().any(|workload| remark(workload).is_some());
+    let has_remarks = workloads.iter().any(|workload| notes_cell(workload).is_some());
     let add = cell("postroad workload add NAME --compose compose.yml").form(&Form::Code);
     let grid = Grid::default()
         .class("traffic")
@@ -150,8 +150,8 @@ pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
             Some(some(workload.serving().map(|replica| &replica.node))).filter(|nodes| !nodes.is_empty())
         })
         .column("address", addresses)
-        .column("note", remark)
-        .wide("why", |workload| cell(workload.reason.as_ref()).layout(Layout::Wrap))
+        .column("note", notes_cell)
+        .wide("reason", |workload| cell(workload.reason.as_ref()).layout(Layout::Wrap))
         .rows(|workload, row| {
             row.key = Some(format!("workload {}", workload.name));
             row.target = Some(own_page(workload));
@@ -161,7 +161,7 @@ pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
 }
 
 /// The workload's notes, followed by the age of its last backup.
-fn remark(workload: &WorkloadStatus) -> Option<Cell> {
+fn notes_cell(workload: &WorkloadStatus) -> Option<Cell> {
     let Some(backup) = &workload.backup else { return notes(workload) };
     let age = cell(backup.summary());
     let age = if backup.is_stale { age.style(CellStyle::Warn) } else { age.dim() };
@@ -230,7 +230,7 @@ fn revision(workload: &WorkloadStatus) -> Cell {
 }
 
 /// A replica's node, marked if the replica is not receiving connections.
-fn place(replica: &ReplicaStatus) -> Cell {
+fn node_cell(replica: &ReplicaStatus) -> Cell {
     let node = &replica.node;
     if replica.obstacle.is_none() {
         return cell(node);

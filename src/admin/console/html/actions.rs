@@ -58,7 +58,7 @@ pub fn render(page: &Shown<'_>, query: &Query) -> Markup {
 }
 
 /// Renders the page on an operator's machine. `node_page` is the URL of the same page in the node's own console.
-pub(in crate::console) fn from_afar(audit: Option<&Audit>, node_page: &str, query: &Query) -> Markup {
+pub(in crate::console) fn render_remote(audit: Option<&Audit>, node_page: &str, query: &Query) -> Markup {
     html! {
         (heading())
         p.note { "With a token, " a href=(node_page) { "the node's own console" } " can restart actors." }

@@ -120,7 +120,7 @@ fn slider(page: &Actor, query: &Query) -> Markup {
     html! {
         section.time aria-label="Time travel" {
             form action=(path) {
-                (super::parts::carried(query, &["at"]))
+                (super::parts::hidden_filters(query, &["at"]))
                 @if at > first { a rel="prev" href=(to(at - 1)) title="Previous message" data-key="[" { "◂" } } @else { span.muted { "◂" } }
                 input type="range" name="at" min=(first) max=(last) value=(at) aria-label="Event" data-at=(at);
                 @if at < last { a rel="next" href=(to(at + 1)) title="Next message" data-key="]" { "▸" } } @else { span.muted { "▸" } }
@@ -171,13 +171,13 @@ fn state(page: &Actor) -> Markup {
 fn lines(lines: &Lines) -> Markup {
     html! {
         table.lines {
-            tbody { @for line in &lines.lines { (one(line)) } }
+            tbody { @for line in &lines.lines { (state_line(line)) } }
         }
         @if lines.left_out > 0 { p.note { (format::count(lines.left_out as u64)) " more lines; see this page's JSON for the rest." } }
     }
 }
 
-fn one(line: &Line) -> Markup {
+fn state_line(line: &Line) -> Markup {
     let (class, mark) = match line.change {
         Change::Same => ("", ""),
         Change::Added => ("added", "+"),

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use postroad_host::output::format;
 
 use super::{
-    parts::{carried, pager},
+    parts::{hidden_filters, pager},
     table,
 };
 use crate::{
@@ -43,7 +43,7 @@ fn render(page: &Actors, query: &Query) -> Markup {
                 @else { (format::count(page.found as u64)) " of " (format::count(page.total as u64)) " actors" }
             } }
             form.search role="search" {
-                (carried(query, &["q", "kind", "status", "window", "from"]))
+                (hidden_filters(query, &["q", "kind", "status", "window", "from"]))
                 input type="search" name="q" value=(query.get("q")) placeholder="Search paths and kinds" aria-label="Search" autocomplete="off";
                 select name="kind" aria-label="Behavior" {
                     option value="" { "all behaviors" }

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::{parts::carried, table::section};
+use super::{parts::hidden_filters, table::section};
 use crate::{
     console::{
         grid,
@@ -26,7 +26,7 @@ fn render(why: &Explanation, query: &Query) -> Markup {
         div.head {
             h1 { "Explain" small { @match &why.about { Some(about) => (about), None => "all circuits and their relays" } } }
             form.search {
-                (carried(query, &["link", "relay"]))
+                (hidden_filters(query, &["link", "relay"]))
                 select name="link" aria-label="Link" {
                     option value="" { "all links" }
                     @for link in &why.links { option value=(link) selected[link == query.get("link")] { (link) } }

@@ -83,7 +83,7 @@ impl Frame {
         if page.of_a_node { self.query.only(&["node"]) } else { Query::default() }.address(page.path)
     }
 
-    fn is_of_a_node(&self) -> bool {
+    fn is_node_page(&self) -> bool {
         page_at(&self.path).is_some_and(|page| page.of_a_node)
     }
 }
@@ -129,7 +129,7 @@ pub fn inner(frame: &Frame, main: &Markup) -> Markup {
             p.warning { (warning) }
         }
         (siblings(frame))
-        @if frame.is_of_a_node() && !frame.cards.is_empty() { (nodes(frame)) }
+        @if frame.is_node_page() && !frame.cards.is_empty() { (nodes(frame)) }
         main #main tabindex="-1" { (main) }
     }
 }

@@ -41,8 +41,8 @@ const DESCRIBED_MAX: usize = 100;
 const EVENTS_SHOWN: usize = 40;
 
 fn render(mesh: &Mesh, query: &Query) -> Markup {
-    let moment = query.number("at").and_then(|at| mesh.moment(WallTime(at)));
-    let then = moment.map(|moment| mesh.at(moment));
+    let snapshot = query.number("at").and_then(|at| mesh.moment(WallTime(at)));
+    let then = snapshot.map(|snapshot| mesh.at(snapshot));
     let shown = then.as_ref().unwrap_or(mesh);
     if mesh.servers.is_empty() && shown.servers.is_empty() {
         return html! { p.empty { "No servers yet. Add one: " code { "postroad health server add NAME --address HOST:PORT" } } };
@@ -53,8 +53,8 @@ fn render(mesh: &Mesh, query: &Query) -> Markup {
         (figures(&matrix))
         (picture(&matrix, then.is_some()))
         div.columns {
-            (wrong(&matrix, shown.now))
-            div { (doubted(&matrix)) (section(&grid::health::changes(shown, EVENTS_SHOWN), query)) }
+            (problem_servers(&matrix, shown.now))
+            div { (ignored_probers(&matrix)) (section(&grid::health::changes(shown, EVENTS_SHOWN), query)) }
         }
         @if then.is_none() { (checkers(&mesh.servers)) }
     }
@@ -140,7 +140,7 @@ fn healthy(matrix: &Matrix<'_>, strips: &[(&Row<'_>, Markup)]) -> Markup {
 }
 
 /// The servers that need attention, each with the cause and what would resolve it (MH-24).
-fn wrong(matrix: &Matrix<'_>, now: WallTime) -> Markup {
+fn problem_servers(matrix: &Matrix<'_>, now: WallTime) -> Markup {
     let rows: Vec<&Row<'_>> = matrix.rows.iter().filter(|row| row.needs_attention()).collect();
     html! {
         section.alerts {
@@ -203,7 +203,7 @@ fn checkers(servers: &[ServerHealth]) -> Markup {
 }
 
 /// The probers whose votes are ignored, and the servers that are marked only because of them (MH-12).
-fn doubted(matrix: &Matrix<'_>) -> Markup {
+fn ignored_probers(matrix: &Matrix<'_>) -> Markup {
     let doubted: Vec<_> = matrix.doubted().collect();
     let marked = matrix.rows.iter().filter(|row| row.is_doubtful).count();
     html! {

@@ -76,7 +76,7 @@ fn field(input: &Input, values: &[&str], nodes: &[String]) -> Markup {
         html! {
             select id=(id) name=(input.id) required[input.is_required] aria-describedby=(help) {
                 @if values.is_empty() { option value="" { @if input.is_required { "choose one" } @else { "default" } } }
-                @for choice in present_first(values, choices) { option selected[values.contains(&choice)] { (choice) } }
+                @for choice in current_first(values, choices) { option selected[values.contains(&choice)] { (choice) } }
             }
         }
     };
@@ -103,7 +103,7 @@ fn field(input: &Input, values: &[&str], nodes: &[String]) -> Markup {
 
 /// The current values in order, followed by the other choices. A node that is down only appears if it is a current
 /// value.
-fn present_first<'a>(values: &[&'a str], choices: &'a [String]) -> Vec<&'a str> {
+fn current_first<'a>(values: &[&'a str], choices: &'a [String]) -> Vec<&'a str> {
     let others = choices.iter().map(String::as_str).filter(|choice| !values.contains(choice));
     values.iter().copied().chain(others).collect()
 }
@@ -115,7 +115,7 @@ fn ordered_nodes(input: &Input, label: &str, values: &[&str], nodes: &[String]) 
             // Without this, a list with nothing checked would not be submitted at all.
             input type="hidden" name=(input.id) value="";
             ol.order {
-                @for node in present_first(values, nodes) {
+                @for node in current_first(values, nodes) {
                     li {
                         label { input type="checkbox" name=(input.id) value=(node) checked[values.contains(&node)]; " " (node) }
                         button type="button" value="up" aria-label={ "Move " (node) " up" } { "↑" }

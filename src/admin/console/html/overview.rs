@@ -43,13 +43,13 @@ pub const PAGE: Page = Page {
 
 /// How many alerts with the same code are shown expanded. More than this suggests a common cause, which they would push
 /// off the screen.
-const OF_ONE_CODE_SHOWN: usize = 3;
+const SHOWN_PER_CODE: usize = 3;
 
 /// How many workloads and links the overview shows, worst first. Their own pages show all of them.
 const ROWS_SHOWN: usize = 8;
 
 /// Renders the full page. Workloads and links are fetched separately, because every page's frame loads the overview.
-pub(crate) fn whole(
+pub(crate) fn full_page(
     overview: &Overview,
     workloads: Result<&[WorkloadStatus], &Failure>,
     links: Result<&Links, &Failure>,
@@ -153,19 +153,19 @@ fn alerts(problems: &[Incident<'_>], now: WallTime) -> Markup {
     for problem in problems {
         let same = by_code.entry(&problem.cause.code).or_default();
         same.push(problem);
-        if same.len() <= OF_ONE_CODE_SHOWN {
+        if same.len() <= SHOWN_PER_CODE {
             shown.push(problem);
         }
     }
-    by_code.retain(|_, same| same.len() > OF_ONE_CODE_SHOWN);
+    by_code.retain(|_, same| same.len() > SHOWN_PER_CODE);
     html! {
         section.alerts id="overview-alerts" aria-labelledby="alerts" {
             h2 #alerts { "Alerts" small { (problems.len()) } }
             ol { @for problem in shown { (alert(problem, now)) } }
             @for (code, same) in by_code {
                 details.note data-keep=(code) {
-                    summary { (same.len() - OF_ONE_CODE_SHOWN) " more with the code " (code) }
-                    ol { @for problem in &same[OF_ONE_CODE_SHOWN..] { (alert(problem, now)) } }
+                    summary { (same.len() - SHOWN_PER_CODE) " more with the code " (code) }
+                    ol { @for problem in &same[SHOWN_PER_CODE..] { (alert(problem, now)) } }
                 }
             }
         }

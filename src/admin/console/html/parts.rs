@@ -33,7 +33,7 @@ pub(super) fn pager(first: usize, limit: usize, found: usize, query: &Query) -> 
 }
 
 /// Hidden inputs that preserve the query's other filters when a form is submitted.
-pub(super) fn carried(query: &Query, without: &[&str]) -> Markup {
+pub(super) fn hidden_filters(query: &Query, without: &[&str]) -> Markup {
     html! {
         @for (key, value) in query.pairs().filter(|(key, _)| !without.contains(key)) {
             input type="hidden" name=(key) value=(value);

@@ -5,7 +5,7 @@ use postroad_host::output::format;
 
 use super::{
     operation::button,
-    parts::{carried, pager},
+    parts::{hidden_filters, pager},
     table,
 };
 use crate::{
@@ -104,7 +104,7 @@ fn head(title: &str, excerpt: &Excerpt, placeholder: &str, add: Option<Markup>, 
             @if let Some(add) = add { (add) }
             @if excerpt.total > 0 {
                 form.search role="search" {
-                    (carried(query, &["q", "state", "from"]))
+                    (hidden_filters(query, &["q", "state", "from"]))
                     input type="search" name="q" value=(query.get("q")) placeholder=(placeholder) aria-label="Filter" autocomplete="off";
                     select name="state" aria-label="State" {
                         option value="" { "all states" }

@@ -4,7 +4,7 @@
 use maud::{Markup, html};
 use postroad_host::output::format;
 
-use super::{parts::carried, table};
+use super::{parts::hidden_filters, table};
 use crate::{
     console::{
         grid,
@@ -32,12 +32,12 @@ fn render(tree: &Tree, query: &Query) -> Markup {
         div.head {
             h1 { (tree.node) small { (format::count(tree.total as u64)) " actors" } }
             form.search role="search" {
-                (carried(query, &["q"]))
+                (hidden_filters(query, &["q"]))
                 input type="search" name="q" value=(query.get("q")) placeholder="Search paths and kinds" aria-label="Search" autocomplete="off";
                 @if let Some(found) = tree.found { span.muted { (format::count(found as u64)) " found" } }
             }
             p.actions {
-                a href=(query.with("open", &everything(tree)).with("q", "").address("/tree")) { "Open all shown" }
+                a href=(query.with("open", &expand_all_query(tree)).with("q", "").address("/tree")) { "Open all shown" }
                 a href=(query.with("open", "").with("q", "").address("/tree")) { "Close" }
             }
         }
@@ -50,7 +50,7 @@ fn render(tree: &Tree, query: &Query) -> Markup {
 }
 
 /// The paths of all visible branches that have children, as the query value that expands them.
-fn everything(tree: &Tree) -> String {
+fn expand_all_query(tree: &Tree) -> String {
     let with_children = tree.branches.iter().filter(|branch| branch.children > 0).take(200);
     with_children.map(|branch| branch.path.as_str()).collect::<Vec<_>>().join(",")
 }

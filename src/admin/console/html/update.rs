@@ -28,14 +28,14 @@ fn render(status: &UpdateStatus, query: &Query) -> Markup {
     let buttons = html! {
         @if let Some(run) = &status.run {
             @let phases = run.nodes.iter().map(|node| node.phase).collect::<Vec<Phase>>();
-            @for operation in offered(run.state, &phases) { (button(operation.verb, operation, "")) }
+            @for operation in available_operations(run.state, &phases) { (button(operation.verb, operation, "")) }
         }
     };
     section_with_buttons("update", &update::run(status), &buttons, query)
 }
 
 /// The operations available for a run in this state, given its nodes' phases.
-fn offered(state: RunState, phases: &[Phase]) -> &'static [Operation] {
+fn available_operations(state: RunState, phases: &[Phase]) -> &'static [Operation] {
     // A node that rolled back after the run finished needs a new update.
     let can_continue = phases.iter().any(|phase| *phase != Phase::Done) && !phases.contains(&Phase::Failed);
     match state {
@@ -62,7 +62,7 @@ mod tests {
             (RunState::Abandoned, Phase::Waiting, ""),
         ] {
             let verbs: Vec<&str> =
-                offered(state, &[Phase::Done, phase]).iter().map(|operation| operation.verb).collect();
+                available_operations(state, &[Phase::Done, phase]).iter().map(|operation| operation.verb).collect();
             assert_eq!(verbs.join(" "), expected, "{state:?} with a node that is {phase:?}");
         }
     }

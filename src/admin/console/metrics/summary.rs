@@ -53,7 +53,7 @@ pub struct ReplicaCounts {
 }
 
 impl ReplicaCounts {
-    fn of(workload: &WorkloadStatus) -> Option<Self> {
+    fn from_status(workload: &WorkloadStatus) -> Option<Self> {
         let wanted = match workload.state {
             WorkloadState::Running | WorkloadState::Degraded | WorkloadState::Down => workload.wanted,
             WorkloadState::Stopping | WorkloadState::Stopped => 0,
@@ -85,7 +85,7 @@ impl From<&Status> for Summary {
             replicas: status
                 .workloads
                 .iter()
-                .filter_map(|workload| Some((workload.name.clone(), ReplicaCounts::of(workload)?)))
+                .filter_map(|workload| Some((workload.name.clone(), ReplicaCounts::from_status(workload)?)))
                 .collect(),
             revisions: status
                 .workloads

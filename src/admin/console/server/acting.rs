@@ -22,7 +22,7 @@ pub(super) const FORM_BYTES_MAX: usize = 16 << 10;
 impl NodeSide {
     /// Runs a form's action, records it in the audit log, and shows the result.
     pub(super) async fn act(&self, ours: bool, body: Body) -> Response {
-        let outcome = Box::pin(self.acted(ours, body)).await;
+        let outcome = Box::pin(self.perform_action(ours, body)).await;
         let wrong = outcome.as_ref().is_err_and(|failure| failure.code == "TOKEN_WRONG");
         let outcome = if wrong { self.authenticator.wait().await.and(outcome) } else { outcome };
         match outcome {
@@ -46,7 +46,7 @@ impl NodeSide {
         }
     }
 
-    async fn acted(&self, ours: bool, body: Body) -> Result<(), Failure> {
+    async fn perform_action(&self, ours: bool, body: Body) -> Result<(), Failure> {
         if !self.may_act {
             return Err(Failure::refused("CONSOLE_READ_ONLY", "this node's console is read-only")
                 .hint("Start the node with console.act = \"on\""));

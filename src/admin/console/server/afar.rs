@@ -8,7 +8,7 @@ use tokio::{net::TcpListener, sync::Semaphore};
 
 use super::{
     Console,
-    source::{AfarSide, Source},
+    source::{RemoteSide, Source},
 };
 use crate::console::{
     listener::TlsListener,
@@ -34,7 +34,7 @@ impl Afar {
     pub fn serve(self, listener: TcpListener) -> (String, impl Future<Output = io::Result<()>>) {
         let Self { client, flags, user, node_url } = self;
         let key = new_secret();
-        let side = AfarSide { client, requests: Semaphore::new(REQUESTS_MAX), user, key_hash: hash(&key), node_url };
+        let side = RemoteSide { client, requests: Semaphore::new(REQUESTS_MAX), user, key_hash: hash(&key), node_url };
         let console = Console::new(Source::Afar(Arc::new(side)), flags);
         let door = TlsListener::new(listener, Arc::clone(&console.gate), None);
         (key, console.serve(door))

@@ -20,27 +20,27 @@ use super::{Console, plain};
 use crate::{console::html, model::query::Query};
 
 /// The maximum number of pages that receive live updates. Each costs at most one render per second.
-pub(super) const FOLLOWED_MAX: usize = 24;
+pub(super) const STREAMS_MAX: usize = 24;
 
 /// The minimum interval between renders of an open page.
-const FOLLOW_EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The delay after a render, as a multiple of the render time. This limits three browsers to 2% of one core, until a
-/// render takes longer than 20 ms and [`FOLLOW_EVERY_MAX`] applies.
-const FOLLOW_RESTS: u32 = 150;
+/// render takes longer than 20 ms and [`REFRESH_INTERVAL_MAX`] applies.
+const RENDER_DELAY_FACTOR: u32 = 150;
 
 /// The maximum delay, so that pages on a slow node are still updated.
-const FOLLOW_EVERY_MAX: Duration = Duration::from_secs(3);
+const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
 impl Console {
     /// Streams a page's content whenever it changes, until the browser disconnects.
     pub(super) fn follow(self, path: String, query: Query) -> Response {
         let Ok(permit) = Arc::clone(&self.followed).try_acquire_owned() else {
-            let failure = Failure::refused("CONSOLE_FULL", format!("{FOLLOWED_MAX} pages are already open"));
+            let failure = Failure::refused("CONSOLE_FULL", format!("{STREAMS_MAX} pages are already open"));
             return plain(StatusCode::SERVICE_UNAVAILABLE, "text/plain", failure.to_string());
         };
         let rest = Duration::ZERO;
-        let following = Following { console: self, path, query, last: String::new(), rest, _permit: permit };
+        let following = LiveStream { console: self, path, query, last: String::new(), rest, _permit: permit };
         let events = stream::unfold(following, |mut following| async move {
             let event = following.next().await;
             Some((Ok::<Event, Infallible>(event), following))
@@ -50,7 +50,7 @@ impl Console {
 }
 
 /// The state of one open page's stream.
-struct Following {
+struct LiveStream {
     console: Console,
     path: String,
     query: Query,
@@ -60,13 +60,13 @@ struct Following {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Following {
+impl LiveStream {
     async fn next(&mut self) -> Event {
         sleep(self.rest).await;
         let began = Instant::now();
-        let made = self.console.make(&self.path, &self.query).await;
-        let inner = html::inner(&made.frame, &made.main).into_string();
-        self.rest = rest_after(began.elapsed());
+        let rendered = self.console.render_page(&self.path, &self.query).await;
+        let inner = html::inner(&rendered.frame, &rendered.main).into_string();
+        self.rest = delay_after(began.elapsed());
         if inner == self.last {
             return unchanged();
         }
@@ -84,8 +84,8 @@ fn unchanged() -> Event {
 }
 
 /// The delay after a render that took `took`.
-fn rest_after(took: Duration) -> Duration {
-    took.saturating_mul(FOLLOW_RESTS).clamp(FOLLOW_EVERY, FOLLOW_EVERY_MAX)
+fn delay_after(took: Duration) -> Duration {
+    took.saturating_mul(RENDER_DELAY_FACTOR).clamp(REFRESH_INTERVAL, REFRESH_INTERVAL_MAX)
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
     fn slow_pages_are_rendered_less_often() {
         let ms = Duration::from_millis;
         for (took, rest) in [(0, 1_000), (6, 1_000), (12, 1_800), (20, 3_000), (60_000, 3_000)] {
-            assert_eq!(rest_after(ms(took)), ms(rest), "{took} ms");
+            assert_eq!(delay_after(ms(took)), ms(rest), "{took} ms");
         }
     }
 }

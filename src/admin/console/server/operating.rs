@@ -48,13 +48,13 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_hours(12);
 /// How long to wait for a new relay. This matches the lifetime of its join token.
 const RELAY_TIMEOUT: Duration = Duration::from_hours(1);
 
-const RELAY_CHECK_EVERY: Duration = Duration::from_secs(1);
+const RELAY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many existing lines a log shows for each node.
 const LOG_LINES: &str = "1000";
 
 /// Whether this module handles a POST to this path.
-pub(super) fn takes(path: &str) -> bool {
+pub(super) fn handles_post(path: &str) -> bool {
     let is_known = matches!(path, "/operator" | "/answer" | "/adoptable");
     is_known || path.starts_with("/logs/") || operation_at(path).is_some()
 }
@@ -100,7 +100,7 @@ impl Console {
         plain(status, "text/html; charset=utf-8", page.into_string())
     }
 
-    /// Handles a request that [`takes`] accepted. `ours` is true if it came from one of this console's pages.
+    /// Handles a request that [`handles_post`] accepted. `ours` is true if it came from one of this console's pages.
     pub(super) async fn operate(
         self,
         ours: bool,
@@ -119,8 +119,8 @@ impl Console {
         // Spawn a task, because the handler is dropped if the browser disconnects. The audit log would then list a
         // command that never started.
         let work = tokio::spawn(async move { Box::pin(self.operated(&authorization, &path, &query, body)).await });
-        let answer = work.await.unwrap_or_else(|_| Err(Failure::failed("NO_RUNTIME", "the request was interrupted")));
-        answer.unwrap_or_else(|failure| refusal(&failure))
+        let response = work.await.unwrap_or_else(|_| Err(Failure::failed("NO_RUNTIME", "the request was interrupted")));
+        response.unwrap_or_else(|failure| refusal(&failure))
     }
 
     async fn operated(self, authorization: &str, path: &str, query: &Query, body: Body) -> Result<Response, Failure> {
@@ -197,7 +197,7 @@ impl Console {
                     self.audit_outcome(entry, status);
                     let ended = match relay {
                         Some(relay) if status == Some(0) => self.await_relay(&relay, &events).await,
-                        _ => ending(status),
+                        _ => exit_event(status),
                     };
                     // The browser may have disconnected.
                     let _ = events.send(ended).await;
@@ -244,11 +244,11 @@ impl Console {
     /// Reports a new relay's progress to the browser until the relay is ready.
     async fn await_relay(&self, name: &str, events: &mpsc::Sender<Event>) -> Event {
         let watched = async {
-            while let Some(waiting) = self.relay_obstacle(name).await {
+            while let Some(waiting) = self.relay_blocker(name).await {
                 if events.send(Event::Waiting(waiting)).await.is_err() {
                     return false;
                 }
-                sleep(RELAY_CHECK_EVERY).await;
+                sleep(RELAY_CHECK_INTERVAL).await;
             }
             true
         };
@@ -259,7 +259,7 @@ impl Console {
     }
 
     /// Why a relay is not ready.
-    async fn relay_obstacle(&self, name: &str) -> Option<String> {
+    async fn relay_blocker(&self, name: &str) -> Option<String> {
         let overview = match self.source.model::<Overview>("/api/console/overview").await {
             Ok(overview) => overview,
             Err(failure) => return Some(format!("The state of {name} is unknown: {}", failure.message)),
@@ -272,7 +272,7 @@ impl Console {
     }
 }
 
-fn ending(status: Option<i32>) -> Event {
+fn exit_event(status: Option<i32>) -> Event {
     let text = match status {
         Some(0) => "Done.",
         Some(_) => "The command failed. See the output above.",

@@ -15,7 +15,7 @@ impl Console {
     pub(super) async fn overview_page(&self, output: &Output, query: &Query) -> Result<(String, Markup), Failure> {
         let overview: Overview = read(output)?;
         let (workloads, links) = tokio::join!(self.workloads(), self.part::<Links>("/api/console/links"));
-        Ok(("Overview".to_owned(), html::overview::whole(&overview, workloads.as_deref(), links.as_ref(), query)))
+        Ok(("Overview".to_owned(), html::overview::full_page(&overview, workloads.as_deref(), links.as_ref(), query)))
     }
 
     async fn workloads(&self) -> Result<Vec<WorkloadStatus>, Failure> {

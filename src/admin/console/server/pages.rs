@@ -55,7 +55,7 @@ pub(super) fn shows_output(path: &str) -> bool {
 }
 
 /// A rendered page.
-pub(super) struct Made {
+pub(super) struct RenderedPage {
     title: String,
     pub(super) frame: Frame,
     pub(super) main: Markup,
@@ -63,7 +63,7 @@ pub(super) struct Made {
 }
 
 impl Console {
-    async fn ask(&self, path: &str, query: &Query) -> Result<Output, Failure> {
+    async fn fetch_page_data(&self, path: &str, query: &Query) -> Result<Output, Failure> {
         let source = source(path)?;
         match html::page_at(path).and_then(|page| page.asks) {
             Some((key, value)) => self.source.get(&query.with(key, value).address(&source)).await,
@@ -72,38 +72,38 @@ impl Console {
     }
 
     /// Renders a page and its frame. Errors are rendered as pages too.
-    pub(super) async fn make(&self, path: &str, query: &Query) -> Made {
+    pub(super) async fn render_page(&self, path: &str, query: &Query) -> RenderedPage {
         let _permit = self.answered.acquire().await;
         let overview = self.source.get("/api/console/overview").await;
         let overview_model: Option<Overview> = overview.as_ref().ok().and_then(|output| read(output).ok());
         let mut frame = Frame::new(overview_model.as_ref(), self.source.node(overview_model.as_ref()), path, query);
         let page = html::page_at(path).map_or("", |page| page.path);
-        let made = async {
+        let rendering = async {
             if page == "/act" {
                 return Ok(("Act".to_owned(), self.forms(overview_model.as_ref(), query).await));
             }
-            let output = if page == "/" { overview } else { self.ask(path, query).await }?;
-            let made = match page {
+            let output = if page == "/" { overview } else { self.fetch_page_data(path, query).await }?;
+            let rendered = match page {
                 "/" => Box::pin(self.overview_page(&output, query)).await?,
                 "/workloads/NAME" => Box::pin(self.workload_page(&output, overview_model.as_ref(), query)).await?,
                 _ => render(path, query, &output)?,
             };
             frame.warnings = output.warnings;
-            Ok::<_, Failure>(made)
+            Ok::<_, Failure>(rendered)
         };
-        let (title, main, status) = match made.await {
+        let (title, main, status) = match rendering.await {
             Ok((title, main)) => (title, main, StatusCode::OK),
             Err(failure) => {
                 (failure.code.to_string(), html::failure(&failure), postroad_host::api::exchange::status_of(&failure))
             }
         };
-        Made { title, frame, main, status }
+        RenderedPage { title, frame, main, status }
     }
 
     /// Fetches one of a page's models. It has a short timeout, so that the rest of the page is still shown.
     pub(super) async fn part<T: DeserializeOwned>(&self, address: &str) -> Result<T, Failure> {
-        let answer = timeout(PART_TIMEOUT, self.source.model(address)).await;
-        answer.map_err(|_| Failure::unreachable("no control node responded in time"))?
+        let response = timeout(PART_TIMEOUT, self.source.model(address)).await;
+        response.map_err(|_| Failure::unreachable("no control node responded in time"))?
     }
 
     /// Renders the Act page: the audit log, and the actions that require a token.
@@ -111,7 +111,9 @@ impl Console {
         let audit = self.source.model("/api/console/audit").await.ok();
         let node = match &self.source {
             Source::Node(node) => node,
-            Source::Afar(afar) => return html::actions::from_afar(audit.as_ref(), &afar.node_address("/act"), query),
+            Source::Afar(afar) => {
+                return html::actions::render_remote(audit.as_ref(), &afar.node_address("/act"), query);
+            }
         };
         let shown = html::actions::Shown {
             overview,
@@ -125,9 +127,9 @@ impl Console {
     }
 
     pub(super) async fn page(&self, path: &str, query: &Query) -> Response {
-        let made = self.make(path, query).await;
-        let page = html::page(&made.frame, &made.title, &made.main).into_string();
-        plain(made.status, "text/html; charset=utf-8", page)
+        let rendered = self.render_page(path, query).await;
+        let page = html::page(&rendered.frame, &rendered.title, &rendered.main).into_string();
+        plain(rendered.status, "text/html; charset=utf-8", page)
     }
 
     pub(super) async fn json(&self, path: &str, query: &Query, known: &str) -> Response {
@@ -143,7 +145,7 @@ impl Console {
 
     /// Downloads a recording for `simulations replay`.
     pub(super) async fn recording(&self, path: &str, query: &Query) -> Response {
-        match self.ask(path, query).await {
+        match self.fetch_page_data(path, query).await {
             Ok(output) => {
                 let name: String =
                     path.rsplit('/').next().unwrap_or_default().chars().filter(char::is_ascii_graphic).collect();

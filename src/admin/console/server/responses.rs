@@ -11,7 +11,7 @@ pub fn plain(status: StatusCode, kind: &'static str, body: impl Into<Body>) -> R
 }
 
 /// Redirects the browser to another URL.
-pub(super) fn to(address: &str) -> Response {
+pub(super) fn redirect(address: &str) -> Response {
     let mut response = plain(StatusCode::SEE_OTHER, "text/plain", "elsewhere");
     if let Ok(address) = HeaderValue::from_str(address) {
         response.headers_mut().insert(header::LOCATION, address);
@@ -20,7 +20,7 @@ pub(super) fn to(address: &str) -> Response {
 }
 
 /// Serves one of the console's static files, which a browser may cache for a minute.
-pub(super) fn kept(kind: &'static str, body: &'static str) -> Response {
+pub(super) fn static_file(kind: &'static str, body: &'static str) -> Response {
     let mut response = plain(StatusCode::OK, kind, body);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=60"));
     response

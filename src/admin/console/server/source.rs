@@ -33,7 +33,7 @@ use crate::{
 #[derive(Clone)]
 pub(super) enum Source {
     Node(Arc<NodeSide>),
-    Afar(Arc<AfarSide>),
+    Afar(Arc<RemoteSide>),
 }
 
 pub(super) struct NodeSide {
@@ -45,7 +45,7 @@ pub(super) struct NodeSide {
     pub(super) totals: Mutex<metrics::Totals>,
 }
 
-pub(super) struct AfarSide {
+pub(super) struct RemoteSide {
     pub(super) client: Client,
     /// Limits the number of concurrent requests.
     pub(super) requests: Semaphore,
@@ -55,7 +55,7 @@ pub(super) struct AfarSide {
     pub(super) node_url: String,
 }
 
-impl AfarSide {
+impl RemoteSide {
     pub(super) fn node_address(&self, path: &str) -> String {
         format!("{}{path}", self.node_url)
     }
@@ -98,9 +98,9 @@ impl Source {
     }
 
     /// Identifies a reader from the request's address and `Authorization` header.
-    pub(super) async fn visitor(&self, from: SocketAddr, authorization: &str) -> Result<Requester, Failure> {
+    pub(super) async fn identify(&self, from: SocketAddr, authorization: &str) -> Result<Requester, Failure> {
         match self {
-            Self::Node(node) => node.authenticator.visitor(from, authorization).await,
+            Self::Node(node) => node.authenticator.identify(from, authorization).await,
             // This console only listens on loopback.
             Self::Afar(_) => Ok(Requester::Local),
         }

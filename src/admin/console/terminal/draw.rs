@@ -47,8 +47,8 @@ fn top(screen: &Screen, width: usize) -> Vec<Line<'static>> {
     for page in bar_pages() {
         let here = page.path == screen.page || (page.path == "/actors" && below_actors);
         let text = format!(" {} {} ", page.terminal_key.unwrap_or(' '), page.name);
-        let look = if here { Style::new().add_modifier(Modifier::REVERSED) } else { Style::new() };
-        spans.push(Span::styled(text, look));
+        let tab_style = if here { Style::new().add_modifier(Modifier::REVERSED) } else { Style::new() };
+        spans.push(Span::styled(text, tab_style));
     }
     let node = screen.query.get("node");
     let filter = screen.query.get("q");

@@ -36,7 +36,7 @@ pub(super) fn page_keys() -> String {
 const SORTS: [&str; 6] = ["busy", "depth", "wait", "rate", "restarts", "path"];
 
 /// The node's response to a page request.
-pub(super) struct PageAnswer {
+pub(super) struct PageResponse {
     pub(super) address: String,
     pub(super) result: Result<Output, Failure>,
 }
@@ -105,7 +105,7 @@ impl Screen {
     }
 
     /// Applies a response, if its page is still open.
-    pub(super) fn take(&mut self, answer: PageAnswer) {
+    pub(super) fn take(&mut self, answer: PageResponse) {
         if self.held || answer.address != self.address() {
             return;
         }
@@ -204,9 +204,9 @@ impl Screen {
             KeyCode::Char('s') if self.page == "/actors" => self.next_sort(),
             KeyCode::Char('/') => self.typing = Some(self.query.get("q").to_owned()),
             KeyCode::Char(' ') => self.held = !self.held,
-            KeyCode::Char(key @ ('[' | ']')) if self.has_filter() => self.leaf(key == ']'),
-            KeyCode::Char('[') => self.travel(-1),
-            KeyCode::Char(']') => self.travel(1),
+            KeyCode::Char(key @ ('[' | ']')) if self.has_filter() => self.turn_list_page(key == ']'),
+            KeyCode::Char('[') => self.step_through_events(-1),
+            KeyCode::Char(']') => self.step_through_events(1),
             KeyCode::Char('l') | KeyCode::Right if self.fold(true) => {}
             KeyCode::Char('h') | KeyCode::Left if self.fold(false) => {}
             KeyCode::Enter | KeyCode::Char('l') | KeyCode::Right => self.enter(),
@@ -271,7 +271,7 @@ impl Screen {
     }
 
     /// Goes to the next or previous page of a list.
-    fn leaf(&mut self, forward: bool) {
+    fn turn_list_page(&mut self, forward: bool) {
         let Excerpt { first, limit, found, .. } = self.excerpt;
         let from = if forward { first.saturating_add(limit) } else { first.saturating_sub(limit) };
         if from < found && from != first {
@@ -281,7 +281,7 @@ impl Screen {
     }
 
     /// Goes to the previous or next event that can be shown.
-    fn travel(&mut self, by: i64) {
+    fn step_through_events(&mut self, by: i64) {
         let Some((first, last)) = self.known else { return };
         if !self.page.starts_with("/actor/") {
             return;
@@ -411,7 +411,7 @@ mod tests {
             let page = crate::model::tree::tree("web", &rows, &screen.query, |_| Vec::new());
             let address = screen.address();
             let data = serde_json::to_value(page).unwrap();
-            screen.take(PageAnswer { address, result: Ok(Output { data, ..Output::default() }) });
+            screen.take(PageResponse { address, result: Ok(Output { data, ..Output::default() }) });
             screen.rows()
         };
         assert_eq!(shown(&mut screen), 2);
@@ -431,11 +431,11 @@ mod tests {
     fn ignores_responses_for_other_pages_and_keeps_page_on_error() {
         let mut screen = Screen::new(None);
         with_rows(&mut screen, vec![Target::Node("web".into())]);
-        let late = PageAnswer { address: "/api/console/tree".into(), result: Err(Failure::unreachable("gone")) };
+        let late = PageResponse { address: "/api/console/tree".into(), result: Err(Failure::unreachable("gone")) };
         screen.take(late);
         assert_eq!(screen.failure, None);
         let address = screen.address();
-        screen.take(PageAnswer { address, result: Err(Failure::unreachable("gone")) });
+        screen.take(PageResponse { address, result: Err(Failure::unreachable("gone")) });
         assert_eq!((screen.failure.as_deref(), screen.rows()), (Some("gone"), 1));
     }
 

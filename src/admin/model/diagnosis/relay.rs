@@ -51,7 +51,7 @@ pub(super) struct RelayFacts<'a> {
     /// The relay's latest report about itself.
     own: Option<&'a NodeStats>,
     /// Whether it failed to respond to a request, or is not reporting to the leader.
-    is_silent: bool,
+    is_unresponsive: bool,
     /// How many other nodes have a session with it.
     reached_by: usize,
     /// The nodes whose session with it is down, each with the reason.
@@ -66,7 +66,7 @@ pub(super) struct RelayFacts<'a> {
 }
 
 /// An older response cannot be from the request for this page.
-const ANSWER_OLD_MS: u64 = 5_000;
+const STALE_RESPONSE_MS: u64 = 5_000;
 
 fn restarts<'a>(overview: &'a Overview, node: &str) -> Option<&'a Problem> {
     let is_its = |problem: &&Problem| problem.code == "WORKER_RESTARTS" && problem.name() == node;
@@ -74,7 +74,7 @@ fn restarts<'a>(overview: &'a Overview, node: &str) -> Option<&'a Problem> {
 }
 
 impl<'a> RelayFacts<'a> {
-    pub(super) fn of(overview: &'a Overview, relay: &'a Relay) -> Self {
+    pub(super) fn new(overview: &'a Overview, relay: &'a Relay) -> Self {
         let card = overview.cards.iter().find(|card| card.id == relay.id);
         let answers = || overview.cards.iter().filter_map(|card| Some((card, card.current()?)));
         let sessions = answers().filter(|(card, _)| card.id != relay.id).filter_map(|(card, stats)| {
@@ -87,12 +87,12 @@ impl<'a> RelayFacts<'a> {
             .problems
             .iter()
             .any(|problem| incidents::is_loss(problem) && incidents::name(problem) == relay.name);
-        let is_old = |card: &NodeCard| card.heard.age_ms.is_some_and(|ms| ms > ANSWER_OLD_MS);
+        let is_old = |card: &NodeCard| card.heard.age_ms.is_some_and(|ms| ms > STALE_RESPONSE_MS);
         let is_gone = is_lost && card.is_some_and(is_old);
         Self {
             relay,
             own: card.and_then(|card| card.current()).filter(|_| !is_gone),
-            is_silent: is_gone || card.is_some_and(NodeCard::silent) || relay.connected == Some(false),
+            is_unresponsive: is_gone || card.is_some_and(NodeCard::silent) || relay.connected == Some(false),
             reached_by: up.len(),
             // A worker that just started has no sessions yet, regardless of the network.
             missed_by: down
@@ -154,7 +154,7 @@ fn process(facts: &RelayFacts<'_>) -> Finding {
     match facts.own {
         Some(_) => facts.problem("ACTOR_DOWN").unwrap_or(Finding::Ok),
         None if answers => Finding::Ok,
-        None if facts.is_silent => failed(
+        None if facts.is_unresponsive => failed(
             "no node can reach it, so its process or host is down or disconnected",
             format!("On its host, run: postroad status. If its disk is lost: {}", facts.new_identity()),
         ),
@@ -224,7 +224,7 @@ fn listener(facts: &RelayFacts<'_>) -> Finding {
 fn policy(facts: &RelayFacts<'_>) -> Finding {
     let advice = "Check that it can reach a control node and that there is a leader: postroad control list";
     let Some(own) = facts.own else {
-        let is_cut_off = facts.is_silent && facts.reached_by > 0;
+        let is_cut_off = facts.is_unresponsive && facts.reached_by > 0;
         let found = "it cannot reach the control nodes, and is serving nodes with its last policy";
         return if is_cut_off { failed(found, advice) } else { Finding::Unknown };
     };

@@ -119,11 +119,11 @@ fn after(fault: fn(&mut Overview)) -> Diagnosis {
 #[test]
 fn a_healthy_fleet_passes_every_check_in_order() {
     let found = after(|_| {});
-    let checks: Vec<&str> = found.checks.iter().map(|it| it.check.as_str()).collect();
+    let checks: Vec<&str> = found.checks.iter().map(|result| result.check.as_str()).collect();
     let expected = "relay process, identity, authorization, advertised address, listener, policy freshness, \
                     reachability, reconnects, links, database bindings, flows, assignments, warnings";
     assert_eq!(checks.join(", "), expected);
-    assert!(found.checks.iter().all(|it| it.verdict == Verdict::Ok) && found.steps.is_empty(), "{found:#?}");
+    assert!(found.checks.iter().all(|result| result.verdict == Verdict::Ok) && found.steps.is_empty(), "{found:#?}");
 }
 
 /// A fault, the first check that it fails, and part of the expected advice.
@@ -133,28 +133,40 @@ type Case = (fn(&mut Overview), &'static str, &'static str);
 #[test]
 fn each_relay_fault_fails_its_check_first_and_suggests_saving_evidence_then_one_fix() {
     let cases: [Case; 13] = [
-        (|it| _ = (silence(it), cut_all(it, "no answer")), "relay process", "On its host"),
-        (|it| _ = (silence(it), cut_all(it, "n2 shows another key")), "identity", "relay re-enroll fra"),
-        (|it| stats(it, "fra").watch.certificate_expires.0 = 1, "identity", "relay renew-certificate fra"),
-        (|it| stats(it, "fra").watch.certificate_failure = Some("no".into()), "identity", "renew-certificate fra"),
+        (|overview| _ = (silence(overview), cut_all(overview, "no answer")), "relay process", "On its host"),
+        (
+            |overview| _ = (silence(overview), cut_all(overview, "n2 shows another key")),
+            "identity",
+            "relay re-enroll fra",
+        ),
+        (|overview| stats(overview, "fra").watch.certificate_expires.0 = 1, "identity", "relay renew-certificate fra"),
+        (
+            |overview| stats(overview, "fra").watch.certificate_failure = Some("no".into()),
+            "identity",
+            "renew-certificate fra",
+        ),
         (lose_local_relay, "relay process", "postroad node re-enroll fra"),
         (distrust, "authorization", "does not trust any of the cluster's policy signing keys. Mend it"),
         (refuse_snapshots, "authorization", "it is too new. Mend it"),
-        (|it| cut_all(it, "no answer"), "advertised address", "port forward"),
-        (|it| it.relays.list[1].state = RelayState::Pending, "advertised address", "relay.advertised"),
-        (|it| stats(it, "fra").relay.as_mut().unwrap().tcp_failure = Some("in use".into()), "listener", "TCP port"),
+        (|overview| cut_all(overview, "no answer"), "advertised address", "port forward"),
+        (|overview| overview.relays.list[1].state = RelayState::Pending, "advertised address", "relay.advertised"),
+        (
+            |overview| stats(overview, "fra").relay.as_mut().unwrap().tcp_failure = Some("in use".into()),
+            "listener",
+            "TCP port",
+        ),
         (silence, "policy freshness", "cannot reach the control nodes"),
         (
-            |it| stats(it, "fra").watch.snapshot_issued = Some(it.now.before(Duration::from_mins(9))),
+            |overview| stats(overview, "fra").watch.snapshot_issued = Some(overview.now.before(Duration::from_mins(9))),
             "policy freshness",
             "9 min old",
         ),
-        (|it| cut(it, "web", "fra", "CERTIFICATE_EXPIRED"), "reachability", "Do not change any identities"),
+        (|overview| cut(overview, "web", "fra", "CERTIFICATE_EXPIRED"), "reachability", "Do not change any identities"),
     ];
     for (fault, check, advice) in cases {
         let found = after(fault);
-        let first = found.checks.iter().find(|it| it.verdict == Verdict::Failed);
-        assert_eq!(first.map(|it| it.check.as_str()), Some(check), "{advice}: {found:#?}");
+        let first = found.checks.iter().find(|result| result.verdict == Verdict::Failed);
+        assert_eq!(first.map(|result| result.check.as_str()), Some(check), "{advice}: {found:#?}");
         let [save, step, again] = &found.steps[..] else { panic!("{advice}: {found:#?}") };
         assert!(save.starts_with("Before you restart anything") && again.starts_with("Afterwards"), "{found:#?}");
         assert!(step.contains(advice), "{advice}: {step}");
@@ -186,8 +198,11 @@ fn unresolved_problems_fail_later_checks() {
         ("CONTROL_FEW_VOTERS", Severity::AtRisk, "warnings", Verdict::Warning),
     ] {
         let found = diagnose(&Overview { problems: vec![problem(code, severity, "it is so")], ..fleet() });
-        let bad: Vec<_> = found.checks.iter().filter(|it| it.verdict != Verdict::Ok).collect();
-        assert_eq!(bad.iter().map(|it| (it.check.as_str(), it.verdict)).collect::<Vec<_>>(), [(check, verdict)]);
+        let bad: Vec<_> = found.checks.iter().filter(|result| result.verdict != Verdict::Ok).collect();
+        assert_eq!(
+            bad.iter().map(|result| (result.check.as_str(), result.verdict)).collect::<Vec<_>>(),
+            [(check, verdict)]
+        );
         assert_eq!(found.steps, ["it is so. Mend it"]);
     }
 }

@@ -49,7 +49,7 @@ impl CellKind {
         }
     }
 
-    fn of(server: &ServerHealth, prober: &str, sight: &Sight) -> Self {
+    fn from_observation(server: &ServerHealth, prober: &str, sight: &Sight) -> Self {
         if server.node.as_deref() == Some(prober) {
             return if server.state == ServerState::Unavailable { Self::Missed } else { Self::Own };
         }
@@ -200,7 +200,11 @@ impl<'a> Matrix<'a> {
 
 fn row<'a>(server: &'a ServerHealth, numbers: &BTreeMap<&str, usize>, columns: &[Column<'_>]) -> Row<'a> {
     let cell = |(prober, sight): (&'a String, &'a Sight)| {
-        Some(Cell { column: *numbers.get(prober.as_str())?, kind: CellKind::of(server, prober, sight), sight })
+        Some(Cell {
+            column: *numbers.get(prober.as_str())?,
+            kind: CellKind::from_observation(server, prober, sight),
+            sight,
+        })
     };
     let mut cells: Vec<Cell<'a>> = server.probers.iter().filter_map(cell).collect();
     cells.stable_sort_by_key(|cell| cell.column);
@@ -241,9 +245,9 @@ fn columns(mesh: &Mesh) -> (Vec<Column<'_>>, Vec<Zone<'_>>) {
 fn misses(row: &Row<'_>, zone: &Range<usize>) -> bool {
     let counts =
         |cell: &&Cell<'_>| zone.contains(&cell.column) && !matches!(cell.kind, CellKind::Own | CellKind::Stale);
-    let heard = row.cells.iter().filter(counts).count();
+    let reporting = row.cells.iter().filter(counts).count();
     let missing = row.cells.iter().filter(counts).filter(|cell| cell.kind == CellKind::Missed).count();
-    missing >= ZONE_MISSES && 2 * missing > heard
+    missing >= ZONE_MISSES && 2 * missing > reporting
 }
 
 /// Whether a zone does not reach a server that others reach (MH-13).

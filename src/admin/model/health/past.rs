@@ -57,7 +57,11 @@ mod tests {
         // The last history entry matches the current problems.
         let last = mesh.at(mesh.moment(NOW).unwrap());
         let hidden = |mesh: &Mesh| -> Vec<String> {
-            mesh.servers.iter().filter(|it| it.state < ServerState::Marked).map(|it| it.name.clone()).collect()
+            mesh.servers
+                .iter()
+                .filter(|server| server.state < ServerState::Marked)
+                .map(|server| server.name.clone())
+                .collect()
         };
         assert_eq!(hidden(&last), hidden(&mesh));
         assert_eq!(mesh.moment(WallTime(0)), mesh.past.first());
@@ -86,12 +90,12 @@ mod tests {
     #[test]
     fn oversized_history_drops_oldest_entries() {
         let opinions: BTreeMap<_, _> = (0..1_000).map(|prober| (format!("n{prober}"), Opinion::Missed)).collect();
-        let moment = |at| Moment {
+        let snapshot = |at| Moment {
             at: WallTime(at),
             opinions: BTreeMap::from([("a".to_owned(), opinions.clone())]),
             verdicts: BTreeMap::new(),
         };
-        let past = bounded((0..240).map(moment).collect());
+        let past = bounded((0..240).map(snapshot).collect());
         assert_eq!((past.len(), past[0].at), (200, WallTime(40)));
         assert_eq!(bounded(Vec::new()), []);
     }

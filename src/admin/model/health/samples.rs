@@ -239,7 +239,7 @@ fn past(servers: &[ServerHealth]) -> Vec<Moment> {
     let now: BTreeMap<_, _> = servers.iter().map(wrong).filter(|(_, wrong)| !wrong.is_empty()).collect();
     let hidden: BTreeMap<_, _> =
         servers.iter().filter_map(|server| Some((server.name.clone(), verdict(server.state)?))).collect();
-    let moment = |number: u64| {
+    let snapshot = |number: u64| {
         let age = Duration::from_secs(30 * (240 - number));
         let at = NOW.before(age);
         let quiet = Moment { at, opinions: BTreeMap::new(), verdicts: BTreeMap::new() };
@@ -258,5 +258,5 @@ fn past(servers: &[ServerHealth]) -> Vec<Moment> {
             _ => quiet,
         }
     };
-    (0..240).map(moment).collect()
+    (0..240).map(snapshot).collect()
 }

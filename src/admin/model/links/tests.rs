@@ -46,20 +46,24 @@ fn one(reports: [Answer<LinkReport>; 3]) -> Link {
 fn link_state_is_derived_from_endpoint_reports() {
     let (consumer, target) = (|| given(1, &[DB], |_| ()), || given(1, &[WEB, APP], |_| ()));
     let alone = || given(1, &[], |_| ());
-    let silent = || Answer::Silent("timed out".to_owned());
-    let fails = |peers: &[NodeId]| given(1, peers, |it| it.ends[0].failure = Some("no\x1b".to_owned()));
+    let unreachable = || Answer::Silent("timed out".to_owned());
+    let fails = |peers: &[NodeId]| given(1, peers, |report| report.ends[0].failure = Some("no\x1b".to_owned()));
     for (reports, state, why) in [
         ([consumer(), consumer(), target()], Condition::Ok, "2 other relays can take over"),
         ([consumer(), consumer(), fails(&[WEB, APP])], Condition::Failing, "db cannot reach the target: no·"),
         ([consumer(), fails(&[DB]), target()], Condition::Degraded, "app cannot listen on 127.0.0.1:2: no·"),
-        ([alone(), alone(), silent()], Condition::Failing, "db is unreachable, and no relay carries a circuit to it"),
+        (
+            [alone(), alone(), unreachable()],
+            Condition::Failing,
+            "db is unreachable, and no relay carries a circuit to it",
+        ),
         (
             [alone(), consumer(), given(1, &[APP], |_| ())],
             Condition::Degraded,
             "no relay carries a circuit between web and db",
         ),
-        ([consumer(), consumer(), silent()], Condition::Unknown, "db is unreachable: timed out"),
-        ([silent(), silent(), silent()], Condition::Unknown, "db is unreachable: timed out"),
+        ([consumer(), consumer(), unreachable()], Condition::Unknown, "db is unreachable: timed out"),
+        ([unreachable(), unreachable(), unreachable()], Condition::Unknown, "db is unreachable: timed out"),
         (
             [Answer::OlderRelease, consumer(), target()],
             Condition::Unknown,
@@ -84,7 +88,10 @@ fn link_stats_come_from_responding_endpoints() {
     assert_eq!(figures(one([consumer(), consumer(), given(1, &[], |_| ())])), (Some(2), Some((7, 10))));
     assert_eq!(figures(one([consumer(), consumer(), silent()])), (Some(4), Some((20, 14))));
     assert_eq!(figures(one([consumer(), silent(), silent()])), (None, None));
-    assert_eq!(figures(one([consumer(), consumer(), given(1, &[], |it| it.has_rates = false)])), (Some(2), None));
+    assert_eq!(
+        figures(one([consumer(), consumer(), given(1, &[], |report| report.has_rates = false)])),
+        (Some(2), None)
+    );
 }
 
 #[test]

@@ -24,11 +24,11 @@ const PLACEMENTS_MAX: usize = 128;
 const ERROR_CLASS: u16 = 5;
 
 /// The number of responses that started within each of [`REQUEST_BOUNDS_MS`].
-pub(super) type Within = [u64; REQUEST_BOUNDS_MS.len()];
+pub(super) type LatencyBuckets = [u64; REQUEST_BOUNDS_MS.len()];
 
 /// A node's counters at one point in time.
 #[derive(Debug, Default)]
-pub(crate) struct Reading {
+pub(crate) struct CounterSnapshot {
     pub(crate) at: WallTime,
     /// The workloads that have an HTTP address on the node.
     pub(crate) served: BTreeSet<Name>,
@@ -36,12 +36,12 @@ pub(crate) struct Reading {
     pub(crate) replicas: BTreeMap<Name, Option<ReplicaUsage>>,
 }
 
-impl Reading {
+impl CounterSnapshot {
     fn replica(&self, workload: &Name) -> Option<ReplicaUsage> {
         *self.replicas.get(workload)?
     }
 
-    fn within(&self, workload: &Name) -> Within {
+    fn within(&self, workload: &Name) -> LatencyBuckets {
         let histogram = self.requests.took.get(workload);
         let counts = histogram.map(|histogram| histogram.within_ms(&REQUEST_BOUNDS_MS)).unwrap_or_default();
         REQUEST_BOUNDS_MS.map(|bound| counts.get(&bound).copied().unwrap_or(0))
@@ -63,19 +63,19 @@ pub(super) struct Sample {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Http {
     /// The counts by the node whose replica responded. Responses from the ingress itself have an empty name.
-    pub(super) answered: BTreeMap<String, Answered>,
-    pub(super) within: Within,
+    pub(super) answered: BTreeMap<String, ResponseCounts>,
+    pub(super) within: LatencyBuckets,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Answered {
+pub(super) struct ResponseCounts {
     pub(super) requests: u64,
     pub(super) errors: u64,
 }
 
 /// One node's data for a workload's last hour.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part {
+pub(crate) struct NodeUsage {
     /// The time of the node's last reading.
     pub(super) now: WallTime,
     /// The time of its first reading.
@@ -86,7 +86,7 @@ pub(crate) struct Part {
     pub(super) samples: Vec<Sample>,
 }
 
-impl Part {
+impl NodeUsage {
     /// Truncates a part that arrived from another node at `now`. If that node's clock is wrong, shifts the part by
     /// whole intervals.
     pub(crate) fn checked(mut self, now: WallTime) -> Self {
@@ -111,7 +111,7 @@ impl Part {
     }
 
     /// Whether the part has any samples from the hour before `now`.
-    pub(crate) fn is_of_use(&self, now: WallTime) -> bool {
+    pub(crate) fn has_data(&self, now: WallTime) -> bool {
         self.samples.last().is_some_and(|sample| now.since(sample.at) < SPAN)
     }
 }
@@ -120,7 +120,7 @@ impl Part {
 #[derive(Debug, Default)]
 pub(crate) struct History {
     since: WallTime,
-    last: Option<Reading>,
+    last: Option<CounterSnapshot>,
     samples: BTreeMap<Name, Vec<Sample>>,
 }
 
@@ -132,7 +132,7 @@ impl History {
 
     /// Adds the changes since the last reading to that reading's interval. The caller must therefore take a reading at
     /// the start of each interval, and may take any number in between.
-    pub(crate) fn record(&mut self, reading: Reading) {
+    pub(crate) fn record(&mut self, reading: CounterSnapshot) {
         if let Some(last) = self.last.take() {
             let deadline = interval_of(last.at).after(INTERVAL + LATE_MAX);
             if (last.at..=deadline).contains(&reading.at) {
@@ -150,9 +150,9 @@ impl History {
     }
 
     /// This node's data for a workload.
-    pub(crate) fn part(&self, workload: &Name) -> Part {
+    pub(crate) fn part(&self, workload: &Name) -> NodeUsage {
         let replica = self.last.as_ref().and_then(|last| last.replica(workload));
-        Part {
+        NodeUsage {
             now: self.read_at().unwrap_or_default(),
             since: self.since,
             memory_bytes: replica.and_then(|replica| replica.memory_bytes),
@@ -170,7 +170,7 @@ impl History {
         samples.last_mut().expect("a missing sample was just added")
     }
 
-    fn add_requests(&mut self, last: &Reading, reading: &Reading) {
+    fn add_requests(&mut self, last: &CounterSnapshot, reading: &CounterSnapshot) {
         for workload in &reading.served {
             let before = last.within(workload);
             let after = reading.within(workload);
@@ -186,15 +186,15 @@ impl History {
                 continue;
             }
             let http = self.sample(workload, last.at).http.get_or_insert_default();
-            let answered = http.answered.entry(node.clone()).or_default();
-            answered.requests += added;
+            let counts = http.answered.entry(node.clone()).or_default();
+            counts.requests += added;
             if *class == ERROR_CLASS {
-                answered.errors += added;
+                counts.errors += added;
             }
         }
     }
 
-    fn add_replicas(&mut self, last: &Reading, reading: &Reading) {
+    fn add_replicas(&mut self, last: &CounterSnapshot, reading: &CounterSnapshot) {
         // If a replica moved away during the interval, its memory must not be added to its successor's.
         for newest in self.samples.values_mut().filter_map(|samples| samples.last_mut()) {
             if newest.at == interval_of(last.at) {
@@ -235,10 +235,10 @@ mod tests {
         WallTime(second * 1_000)
     }
 
-    fn running(second: u64, starts: u32, cpu_ms: u64) -> Reading {
+    fn running(second: u64, starts: u32, cpu_ms: u64) -> CounterSnapshot {
         let replica = ReplicaUsage { memory_bytes: Some(second), cpu_ms: Some(cpu_ms), cpu_percent: None, starts };
         let replicas = BTreeMap::from([(name("shop"), Some(replica)), (name("standby"), None)]);
-        Reading { at: at(second), replicas, ..Reading::default() }
+        CounterSnapshot { at: at(second), replicas, ..CounterSnapshot::default() }
     }
 
     #[test]
@@ -265,11 +265,11 @@ mod tests {
     #[test]
     fn requests_are_counted_once_by_placement() {
         let requests = HttpRequests::default();
-        let read = |second| Reading {
+        let read = |second| CounterSnapshot {
             at: at(second),
             served: BTreeSet::from([name("shop")]),
             requests: requests.counts(),
-            ..Reading::default()
+            ..CounterSnapshot::default()
         };
         let mut history = History::default();
         requests.count(&name("shop"), "a", 200, Duration::ZERO);
@@ -283,8 +283,8 @@ mod tests {
             history.record(read(second));
         }
         let answered = BTreeMap::from([
-            (String::new(), Answered { requests: 1, errors: 1 }),
-            ("a".to_owned(), Answered { requests: 2, errors: 1 }),
+            (String::new(), ResponseCounts { requests: 1, errors: 1 }),
+            ("a".to_owned(), ResponseCounts { requests: 2, errors: 1 }),
         ]);
         let busy = Http { answered, within: [1, 1, 2, 2, 2, 2, 2, 2, 2, 2] };
         let found: Vec<_> = history.part(&name("shop")).samples.into_iter().map(|sample| sample.http).collect();
@@ -302,13 +302,13 @@ mod tests {
         assert_eq!(history.samples.len(), 1);
         assert_eq!(history.part(&name("shop")).samples.len(), POINTS);
 
-        history.record(Reading { at: at(7_202), ..Reading::default() });
+        history.record(CounterSnapshot { at: at(7_202), ..CounterSnapshot::default() });
         let stopped = history.part(&name("shop"));
         assert_eq!(stopped.memory_bytes, None);
         assert_eq!(stopped.samples[POINTS - 1].memory_bytes, None);
         assert_eq!(stopped.samples[POINTS - 2].memory_bytes, Some(7_200));
 
-        history.record(Reading { at: at(10_800), ..Reading::default() });
+        history.record(CounterSnapshot { at: at(10_800), ..CounterSnapshot::default() });
         assert!(history.samples.is_empty());
     }
 
@@ -318,7 +318,7 @@ mod tests {
             let newest = Sample { at: interval_of(theirs), ..Sample::default() };
             let mut samples = vec![newest; 1_000];
             samples.push(Sample { at: WallTime(u64::MAX), ..Sample::default() });
-            let part = Part { now: theirs, samples, ..Part::default() }.checked(at(9_012));
+            let part = NodeUsage { now: theirs, samples, ..NodeUsage::default() }.checked(at(9_012));
             assert_eq!(part.samples.len(), POINTS, "{theirs:?}");
             assert!(part.samples.iter().all(|sample| sample.at == at(9_000)), "{theirs:?}");
         }

@@ -1,5 +1,5 @@
-//! Merges the nodes' parts into a workload's usage for the last hour. Other nodes may send arbitrary numbers, so sums
-//! must not overflow.
+//! Merges the per-node reports into a workload's usage for the last hour. Other nodes may send arbitrary numbers, so
+//! sums must not overflow.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,19 +8,19 @@ use postroad_core::time::WallTime;
 
 use super::{
     INTERVAL, LATENCY_BEYOND_MS, POINTS, Point, SPAN, Usage,
-    history::{Part, Sample, Within},
+    history::{LatencyBuckets, NodeUsage, Sample},
     interval_of,
 };
 
 /// The minimum period for measuring the current value. While the newest interval is shorter, the previous interval is
 /// included. Otherwise, one request in the first millisecond would count as a thousand per second.
-const PRESENT_MIN: Duration = Duration::from_secs(10);
+const RATE_WINDOW_MIN: Duration = Duration::from_secs(10);
 
-/// Whether a node is providing its part.
+/// Whether a node is reporting its usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Contact {
-    Answers,
-    Silent,
+pub(crate) enum Reachability {
+    Reachable,
+    Unreachable,
     OlderRelease,
 }
 
@@ -28,9 +28,9 @@ pub(crate) enum Contact {
 #[derive(Debug)]
 pub(crate) struct Contributor {
     pub(crate) node: String,
-    pub(crate) contact: Contact,
-    /// The last part that the node sent.
-    pub(crate) part: Option<Arc<Part>>,
+    pub(crate) reachability: Reachability,
+    /// The node's latest report.
+    pub(crate) part: Option<Arc<NodeUsage>>,
 }
 
 /// The parameters of a usage page.
@@ -38,7 +38,7 @@ pub(crate) struct Contributor {
 pub(crate) struct Scope<'a> {
     pub(crate) now: WallTime,
     /// When the workload was added. Earlier samples belong to a removed workload with the same name.
-    pub(crate) made: WallTime,
+    pub(crate) created_at: WallTime,
     /// The selected node, if any.
     pub(crate) on: Option<&'a str>,
     /// Whether the workload has an HTTP address now.
@@ -53,14 +53,14 @@ impl Scope<'_> {
 
 /// The accumulator for one point.
 #[derive(Clone, Default)]
-struct Sum {
+struct PointTotals {
     point: Point,
     /// The number of responses from all placements, which is what the histogram counts.
     answers: u64,
-    within: Within,
+    within: LatencyBuckets,
 }
 
-impl Sum {
+impl PointTotals {
     /// Adds a sample that `node` counted over `seconds` seconds.
     fn add_counts(&mut self, scope: &Scope<'_>, node: &str, sample: &Sample, seconds: f64) {
         if let Some(http) = &sample.http {
@@ -116,47 +116,47 @@ impl Sum {
     }
 }
 
-/// Builds the page from these nodes' parts.
+/// Builds the page from the per-node reports.
 pub(crate) fn merge(scope: &Scope<'_>, contributors: &[Contributor]) -> Usage {
     let first = interval_of(scope.now).after(INTERVAL).before(SPAN);
     let mut usage = Usage { now: scope.now, on: scope.on.map(str::to_owned), ..Usage::default() };
-    let mut finished = vec![Sum::default(); POINTS - 1];
-    let mut present = Sum::default();
-    for Contributor { node, contact, part } in contributors {
-        match contact {
-            Contact::Answers => {}
-            Contact::Silent => usage.silent.push(node.clone()),
-            Contact::OlderRelease => usage.outdated.push(node.clone()),
+    let mut finished = vec![PointTotals::default(); POINTS - 1];
+    let mut current = PointTotals::default();
+    for Contributor { node, reachability, part } in contributors {
+        match reachability {
+            Reachability::Reachable => {}
+            Reachability::Unreachable => usage.silent.push(node.clone()),
+            Reachability::OlderRelease => usage.outdated.push(node.clone()),
         }
         let Some(part) = part else { continue };
-        let is_current = *contact == Contact::Answers;
-        if is_current && part.since > first.max(scope.made) {
+        let is_current = *reachability == Reachability::Reachable;
+        if is_current && part.since > first.max(scope.created_at) {
             usage.restarted.push(node.clone());
         }
-        let present_from = interval_of(part.now.before(PRESENT_MIN));
-        let present_seconds = part.now.since(present_from).max(PRESENT_MIN).as_secs_f64();
+        let current_from = interval_of(part.now.before(RATE_WINDOW_MIN));
+        let current_seconds = part.now.since(current_from).max(RATE_WINDOW_MIN).as_secs_f64();
         for sample in &part.samples {
             let end = sample.at.after(INTERVAL);
-            if sample.at < first || end <= scope.made {
+            if sample.at < first || end <= scope.created_at {
                 continue;
             }
-            if is_current && sample.at >= present_from {
-                present.add_counts(scope, node, sample, present_seconds);
+            if is_current && sample.at >= current_from {
+                current.add_counts(scope, node, sample, current_seconds);
             }
             let index = sample.at.since(first).as_secs() / INTERVAL.as_secs();
             let Some(sum) = finished.get_mut(index as usize) else { continue };
             sum.add_counts(scope, node, sample, INTERVAL.as_secs_f64());
-            // A node that became unreachable during the interval may have had a successor by its end.
+            // A node that became unreachable during the interval may have been replaced by its end.
             if is_current || end <= part.now {
                 sum.add_memory(scope, node, sample.memory_bytes);
             }
         }
         if is_current {
-            present.add_memory(scope, node, part.memory_bytes);
+            current.add_memory(scope, node, part.memory_bytes);
         }
     }
     let mut at = first;
-    for sum in finished.iter().chain([&present]) {
+    for sum in finished.iter().chain([&current]) {
         usage.points.push(sum.to_point(at));
         at = at.after(INTERVAL);
     }
@@ -169,7 +169,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::model::usage::history::{Answered, Http};
+    use crate::model::usage::history::{Http, ResponseCounts};
 
     /// The start of the newest interval, in seconds.
     const NEWEST: u64 = 9_000;
@@ -179,19 +179,19 @@ mod tests {
     }
 
     fn scope(second: u64) -> Scope<'static> {
-        Scope { now: at(second), made: WallTime(0), on: None, has_http: false }
+        Scope { now: at(second), created_at: WallTime(0), on: None, has_http: false }
     }
 
     /// A sample in which `placement` served `requests` requests, each within `ms`, and a tenth of them failed.
     fn sample(second: u64, placement: &str, requests: u64, ms: u64) -> Sample {
-        let answered = BTreeMap::from([(placement.to_owned(), Answered { requests, errors: requests / 10 })]);
+        let answered = BTreeMap::from([(placement.to_owned(), ResponseCounts { requests, errors: requests / 10 })]);
         let within = REQUEST_BOUNDS_MS.map(|bound| if ms <= bound { requests } else { 0 });
         Sample { at: at(second), http: Some(Http { answered, within }), cpu_ms: Some(3_000), memory_bytes: Some(100) }
     }
 
-    fn node(node: &str, contact: Contact, second: u64, samples: Vec<Sample>) -> Contributor {
-        let part = Part { now: at(second), since: WallTime(0), memory_bytes: Some(100), samples };
-        Contributor { node: node.to_owned(), contact, part: Some(Arc::new(part)) }
+    fn node(node: &str, reachability: Reachability, second: u64, samples: Vec<Sample>) -> Contributor {
+        let part = NodeUsage { now: at(second), since: WallTime(0), memory_bytes: Some(100), samples };
+        Contributor { node: node.to_owned(), reachability, part: Some(Arc::new(part)) }
     }
 
     #[test]
@@ -204,8 +204,8 @@ mod tests {
             (u64::MAX, u64::MAX, 900, Some(5)),
         ] {
             let nodes = [
-                node("a", Contact::Answers, NEWEST, vec![sample(NEWEST - 30, "a", fast, 1)]),
-                node("b", Contact::Answers, NEWEST, vec![sample(NEWEST - 30, "b", slow, slow_ms)]),
+                node("a", Reachability::Reachable, NEWEST, vec![sample(NEWEST - 30, "a", fast, 1)]),
+                node("b", Reachability::Reachable, NEWEST, vec![sample(NEWEST - 30, "b", slow, slow_ms)]),
             ];
             assert_eq!(merge(&scope(NEWEST), &nodes).points[POINTS - 2].latency_ms, expected, "{fast} and {slow}");
         }
@@ -214,8 +214,8 @@ mod tests {
     #[test]
     fn a_placement_has_its_own_requests_cpu_and_memory() {
         let nodes = [
-            node("a", Contact::Answers, NEWEST, vec![sample(NEWEST - 30, "b", 300, 1)]),
-            node("b", Contact::Answers, NEWEST, vec![sample(NEWEST - 30, "a", 600, 40)]),
+            node("a", Reachability::Reachable, NEWEST, vec![sample(NEWEST - 30, "b", 300, 1)]),
+            node("b", Reachability::Reachable, NEWEST, vec![sample(NEWEST - 30, "a", 600, 40)]),
         ];
         for (on, expected) in [
             (None, (Some(30.0), Some(3.0), Some(20.0), Some(200))),
@@ -236,7 +236,8 @@ mod tests {
     fn current_interval_is_shown_immediately_without_spike() {
         for (elapsed, before, requests, expected) in [(2, 0, 16, 0.5), (1, 30, 1, 1.0), (20, 900, 40, 2.0)] {
             let samples = vec![sample(NEWEST - 30, "a", before, 1), sample(NEWEST, "a", requests, 1)];
-            let usage = merge(&scope(NEWEST + elapsed), &[node("a", Contact::Answers, NEWEST + elapsed, samples)]);
+            let usage =
+                merge(&scope(NEWEST + elapsed), &[node("a", Reachability::Reachable, NEWEST + elapsed, samples)]);
             assert_eq!(usage.points[POINTS - 1].requests_per_second, Some(expected), "after {elapsed} s");
         }
     }
@@ -244,12 +245,12 @@ mod tests {
     #[test]
     fn dead_node_keeps_history_and_missing_data_is_reported() {
         let past = vec![sample(NEWEST - 60, "a", 30, 1), sample(NEWEST - 30, "a", 30, 1)];
-        let reloaded = Part { now: at(NEWEST), since: at(NEWEST - 5), ..Part::default() };
+        let reloaded = NodeUsage { now: at(NEWEST), since: at(NEWEST - 5), ..NodeUsage::default() };
         let nodes = [
-            node("a", Contact::Silent, NEWEST - 20, past),
-            node("b", Contact::Answers, NEWEST, vec![sample(NEWEST - 30, "b", 30, 1)]),
-            Contributor { node: "c".to_owned(), contact: Contact::OlderRelease, part: None },
-            Contributor { node: "d".to_owned(), contact: Contact::Answers, part: Some(Arc::new(reloaded)) },
+            node("a", Reachability::Unreachable, NEWEST - 20, past),
+            node("b", Reachability::Reachable, NEWEST, vec![sample(NEWEST - 30, "b", 30, 1)]),
+            Contributor { node: "c".to_owned(), reachability: Reachability::OlderRelease, part: None },
+            Contributor { node: "d".to_owned(), reachability: Reachability::Reachable, part: Some(Arc::new(reloaded)) },
         ];
         let usage = merge(&scope(NEWEST), &nodes);
         let newest = usage.points[POINTS - 3..].iter();
@@ -259,7 +260,7 @@ mod tests {
         assert_eq!(usage.outdated, ["c"]);
         assert_eq!(usage.restarted, ["d"]);
 
-        let added_again = merge(&Scope { made: at(NEWEST), ..scope(NEWEST) }, &nodes);
+        let added_again = merge(&Scope { created_at: at(NEWEST), ..scope(NEWEST) }, &nodes);
         assert!(!added_again.has_http && added_again.restarted.is_empty());
     }
 }

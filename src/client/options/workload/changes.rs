@@ -16,7 +16,7 @@ pub fn changes(before: Option<&WorkloadSpec>, after: &WorkloadSpec, is_redefined
     for (sign, arguments) in [('-', gone), ('+', new)] {
         lines.extend(arguments.iter().map(|argument| format!("  {sign} {} {}", argument.flag, argument.text())));
     }
-    lines.extend(of_containers(before, after).iter().map(|change| format!("  + {change}")));
+    lines.extend(container_changes(before, after).iter().map(|change| format!("  + {change}")));
     lines.extend(is_redefined.then(|| "  + the definition in its Compose files".to_owned()));
     if lines.is_empty() {
         return "  the order of its nodes".to_owned();
@@ -44,13 +44,13 @@ pub fn summary(before: &WorkloadSpec, after: &WorkloadSpec) -> String {
             .any(|old| (&old.name, &old.target) == (&new.name, &new.target) && old.version != new.version)
     });
     let renewed = renewed.map(|used| format!("new value of secret {}", used.name));
-    let pins = of_containers(Some(before), after);
+    let pins = container_changes(Some(before), after);
     let all: Vec<String> = set.chain(gone.map(|gone| format!("no {gone}"))).chain(renewed).chain(pins).collect();
     if all.is_empty() { "rolled out again".to_owned() } else { all.join(", ") }
 }
 
 /// Changes to the containers that do not correspond to a flag.
-fn of_containers(before: Option<&WorkloadSpec>, after: &WorkloadSpec) -> Vec<String> {
+fn container_changes(before: Option<&WorkloadSpec>, after: &WorkloadSpec) -> Vec<String> {
     let Some(after) = &after.containers else { return Vec::new() };
     let before = before.and_then(|before| before.containers.as_ref());
     let old = |service: &String| before?.images.get(service).map(|image| &image.digest);

@@ -12,7 +12,7 @@ use postroad_cluster::{
 
 use super::{
     Entry,
-    values::{filled, items, line, one, trimmed, words},
+    values::{items, line, non_empty, one, trimmed, words},
 };
 use crate::options::{Key, KeyKind, Kind, Line, ParameterKind, Removal, Rule, Show};
 
@@ -98,7 +98,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "SERVICE",
         Kind::Text,
         "The Compose service that listens on --port and that commands run in [default: the only service]",
-        |spec| one(spec.containers.as_ref().and_then(|containers| filled(&containers.service))),
+        |spec| one(spec.containers.as_ref().and_then(|containers| non_empty(&containers.service))),
         |spec, text| {
             if let Some(containers) = &mut spec.containers {
                 text.clone_into(&mut containers.service);

@@ -39,7 +39,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         help: "Stop treating this directory as data, without deleting its files; can be repeated",
         check: |text| directory(text).map(drop),
         key: |directory| directory,
-        remove: take_off,
+        remove: remove_directory,
     })
     .applies(|spec| spec.containers.is_none())
     .show(Show::Values("data in"))
@@ -158,7 +158,7 @@ fn directory(text: &str) -> Result<String, String> {
     Ok(format!("/{}", parts.join("/")))
 }
 
-fn take_off(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
+fn remove_directory(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
     let directory = directory(text)?;
     let all = &mut spec.data.directories;
     let place = all.iter().position(|other| *other == directory);

@@ -131,13 +131,13 @@ impl Flags {
     fn set(&self, spec: &mut WorkloadSpec) -> Result<(), Failure> {
         let was_strict = spec.policy.mode().needs_lease();
         options::apply(&TABLE, &self.0, spec).map_err(Failure::usage)?;
-        self.settle(spec, was_strict);
+        self.reset_inapplicable(spec, was_strict);
         Ok(())
     }
 
     /// Resets options that no longer apply because of other options. An option that was given explicitly is never
     /// reset, and the cluster rejects it if it conflicts.
-    fn settle(&self, spec: &mut WorkloadSpec, was_strict: bool) {
+    fn reset_inapplicable(&self, spec: &mut WorkloadSpec, was_strict: bool) {
         let reset = |flag: &str, value: &mut u32, default: u32| *value = if self.has(flag) { *value } else { default };
         let policy = &mut spec.policy;
         let default = Policy::default();

@@ -8,7 +8,7 @@ use postroad_cluster::workload::{
 
 use super::{
     Entry,
-    values::{command, filled, line, number, number_unless, one, put, quoted, trimmed, words},
+    values::{command, line, non_empty, number, number_unless, one, put, quoted, trimmed, words},
 };
 use crate::options::{Argument, Key, KeyKind, Kind, Line, Show};
 
@@ -21,7 +21,7 @@ pub(super) const OPTIONS: &[Entry] = &[
          request uses the host and protocol of the workload's address, unless you pass a full URL. An empty value \
          removes any kind of health check and its timing settings",
         |spec| one(spec.health.as_ref()),
-        |spec, text| put(&mut spec.health, Ok(filled(text))),
+        |spec, text| put(&mut spec.health, Ok(non_empty(text))),
     )
     .clear(|before, _| clear_kind(before, "health"))
     .show(Show::Lines(show_check))
@@ -58,7 +58,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         Kind::Text,
         "Check health by running this command, which must exit with status 0. Use an absolute path",
         |spec| one(check(spec).command.as_deref().map(quoted)),
-        |spec, text| put(&mut check_mut(spec).command, filled(text).as_deref().map(command).transpose()),
+        |spec, text| put(&mut check_mut(spec).command, non_empty(text).as_deref().map(command).transpose()),
     )
     .clear(|before, _| clear_kind(before, "health-command"))
     .key(

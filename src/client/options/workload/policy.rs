@@ -49,7 +49,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "COUNT",
         Kind::Text,
         "The number of replicas, each on a different node [default: 1, in strict mode]",
-        |spec| unless(DEFAULT.replicas, spec.policy.replicas),
+        |spec| show_unless_default(DEFAULT.replicas, spec.policy.replicas),
         // An empty value means zero replicas, which the cluster rejects.
         |spec, text| put(&mut spec.policy.replicas, positive(text).map(Option::unwrap_or_default)),
     )
@@ -139,7 +139,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         Kind::Text,
         "How long a node may be unreachable before its replica is replaced. Applies in available mode or with several \
          replicas [default: 15]",
-        |spec| unless(DEFAULT.replace_after_seconds, spec.policy.replace_after_seconds),
+        |spec| show_unless_default(DEFAULT.replace_after_seconds, spec.policy.replace_after_seconds),
         |spec, text| put(&mut spec.policy.replace_after_seconds, number_or(DEFAULT.replace_after_seconds, text)),
     )
     .aliases(&["grace"])
@@ -165,7 +165,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "COUNT",
         Kind::Text,
         "With several replicas, how many may be unavailable at the same time during a change [default: 1]",
-        |spec| unless(DEFAULT.max_unavailable, spec.policy.max_unavailable),
+        |spec| show_unless_default(DEFAULT.max_unavailable, spec.policy.max_unavailable),
         |spec, text| put(&mut spec.policy.max_unavailable, number_or(DEFAULT.max_unavailable, text)),
     )
     .show(Show::Part("policy"))
@@ -183,7 +183,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         Kind::Text,
         "With several replicas, how many extra replicas a change may start on free nodes before it stops old ones \
          [default: 0]",
-        |spec| unless(DEFAULT.max_surge, spec.policy.max_surge),
+        |spec| show_unless_default(DEFAULT.max_surge, spec.policy.max_surge),
         |spec, text| put(&mut spec.policy.max_surge, number_or(DEFAULT.max_surge, text)),
     )
     .show(Show::Part("policy"))
@@ -201,7 +201,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "SECONDS",
         Kind::Text,
         "The maximum time that a planned stop waits for a replica's open connections to finish [default: 5]",
-        |spec| unless(DEFAULT.drain_seconds, spec.policy.drain_seconds),
+        |spec| show_unless_default(DEFAULT.drain_seconds, spec.policy.drain_seconds),
         |spec, text| put(&mut spec.policy.drain_seconds, number_or(DEFAULT.drain_seconds, text)),
     )
     .show(Show::Part("policy"))
@@ -216,7 +216,7 @@ pub(super) const OPTIONS: &[Entry] = &[
     .parameter("drainSeconds", ParameterKind::Number, "How long a replica serves open connections before it stops"),
 ];
 
-fn unless(default: u32, number: u32) -> Vec<String> {
+fn show_unless_default(default: u32, number: u32) -> Vec<String> {
     one((number != default).then_some(number))
 }
 

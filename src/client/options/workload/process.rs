@@ -9,7 +9,7 @@ use postroad_cluster::workload::{
 
 use super::{
     Entry,
-    values::{filled, line, number, number_unless, one, put, trimmed},
+    values::{line, non_empty, number, number_unless, one, put, trimmed},
 };
 use crate::options::{Key, KeyKind, Kind, Line, Rule, Show};
 
@@ -36,7 +36,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         Kind::Text,
         "The user to run each replica as, by name or uid [default: the node's user]",
         |spec| one(spec.process.user.as_ref()),
-        |spec, text| put(&mut spec.process.user, Ok(filled(text))),
+        |spec, text| put(&mut spec.process.user, Ok(non_empty(text))),
     )
     .rules(&[Rule::NeedsRestart])
     .show(Show::Values("user"))
@@ -56,7 +56,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         Kind::Text,
         "The group to run each replica as, by name or gid [default: the user's primary group]",
         |spec| one(spec.process.group.as_ref()),
-        |spec, text| put(&mut spec.process.group, Ok(filled(text))),
+        |spec, text| put(&mut spec.process.group, Ok(non_empty(text))),
     )
     .rules(&[Rule::NeedsRestart])
     .show(Show::Values("group"))
@@ -76,7 +76,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         Kind::Text,
         "The working directory on each node: an absolute path, or a quoted '~' for the user's home [default: /]",
         |spec| one(spec.process.workdir.as_ref()),
-        |spec, text| put(&mut spec.process.workdir, Ok(filled(text))),
+        |spec, text| put(&mut spec.process.workdir, Ok(non_empty(text))),
     )
     .rules(&[Rule::NeedsRestart])
     .show(Show::Values("workdir"))
@@ -97,7 +97,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         "A file of environment variables on each node, read whenever a replica starts. Prefix the path with - to make \
          the file optional",
         |spec| one(spec.process.env_file.as_ref()),
-        |spec, text| put(&mut spec.process.env_file, Ok(filled(text))),
+        |spec, text| put(&mut spec.process.env_file, Ok(non_empty(text))),
     )
     .rules(&[Rule::AllowHyphen, Rule::NeedsRestart])
     .show(Show::Values("env file"))

@@ -54,7 +54,7 @@ pub(super) const OPTIONS: &[Entry] = &[
         help: "Remove this node from the workload's list of nodes; can be repeated",
         check: |_| Ok(()),
         key: |node| node,
-        remove: take_off,
+        remove: remove_node,
     })
     // `--on any` empties the list, and a named node replaces `any`.
     .clear(|before, node| (node != ANY && !before.on.is_empty()).then(|| Argument::new("off", node)))
@@ -167,7 +167,7 @@ fn command(spec: &WorkloadSpec) -> Option<String> {
     (!spec.program.command.is_empty()).then(|| quoted(&spec.program.command))
 }
 
-fn take_off(spec: &mut WorkloadSpec, node: &str) -> Result<(), String> {
+fn remove_node(spec: &mut WorkloadSpec, node: &str) -> Result<(), String> {
     if spec.on.iter().all(|known| known != node) {
         return Err(format!("does not have {node} in its list of nodes"));
     }

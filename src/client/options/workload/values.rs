@@ -24,7 +24,7 @@ pub(super) fn line(label: &'static str, text: Option<impl AsRef<str>>) -> Vec<Li
     text.map_or_else(Vec::new, |text| vec![(label, printable(text.as_ref()).into_owned())])
 }
 
-pub(super) fn filled(text: &str) -> Option<String> {
+pub(super) fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
@@ -37,7 +37,7 @@ pub(super) fn trimmed(text: &str) -> Result<Vec<String>, String> {
 /// Splits a string on commas and whitespace.
 pub(super) fn items(text: &str) -> Vec<String> {
     let items = text.split(|letter: char| letter == ',' || letter.is_whitespace());
-    items.filter_map(filled).collect()
+    items.filter_map(non_empty).collect()
 }
 
 /// The part before the first `=`.

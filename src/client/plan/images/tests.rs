@@ -11,7 +11,7 @@ fn plain_node_cannot_substitute_the_image_for_a_name_or_digest() {
         platform: "linux/amd64".to_owned(),
         size: 1,
     };
-    let named = as_named(image("vault:1", "d"), "app@sha256:given");
+    let named = with_requested_name(image("vault:1", "d"), "app@sha256:given");
     assert_eq!(
         (&*named.reference, named.upstream.as_deref()),
         ("app@sha256:given", Some("example.org/app@sha256:given"))
@@ -26,7 +26,7 @@ fn plain_node_cannot_substitute_the_image_for_a_name_or_digest() {
         (&["a", "b"], "app:1", None, "", true),
     ] {
         let (hosts, mut found) = (page(names).hosts, String::new());
-        let confirmed = confirm(&image(reference, "d"), &hosts[0], &hosts, &mut |host| {
+        let confirmed = verify_digest(&image(reference, "d"), &hosts[0], &hosts, &mut |host| {
             found += &host.node;
             second_finds.map(|digest| image(reference, digest)).ok_or_else(|| Failure::usage("no registry"))
         });
@@ -62,9 +62,9 @@ fn push_skips_hosts_of_other_platforms_and_fails_if_none_remain() {
     let mut all = page(&["a", "b"]);
     all.hosts[1].engine.platform = "linux/arm64".to_owned();
     let mut hosts = Hosts::choose(&all, None, &[]).unwrap();
-    leave_out_unfit(&mut hosts, &[image("linux/arm64/v8")]).unwrap();
+    exclude_unsuitable(&mut hosts, &[image("linux/arm64/v8")]).unwrap();
     assert_eq!((&hosts.usable[..], hosts.warnings.len()), (&all.hosts[1..], 1));
-    let refusal = leave_out_unfit(&mut hosts, &[image("linux/amd64")]).unwrap_err();
+    let refusal = exclude_unsuitable(&mut hosts, &[image("linux/amd64")]).unwrap_err();
     assert!(refusal.hint.unwrap().contains("DOCKER_DEFAULT_PLATFORM=linux/arm64"));
 }
 

@@ -33,7 +33,7 @@ fn settled(mounted: &Mounted, before: &[Mount], declared: &[(&str, MountKind)]) 
 }
 
 fn shown(settled: &Settled) -> Vec<String> {
-    settled.mounts.iter().map(|it| format!("{} {} {}", it.place(), it.kind.as_str(), it.source)).collect()
+    settled.mounts.iter().map(|mount| format!("{} {} {}", mount.place(), mount.kind.as_str(), mount.source)).collect()
 }
 
 fn adopted(lines: &[&str]) -> Vec<Mount> {

@@ -20,7 +20,7 @@ enum Purpose {
     Wait,
 }
 
-pub(super) enum Found {
+pub(super) enum RolloutLookup {
     /// The responding node has not applied the entry yet.
     NotYet,
     Nothing,
@@ -52,12 +52,16 @@ impl Subject {
     }
 
     /// Finds the rollout, and tracks that same rollout from then on.
-    pub(super) fn find(&mut self, workload: &Workload) -> Found {
+    pub(super) fn find(&mut self, workload: &Workload) -> RolloutLookup {
         if workload.as_of < self.entry {
-            return Found::NotYet;
+            return RolloutLookup::NotYet;
         }
         let Some(rollout) = workload.rollouts.iter().rfind(|rollout| rollout.id <= self.entry) else {
-            return if workload.rollouts.len() >= HISTORY_MAX { Found::Forgotten } else { Found::Nothing };
+            return if workload.rollouts.len() >= HISTORY_MAX {
+                RolloutLookup::Forgotten
+            } else {
+                RolloutLookup::Nothing
+            };
         };
         let is_followed = match (self.command, rollout.state) {
             // A workload's first revision replaces nothing, and `add` does not wait for it to be proven either.
@@ -69,14 +73,14 @@ impl Subject {
             (Purpose::Rollback, state) => state.is_under_way() || rollout.rollback_began.is_some(),
         };
         if !is_followed {
-            return Found::Nothing;
+            return RolloutLookup::Nothing;
         }
         if rollout.id != self.entry && self.command != Purpose::Wait {
             // The command asked for the revision that this rollout currently targets.
             self.command = if rollout.rollback_began.is_some() { Purpose::Rollback } else { Purpose::Change };
         }
         self.entry = rollout.id;
-        Found::Rollout(rollout.clone())
+        RolloutLookup::Rollout(rollout.clone())
     }
 
     /// Whether the cluster abandoned the change that the command asked for.
@@ -125,10 +129,12 @@ mod tests {
         let workload = json!({ "name": "api", "spec": {}, "made": 0, "changed": 1, "status": status, "rollouts": rollouts, "as_of": 50 });
         let workload: Workload = serde_json::from_value(workload).unwrap();
         match subject.find(&workload) {
-            Found::NotYet => "not yet",
-            Found::Nothing => "nothing",
-            Found::Forgotten => "forgotten",
-            Found::Rollout(rollout) => subject.verdict(&rollout, &workload, is_first).map_or("waits", Outcome::as_str),
+            RolloutLookup::NotYet => "not yet",
+            RolloutLookup::Nothing => "nothing",
+            RolloutLookup::Forgotten => "forgotten",
+            RolloutLookup::Rollout(rollout) => {
+                subject.verdict(&rollout, &workload, is_first).map_or("waits", Outcome::as_str)
+            }
         }
     }
 

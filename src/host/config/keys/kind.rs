@@ -1,7 +1,7 @@
 //! The types of configuration values, and their validation.
 
 use std::{
-    fmt,
+    fmt, io,
     net::{IpAddr, SocketAddr},
     path::Path,
 };
@@ -95,6 +95,15 @@ pub enum Kind {
     PublicKeys,
 }
 
+/// Why a value could not be normalized.
+#[derive(Debug, thiserror::Error)]
+enum NormalizeError {
+    #[error(transparent)]
+    ExpandHome(#[from] io::Error),
+    #[error("the path of the home directory is not valid UTF-8")]
+    HomeNotUtf8,
+}
+
 impl Kind {
     /// Whether its values are never shown.
     pub const fn is_secret(self) -> bool {
@@ -102,14 +111,12 @@ impl Kind {
     }
 
     /// Normalizes a value that can be written in several ways.
-    fn spelling(self, text: &str) -> Result<String, String> {
+    fn normalize(self, text: &str) -> Result<String, NormalizeError> {
         let trimmed = trim_pasted(text);
         Ok(match self {
             Self::Path => {
-                let path = expand_home(Path::new(text)).map_err(|error| format!("but {error}"))?;
-                path.into_os_string()
-                    .into_string()
-                    .map_err(|_| "but the path of the home directory is not valid UTF-8")?
+                let path = expand_home(Path::new(text))?;
+                path.into_os_string().into_string().map_err(|_| NormalizeError::HomeNotUtf8)?
             }
             Self::UnixSocket => trimmed.strip_prefix("unix://").unwrap_or(trimmed).to_owned(),
             Self::Text | Self::Secret => text.to_owned(),
@@ -127,7 +134,7 @@ impl Kind {
                 Some((host, port)) => format!("{host}:{port}"),
                 None => trimmed.to_owned(),
             },
-            Self::OwnPeer => Self::HostPort.spelling(&wildcard_as_loopback(trimmed))?,
+            Self::OwnPeer => Self::HostPort.normalize(&wildcard_as_loopback(trimmed))?,
             Self::DnsName => trimmed.strip_suffix('.').unwrap_or(trimmed).to_owned(),
             Self::Url(_) => match trimmed.split_once("://") {
                 Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
@@ -142,8 +149,8 @@ impl Kind {
 
     /// Validates a string as this kind. The error is a phrase that continues "KEY is VALUE, ".
     pub fn check_text(self, text: &str) -> Result<Value, String> {
-        let spelled = self.spelling(text)?;
-        let text = spelled.as_str();
+        let normalized = self.normalize(text).map_err(|error| format!("but {error}"))?;
+        let text = normalized.as_str();
         let valid = match self {
             Self::Number { .. } => {
                 return text.parse().map_err(|_| self.expected()).and_then(|number| self.check_number(number));

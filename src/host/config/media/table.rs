@@ -26,7 +26,7 @@ use crate::{
         file::{self, MESSAGE_CHARACTERS_MAX, found, key_span},
         invalid,
         keys::{Kind, closest_match},
-        secrecy::Shown,
+        secrecy::Visibility,
     },
     input::fingerprint_digits,
     output::errors::Failure,
@@ -131,7 +131,11 @@ pub fn parse(path: &Path, text: &str) -> Result<Table, Failure> {
     let lines = Lines::new(path, text);
     let located = |(span, message): (Range<usize>, String)| ConfigError {
         is_unknown_name: reader.unknown.contains(&span.start),
-        ..ConfigError::new(lines.locate(&span, Shown::Span), cleaned(&message, MESSAGE_CHARACTERS_MAX), String::new())
+        ..ConfigError::new(
+            lines.locate(&span, Visibility::Span),
+            cleaned(&message, MESSAGE_CHARACTERS_MAX),
+            String::new(),
+        )
     };
     Err(invalid(&reader.errors.into_iter().map(located).collect::<Vec<_>>(), EXAMPLE_COMMAND))
 }

@@ -11,11 +11,14 @@ use postroad_cluster::printable::some;
 use postroad_core::time::WallTime;
 use postroad_runtime::locks::lock;
 use quinn::ConnectionError;
-use tokio::{net::TcpStream, task::spawn_blocking};
+use tokio::{
+    net::TcpStream,
+    task::{JoinError, spawn_blocking},
+};
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
-        Resumption, WebPkiServerVerifier,
+        Resumption, VerifierBuilderError, WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
     crypto::{self, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
@@ -39,7 +42,8 @@ impl TrustStore {
     /// # Errors
     /// Fails if this host has no trusted CAs, or if `host` is not a valid server name.
     pub async fn client(&self, host: &str, protocol: Option<&str>) -> Result<TlsClient, String> {
-        TlsClient::new(host, protocol, Trusted::Authorities(self.authorities().await?))
+        let authorities = self.authorities().await.map_err(|error| error.to_string())?;
+        TlsClient::new(host, protocol, Trusted::Authorities(authorities))
     }
 
     /// Returns a client configuration for any server. If this host has no trusted CAs, the error is deferred to the
@@ -50,19 +54,19 @@ impl TrustStore {
     pub async fn config(&self, protocol: Option<&str>) -> Result<ClientConfig, String> {
         client_config(
             protocol,
-            self.authorities().await.map_or_else(Trusted::Nobody, Trusted::Authorities),
-            Seen::default(),
+            self.authorities().await.map_or_else(|error| Trusted::Nobody(error.to_string()), Trusted::Authorities),
+            LastHandshake::default(),
         )
     }
 
-    async fn authorities(&self) -> Result<Arc<WebPkiServerVerifier>, String> {
+    async fn authorities(&self) -> Result<Arc<WebPkiServerVerifier>, LoadAuthoritiesError> {
         let mut kept = self.0.lock().await;
         if let Some((read, authorities)) = &*kept
             && read.elapsed() < AUTHORITIES_KEPT
         {
             return Ok(Arc::clone(authorities));
         }
-        let read = spawn_blocking(read_authorities).await.map_err(|error| error.to_string())?;
+        let read = spawn_blocking(read_authorities).await?;
         let authorities = match (read, kept.take()) {
             (Ok(authorities), _) => authorities,
             (Err(why), Some((_, old))) => {
@@ -76,23 +80,35 @@ impl TrustStore {
     }
 }
 
-fn read_authorities() -> Result<Arc<WebPkiServerVerifier>, String> {
+/// Why this host's trusted CAs could not be loaded.
+#[derive(Debug, thiserror::Error)]
+enum LoadAuthoritiesError {
+    /// Holds the first error from reading the certificate store, if there was one.
+    #[error(
+        "this host has no trusted CA certificates{}: install ca-certificates, or set SSL_CERT_FILE",
+        .0.as_ref().map(|error| format!(" ({error})")).unwrap_or_default()
+    )]
+    NoCertificates(Option<rustls_native_certs::Error>),
+    #[error(transparent)]
+    Verifier(#[from] VerifierBuilderError),
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
+
+fn read_authorities() -> Result<Arc<WebPkiServerVerifier>, LoadAuthoritiesError> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
-        let why = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
-        return Err(format!(
-            "this host has no trusted CA certificates{why}: install ca-certificates, or set SSL_CERT_FILE"
-        ));
+        return Err(LoadAuthoritiesError::NoCertificates(found.errors.into_iter().next()));
     }
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(crypto::ring::default_provider()));
-    verifier.build().map_err(|error| error.to_string())
+    Ok(verifier.build()?)
 }
 
 /// The result of the last full handshake: the expiry of the server's certificate, or why it was rejected.
-type Seen = Arc<Mutex<Option<Result<Option<WallTime>, String>>>>;
+type LastHandshake = Arc<Mutex<Option<Result<Option<WallTime>, String>>>>;
 
 /// An encrypted connection.
 pub type Encrypted = TlsStream<TcpStream>;
@@ -102,7 +118,7 @@ pub type Encrypted = TlsStream<TcpStream>;
 pub struct TlsClient {
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
-    seen: Seen,
+    last_handshake: LastHandshake,
 }
 
 impl TlsClient {
@@ -116,10 +132,10 @@ impl TlsClient {
 
     fn new(host: &str, protocol: Option<&str>, trusted: Trusted) -> Result<Self, String> {
         let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host:?} is not a valid server name"))?;
-        let seen = Arc::new(Mutex::new(None));
-        let mut config = client_config(protocol, trusted, Arc::clone(&seen))?;
+        let last_handshake = Arc::new(Mutex::new(None));
+        let mut config = client_config(protocol, trusted, Arc::clone(&last_handshake))?;
         config.resumption = Resumption::in_memory_sessions(1);
-        Ok(Self { config: Arc::new(config), name, seen })
+        Ok(Self { config: Arc::new(config), name, last_handshake })
     }
 
     /// Performs the TLS handshake on a connection.
@@ -148,18 +164,22 @@ impl TlsClient {
 
     /// Returns why the server's certificate was rejected, if it was.
     pub fn refusal(&self) -> Option<String> {
-        lock(&self.seen).as_ref()?.as_ref().err().cloned()
+        lock(&self.last_handshake).as_ref()?.as_ref().err().cloned()
     }
 
     /// Returns when the server's certificate expires.
     pub fn certificate_ends(&self) -> Option<WallTime> {
-        lock(&self.seen).as_ref()?.as_ref().ok().copied().flatten()
+        lock(&self.last_handshake).as_ref()?.as_ref().ok().copied().flatten()
     }
 }
 
-fn client_config(protocol: Option<&str>, trusted: Trusted, seen: Seen) -> Result<ClientConfig, String> {
+fn client_config(
+    protocol: Option<&str>,
+    trusted: Trusted,
+    last_handshake: LastHandshake,
+) -> Result<ClientConfig, String> {
     let provider = crypto::ring::default_provider();
-    let verifier = Verifier { trusted, algorithms: provider.signature_verification_algorithms, seen };
+    let verifier = Verifier { trusted, algorithms: provider.signature_verification_algorithms, last_handshake };
     let config = ClientConfig::builder_with_provider(Arc::new(provider));
     let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let mut config = config.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
@@ -167,13 +187,13 @@ fn client_config(protocol: Option<&str>, trusted: Trusted, seen: Seen) -> Result
     Ok(config)
 }
 
-/// Verifies a certificate as web clients do, and records the result in `seen`. This is needed because after a
+/// Verifies a certificate as web clients do, and records the result in `last_handshake`. This is needed because after a
 /// rejection, rustls and quinn return no certificate and give the reason only as a string.
 #[derive(Debug)]
 struct Verifier {
     trusted: Trusted,
     algorithms: WebPkiSupportedAlgorithms,
-    seen: Seen,
+    last_handshake: LastHandshake,
 }
 
 #[derive(Debug)]
@@ -203,9 +223,9 @@ impl ServerCertVerifier for Verifier {
             },
             Trusted::Nobody(why) => Err(Error::General(why.clone())),
         };
-        *lock(&self.seen) = Some(match &verified {
+        *lock(&self.last_handshake) = Some(match &verified {
             Ok(_) => Ok(postroad_trust::certificate_ends(certificate)),
-            Err(error) => Err(refused(error)),
+            Err(error) => Err(describe_tls_error(error)),
         });
         verified
     }
@@ -237,13 +257,13 @@ impl ServerCertVerifier for Verifier {
 pub(in crate::system) fn explain(error: &io::Error) -> String {
     let inner = error.get_ref();
     match (inner.and_then(|inner| inner.downcast_ref()), inner.and_then(|inner| inner.downcast_ref())) {
-        (Some(handshake), _) => refused(handshake),
+        (Some(handshake), _) => describe_tls_error(handshake),
         (None, Some(wrapped)) => explain(wrapped),
         (None, None) => plain(error),
     }
 }
 
-fn refused(error: &Error) -> String {
+fn describe_tls_error(error: &Error) -> String {
     let why = match error {
         Error::InvalidCertificate(why) => why,
         Error::General(why) => return why.clone(),
@@ -312,7 +332,7 @@ mod tests {
             (CertificateError::UnknownIssuer, "certificate signed by a CA that this host does not trust"),
         ];
         for (why, expected) in cases {
-            assert_eq!(refused(&Error::InvalidCertificate(why)), expected);
+            assert_eq!(describe_tls_error(&Error::InvalidCertificate(why)), expected);
         }
     }
 }

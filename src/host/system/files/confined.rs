@@ -92,13 +92,13 @@ impl ConfinedFiles {
 
     /// Rejects any metadata change to another user's file, except for a modification time that a write could cause.
     fn check_foreign(&self, root: Root, found: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
-        let present = about(&stat(found, c"")?);
+        let current = about(&stat(found, c"")?);
         let rights = |file: &About| (file.kind, file.user, file.group, file.mode);
         self.act(root, || {
-            if rights(&present) != rights(wanted) || metadata::attributes(found)? != *attributes {
+            if rights(&current) != rights(wanted) || metadata::attributes(found)? != *attributes {
                 return Err(self.refusal());
             }
-            if present.stamp.modified != wanted.stamp.modified {
+            if current.stamp.modified != wanted.stamp.modified {
                 unix::accessat(CWD, in_proc(found), Access::WRITE_OK, AtFlags::EACCESS)?;
             }
             Ok(())
@@ -141,9 +141,9 @@ impl Files for ConfinedFiles {
 
     fn open_to_write(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
         let file = self.act(place.root, || self.files.open_to_write(place))?;
-        let present = file.about()?;
+        let current = file.about()?;
         // The node writes through the descriptor, and the kernel does not clear these bits when root writes.
-        if present.mode & (SET_USER | SET_GROUP) != 0 && !self.is_own(&present) {
+        if current.mode & (SET_USER | SET_GROUP) != 0 && !self.is_own(&current) {
             return Err(self.refusal());
         }
         Ok(file)
@@ -163,19 +163,19 @@ impl Files for ConfinedFiles {
 
     fn describe(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> io::Result<()> {
         let found = self.act(place.root, || self.files.find(place))?;
-        let present = about(&stat(&found, c"")?);
+        let current = about(&stat(&found, c"")?);
         // The user may have swapped the entry since it was opened, so permissions may change only if the user owns the
         // directory.
-        let may_change = present.user == self.user.user || (present.user, present.group, present.mode) == (0, 0, 0o700);
-        if present.kind == Kind::Directory && may_change && self.is_lost_and_found(place, wanted, attributes) {
+        let may_change = current.user == self.user.user || (current.user, current.group, current.mode) == (0, 0, 0o700);
+        if current.kind == Kind::Directory && may_change && self.is_lost_and_found(place, wanted, attributes) {
             return metadata::describe(&found, wanted, attributes);
         }
-        if present.user != self.user.user || !self.is_own(wanted) {
+        if current.user != self.user.user || !self.is_own(wanted) {
             self.check_foreign(place.root, &found, wanted, attributes)?;
             return metadata::set_modified(&found, wanted.stamp.modified);
         }
         // `chown -R USER` leaves files in root's group, and the user is not allowed to assign that group.
-        if present.group != wanted.group {
+        if current.group != wanted.group {
             unix::chownat(&found, c"", None, Some(Gid::from_raw(wanted.group)), AtFlags::EMPTY_PATH)?;
         }
         self.act(place.root, || metadata::describe(&found, wanted, attributes))
@@ -194,11 +194,11 @@ impl Files for ConfinedFiles {
         if self.is_lost_and_found(place, wanted, attributes) {
             return Ok(());
         }
-        let present = self.about(place)?;
-        if self.is_own(wanted) && present.is_none_or(|file| file.user == self.user.user) {
+        let current = self.about(place)?;
+        if self.is_own(wanted) && current.is_none_or(|file| file.user == self.user.user) {
             return Ok(());
         }
-        if present.is_none() {
+        if current.is_none() {
             return Err(self.refusal());
         }
         let found = self.act(place.root, || self.files.find(place))?;

@@ -122,20 +122,20 @@ pub(super) fn try_describe(scratch: &OwnedFd, wanted: &About, attributes: &Attri
 /// an ACL changes the mode.
 pub(super) fn describe(found: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
     let path = in_proc(found);
-    let present = about(&stat(found, c"")?);
-    if present.kind != wanted.kind {
+    let current = about(&stat(found, c"")?);
+    if current.kind != wanted.kind {
         return Err(io::Error::new(io::ErrorKind::NotFound, "unexpected file type"));
     }
-    if (present.user, present.group) != (wanted.user, wanted.group) {
+    if (current.user, current.group) != (wanted.user, wanted.group) {
         let user = Uid::from_raw(wanted.user);
         let group = Gid::from_raw(wanted.group);
         unix::chownat(found, c"", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
     }
-    let has_mode = present.kind != Kind::Symlink;
+    let has_mode = current.kind != Kind::Symlink;
     let names = attribute_names(&path)?;
-    if has_mode && present.mode & 0o200 == 0 && !(names.is_empty() && attributes.is_empty()) {
+    if has_mode && current.mode & 0o200 == 0 && !(names.is_empty() && attributes.is_empty()) {
         // A non-root node needs write permission to change extended attributes.
-        unix::chmod(&path, Mode::from_raw_mode(present.mode | 0o200))?;
+        unix::chmod(&path, Mode::from_raw_mode(current.mode | 0o200))?;
     }
     // Remove old values first, so that they do not use up the space for new values.
     let old = if names.is_empty() { Attributes::new() } else { self::attributes(found)? };

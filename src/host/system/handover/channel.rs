@@ -142,8 +142,8 @@ impl Channel {
                 }
             }
             if packet[0] != MORE {
-                let whole = mem::take(&mut *partial).finish(packet[0], &packet[1..read.bytes]);
-                return whole.unwrap_or_else(|error| Received::Unreadable(error.to_string()));
+                let complete = mem::take(&mut *partial).finish(packet[0], &packet[1..read.bytes]);
+                return complete.unwrap_or_else(|error| Received::Unreadable(error.to_string()));
             }
         }
     }

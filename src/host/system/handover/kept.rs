@@ -55,7 +55,7 @@ impl Keeping {
 
     /// Keeps the descriptor open permanently, both in the supervisor and in this process. Returns whether a supervisor
     /// holds it.
-    pub(crate) fn for_good(mut self) -> bool {
+    pub(crate) fn keep_permanently(mut self) -> bool {
         let Some(kept) = self.0.take() else { return false };
         std::mem::forget(kept);
         true
@@ -109,9 +109,9 @@ pub fn descriptor(key: &str, make: impl Fn() -> io::Result<OwnedFd>) -> io::Resu
     if let Some(found) = claim(key)? {
         return Ok(found);
     }
-    let made = make()?;
-    let keeping = keep(key, made.as_fd())?;
-    Ok((made, keeping))
+    let created = make()?;
+    let keeping = keep(key, created.as_fd())?;
+    Ok((created, keeping))
 }
 
 /// The socket that an earlier worker had on this address in this network namespace, or else a new one from `bind`.

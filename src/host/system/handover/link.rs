@@ -39,7 +39,7 @@ pub(crate) fn link() -> Option<&'static Link> {
 pub(crate) struct Link {
     pub(super) channel: Channel,
     pub(super) launch: Launch,
-    pub(super) stock: Mutex<Stock>,
+    pub(super) stock: Mutex<UnusedDescriptors>,
     pub(super) view: watch::Sender<View>,
     /// The number of [`Order::Stop`] messages received, and whether the last was caused by SIGINT.
     pub(super) stops: watch::Sender<(u32, bool)>,
@@ -53,7 +53,7 @@ pub(crate) struct Link {
 
 /// The descriptors that the supervisor holds and that nothing in this worker uses.
 #[derive(Debug, Default)]
-pub(super) struct Stock {
+pub(super) struct UnusedDescriptors {
     pub(super) unused: Store,
     pub(super) last_id: u64,
     /// Whether the worker is neither starting nor handing over. If so, a listener that it drops is no longer needed.
@@ -98,7 +98,7 @@ impl Link {
     }
 
     /// Sends a note and ignores errors. Sending fails only if the supervisor has exited, which also kills this process.
-    pub(crate) fn tell(&self, note: &Note) {
+    pub(crate) fn notify(&self, note: &Note) {
         let _ = self.send(note, &[]);
     }
 
@@ -138,7 +138,7 @@ impl Link {
             Order::Confirm => self.view.send_modify(|view| drop(view.unconfirmed.pop_front())),
             Order::Ping => {
                 let runtimes = lock(&self.runtimes).clone();
-                self.answer_through(runtimes);
+                self.reply_through(runtimes);
             }
             Order::Synced(count) => {
                 let mut synced = lock(&self.synced.0);
@@ -150,14 +150,14 @@ impl Link {
         }
     }
 
-    fn answer_through(&'static self, mut runtimes: Vec<Handle>) {
+    fn reply_through(&'static self, mut runtimes: Vec<Handle>) {
         match runtimes.pop() {
-            Some(runtime) => drop(runtime.spawn(async move { self.answer_through(runtimes) })),
-            None => self.tell(&Note::Pong),
+            Some(runtime) => drop(runtime.spawn(async move { self.reply_through(runtimes) })),
+            None => self.notify(&Note::Pong),
         }
     }
 
-    /// Sets [`Stock::is_settled`], and returns the number of the period that begins with that.
+    /// Sets [`UnusedDescriptors::is_settled`], and returns the number of the period that begins with that.
     pub(super) fn set_settled(&self, is_settled: bool) -> u64 {
         let mut stock = lock(&self.stock);
         stock.is_settled = is_settled;
@@ -166,10 +166,10 @@ impl Link {
     }
 
     /// Closes a kept descriptor here and in the supervisor.
-    pub(super) fn close(&self, stock: &mut Stock, id: u64) {
+    pub(super) fn close(&self, stock: &mut UnusedDescriptors, id: u64) {
         stock.unused.kept.remove(&id);
         stock.closes += 1;
-        self.tell(&Note::Close { id });
+        self.notify(&Note::Close { id });
     }
 
     /// Closes the kept descriptors and parcels that this worker has not claimed. It does nothing if
@@ -185,7 +185,7 @@ impl Link {
         }
         for (kind, _) in parcels {
             tracing::warn!(kind, "resetting connections from the previous worker that this worker does not use");
-            self.tell(&Note::Taken { kind });
+            self.notify(&Note::Taken { kind });
         }
     }
 
@@ -193,7 +193,7 @@ impl Link {
     pub(super) fn sync(&self) {
         let closes = lock(&self.stock).closes;
         if *lock(&self.synced.0) < closes {
-            self.tell(&Note::Sync(closes));
+            self.notify(&Note::Sync(closes));
             drop(self.synced.1.wait_timeout_while(lock(&self.synced.0), SYNC_TIMEOUT, |synced| *synced < closes));
         }
     }

@@ -87,7 +87,7 @@ impl StopRequests {
         };
         if let Some(link) = link() {
             if is_signal {
-                link.tell(&Note::Stopping);
+                link.notify(&Note::Stopping);
             }
             link.close_unused(link.set_settled(true));
         }
@@ -168,7 +168,7 @@ fn refresh(files: &impl Refresh) {
         }
         (Ok((_, keys)), Some(link)) if !keys.is_empty() => {
             tracing::info!("changed keys require a new worker: {}", keys.join(", "));
-            link.tell(&Note::Outdated);
+            link.notify(&Note::Outdated);
         }
         (Ok((read, keys)), link) => {
             files.apply(read);
@@ -176,7 +176,7 @@ fn refresh(files: &impl Refresh) {
                 tracing::warn!("changed keys require a restart: {}", keys.join(", "));
             }
             if let Some(link) = link {
-                link.tell(&Note::Refreshed(texts));
+                link.notify(&Note::Refreshed(texts));
             }
         }
     }

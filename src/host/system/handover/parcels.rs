@@ -49,7 +49,7 @@ struct Tag {
     peer: Option<SocketAddr>,
 }
 
-type Lent<'a> = (&'a [u8], Vec<(BorrowedFd<'a>, Option<SocketAddr>)>);
+type BorrowedParcel<'a> = (&'a [u8], Vec<(BorrowedFd<'a>, Option<SocketAddr>)>);
 type Unpacked = (Vec<u8>, Vec<(OwnedFd, Option<SocketAddr>)>);
 
 /// Leaves parcels with the supervisor. Their connections are reset if that fails, or if no worker takes them.
@@ -68,15 +68,15 @@ pub fn deposit_connections(kind: &str, parcels: Vec<Connections>) -> io::Result<
         let sockets = connections.iter().map(|tcp| Some((tcp.write.descriptor()?, Some(tcp.peer))));
         Some((&bytes[..], sockets.collect::<Option<_>>()?))
     });
-    let whole: Vec<Lent<'_>> = lent.flatten().collect();
-    send(kind, &whole)?;
-    match parcels.len() - whole.len() {
+    let complete: Vec<BorrowedParcel<'_>> = lent.flatten().collect();
+    send(kind, &complete)?;
+    match parcels.len() - complete.len() {
         0 => Ok(()),
         lost => Err(io::Error::other(format!("{lost} connections are not backed by a socket on this host"))),
     }
 }
 
-fn send(kind: &str, parcels: &[Lent<'_>]) -> io::Result<()> {
+fn send(kind: &str, parcels: &[BorrowedParcel<'_>]) -> io::Result<()> {
     if parcels.is_empty() {
         return Ok(());
     }
@@ -87,7 +87,7 @@ fn send(kind: &str, parcels: &[Lent<'_>]) -> io::Result<()> {
     link.send(&Note::Deposit { kind: kind.to_owned() }, &descriptors)
 }
 
-fn pack(parcels: &[Lent<'_>]) -> io::Result<OwnedFd> {
+fn pack(parcels: &[BorrowedParcel<'_>]) -> io::Result<OwnedFd> {
     let tag = |(descriptor, peer): &(BorrowedFd<'_>, Option<SocketAddr>)| {
         let socket = SockRef::from(descriptor);
         let ends_cleanly = matches!(socket.linger(), Ok(None)) && socket.set_linger(Some(Duration::ZERO)).is_ok();
@@ -127,7 +127,7 @@ fn receive(kind: &str) -> Vec<Unpacked> {
     if !deposits.is_empty() {
         // Do this before using them. After a crash, the next worker must not get the same connections with stale
         // counters.
-        link.tell(&Note::Taken { kind: kind.to_owned() });
+        link.notify(&Note::Taken { kind: kind.to_owned() });
     }
     let unpacked = deposits.into_iter().filter_map(|(_, descriptors)| {
         unpack(descriptors).inspect_err(|error| tracing::error!(kind, %error, "could not take over connections")).ok()

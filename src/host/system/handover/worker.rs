@@ -101,14 +101,14 @@ pub fn warn(warning: String) {
 /// Tells the supervisor which addresses this worker is configured to open. The next one gets them as [`Launch::ports`].
 pub fn note_ports(ports: BTreeMap<String, SocketAddr>) {
     if let Some(link) = link() {
-        link.tell(&Note::Ports(ports));
+        link.notify(&Note::Ports(ports));
     }
 }
 
 /// Reports that the worker is serving. Must be called within a tokio runtime.
 pub fn ready() {
     let Some(link) = link() else { return };
-    link.tell(&Note::Ready(pinned::end()));
+    link.notify(&Note::Ready(pinned::end()));
     stop_keeping_unused(link);
 }
 
@@ -132,7 +132,7 @@ pub fn keep_listeners() {
 /// Reports that the worker continues to serve instead of handing over. Must be called within a tokio runtime.
 pub fn defer(reason: String) {
     let Some(link) = link() else { return };
-    link.tell(&Note::Deferred { reason });
+    link.notify(&Note::Deferred { reason });
     stop_keeping_unused(link);
 }
 
@@ -144,7 +144,7 @@ pub fn defer(reason: String) {
 )]
 pub fn leave(kept: u64, reset: u64) -> ! {
     if let Some(link) = link() {
-        link.tell(&Note::Leaving { kept, reset });
+        link.notify(&Note::Leaving { kept, reset });
     }
     std::process::exit(0)
 }
@@ -155,7 +155,7 @@ pub fn fail(failure: &Failure) {
         // Only the first line is sent, because the reason is shown within a line. The other lines quote the
         // configuration file, and are in the worker's own log.
         let reason = failure.message.lines().next().unwrap_or_default().to_owned();
-        link.tell(&Note::Failed(Cause { code: Some(failure.code.to_string()), reason }));
+        link.notify(&Note::Failed(Cause { code: Some(failure.code.to_string()), reason }));
     }
 }
 

@@ -22,7 +22,7 @@ const WAIT_MAX: Duration = Duration::from_millis(20);
 const BATCH_BYTES_MAX: usize = 4_096;
 
 /// Whether an event is an access log line of the HTTP ingress.
-pub(super) fn is_of_request(event: &Metadata<'_>) -> bool {
+pub(super) fn is_access_log(event: &Metadata<'_>) -> bool {
     event.target().ends_with("::ingress::access")
 }
 
@@ -117,7 +117,7 @@ impl<'a> MakeWriter<'a> for Output {
     }
 
     fn make_writer_for(&'a self, event: &Metadata<'_>) -> Line<'a> {
-        Line { output: self, may_wait: is_of_request(event) }
+        Line { output: self, may_wait: is_access_log(event) }
     }
 }
 

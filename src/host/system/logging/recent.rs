@@ -6,7 +6,7 @@ use postroad_cluster::printable::cleaned;
 use postroad_runtime::locks::lock;
 use tracing::{Level, Metadata};
 
-use super::output::is_of_request;
+use super::output::is_access_log;
 
 /// How many lines a node keeps. At their maximum length, they still fit in one response to another node.
 pub const RECENT_LOG_LINES_MAX: usize = 300;
@@ -23,7 +23,7 @@ pub fn recent_lines() -> Vec<String> {
 /// Excludes debug and access log lines, which would push out everything else within a second. Access log lines also
 /// contain client addresses and possibly secret paths.
 pub(super) fn is_kept(event: &Metadata<'_>) -> bool {
-    *event.level() <= Level::INFO && !is_of_request(event)
+    *event.level() <= Level::INFO && !is_access_log(event)
 }
 
 /// The log's formatter writes each line in one call.

@@ -18,7 +18,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::oneshot;
 
-use super::{tcp, tried};
+use super::{tcp, with_context};
 use crate::system::handover::kept::OWN_NAMESPACE;
 
 /// An address that every namespace has, and that rules for 127.0.0.1 do not match.
@@ -26,7 +26,7 @@ const SECOND_LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
 /// The source and destination addresses of a connection within a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ends {
+struct Endpoints {
     from: IpAddr,
     to: IpAddr,
 }
@@ -40,7 +40,7 @@ pub struct NetworkNamespace {
     /// The address that most recently accepted a connection.
     accepting: Mutex<IpAddr>,
     /// The cached result of [`ends_avoiding_loopback`] for the namespace's addresses.
-    ends: Mutex<Vec<Ends>>,
+    ends: Mutex<Vec<Endpoints>>,
 }
 
 impl NetworkNamespace {
@@ -68,15 +68,15 @@ impl NetworkNamespace {
         let make = || {
             let socket = thread::scope(|scope| {
                 let making = || within(self.file.as_deref(), || socket(address.into()));
-                let made = thread::Builder::new().spawn_scoped(scope, making)?.join();
-                made.map_err(|_| io::Error::other("the network namespace thread panicked"))?
+                let created = thread::Builder::new().spawn_scoped(scope, making)?.join();
+                created.map_err(|_| io::Error::other("the network namespace thread panicked"))?
             })?;
             socket.set_freebind_v4(true)?;
             Ok(socket)
         };
         let namespace = if self.is_own() { OWN_NAMESPACE } else { self.id };
         let listener = tcp::SystemListener::bind_within(namespace, address.into(), make);
-        Ok(Arc::new(listener.map_err(|error| tried(&error, format_args!("listen on TCP {address}")))?))
+        Ok(Arc::new(listener.map_err(|error| with_context(&error, format_args!("listen on TCP {address}")))?))
     }
 
     /// Connects to `port` on whichever of the namespace's addresses accepts. Some programs listen only on `::1`, or on
@@ -85,7 +85,7 @@ impl NetworkNamespace {
         let first = *self.accepting.lock().unwrap_or_else(PoisonError::into_inner);
         let error = match self.connect_to((first, port).into()).await {
             Ok(tcp) => return Ok(tcp),
-            Err(error) => tried(&error, format_args!("connect to TCP port {port}")),
+            Err(error) => with_context(&error, format_args!("connect to TCP port {port}")),
         };
         // On the host's other addresses, the port may belong to a different program.
         let others = if self.is_own() { Vec::new() } else { self.run(addresses).await.unwrap_or_default() };
@@ -121,12 +121,12 @@ impl NetworkNamespace {
             // The program may have just started listening on all addresses.
             return Ok(self.connect_between(&ends, port).await.unwrap_or(from_loopback));
         }
-        Err(tried(&io::ErrorKind::ConnectionRefused.into(), format_args!("connect to TCP port {port}")))
+        Err(with_context(&io::ErrorKind::ConnectionRefused.into(), format_args!("connect to TCP port {port}")))
     }
 
     /// Tries each address pair in order, and returns the first connection that succeeds.
-    async fn connect_between(&self, all: &[Ends], port: u16) -> Option<TcpStream> {
-        for &Ends { from, to } in all {
+    async fn connect_between(&self, all: &[Endpoints], port: u16) -> Option<TcpStream> {
+        for &Endpoints { from, to } in all {
             let Ok(socket) = self.run(move || bound_socket(from)).await else { continue };
             if let Ok(tcp) = tcp::connect_socket(socket, (to, port).into()).await {
                 return Some(tcp);
@@ -151,7 +151,7 @@ impl NetworkNamespace {
 fn within<T>(namespace: Option<&File>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     if let Some(namespace) = namespace {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
-            .map_err(|error| tried(&error.into(), format_args!("enter the network namespace")))?;
+            .map_err(|error| with_context(&error.into(), format_args!("enter the network namespace")))?;
     }
     work()
 }
@@ -173,15 +173,15 @@ fn bound_socket(from: IpAddr) -> io::Result<Socket> {
 ///
 /// A program that listens on all addresses is reached at [`SECOND_LOOPBACK`]. It may have an admin listener on
 /// 127.0.0.1, and some frameworks treat a connection as local if its source and destination are the same.
-fn ends_avoiding_loopback(addresses: &[IpAddr]) -> Vec<Ends> {
+fn ends_avoiding_loopback(addresses: &[IpAddr]) -> Vec<Endpoints> {
     let own: Vec<IpAddr> = addresses.iter().copied().filter(|address| !address.is_loopback()).collect();
     let source = own.iter().copied().find(IpAddr::is_ipv4);
     let mut ends = Vec::new();
     if let Some(from) = source {
-        ends.push(Ends { from, to: SECOND_LOOPBACK });
+        ends.push(Endpoints { from, to: SECOND_LOOPBACK });
     }
-    ends.extend(own.iter().map(|&address| Ends { from: address, to: address }));
-    ends.push(Ends { from: source.unwrap_or(SECOND_LOOPBACK), to: Ipv4Addr::LOCALHOST.into() });
+    ends.extend(own.iter().map(|&address| Endpoints { from: address, to: address }));
+    ends.push(Endpoints { from: source.unwrap_or(SECOND_LOOPBACK), to: Ipv4Addr::LOCALHOST.into() });
     ends
 }
 
@@ -209,7 +209,7 @@ mod tests {
             ("", "127.0.0.2>127.0.0.1"),
         ] {
             let own: Vec<IpAddr> = addresses.split_whitespace().map(|address| address.parse().unwrap()).collect();
-            let ends = ends_avoiding_loopback(&own).into_iter().map(|Ends { from, to }| format!("{from}>{to}"));
+            let ends = ends_avoiding_loopback(&own).into_iter().map(|Endpoints { from, to }| format!("{from}>{to}"));
             assert_eq!(ends.collect::<Vec<_>>().join(" "), expected);
         }
     }

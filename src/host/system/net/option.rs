@@ -44,8 +44,8 @@ fn read(info: &[u8; TCP_INFO_BYTES]) -> Option<Duration> {
     }
     // Every acknowledgment resets both counters, even if the peer's window is full. A single zero-window probe may be
     // lost, or go unanswered because it arrived within half a second of another probe.
-    let silent = retransmits > 0 || probes > 1;
-    Some(if silent { Duration::from_millis(number(56).into()) } else { Duration::ZERO })
+    let is_unresponsive = retransmits > 0 || probes > 1;
+    Some(if is_unresponsive { Duration::from_millis(number(56).into()) } else { Duration::ZERO })
 }
 
 #[cfg(test)]

@@ -42,8 +42,8 @@ fn receive(stream: &TcpStream, buffer: &mut ReadBuf<'_>) -> io::Result<(usize, b
     // `unread`, with their correct lengths, and both outlive the call. The kernel initializes as many bytes of the
     // buffer as it returns.
     unsafe {
-        let room = buffer.unfilled_mut();
-        let mut slice = libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: room.len() };
+        let unfilled = buffer.unfilled_mut();
+        let mut slice = libc::iovec { iov_base: unfilled.as_mut_ptr().cast(), iov_len: unfilled.len() };
         let mut unread: Unread = mem::zeroed();
         let mut message: libc::msghdr = mem::zeroed();
         message.msg_iov = &raw mut slice;
@@ -78,9 +78,9 @@ pub(super) fn try_read(stream: &TcpStream, buffer: &mut ReadBuf<'_>) -> io::Resu
 /// Like [`try_read`], but appends to the spare capacity of `buffer`.
 #[allow(unsafe_code, reason = "zeroing the room would cost more than reading a small message")]
 pub(super) fn try_read_behind(stream: &TcpStream, buffer: &mut Vec<u8>) -> io::Result<usize> {
-    let mut room = ReadBuf::uninit(buffer.spare_capacity_mut());
-    try_read(stream, &mut room)?;
-    let count = room.filled().len();
+    let mut spare = ReadBuf::uninit(buffer.spare_capacity_mut());
+    try_read(stream, &mut spare)?;
+    let count = spare.filled().len();
     // SAFETY: the filled part of a `ReadBuf` is initialized,
     // and this one begins right after the vector's bytes.
     unsafe { buffer.set_len(buffer.len() + count) };

@@ -93,8 +93,8 @@ impl SystemUdp {
     fn send_one(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         if transmit.contents.len() > UDP_PAYLOAD_BYTES_MAX {
             let length = transmit.contents.len();
-            let said = format!("a UDP packet of {length} bytes exceeds the limit of {UDP_PAYLOAD_BYTES_MAX}");
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, said));
+            let message = format!("a UDP packet of {length} bytes exceeds the limit of {UDP_PAYLOAD_BYTES_MAX}");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         let mut retries = 0;
         loop {

@@ -23,7 +23,7 @@ pub(in crate::console) fn placements(status: &WorkloadStatus, now: WallTime) -> 
     let mut columns = Grid::default()
         .class("traffic")
         .empty("No replicas are running.")
-        .lines(troubles(status, now))
+        .lines(problems(status, now))
         .of(rows)
         .column("node", |(node, _, replica)| state(replica).named(node))
         .column("replica", |(_, progress, replica)| describe(progress, replica));
@@ -82,7 +82,7 @@ fn actors(status: &WorkloadStatus, node: &str) -> Cell {
     actor(runner, &format!("{runner}s/{name}"), node).and(", ").and(checker)
 }
 
-fn troubles(status: &WorkloadStatus, now: WallTime) -> Vec<Cell> {
+fn problems(status: &WorkloadStatus, now: WallTime) -> Vec<Cell> {
     let mut lines = Vec::new();
     for candidate in &status.candidates {
         if let Some((at, why)) = &candidate.failure {

@@ -63,28 +63,28 @@ pub(super) struct Host<'a> {
 
 /// Why a host in a large cluster is drawn in full, in order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Interest {
+pub(super) enum DetailReason {
     /// One of its workloads is failing or changing state.
     Workload,
-    Silent,
-    Trouble,
+    Unreachable,
+    Problem,
     Drained,
     Relay,
 }
 
 impl Host<'_> {
-    pub(super) fn interest(&self) -> Option<Interest> {
+    pub(super) fn detail_reason(&self) -> Option<DetailReason> {
         if self.chips.iter().any(|chip| chip.presence < Presence::Running) {
-            Some(Interest::Workload)
+            Some(DetailReason::Workload)
         } else if self.card.silent() {
-            Some(Interest::Silent)
+            Some(DetailReason::Unreachable)
         } else if self.card.severity != Severity::Ok || self.relay.is_some_and(|relay| relay.state != RelayState::Ready)
         {
-            Some(Interest::Trouble)
+            Some(DetailReason::Problem)
         } else if self.card.drained {
-            Some(Interest::Drained)
+            Some(DetailReason::Drained)
         } else if self.relay.is_some() {
-            Some(Interest::Relay)
+            Some(DetailReason::Relay)
         } else {
             None
         }
@@ -138,7 +138,7 @@ fn add_chips<'a>(hosts: &mut [Host<'a>], workloads: &'a [WorkloadStatus], now: W
             }
         }
         if !is_placed {
-            unplaced.push(Chip { presence: absence(workload), workload: name });
+            unplaced.push(Chip { presence: presence_without_replica(workload), workload: name });
         }
     }
     for host in hosts {
@@ -182,7 +182,7 @@ fn presence_on(workload: &WorkloadStatus, card: &NodeCard, now: WallTime) -> Opt
         }
     }
     if was_here {
-        return Some(absence(workload));
+        return Some(presence_without_replica(workload));
     }
     let is_in_line = workload.state == WorkloadState::Down
         && workload.replicas.is_empty()
@@ -215,7 +215,7 @@ fn has_lost_replica(workload: &WorkloadStatus, card: &NodeCard) -> bool {
 }
 
 /// A workload's state on a host where it has no replica.
-const fn absence(workload: &WorkloadStatus) -> Presence {
+const fn presence_without_replica(workload: &WorkloadStatus) -> Presence {
     match workload.state {
         WorkloadState::Running | WorkloadState::Degraded | WorkloadState::Down => Presence::Down,
         WorkloadState::Stopping => Presence::Stopping,
@@ -227,8 +227,8 @@ const fn absence(workload: &WorkloadStatus) -> Presence {
 fn choose_full(hosts: &mut [Host<'_>]) {
     let is_small = hosts.len() <= FULL_MAX;
     let mut chosen: Vec<&mut Host<'_>> =
-        hosts.iter_mut().filter(|host| is_small || host.interest().is_some()).collect();
-    chosen.stable_sort_by_key(|host| host.interest());
+        hosts.iter_mut().filter(|host| is_small || host.detail_reason().is_some()).collect();
+    chosen.stable_sort_by_key(|host| host.detail_reason());
     for host in chosen.into_iter().take(FULL_MAX) {
         host.is_full = true;
     }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The available operations and their button labels. Operations that resolve a problem come first.
-pub(super) fn offered(
+pub(super) fn available_operations(
     workload: &Workload,
     status: &WorkloadStatus,
     history: Option<&WorkloadHistory>,
@@ -26,7 +26,7 @@ pub(super) fn offered(
         if let Some(change) = &data.change {
             let label = if is_promotion(change.cause) { "Cancel the promotion" } else { "Cancel the move" };
             offered.push((label, catalog::CANCEL_MOVE));
-        } else if !is_busy && lacks_owner(data) {
+        } else if !is_busy && has_no_owner(data) {
             offered.push(("Promote", catalog::PROMOTE));
         }
     }
@@ -72,7 +72,7 @@ const fn is_promotion(cause: DataCause) -> bool {
 }
 
 /// Whether the owner is lost. Promotion is rejected while the owner responds and has its data, as a move loses nothing.
-fn lacks_owner(data: &DataStatus) -> bool {
+fn has_no_owner(data: &DataStatus) -> bool {
     data.is_unreachable(&data.owner) || data.loss().is_some() || data.is_doubted
 }
 

@@ -65,7 +65,7 @@ pub(in crate::console) fn render(
                 Ok(history) => { (body(&revisions(history), query)) }
                 Err(failure) => { (unknown(failure)) }
             }
-            (deciders(planner(leader).into_iter().collect(), query))
+            (responsible_actors(planner(leader).into_iter().collect(), query))
         }
     }
 }
@@ -93,7 +93,7 @@ pub(super) fn top(
                     small { (status.serving().count()) " of " (format::plural(status.wanted.into(), "replica")) }
                 }
                 p.offered {
-                    @for (label, operation) in buttons::offered(workload, status, history) {
+                    @for (label, operation) in buttons::available_operations(workload, status, history) {
                         (button(label, &operation, name))
                     }
                 }
@@ -109,7 +109,7 @@ pub(super) fn top(
         // scroll position.
         section #progress hidden[operations.is_empty()] {
             @for block in &operations { div.now { (block) } }
-            (deciders(planner(leader).into_iter().collect(), query))
+            (responsible_actors(planner(leader).into_iter().collect(), query))
         }
         section #placements {
             h2 { "Where it runs" }
@@ -121,7 +121,7 @@ pub(super) fn top(
                     div { (body(&placements::votes(status), query)) }
                 }
             }
-            (deciders(planner(leader).into_iter().collect(), query))
+            (responsible_actors(planner(leader).into_iter().collect(), query))
         }
     }
 }
@@ -144,7 +144,7 @@ fn actor_on(kind: &str, path: &str, node: &str) -> Cell {
 }
 
 /// The footer of a section, which links to the actors responsible for it.
-fn deciders(actors: Vec<Cell>, query: &Query) -> Markup {
+fn responsible_actors(actors: Vec<Cell>, query: &Query) -> Markup {
     let all = actors.into_iter().reduce(|all, actor| all.and(", ").and(actor));
     html! { @if let Some(all) = &all { p.note.deciders { "Actors: " (parts(all, query)) } } }
 }
@@ -169,7 +169,7 @@ fn addresses(status: &WorkloadStatus, query: &Query) -> Markup {
             @if status.addresses.is_empty() { li.muted { "It has no address." } }
             @for (node, why) in &status.closed { li.warn { "Not on " (node) " now: " (why) } }
         }
-        (deciders(actors.collect(), query))
+        (responsible_actors(actors.collect(), query))
     }
 }
 
@@ -238,9 +238,9 @@ fn copies(status: &WorkloadStatus, leader: Option<&str>, now: WallTime, query: &
                 (body(standby, query))
                 h3 { "Restore points" }
             }
-            (body(&grid::backups::moments(status, now), query))
+            (body(&grid::backups::restore_points(status, now), query))
             p { (deletions(status, query)) }
-            (deciders(actors_of_data(status, leader), query))
+            (responsible_actors(actors_of_data(status, leader), query))
         }
     }
 }

@@ -44,7 +44,7 @@ fn steps(names: &[String], current: usize) -> Markup {
 }
 
 fn heading(title: &str, began: WallTime, now: WallTime) -> Markup {
-    html! { h2 { (title) small { "began " (relative_time(began, now)) } } }
+    html! { h2 { (title) small { "started " (relative_time(began, now)) } } }
 }
 
 fn rollout(spec: &WorkloadSpec, status: &WorkloadStatus, rollout: &RolloutStatus, now: WallTime) -> Markup {

@@ -80,7 +80,7 @@ fn offers_only_applicable_buttons() {
         ),
     ] {
         let workload = shop(&changes);
-        let offered = buttons::offered(&workload, workload.status.as_ref().unwrap(), None);
+        let offered = buttons::available_operations(&workload, workload.status.as_ref().unwrap(), None);
         let labels: Vec<&str> = offered.iter().map(|(label, _)| *label).collect();
         assert_eq!(labels.join(", "), expected, "{changes}");
     }
