@@ -19,25 +19,25 @@ use postroad_trust::SecretValue;
 
 use crate::context::NodeContext;
 
-pub(crate) type Asking<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type ControlPlaneFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The services that a control node provides to other capabilities, whether or not it is the leader.
 pub(crate) trait ControlPlane: Send + Sync {
     /// Commits an action through the leader, and returns the resulting state version.
-    fn propose(&self, action: CapabilityAction) -> Asking<'_, Result<Version, Refusal>>;
+    fn propose(&self, action: CapabilityAction) -> ControlPlaneFuture<'_, Result<Version, Refusal>>;
 
     /// Encrypts a value with a new key. The control nodes have stored the key when this returns.
-    fn seal<'a>(&'a self, value: &'a SecretValue) -> Asking<'a, Result<Sealed, Refusal>>;
+    fn seal<'a>(&'a self, value: &'a SecretValue) -> ControlPlaneFuture<'a, Result<Sealed, Refusal>>;
 
     /// Fetches the keys that this node is missing, and returns whether it now has all of them.
-    fn fetch_keys(&self) -> Asking<'_, bool>;
+    fn fetch_keys(&self) -> ControlPlaneFuture<'_, bool>;
 
     /// Takes a backup of the cluster state. Also returns the secrets whose values are missing from it.
-    fn take_backup(&self) -> Asking<'_, Result<(BackupDocument, Vec<Name>), Refusal>>;
+    fn take_backup(&self) -> ControlPlaneFuture<'_, Result<(BackupDocument, Vec<Name>), Refusal>>;
 
     /// Fetches the last output lines of a node's replica. Returns no lines if the node does not respond or runs an
     /// earlier release.
-    fn last_output(&self, node: NodeId, workload: Name) -> Asking<'_, Vec<String>>;
+    fn last_output(&self, node: NodeId, workload: Name) -> ControlPlaneFuture<'_, Vec<String>>;
 }
 
 /// Sends two kinds of events to the actor for as long as it runs:

@@ -145,7 +145,7 @@ struct Shared {
     /// The initial state of the `database` actor after a handover.
     successor: Mutex<Option<DatabaseBalancer>>,
     /// The state that the `database` actor saved for the next worker.
-    last_word: Mutex<Option<Predecessor>>,
+    final_state: Mutex<Option<Predecessor>>,
 }
 
 impl Shared {
@@ -174,7 +174,7 @@ impl Shared {
             intake: Intake::default(),
             parcel_kind,
             successor: Mutex::default(),
-            last_word: Mutex::default(),
+            final_state: Mutex::default(),
         })
     }
 
@@ -329,7 +329,7 @@ impl EffectHandler<DatabaseBalancer> for DatabaseHandler {
             Effect::ExpireAt { at } => me.set_timer(at, 0, Event::EvidenceExpired),
             Effect::Log { line } if line.is_warning() => tracing::warn!("{line}"),
             Effect::Log { line } => tracing::info!("{line}"),
-            Effect::Leave { predecessor } => *lock(&self.shared.last_word) = Some(*predecessor),
+            Effect::Leave { predecessor } => *lock(&self.shared.final_state) = Some(*predecessor),
             Effect::Reply { reply, report } => {
                 // The caller may have stopped waiting.
                 me.reply(reply, *report);

@@ -32,7 +32,7 @@ use postroad_runtime::{locks::lock, supervisor::ChildSpec};
 use tokio::sync::{Notify, futures::Notified};
 
 use self::{
-    orderer::{Means, OrdererHandler},
+    orderer::{Dependencies, OrdererHandler},
     status::Summary,
 };
 use crate::{
@@ -46,7 +46,7 @@ use crate::{
 pub struct Certificates {
     node: Arc<NodeContext>,
     /// Set on a control node that has an ACME client.
-    means: Option<Means>,
+    dependencies: Option<Dependencies>,
     /// The certificates that this node's ingress serves.
     shown: Mutex<CertificateReport>,
     /// On the leader, the last report from each node that serves a name, with its arrival time.
@@ -69,10 +69,10 @@ impl Certificates {
         client: Option<Arc<dyn AcmeClient>>,
         report_soon: Arc<Notify>,
     ) -> Arc<Self> {
-        let means = consensus.zip(client).map(|(consensus, client)| Means { consensus, control, client });
+        let dependencies = consensus.zip(client).map(|(consensus, client)| Dependencies { consensus, control, client });
         Arc::new(Self {
             node,
-            means,
+            dependencies,
             shown: Mutex::default(),
             heard: Mutex::default(),
             news: Notify::new(),
@@ -123,10 +123,13 @@ impl Component for Certificates {
     type Status = Summary;
 
     fn children(self: &Arc<Self>) -> Vec<ChildSpec> {
-        let Some(means) = self.means.clone() else { return Vec::new() };
+        let Some(dependencies) = self.dependencies.clone() else { return Vec::new() };
         let certificates = Arc::clone(self);
         vec![ChildSpec::actor("orderer", Restart::Permanent, move |_| {
-            Ok((Orderer::new(certificates.node.me), OrdererHandler::new(Arc::clone(&certificates), means.clone())))
+            Ok((
+                Orderer::new(certificates.node.me),
+                OrdererHandler::new(Arc::clone(&certificates), dependencies.clone()),
+            ))
         })]
     }
 

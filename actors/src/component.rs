@@ -21,7 +21,7 @@ use postroad_runtime::supervisor::ChildSpec;
 
 use crate::{
     ports::handover::{Deferred, Detached, Stragglers},
-    problem::{Kind, ProblemAges, ProblemCollector, Severity, at_once, lasting},
+    problem::{Kind, ProblemAges, ProblemCollector, Severity, immediate, persistent},
 };
 
 /// A capability of a node. `components.rs` lists them.
@@ -54,7 +54,7 @@ pub(crate) trait Component {
     fn problems(status: &Self::Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>);
 
     /// Notifies peers that the node is stopping, while the actors are still running.
-    fn say_goodbye(&self) -> impl Future<Output = ()> + Send {
+    fn announce_shutdown(&self) -> impl Future<Output = ()> + Send {
         ready(())
     }
 
@@ -72,8 +72,8 @@ pub(crate) trait Component {
     /// Aborts the handover, and undoes whatever the first two steps have done.
     fn resume(self: &Arc<Self>) {}
 
-    /// The last step, which replaces [`Component::say_goodbye`]. Deposits the capability's parcels at the handover
-    /// port, where the next worker picks them up when it creates the capability.
+    /// The last step, which replaces [`Component::announce_shutdown`]. Deposits the capability's parcels at the
+    /// handover port, where the next worker picks them up when it creates the capability.
     fn deposit(&self) -> impl Future<Output = io::Result<()>> + Send {
         ready(Ok(()))
     }
@@ -127,7 +127,7 @@ pub(crate) struct StatusInput<'a> {
 #[cfg(test)]
 impl<'a> StatusInput<'a> {
     /// The input for node 1, based only on these reports.
-    pub(crate) fn of_reports(reports: BTreeMap<NodeId, FleetReport>, seen: &'a ProblemAges) -> Self {
+    pub(crate) fn from_reports(reports: BTreeMap<NodeId, FleetReport>, seen: &'a ProblemAges) -> Self {
         Self {
             me: NodeId(1),
             now: WallTime(0),
@@ -168,7 +168,7 @@ impl<'a> StatusInput<'a> {
     }
 
     /// Whether both the replicated state and the nodes' reports are available.
-    pub(crate) const fn knows_fleet(&self) -> bool {
+    pub(crate) const fn has_fleet_view(&self) -> bool {
         self.agreed.is_some() && self.present.is_some()
     }
 
@@ -186,8 +186,8 @@ impl<'a> StatusInput<'a> {
     /// to an earlier leader, the problem is delayed, because the node may be about to report to this leader.
     pub(crate) fn silence(&self, node: NodeId, severity: Severity, code: &'static str) -> Kind {
         match self.heard.get(&node) {
-            Some(heard) => at_once(severity, code).since(*heard),
-            None => lasting(severity, code),
+            Some(heard) => immediate(severity, code).since(*heard),
+            None => persistent(severity, code),
         }
     }
 }

@@ -104,8 +104,8 @@ macro_rules! components {
                 Statuses { $($name: self.$name.status(input),)+ }
             }
 
-            pub(crate) async fn say_goodbye(&self) {
-                $(self.$name.say_goodbye().await;)+
+            pub(crate) async fn announce_shutdown(&self) {
+                $(self.$name.announce_shutdown().await;)+
             }
 
             pub(crate) async fn prepare_handover(&self) {

@@ -37,7 +37,7 @@ use crate::{
     intake::Intake,
     keyring::Keyring,
     ports::{FlooredClock, NodeSettings, handover::Handover},
-    relay_call::RelayAnswerer,
+    relay_call::RelayResponder,
     trace::TraceSpans,
 };
 
@@ -109,7 +109,7 @@ pub(crate) struct CurrentSnapshot {
 #[derive(Debug)]
 struct PinnedControls {
     /// The content hash of the overruled snapshot.
-    overruled: [u8; 32],
+    overridden: [u8; 32],
     addresses: BTreeMap<NodeId, String>,
 }
 
@@ -170,7 +170,7 @@ impl NodeContext {
     }
 
     /// The current snapshot with its signed bytes.
-    pub(crate) fn held_snapshot(&self) -> Option<HeldSnapshot> {
+    pub(crate) fn current_signed_snapshot(&self) -> Option<HeldSnapshot> {
         read(&self.snapshot.active).clone()
     }
 
@@ -184,7 +184,7 @@ impl NodeContext {
             }
             *present = Some(accepted);
             drop(present);
-            let unpinned = lock(&self.snapshot.pinned).take_if(|pinned| pinned.overruled != content);
+            let unpinned = lock(&self.snapshot.pinned).take_if(|pinned| pinned.overridden != content);
             if unpinned.is_some() {
                 self.update_trust();
             }
@@ -249,8 +249,8 @@ impl NodeContext {
     /// accepted.
     pub(crate) fn pin_controls(&self, addresses: BTreeMap<NodeId, String>) -> Result<(), StoreError> {
         let stored = self.update_identity(|stored| stored.controls.clone_from(&addresses));
-        let overruled = self.snapshot().map(|snapshot| snapshot.header.content_hash);
-        *lock(&self.snapshot.pinned) = overruled.map(|overruled| PinnedControls { overruled, addresses });
+        let overridden = self.snapshot().map(|snapshot| snapshot.header.content_hash);
+        *lock(&self.snapshot.pinned) = overridden.map(|overridden| PinnedControls { overridden, addresses });
         self.update_trust();
         stored
     }
@@ -258,7 +258,7 @@ impl NodeContext {
     /// The pinned control nodes that override this snapshot, if any.
     pub(crate) fn pinned_controls(&self, snapshot: &ActiveSnapshot) -> Option<BTreeMap<NodeId, String>> {
         let pinned = lock(&self.snapshot.pinned);
-        Some(pinned.as_ref().filter(|pinned| pinned.overruled == snapshot.header.content_hash)?.addresses.clone())
+        Some(pinned.as_ref().filter(|pinned| pinned.overridden == snapshot.header.content_hash)?.addresses.clone())
     }
 
     /// Applies the current snapshot and the forwarded revocations to the trust store. This also affects open
@@ -301,7 +301,7 @@ pub struct Connections {
     last: AtomicU64,
     open: Mutex<BTreeMap<u64, Connection>>,
     /// On a relay, handles the capability requests that nodes send over these connections.
-    pub(crate) relay_answerer: OnceLock<Weak<dyn RelayAnswerer>>,
+    pub(crate) relay_responder: OnceLock<Weak<dyn RelayResponder>>,
     /// When this node sent the last report that was confirmed by a leader with a quorum.
     pub(crate) confirmed_report: Mutex<Option<MonotonicTime>>,
 }

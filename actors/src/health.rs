@@ -139,7 +139,7 @@ impl Health {
     /// Returns the history of failures while this node was the leader, oldest first.
     pub fn past(&self) -> Vec<Moment> {
         let names = self.consensus.as_ref().map(Consensus::state);
-        lock(&self.past).iter().map(|(at, frame)| status::moment(names.as_deref(), *at, frame)).collect()
+        lock(&self.past).iter().map(|(at, frame)| status::history_entry(names.as_deref(), *at, frame)).collect()
     }
 
     fn remember(&self, frame: Frame) {

@@ -75,24 +75,15 @@ pub struct IssuingKeys {
 }
 
 /// Why a node cannot start from what is on its disk.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug)]
 pub enum IdentityError {
     /// The store failed.
-    #[error("{0}")]
     Store(StoreError),
     /// There is no identity: the node has not joined.
-    #[error(
-        "this data directory does not belong to a node yet. Create a cluster with postroad init, or join one with \
-         postroad join"
-    )]
     Absent,
     /// The stored identity cannot be decoded.
-    #[error(
-        "cannot read the node's identity from disk: {0}. Give the node a new identity: postroad node re-enroll NAME"
-    )]
     Malformed(String),
     /// The certificate or the key is invalid.
-    #[error("the node's identity on disk is unusable: {0}")]
     Trust(TrustError),
 }
 
@@ -108,6 +99,28 @@ impl IdentityError {
         }
     }
 }
+
+impl fmt::Display for IdentityError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Store(error) => error.fmt(f),
+            Self::Absent => f.write_str(
+                "this data directory does not belong to a node yet. Create a cluster with postroad init, or join one \
+                 with postroad join",
+            ),
+            Self::Malformed(found) => {
+                write!(
+                    f,
+                    "cannot read the node's identity from disk: {found}. Give the node a new identity: postroad node \
+                     re-enroll NAME"
+                )
+            }
+            Self::Trust(error) => write!(f, "the node's identity on disk is unusable: {error}"),
+        }
+    }
+}
+
+impl std::error::Error for IdentityError {}
 
 impl From<StoreError> for IdentityError {
     fn from(error: StoreError) -> Self {

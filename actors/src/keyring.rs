@@ -94,7 +94,7 @@ impl Keyring {
     }
 
     /// Rewrites all keys after the node's own key has changed.
-    pub(crate) fn store_under(&self, node_key: SigningKey) -> impl Future<Output = Result<(), String>> + use<> {
+    pub(crate) fn store_with_key(&self, node_key: SigningKey) -> impl Future<Output = Result<(), String>> + use<> {
         *lock(&self.node_key) = node_key;
         for held in lock(&self.keys).values_mut() {
             held.is_stored = false;

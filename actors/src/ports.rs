@@ -245,7 +245,7 @@ impl FlooredClock {
     }
 
     /// The host's clock, which may have been set to any time.
-    pub(crate) fn of_host(&self) -> Arc<dyn Clock> {
+    pub(crate) fn host_offset(&self) -> Arc<dyn Clock> {
         Arc::clone(&self.inner)
     }
 
@@ -304,7 +304,7 @@ impl Clock for FlooredClock {
 
 /// Like [`ActorHandle::spawn_for_event`], for work that waits for another node. The timeout is extended while this node
 /// is overloaded.
-pub(crate) fn spawn_patiently<B: Behavior, R: Send + 'static>(
+pub(crate) fn spawn_with_grace<B: Behavior, R: Send + 'static>(
     (me, clock): (&ActorHandle<B, R>, &dyn Clock),
     within: Duration,
     expired: B::Event,

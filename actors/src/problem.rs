@@ -11,47 +11,47 @@ pub use postroad_api::status::problem::{Problem, Severity};
 
 pub(crate) use postroad_cluster::printable::some;
 
-/// How long a [`lasting`] condition must hold before it counts as a problem. Joins, starts and elections take less.
-const SETTLED: Duration = Duration::from_secs(10);
+/// How long a [`persistent`] condition must hold before it counts as a problem. Joins, starts and elections take less.
+const DEFAULT_MIN_DURATION: Duration = Duration::from_secs(10);
 
 /// When each current condition was first seen.
 #[derive(Debug, Default)]
-pub struct ProblemAges(Mutex<BTreeMap<String, Seen>>);
+pub struct ProblemAges(Mutex<BTreeMap<String, Occurrence>>);
 
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct Occurrence {
     first: WallTime,
     last: WallTime,
 }
 
 /// A condition that has not been seen for this long is over. If it returns, it counts as new.
-const SIGHTING_FORGOTTEN: Duration = Duration::from_secs(20);
+const OCCURRENCE_TTL: Duration = Duration::from_secs(20);
 
 /// The maximum number of tracked conditions, which allows a few for each relay, node and link. Further conditions
 /// always count as new.
-const SIGHTINGS_MAX: usize = 16_384;
+const OCCURRENCES_MAX: usize = 16_384;
 
 impl ProblemAges {
     /// Returns when a condition was first seen, or `now` if it is new.
     pub fn since(&self, condition: impl Display, now: WallTime) -> WallTime {
-        self.since_begun(condition, now, now)
+        self.active_for(condition, now, now)
     }
 
     /// Like `since`, for a condition that is known to have started before it was seen.
-    fn since_begun(&self, condition: impl Display, began: WallTime, now: WallTime) -> WallTime {
+    fn active_for(&self, condition: impl Display, started_at: WallTime, now: WallTime) -> WallTime {
         let mut seen = lock(&self.0);
         let condition = condition.to_string();
-        if seen.len() >= SIGHTINGS_MAX && !seen.contains_key(&condition) {
-            return began;
+        if seen.len() >= OCCURRENCES_MAX && !seen.contains_key(&condition) {
+            return started_at;
         }
-        let entry = seen.entry(condition).or_insert(Seen { first: began, last: now });
-        entry.first = entry.first.min(began);
+        let entry = seen.entry(condition).or_insert(Occurrence { first: started_at, last: now });
+        entry.first = entry.first.min(started_at);
         entry.last = now;
         entry.first
     }
 
     pub(crate) fn forget(&self, now: WallTime) {
-        lock(&self.0).retain(|_, seen| now.since(seen.last) <= SIGHTING_FORGOTTEN);
+        lock(&self.0).retain(|_, seen| now.since(seen.last) <= OCCURRENCE_TTL);
     }
 }
 
@@ -68,31 +68,32 @@ pub(crate) struct Kind {
     severity: Severity,
     code: &'static str,
     /// How long its condition must hold before it counts.
-    settles_after: Duration,
+    min_duration: Duration,
     /// When it started, if known.
-    began: Option<WallTime>,
+    started_at: Option<WallTime>,
 }
 
 impl Kind {
     /// Sets the known start time of the problem.
-    pub(crate) const fn since(self, began: WallTime) -> Self {
-        Self { began: Some(began), ..self }
+    pub(crate) const fn since(self, started_at: WallTime) -> Self {
+        Self { started_at: Some(started_at), ..self }
     }
 
-    /// Sets how long the condition must hold, for cases where normal operation takes longer than [`SETTLED`].
-    pub(crate) const fn after(self, settles_after: Duration) -> Self {
-        Self { settles_after, ..self }
+    /// Sets how long the condition must hold, for cases where normal operation takes longer than
+    /// [`DEFAULT_MIN_DURATION`].
+    pub(crate) const fn after(self, min_duration: Duration) -> Self {
+        Self { min_duration, ..self }
     }
 }
 
 /// The kind of a problem that is shown as soon as its condition is seen.
-pub(crate) const fn at_once(severity: Severity, code: &'static str) -> Kind {
-    Kind { severity, code, settles_after: Duration::ZERO, began: None }
+pub(crate) const fn immediate(severity: Severity, code: &'static str) -> Kind {
+    Kind { severity, code, min_duration: Duration::ZERO, started_at: None }
 }
 
-/// The kind of a problem that is shown only once its condition has held for [`SETTLED`].
-pub(crate) const fn lasting(severity: Severity, code: &'static str) -> Kind {
-    Kind { severity, code, settles_after: SETTLED, began: None }
+/// The kind of a problem that is shown only once its condition has held for [`DEFAULT_MIN_DURATION`].
+pub(crate) const fn persistent(severity: Severity, code: &'static str) -> Kind {
+    Kind { severity, code, min_duration: DEFAULT_MIN_DURATION, started_at: None }
 }
 
 impl<'a> ProblemCollector<'a> {
@@ -128,7 +129,7 @@ impl<'a> ProblemCollector<'a> {
     }
 
     /// Prepends advice to the hint of a problem, if an earlier capability added that problem.
-    pub(crate) fn advise_first(&mut self, code: &str, subject: &str, advice: &str) {
+    pub(crate) fn prepend_hint(&mut self, code: &str, subject: &str, advice: &str) {
         if let Some(problem) = self.found.iter_mut().find(|problem| problem.code == code && problem.subject == subject)
         {
             problem.hint = format!("{advice} {}", problem.hint);
@@ -145,7 +146,7 @@ impl<'a> ProblemCollector<'a> {
         let hint =
             format!("Run the same release on {node} as on the control nodes. To compare releases: postroad node list");
         self.push(
-            at_once(Severity::Degraded, "SNAPSHOT_PART_UNREADABLE"),
+            immediate(Severity::Degraded, "SNAPSHOT_PART_UNREADABLE"),
             format!("node {node}"),
             message,
             hint,
@@ -164,13 +165,13 @@ impl<'a> ProblemCollector<'a> {
             "Check the disk that holds the data directory on {node}. If the disk was full, the node recovers \
              automatically once there is free space. After any other failure, restart the node"
         );
-        self.push(at_once(Severity::Degraded, "STORE_UNWRITABLE"), format!("node {node}"), message, hint, local);
+        self.push(immediate(Severity::Degraded, "STORE_UNWRITABLE"), format!("node {node}"), message, hint, local);
     }
 
     fn push(&mut self, kind: Kind, subject: String, message: String, hint: String, local: bool) {
-        let began = kind.began.unwrap_or(self.now);
-        let since = self.seen.since_begun(format_args!("{} {subject}", kind.code), began, self.now);
-        if self.now.since(since) < kind.settles_after {
+        let started_at = kind.started_at.unwrap_or(self.now);
+        let since = self.seen.active_for(format_args!("{} {subject}", kind.code), started_at, self.now);
+        if self.now.since(since) < kind.min_duration {
             return;
         }
         let severity = kind.severity;
@@ -216,12 +217,13 @@ mod tests {
         let seen = ProblemAges::default();
         let mut collector = ProblemCollector::new(&seen, WallTime(0));
         for code in ["NODE_SILENT", "RELAY_PENDING", "RELAY_UNREACHABLE"] {
-            collector.add(at_once(Severity::Degraded, code), "node db", "", "");
+            collector.add(immediate(Severity::Degraded, code), "node db", "", "");
         }
         for link in 0..2 * PROBLEMS_MAX {
-            collector.add(at_once(Severity::Failing, "LINK_DOWN"), format!("link l{link}"), "", "");
+            collector.add(immediate(Severity::Failing, "LINK_DOWN"), format!("link l{link}"), "", "");
         }
-        let beyond: Vec<String> = collector.finish().into_iter().skip(PROBLEMS_MAX).map(|it| it.code).collect();
+        let beyond: Vec<String> =
+            collector.finish().into_iter().skip(PROBLEMS_MAX).map(|problem| problem.code).collect();
         assert_eq!(beyond, ["NODE_SILENT", "RELAY_UNREACHABLE"]);
     }
 

@@ -27,7 +27,7 @@ use postroad_transport::join::{JoinError, SeedFailure};
 
 use crate::{
     control::{
-        certificate::{self, Claimant, RenewError},
+        certificate::{self, KeyRenewal, RenewError},
         search,
         service::ControlService,
     },
@@ -62,14 +62,14 @@ pub async fn go_on_alone(
     let others = member.other_voters();
     check_named(member.state(), &others, lost)?;
     for node in &others {
-        let claimant = Claimant {
+        let renewal = KeyRenewal {
             identity: &identity,
             network: &ports.network,
             clock: clock.clone(),
             entropy: Arc::clone(&ports.entropy),
             local: settings.outbound.ip(),
         };
-        check_silent(member.state(), *node, &claimant).await?;
+        check_unreachable(member.state(), *node, &renewal).await?;
     }
     let names = member.state().clone();
     let lost = member.go_on_alone(clock.wall()).await?;
@@ -102,16 +102,16 @@ fn check_named(state: &ClusterState, others: &BTreeSet<NodeId>, lost: &BTreeSet<
 }
 
 /// Requests a certificate from a supposedly lost control node. Any response proves that it is not lost.
-async fn check_silent(state: &ClusterState, node: NodeId, claimant: &Claimant<'_>) -> Result<(), SetupError> {
+async fn check_unreachable(state: &ClusterState, node: NodeId, renewal: &KeyRenewal<'_>) -> Result<(), SetupError> {
     let Some(address) = state.nodes.get(&node).and_then(|record| record.advertised.clone()) else { return Ok(()) };
-    let answered = match claimant.ask(std::slice::from_ref(&address)).await {
+    let responded = match renewal.ask(std::slice::from_ref(&address)).await {
         Ok(_) | Err(RenewError::Join(JoinError::Refused { .. })) => true,
         Err(RenewError::Join(JoinError::NoAnswer(tried))) => {
             tried.iter().any(|(_, failure)| matches!(failure, SeedFailure::Later(_) | SeedFailure::Untrusted { .. }))
         }
         Err(_) => false,
     };
-    if !answered {
+    if !responded {
         return Ok(());
     }
     let message = format!("{} is not lost: it still responds at {address}", name(state, node));
@@ -161,18 +161,20 @@ impl NodeHandle {
             return Ok(collect::map([(found, address.to_owned())]));
         }
         // Otherwise prove the node's key, which also works with an expired certificate.
-        let joined = Claimant::of(node, &identity).ask(&[address.to_owned()]).await.map_err(|error| match error {
-            RenewError::Join(JoinError::Refused { refusal, .. }) => refusal,
-            error => {
-                let reason = if let RenewError::Join(error) = &error { error.to_string() } else { error.to_string() };
-                let message = format!("no control node of {} responds at {address}: {reason}", node.cluster);
-                Refusal::new(
-                    code::CONTROL_UNREACHABLE,
-                    message,
-                    "Check that the address is correct and that the node is running",
-                )
-            }
-        })?;
+        let joined =
+            KeyRenewal::for_node(node, &identity).ask(&[address.to_owned()]).await.map_err(|error| match error {
+                RenewError::Join(JoinError::Refused { refusal, .. }) => refusal,
+                error => {
+                    let reason =
+                        if let RenewError::Join(error) = &error { error.to_string() } else { error.to_string() };
+                    let message = format!("no control node of {} responds at {address}: {reason}", node.cluster);
+                    Refusal::new(
+                        code::CONTROL_UNREACHABLE,
+                        message,
+                        "Check that the address is correct and that the node is running",
+                    )
+                }
+            })?;
         for (found, address) in &joined.controls {
             search::add_control(control, *found, address);
         }

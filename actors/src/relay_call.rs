@@ -7,20 +7,20 @@ use std::{future::Future, pin::Pin};
 use postroad_cluster::id::NodeId;
 
 /// A relay's response, or the reason why none arrived.
-pub(crate) type AnswerFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
+pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
 
 /// Sends requests to relays.
 pub(crate) trait RelayCaller: Send + Sync {
     /// Sends a request over this node's session with the relay.
-    fn call(&self, relay: NodeId, request: Vec<u8>) -> AnswerFuture;
+    fn call(&self, relay: NodeId, request: Vec<u8>) -> ResponseFuture;
 
     /// Like `call`, but batched with other concurrent requests. Use this only for requests that rarely wait for the
     /// relay's disk, because the responses are returned together.
-    fn call_together(&self, relay: NodeId, request: Vec<u8>) -> AnswerFuture;
+    fn call_batched(&self, relay: NodeId, request: Vec<u8>) -> ResponseFuture;
 }
 
 /// Handles requests from nodes, on a relay.
-pub(crate) trait RelayAnswerer: Send + Sync {
+pub(crate) trait RelayResponder: Send + Sync {
     /// Handles a request. The session has authenticated the sender as `from`.
-    fn answer(&self, from: NodeId, request: &[u8]) -> AnswerFuture;
+    fn answer(&self, from: NodeId, request: &[u8]) -> ResponseFuture;
 }

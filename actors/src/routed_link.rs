@@ -46,7 +46,7 @@ pub(crate) struct OwnLink {
 }
 
 impl OwnLink {
-    pub(crate) fn of(id: LinkId, view: &LinkView) -> Self {
+    pub(crate) fn from_view(id: LinkId, view: &LinkView) -> Self {
         Self {
             id,
             name: view.name.clone(),
@@ -101,7 +101,8 @@ pub(crate) trait LinkCarrier: Send + Sync {
     /// Whether flows to the node are detached for a handover at either end. They time out on their own.
     fn awaits(&self, peer: NodeId) -> bool;
 
-    /// Completes once [`LinkCarrier::reaches`] may have changed for some node after this call, or a new snapshot has come.
+    /// Completes once [`LinkCarrier::reaches`] may have changed for some node after this call, or a new snapshot has
+    /// come.
     fn changed(&self) -> BoxFuture<'_, ()>;
 
     /// How long a new connection may wait for its target.

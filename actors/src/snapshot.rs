@@ -97,7 +97,7 @@ fn ok_or_warn<T>(read: Result<T, WireError>) -> Option<T> {
 /// before the write, the node just fetches the snapshot again.
 pub(crate) fn store_then(node: &NodeContext, then: impl FnOnce() + Send + 'static) {
     // A snapshot without its signed bytes came from the disk, and need not be stored again.
-    let Some(HeldSnapshot { active, signed: Some(signed), signature, .. }) = node.held_snapshot() else {
+    let Some(HeldSnapshot { active, signed: Some(signed), signature, .. }) = node.current_signed_snapshot() else {
         return then();
     };
     let level = active.content.level;
@@ -160,7 +160,7 @@ pub(crate) enum SnapshotError {
 
 impl SnapshotError {
     /// Whether the error may just mean that another control node's snapshot arrived first.
-    pub(crate) const fn is_overtaken(&self) -> bool {
+    pub(crate) const fn is_superseded(&self) -> bool {
         matches!(
             self,
             Self::Refused(SnapshotRefusal::NotNewer { .. })
@@ -171,7 +171,8 @@ impl SnapshotError {
     /// Whether the same snapshot would be rejected again. A rejection based on time is not final, because this node's
     /// clock may be wrong and get corrected.
     pub(crate) const fn is_final(&self) -> bool {
-        !self.is_overtaken() && !matches!(self, Self::Refused(SnapshotRefusal::Expired | SnapshotRefusal::Early { .. }))
+        !self.is_superseded()
+            && !matches!(self, Self::Refused(SnapshotRefusal::Expired | SnapshotRefusal::Early { .. }))
     }
 }
 
@@ -187,7 +188,7 @@ pub(crate) fn verify(
     signed: &SignedSnapshot,
     age_max: Duration,
 ) -> Result<HeldSnapshot, SnapshotError> {
-    let present = context.held_snapshot();
+    let present = context.current_signed_snapshot();
     // A snapshot without content refers to the content that the node has.
     let present_content = present.as_ref().and_then(|held| held.signed.as_deref());
     let encoded_level = signed.content.as_deref().map_or(Level::FIRST, codec::level_of);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::ports::handover::Parcel;
 
-/// The next worker may be of any release, so this shape and that of each label never change.
+/// The next worker may be of any release, so neither this format nor the format of a label may change.
 #[derive(Serialize, Deserialize)]
 struct Packed<L> {
     /// The owner's metadata for the connection pair.

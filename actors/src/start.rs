@@ -54,7 +54,7 @@ use crate::{
         replica::{FoundReplica, ReplicaRunner},
         sleep,
     },
-    relay_call::RelayAnswerer,
+    relay_call::RelayResponder,
     relays::{self, RelaysContext, accept_circuit, dispatch_events},
     snapshot,
     trace::TraceSpans,
@@ -107,7 +107,7 @@ pub async fn start(
     let stored = snapshot::load(&databases.node, settings.release.level)?;
     let stored = stored.map(|held| held.protected_if(settings.is_protected));
     let clock = Arc::new(FlooredClock::new(&ports, &databases.node)?);
-    certify_itself(&mut identity, &clock, &ports, &databases.node)?;
+    self_certify(&mut identity, &clock, &ports, &databases.node)?;
     let keyring = Keyring::load(databases.node.clone(), identity.key(), Arc::clone(&ports.entropy))?;
     let boots = count_boot(&databases.node)?;
     let runtime = RuntimeContext::new(clock.clone(), Arc::clone(&ports.entropy), identity.name.as_str());
@@ -178,8 +178,8 @@ pub async fn start(
         report_soon,
     };
     let components = Components::new(&node, opened);
-    let answerer: Arc<dyn RelayAnswerer> = components.workload.clone();
-    let _ = node.connections.relay_answerer.set(Arc::downgrade(&answerer));
+    let answerer: Arc<dyn RelayResponder> = components.workload.clone();
+    let _ = node.connections.relay_responder.set(Arc::downgrade(&answerer));
     run(node, runtime, components, events, listening.map(|(endpoint, _)| endpoint)).await
 }
 
@@ -193,7 +193,7 @@ async fn find_replicas(runner: Option<&dyn ReplicaRunner>) -> Result<Vec<FoundRe
 
 /// Renews a control node's certificate with its own issuing key. Other nodes reject an expired certificate, and after a
 /// long outage of the whole cluster no other node could issue one.
-fn certify_itself(
+fn self_certify(
     identity: &mut NodeIdentity,
     clock: &FlooredClock,
     ports: &Ports,
@@ -231,7 +231,7 @@ async fn run(
     tasks.spawn(dispatch_events(Arc::clone(&components.relays), events));
     tasks.spawn(accept_circuits(Arc::clone(&components.relays)));
     let role = role::stored(&node);
-    tasks.spawn(keep_time(node));
+    tasks.spawn(persist_time(node));
     tasks.spawn(role::follow(Arc::clone(&control), role));
     tasks.spawn(follow_corrections(Arc::clone(&control)));
     tasks.spawn(secret_keys::keep(Arc::clone(&control)));
@@ -339,7 +339,7 @@ async fn accept(
 }
 
 /// Stores the time floor each minute.
-async fn keep_time(node: Arc<NodeContext>) {
+async fn persist_time(node: Arc<NodeContext>) {
     loop {
         node.save_time();
         sleep(&*node.clock, Duration::from_mins(1)).await;
@@ -402,7 +402,7 @@ impl NodeHandle {
     /// order.
     pub async fn stop(&self) {
         self.components.workload.finish_requests().await;
-        self.components.say_goodbye().await;
+        self.components.announce_shutdown().await;
         let root = self.root.lock().await.take();
         if let Some(mut root) = root {
             root.stop().await;

@@ -209,10 +209,10 @@ fn warning(row: &ActorRow, now: WallTime, restarts: &impl Fn(&str) -> Vec<Restar
         return warn("growing", format!("has {} queued events and handles {:.0} per second", row.depth, row.rate));
     }
     if row.restarts >= STORM as u64 {
-        let lately = |restart: &&RestartView| now.since(WallTime(restart.wall_ms)) < Duration::from_mins(1);
+        let recently = |restart: &&RestartView| now.since(WallTime(restart.wall_ms)) < Duration::from_mins(1);
         let mut history = restarts(&row.path);
         history.retain(|restart| restart.error != OPERATOR_RESTART);
-        let count = history.iter().filter(lately).count();
+        let count = history.iter().filter(recently).count();
         let last = history.last().map(|restart| restart.error.as_str()).unwrap_or_default();
         if count >= STORM {
             return warn("restarting", format!("restarted {count} times within a minute; last error: {last}"));
@@ -251,7 +251,7 @@ mod tests {
             backoff_ms: 100,
         };
         let history = |_: &str| vec![restart(1_000), restart(70_000), restart(80_000), restart(90_000)];
-        let warn = |row: &ActorRow| warning(row, WallTime(100_000), &history).map(|it| (it.lint, it.what));
+        let warn = |row: &ActorRow| warning(row, WallTime(100_000), &history).map(|found| (found.lint, found.what));
         let lint = |row: &ActorRow| warn(row).map(|(lint, _)| lint);
         assert_eq!(warn(&row(Some(999), 63, 2)), None);
         assert_eq!(warn(&row(Some(2_500), 99, 9)).unwrap().1, "has been stuck on one event for 2 s");

@@ -110,13 +110,13 @@ use crate::{
         sleep,
     },
     problem::ProblemCollector,
-    relay_call::{AnswerFuture, RelayAnswerer, RelayCaller},
+    relay_call::{RelayCaller, RelayResponder, ResponseFuture},
     routed_link::LinkCarrier,
 };
 
 /// How many regular copies, and separately how many moves, a host sends concurrently. Each keeps a disk and a core
 /// busy, which lengthens the pauses of the others, but one initial copy must not block all others for hours.
-const COPIES_AT_ONCE: usize = 2;
+const CONCURRENT_COPIES_MAX: usize = 2;
 
 /// The state shared by the workload actors.
 pub struct Workloads {
@@ -191,7 +191,7 @@ impl Workloads {
             report_soon,
             round: Mutex::default(),
             has_skipped: AtomicBool::default(),
-            copy_turns: [COPIES_AT_ONCE; 2].map(Semaphore::new),
+            copy_turns: [CONCURRENT_COPIES_MAX; 2].map(Semaphore::new),
             is_reloading: AtomicBool::default(),
         };
         workloads.take_notes();
@@ -337,8 +337,8 @@ impl Workloads {
     }
 }
 
-impl RelayAnswerer for Workloads {
-    fn answer(&self, from: NodeId, request: &[u8]) -> AnswerFuture {
+impl RelayResponder for Workloads {
+    fn answer(&self, from: NodeId, request: &[u8]) -> ResponseFuture {
         let node = Arc::clone(&self.node);
         let request = codec::decode::<LeaseRequest>(request);
         Box::pin(async move {
@@ -454,7 +454,7 @@ impl Component for Workloads {
         if let Some(planner) = addresses::planner(&self.node.registry) {
             let _ = planner.send(PlannerEvent::Reported { from, report: report.workloads.clone() });
         }
-        self.inform_scheduler(from, &report.workloads);
+        self.notify_scheduler(from, &report.workloads);
     }
 
     async fn prepare_handover(&self) {
@@ -462,7 +462,7 @@ impl Component for Workloads {
     }
 
     async fn detach(&self, stragglers: Stragglers) -> Result<Detached, Deferred> {
-        match self.change_under_way() {
+        match self.change_in_progress() {
             Some(change) if stragglers == Stragglers::Defer => Err(Deferred(change)),
             _ => Ok(Detached::default()),
         }
@@ -476,7 +476,7 @@ impl Component for Workloads {
         self.deposit_notes()
     }
 
-    async fn say_goodbye(&self) {
+    async fn announce_shutdown(&self) {
         self.replicas.stop_starting();
     }
 

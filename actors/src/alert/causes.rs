@@ -23,7 +23,7 @@ enum Source {
 
 /// The problems that report a lost node or relay. A problem that only one node reports never counts as a loss, because
 /// that node could then hide other problems as its consequences.
-struct Losses<'a> {
+struct Outages<'a> {
     nodes: BTreeMap<NodeId, &'a Problem>,
     relays: BTreeMap<NodeId, &'a Problem>,
     has_no_relay: bool,
@@ -44,9 +44,9 @@ pub(super) fn find(problems: &[Problem], state: &ClusterState) -> Causes {
             relays.insert(*id, *problem);
         }
     }
-    let losses = Losses { nodes, relays, has_no_relay: of_fleet().any(|problem| problem.code == "RELAYS_NONE") };
+    let outages = Outages { nodes, relays, has_no_relay: of_fleet().any(|problem| problem.code == "RELAYS_NONE") };
     let explained = |problem: &Problem| {
-        let cause = losses.cause(source(problem, &ids, state)?);
+        let cause = outages.cause(source(problem, &ids, state)?);
         Some((problem.key(), cause.map(Problem::key)))
     };
     problems.iter().filter_map(explained).collect_map()
@@ -87,7 +87,7 @@ fn source(problem: &Problem, ids: &BTreeMap<&str, NodeId>, state: &ClusterState)
     })
 }
 
-impl<'a> Losses<'a> {
+impl<'a> Outages<'a> {
     /// The loss that caused a problem with this source. If several match, the most recent one is chosen.
     fn cause(&self, source: Source) -> Option<&'a Problem> {
         let last_of = |nodes: Vec<NodeId>| {

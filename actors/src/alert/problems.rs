@@ -8,7 +8,7 @@ use postroad_core::collect::Collect;
 use super::status::AlertSummary;
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, at_once, lasting},
+    problem::{ProblemCollector, Severity, immediate, persistent},
 };
 
 pub(super) fn find(status: &AlertSummary, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
@@ -20,7 +20,7 @@ pub(super) fn find(status: &AlertSummary, input: &StatusInput<'_>, collector: &m
             input.name(input.me)
         );
         collector.add_own(
-            lasting(Severity::Degraded, "ALERT_UNDELIVERED"),
+            persistent(Severity::Degraded, "ALERT_UNDELIVERED"),
             format!("integration {integration}"),
             message,
             hint,
@@ -51,6 +51,6 @@ fn missing_integrations(status: &AlertSummary, input: &StatusInput<'_>, collecto
         );
         let hint =
             format!("Copy the [alert] section to postroad.toml on {node}, then reload that node: postroad node reload");
-        collector.add(at_once(Severity::AtRisk, "ALERT_MUTE"), format!("alarms of {node}"), message, hint);
+        collector.add(immediate(Severity::AtRisk, "ALERT_MUTE"), format!("alarms of {node}"), message, hint);
     }
 }

@@ -20,7 +20,7 @@ pub struct AlertSummary {
 }
 
 /// The prefix of the reason for a deliberately withheld heartbeat. The missing heartbeat is the alert, so this is not a
-/// failure.
+/// failure. The released `Event::HeartbeatDone` carries only text, so the prefix is what identifies this case.
 pub(super) const HEARTBEAT_WITHHELD: &str = "this node cannot confirm that the cluster is working";
 
 /// Why the last attempt failed, by integration.

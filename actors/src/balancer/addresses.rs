@@ -18,16 +18,16 @@ pub(super) struct Addresses {
     patience: u64,
     /// A lookup outlives the probe that started it, so that a hung resolver has only one query in flight.
     lookup: tokio::sync::Mutex<Option<Pending<Vec<SocketAddr>>>>,
-    known: Mutex<Known>,
+    known: Mutex<ResolvedAddresses>,
 }
 
 #[derive(Default)]
-struct Known {
+struct ResolvedAddresses {
     all: Vec<SocketAddr>,
     /// The address that responded most recently.
     used: Option<SocketAddr>,
     /// The number of probes started since that response.
-    unanswered: u64,
+    failed_probes: u64,
     is_resolver_failing: bool,
 }
 
@@ -41,7 +41,10 @@ impl Addresses {
             // The last probe before the node would be excluded tries all addresses.
             patience: settings.unhealthy_after.saturating_sub(1).max(1),
             lookup: tokio::sync::Mutex::default(),
-            known: Mutex::new(Known { all: remembered.into_iter().collect(), ..Known::default() }),
+            known: Mutex::new(ResolvedAddresses {
+                all: remembered.into_iter().collect(),
+                ..ResolvedAddresses::default()
+            }),
         }
     }
 
@@ -128,7 +131,7 @@ impl Addresses {
         if used.is_some() {
             let mut known = lock(&self.known);
             known.used = used;
-            known.unanswered = 0;
+            known.failed_probes = 0;
         }
         Ok(done)
     }
@@ -138,8 +141,8 @@ impl Addresses {
         let mut known = lock(&self.known);
         let mut order = known.all.clone();
         order.stable_sort_by_key(|address| Some(*address) != known.used);
-        known.unanswered += 1;
-        let waits = order.first().copied() == known.used && known.unanswered <= self.patience;
+        known.failed_probes += 1;
+        let waits = order.first().copied() == known.used && known.failed_probes <= self.patience;
         (order, waits)
     }
 }
@@ -187,11 +190,11 @@ mod tests {
             sleep(Duration::from_millis(delay.ok_or(())?)).await;
             Ok::<_, ()>((address.port(), delay == DENIES))
         };
-        let whole = async {
+        let lookup_and_probe = async {
             addresses.refresh(resolve, sleep).await.ok()?;
             addresses.try_all(sleep, attempt, |(_, denies)| *denies).await.ok().map(|(port, _)| port)
         };
-        timeout(Duration::from_secs(2), whole).await.ok().flatten()
+        timeout(Duration::from_secs(2), lookup_and_probe).await.ok().flatten()
     }
 
     #[tokio::test(start_paused = true)]

@@ -19,7 +19,7 @@ use crate::ports::sleep;
 
 /// Reads just enough of a client's first message to know whether it is a cancel request. After a timeout, it returns
 /// the bytes that have arrived.
-pub(super) async fn read_beginning(client: &mut TcpStream, clock: &dyn Clock) -> io::Result<Vec<u8>> {
+pub(super) async fn read_prefix(client: &mut TcpStream, clock: &dyn Clock) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let reading = async {
         while let Beginning::Incomplete(wanted) = Beginning::of(&bytes) {
@@ -83,15 +83,15 @@ async fn read(stream: &mut TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
 
 /// Puts `bytes` back, so that the next reads from the connection return them first.
 pub(super) fn unread(client: TcpStream, bytes: Vec<u8>) -> TcpStream {
-    TcpStream { read: Box::new(Unread { bytes, rest: client.read }), ..client }
+    TcpStream { read: Box::new(PrefixedReader { bytes, rest: client.read }), ..client }
 }
 
-struct Unread {
+struct PrefixedReader {
     bytes: Vec<u8>,
     rest: Box<dyn TcpRead>,
 }
 
-impl TcpRead for Unread {
+impl TcpRead for PrefixedReader {
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.bytes.is_empty() { self.rest.poll_readable(context) } else { Poll::Ready(Ok(())) }
     }

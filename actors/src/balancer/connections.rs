@@ -28,7 +28,7 @@ const fn both_ports(counts: Counts) -> u64 {
     counts.rw + counts.ro
 }
 
-fn of_port(counts: &mut Counts, port: Port) -> &mut u64 {
+fn port_counts(counts: &mut Counts, port: Port) -> &mut u64 {
     match port {
         Port::Rw => &mut counts.rw,
         Port::Ro => &mut counts.ro,
@@ -78,7 +78,7 @@ impl Open {
 }
 
 #[derive(Default)]
-struct OfNode {
+struct NodeConnections {
     counts: Counts,
     /// The address of the latest connection to the node.
     address: Option<SocketAddr>,
@@ -144,7 +144,7 @@ struct Inner {
     /// The targets of the routing, shared by their connections.
     targets: BTreeMap<String, Arc<Target>>,
     slots: Slots,
-    nodes: BTreeMap<String, OfNode>,
+    nodes: BTreeMap<String, NodeConnections>,
     last_reader: Option<Arc<Target>>,
     rw: Totals,
     ro: Totals,
@@ -171,8 +171,8 @@ impl Inner {
 
     /// Counts a connection to the node.
     fn count(&mut self, port: Port, target: &Target) {
-        let count = |of: &mut OfNode| {
-            *of_port(&mut of.counts, port) += 1;
+        let count = |of: &mut NodeConnections| {
+            *port_counts(&mut of.counts, port) += 1;
             of.address = Some(target.address);
         };
         match self.nodes.get_mut(&target.node) {
@@ -182,10 +182,10 @@ impl Inner {
     }
 
     /// Removes a connection from its node's count.
-    fn discount(&mut self, bound: &RoutedConnection) {
+    fn uncount(&mut self, bound: &RoutedConnection) {
         let node = &bound.target.node;
         let unused = self.nodes.get_mut(node).is_some_and(|of| {
-            let count = of_port(&mut of.counts, bound.port);
+            let count = port_counts(&mut of.counts, bound.port);
             *count = count.saturating_sub(1);
             of.counted = of.counted.min(both_ports(of.counts));
             both_ports(of.counts) == 0
@@ -308,8 +308,8 @@ impl Connections {
     }
 
     /// Returns a future that waits for a free slot, or `None` if a slot is already free.
-    pub(super) fn wait_for_room(&self) -> Option<impl Future<Output = ()> + '_> {
-        if self.has_room() {
+    pub(super) fn wait_for_capacity(&self) -> Option<impl Future<Output = ()> + '_> {
+        if self.has_capacity() {
             return None;
         }
         Some(async {
@@ -317,7 +317,7 @@ impl Connections {
                 let mut freed = pin!(self.freed.notified());
                 // Register before the check, so that a slot freed right after the check is not missed.
                 freed.as_mut().enable();
-                if self.has_room() {
+                if self.has_capacity() {
                     return;
                 }
                 freed.await;
@@ -325,7 +325,7 @@ impl Connections {
         })
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         lock(&self.inner).slots.len() < self.capacity
     }
 
@@ -368,7 +368,7 @@ impl ConnectionGuard {
         let mut guard = lock(&self.table.inner);
         let inner = &mut *guard;
         if let Some(before) = inner.slots.get(self.number).and_then(|open| open.bound.take()) {
-            inner.discount(&before);
+            inner.uncount(&before);
         }
         let nodes = &inner.nodes;
         let load = |node: &str| {
@@ -424,7 +424,7 @@ impl ConnectionGuard {
         let Some(open) = inner.slots.get(self.number) else { return };
         open.is_refused = true;
         if let Some(bound) = open.bound.take() {
-            inner.discount(&bound);
+            inner.uncount(&bound);
         }
     }
 }
@@ -435,7 +435,7 @@ impl Drop for ConnectionGuard {
             let mut inner = lock(&self.table.inner);
             let full = inner.slots.len() >= self.table.capacity;
             if let Some(bound) = inner.slots.remove(self.number).and_then(|open| open.bound) {
-                inner.discount(&bound);
+                inner.uncount(&bound);
             }
             if inner.leaving.is_some() && inner.slots.len() == 0 {
                 self.table.changed.notify_waiters();

@@ -23,7 +23,7 @@ pub(super) struct Frontend {
 
 enum State {
     /// Not open. Holds the error if an attempt to open it failed.
-    Shut(Option<String>),
+    Closed(Option<String>),
     Open(Arc<dyn TcpListener>),
     /// Permanently closed.
     Ended,
@@ -37,7 +37,7 @@ impl fmt::Debug for Frontend {
 
 impl Frontend {
     pub(super) const fn new(port: Port, wanted: SocketAddr) -> Self {
-        Self { port, wanted, state: Mutex::new(State::Shut(None)) }
+        Self { port, wanted, state: Mutex::new(State::Closed(None)) }
     }
 
     /// Returns the listener, opening it if necessary.
@@ -46,12 +46,12 @@ impl Frontend {
         match &*state {
             State::Open(listener) => return Ok(Arc::clone(listener)),
             State::Ended => return Err(io::Error::other("the balancer has stopped")),
-            State::Shut(_) => {}
+            State::Closed(_) => {}
         }
         let opened = network.tcp_listen(self.wanted);
         *state = match &opened {
             Ok(listener) => State::Open(Arc::clone(listener)),
-            Err(error) => State::Shut(Some(error.to_string())),
+            Err(error) => State::Closed(Some(error.to_string())),
         };
         opened
     }
@@ -78,14 +78,14 @@ impl Frontend {
     pub(super) fn address(&self) -> SocketAddr {
         match &*lock(&self.state) {
             State::Open(listener) => listener.local_address().unwrap_or(self.wanted),
-            State::Shut(_) | State::Ended => self.wanted,
+            State::Closed(_) | State::Ended => self.wanted,
         }
     }
 
     /// Returns the last error if the port could not be opened.
     pub(super) fn failure(&self) -> Option<String> {
         match &*lock(&self.state) {
-            State::Shut(failure) => failure.clone(),
+            State::Closed(failure) => failure.clone(),
             State::Open(_) | State::Ended => None,
         }
     }

@@ -22,10 +22,10 @@ use crate::{
 };
 
 /// How often a handover checks whether every accepted client is connected to its node. Connecting takes one round trip.
-const LOOK_INTERVAL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How long the `database` actor has to return its final state. Applications are waiting during this time.
-const LAST_WORD_WITHIN: Duration = Duration::from_millis(500);
+const FINAL_STATE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The label of a connection's parcel.
 type Route = (Port, Target);
@@ -69,7 +69,7 @@ impl BalancerHandle {
         let until = clock.now().saturating_add(FIRST_MESSAGE_WAIT + CONNECT_TIMEOUT);
         loop {
             // Sleep before the first check too, in case another thread is accepting a client.
-            sleep(&**clock, LOOK_INTERVAL).await;
+            sleep(&**clock, POLL_INTERVAL).await;
             let (carried, opening) = connections.carried_and_opening();
             if opening == 0 || clock.now() >= until {
                 return Detached { kept: carried as u64, reset: opening as u64 };
@@ -88,7 +88,7 @@ impl BalancerHandle {
     pub async fn deposit(&self, handover: &dyn Handover) -> io::Result<()> {
         // The order matters. The actor's reply proves that every connection that its last decision closes has been
         // closed.
-        let predecessor = self.last_word().await;
+        let predecessor = self.final_state().await;
         let connections = self.shared.connections.leave().await.into_iter();
         let mut parcels = vec![Parcel { bytes: codec::encode(&predecessor), connections: Vec::new() }];
         parcels.extend(connections.filter_map(|(route, splice)| {
@@ -99,14 +99,14 @@ impl BalancerHandle {
 
     /// Returns the final state of the `database` actor. If the actor does not reply, the successor gets only the last
     /// routing and must probe before it forwards writes.
-    async fn last_word(&self) -> Predecessor {
+    async fn final_state(&self) -> Predecessor {
         if let Some(database) = self.database()
-            && let Err(error) = database.ask(LAST_WORD_WITHIN, |reply| Event::Leaving { reply }).await
+            && let Err(error) = database.ask(FINAL_STATE_TIMEOUT, |reply| Event::Leaving { reply }).await
         {
             tracing::warn!(%error, "cannot hand over the balancer's state");
         }
-        let said = lock(&self.shared.last_word).take();
-        said.unwrap_or_else(|| {
+        let received = lock(&self.shared.final_state).take();
+        received.unwrap_or_else(|| {
             let connections = &self.shared.connections;
             let writer = connections.bound().into_iter().find(|bound| bound.port == Port::Rw);
             Predecessor {

@@ -40,7 +40,7 @@ impl ProberHandler {
         Self { database: shared.database(), node, listed, probing }
     }
 
-    fn tell(&self, outcome: Box<ProbeResult>, lock: Option<LeaderLock>, me: &Me) {
+    fn send_event(&self, outcome: Box<ProbeResult>, lock: Option<LeaderLock>, me: &Me) {
         let balancer = me.registry().and_then(|registry| registry.find::<DatabaseBalancer, Report>(&self.database));
         let event = database::Event::Probed { node: self.node.clone(), listed: self.listed.clone(), outcome, lock };
         // If the balancer is busy or restarting, it gets the next result instead. This is safe because evidence
@@ -63,12 +63,12 @@ struct Probing {
 type Found = (Box<ProbeResult>, Option<LeaderLock>);
 
 impl Probing {
-    async fn ask(self: Arc<Self>, probe: u64) -> Event {
-        let unresolved = |why: String| (Box::new(Err(ProbeError::new(ProbeErrorKind::Name, why))), None);
+    async fn probe_node(self: Arc<Self>, probe: u64) -> Event {
+        let unresolved = |reason: String| (Box::new(Err(ProbeError::new(ProbeErrorKind::Name, reason))), None);
         let pause = |duration: Duration| sleep(&*self.clock, duration);
         let is_refusal: fn(&Found) -> bool = |found| found.0.is_err();
         let (outcome, lock) = match self.addresses.refresh(|listed| self.network.resolve(listed), pause).await {
-            Ok(()) => match self.addresses.try_all(pause, |address| self.ask_at(address), is_refusal).await {
+            Ok(()) => match self.addresses.try_all(pause, |address| self.probe_address(address), is_refusal).await {
                 Ok(found) | Err(Some(found)) => found,
                 Err(None) => unresolved(String::new()),
             },
@@ -78,7 +78,7 @@ impl Probing {
     }
 
     /// An error means that no server is alive at this address.
-    async fn ask_at(&self, address: SocketAddr) -> Result<Found, Found> {
+    async fn probe_address(&self, address: SocketAddr) -> Result<Found, Found> {
         let (outcome, lock) = tokio::join!(biased; self.port.probe(address), self.port.leader_lock(address));
         let is_alive = outcome.as_ref().err().is_none_or(|failure| failure.cause.is_refusal());
         let found = (Box::new(outcome), lock);
@@ -92,11 +92,11 @@ impl EffectHandler<Prober> for ProberHandler {
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
             Effect::Probe { probe, within_ms } => {
-                let work = Arc::clone(&self.probing).ask(probe);
+                let work = Arc::clone(&self.probing).probe_node(probe);
                 me.spawn_for_event(Duration::from_millis(within_ms), Event::Expired { probe }, work);
             }
             Effect::DueAt { at } => me.set_timer(at, 0, Event::Due),
-            Effect::Tell { outcome, lock } => self.tell(outcome, lock, me),
+            Effect::Tell { outcome, lock } => self.send_event(outcome, lock, me),
         }
     }
 

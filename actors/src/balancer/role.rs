@@ -36,7 +36,7 @@ use crate::{
     component::{Component, StatusInput},
     context::NodeContext,
     ports::handover::{Deferred, Detached, Stragglers},
-    problem::{ProblemCollector, Severity, at_once, lasting},
+    problem::{ProblemCollector, Severity, immediate, persistent},
 };
 
 /// The balancers of one node.
@@ -209,10 +209,10 @@ fn describe_error(status: &BalancerStatus) -> Option<String> {
         Some(format!("cannot listen on {} for {}: {failure}", port.address, port.port.as_str()))
     });
     let refused_probe = || {
-        let (node, why) = status.nodes.iter().find_map(|node| Some((&node.report.node, node.report.refusal()?)))?;
-        Some(format!("{node} cannot be monitored and keeps its last known role: {why}"))
+        let (node, reason) = status.nodes.iter().find_map(|node| Some((&node.report.node, node.report.refusal()?)))?;
+        Some(format!("{node} cannot be monitored and keeps its last known role: {reason}"))
     };
-    let no_primary = || status.no_primary.as_ref().map(|why| format!("writes are rejected: {why}"));
+    let no_primary = || status.no_primary.as_ref().map(|reason| format!("writes are rejected: {reason}"));
     closed_port.or_else(no_primary).or_else(refused_probe)
 }
 
@@ -253,8 +253,8 @@ impl Component for Balancers {
     }
 
     fn problems(status: &Vec<BalancerRoleStatus>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
-        problems_elsewhere(collector, input);
-        problems_here(collector, status, &input.name(input.me));
+        remote_problems(collector, input);
+        local_problems(collector, status, &input.name(input.me));
     }
 
     async fn detach(&self, _stragglers: Stragglers) -> Result<Detached, Deferred> {
@@ -284,8 +284,8 @@ impl Component for Balancers {
     }
 }
 
-/// Collects the balancer problems that other nodes report. `problems_here` covers this node.
-fn problems_elsewhere(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
+/// Collects the balancer problems that other nodes report. `local_problems` covers this node.
+fn remote_problems(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let Some(state) = &input.agreed else { return };
     for (id, report) in input.reports.iter().filter(|(node, _)| **node != input.me) {
         let node = input.name(*id);
@@ -297,13 +297,13 @@ fn problems_elsewhere(collector: &mut ProblemCollector<'_>, input: &StatusInput<
             let message = format!("balancer {name} on {node}: {error}");
             let hint = format!("On {node}, check the state of each database node: postroad balancer show {name}");
             let subject = format!("balancer {name} on {node}");
-            collector.add(lasting(Severity::Degraded, "BALANCER_ERROR"), subject, message, hint);
+            collector.add(persistent(Severity::Degraded, "BALANCER_ERROR"), subject, message, hint);
         }
     }
 }
 
 /// Problems of this node's own balancers (DB-41, DB-43).
-fn problems_here(collector: &mut ProblemCollector<'_>, balancers: &[BalancerRoleStatus], node: &str) {
+fn local_problems(collector: &mut ProblemCollector<'_>, balancers: &[BalancerRoleStatus], node: &str) {
     for balancer in balancers {
         let Some(error) = &balancer.error else { continue };
         let name = &balancer.name;
@@ -311,11 +311,11 @@ fn problems_here(collector: &mut ProblemCollector<'_>, balancers: &[BalancerRole
         let message = format!("balancer {name} on {node}: {error}");
         let (kind, hint) = match balancer.standing {
             BalancerState::Running => (
-                lasting(Severity::Degraded, "BALANCER_ERROR"),
+                persistent(Severity::Degraded, "BALANCER_ERROR"),
                 format!("Check the state of each database node: postroad balancer show {name}"),
             ),
             BalancerState::NotConfigured | BalancerState::NotListed => (
-                at_once(Severity::Degraded, "BALANCER_NOT_CONFIGURED"),
+                immediate(Severity::Degraded, "BALANCER_NOT_CONFIGURED"),
                 format!(
                     "Create the balancer's configuration file and restart the node. For a template: postroad balancer \
                      example. To remove the balancer from this node instead: postroad balancer set {name} --off {node}"
@@ -357,10 +357,10 @@ mod tests {
         state.balancers.insert("stock".parse().unwrap(), record(3));
         let reports = BTreeMap::from([(NodeId(2), FleetReport { balancers, ..FleetReport::default() })]);
         let seen = ProblemAges::default();
-        let input = StatusInput { agreed: Some(Arc::new(state)), ..StatusInput::of_reports(reports, &seen) };
+        let input = StatusInput { agreed: Some(Arc::new(state)), ..StatusInput::from_reports(reports, &seen) };
         let found = [0, 20_000].map(|now| {
             let mut collector = ProblemCollector::new(&seen, WallTime(now));
-            problems_elsewhere(&mut collector, &input);
+            remote_problems(&mut collector, &input);
             collector.finish().into_iter().map(|problem| problem.subject).collect::<Vec<_>>()
         });
         assert_eq!(found, [vec![], vec!["balancer orders on n2".to_owned()]], "once it has lasted");

@@ -46,7 +46,7 @@ pub(super) async fn accept(shared: Arc<Shared>, frontend: Arc<Frontend>) {
         due
     };
     loop {
-        if let Some(room) = shared.connections.wait_for_room() {
+        if let Some(room) = shared.connections.wait_for_capacity() {
             if should_log(&shared) {
                 let open = shared.connections.capacity();
                 tracing::warn!(port = port.as_str(), open, "connection limit reached; pausing new connections");
@@ -108,7 +108,7 @@ async fn open(
     }
     let mut beginning = Vec::new();
     if port == Port::Ro && shared.config.protocol == Protocol::Postgres {
-        beginning = cancel::read_beginning(&mut client, &*shared.clock).await.ok()?;
+        beginning = cancel::read_prefix(&mut client, &*shared.clock).await.ok()?;
     }
     let header = Header::Proxied { source: peer, destination: here };
     let mut first = if shared.config.proxy_protocol { header.encode() } else { Vec::new() };

@@ -32,7 +32,7 @@ const DEADLINE: u64 = 1;
 
 /// The dependencies that a control node needs to order certificates.
 #[derive(Clone)]
-pub(super) struct Means {
+pub(super) struct Dependencies {
     pub(super) consensus: Consensus,
     pub(super) control: Arc<dyn ControlPlane>,
     pub(super) client: Arc<dyn AcmeClient>,
@@ -50,23 +50,23 @@ struct Secrets {
 
 pub(super) struct OrdererHandler {
     certificates: Arc<Certificates>,
-    means: Means,
+    dependencies: Dependencies,
     secrets: Arc<Mutex<Secrets>>,
     /// Dropping it cancels the last call.
     call: Option<oneshot::Sender<()>>,
-    survey_wanted: Arc<Notify>,
+    survey_requested: Arc<Notify>,
 }
 
 impl OrdererHandler {
-    pub(super) fn new(certificates: Arc<Certificates>, means: Means) -> Self {
-        Self { certificates, means, secrets: Arc::default(), call: None, survey_wanted: Arc::default() }
+    pub(super) fn new(certificates: Arc<Certificates>, dependencies: Dependencies) -> Self {
+        Self { certificates, dependencies, secrets: Arc::default(), call: None, survey_requested: Arc::default() }
     }
 
     fn call(&mut self, call: u64, order: Version, task: Task, me: &Me) {
         let (cancel, cancelled) = oneshot::channel();
         self.call = Some(cancel);
         let certificates = self.certificates.clone();
-        let means = self.means.clone();
+        let dependencies = self.dependencies.clone();
         let secrets = self.secrets.clone();
         let back = me.clone();
         me.spawn_in_trace(async move {
@@ -74,7 +74,7 @@ impl OrdererHandler {
             let result = tokio::select! {
                 biased;
                 _ = cancelled => return,
-                result = means.perform(&certificates, &mut secrets, order, task) => result,
+                result = dependencies.perform(&certificates, &mut secrets, order, task) => result,
             };
             let retry_after = secrets.order.as_ref().map_or(Duration::ZERO, |order| order.retry_after());
             let _ = back.send(outcome(call, result, retry_after));
@@ -89,7 +89,7 @@ fn outcome(call: u64, result: Result<Answer, Setback>, retry_after: Duration) ->
     }
 }
 
-impl Means {
+impl Dependencies {
     async fn propose(&self, action: CertificateAction) -> Result<Answer, Setback> {
         self.control.propose(action.into()).await.map(Answer::Recorded).map_err(Setback::Cluster)
     }
@@ -221,13 +221,13 @@ impl EffectHandler<Orderer> for OrdererHandler {
 
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
-            Effect::Survey => self.survey_wanted.notify_one(),
+            Effect::Survey => self.survey_requested.notify_one(),
             Effect::Begin { call, host } => {
-                let means = self.means.clone();
+                let dependencies = self.dependencies.clone();
                 let by = self.certificates.node.me;
                 let back = me.clone();
                 me.spawn_in_trace(async move {
-                    let result = means.propose(CertificateAction::Begin { host, by }).await;
+                    let result = dependencies.propose(CertificateAction::Begin { host, by }).await;
                     let _ = back.send(outcome(call, result, Duration::ZERO));
                 });
             }
@@ -245,8 +245,8 @@ impl EffectHandler<Orderer> for OrdererHandler {
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         let certificates = Arc::clone(&self.certificates);
-        let wanted = Arc::clone(&self.survey_wanted);
-        me.spawn(follow(certificates, self.means.consensus.clone(), wanted, me.clone()));
+        let wanted = Arc::clone(&self.survey_requested);
+        me.spawn(follow(certificates, self.dependencies.consensus.clone(), wanted, me.clone()));
         None
     }
 }

@@ -18,7 +18,7 @@ use postroad_core::time::WallTime;
 
 use crate::{
     component::StatusInput,
-    problem::{Kind, ProblemCollector, Severity, at_once, lasting, plural, some},
+    problem::{Kind, ProblemCollector, Severity, immediate, persistent, plural, some},
 };
 
 /// The status of all names. It is available only on control nodes.
@@ -26,10 +26,10 @@ use crate::{
 pub(crate) struct Summary {
     pub(crate) names: Vec<CertificateStatus>,
     /// The problems, each with its subject.
-    troubles: Vec<(String, Trouble)>,
+    issues: Vec<(String, CertificateIssue)>,
 }
 
-struct Trouble {
+struct CertificateIssue {
     kind: Kind,
     message: String,
     hint: String,
@@ -43,26 +43,26 @@ pub(super) fn summary(input: &StatusInput<'_>) -> Summary {
     let reports = reports.collect::<BTreeMap<_, _>>();
     let situation = Situation { records: &state.certificates, hosts: &hosts, reports: &reports, now: input.now };
     for (host, served) in &hosts {
-        let (status, trouble) = describe(&situation, host, served, &|node| input.name(node));
+        let (status, issue) = describe(&situation, host, served, &|node| input.name(node));
         summary.names.push(status);
-        summary.troubles.extend(trouble.map(|trouble| (format!("certificate {host}"), trouble)));
+        summary.issues.extend(issue.map(|issue| (format!("certificate {host}"), issue)));
     }
     for (node, report) in reports.iter().filter(|(_, report)| !report.unusable_files.is_empty()) {
         let reasons =
             report.unusable_files.iter().take(REPORTED_FILES_MAX).map(|reason| cleaned(reason, FAILURE_CHARS_MAX));
         let node = input.name(*node);
-        let trouble = Trouble {
-            kind: lasting(Severity::AtRisk, "HTTPS_FILE_UNUSABLE"),
+        let issue = CertificateIssue {
+            kind: persistent(Severity::AtRisk, "HTTPS_FILE_UNUSABLE"),
             message: format!("{node} cannot use a certificate file: {}", some(reasons)),
             hint: format!("Fix the file on {node}, then check it on that node: postroad config check"),
         };
-        summary.troubles.push((format!("certificates of {node}"), trouble));
+        summary.issues.push((format!("certificates of {node}"), issue));
     }
     summary
 }
 
 pub(super) fn problems(summary: &Summary, collector: &mut ProblemCollector<'_>) {
-    for (subject, Trouble { kind, message, hint }) in &summary.troubles {
+    for (subject, CertificateIssue { kind, message, hint }) in &summary.issues {
         collector.add(*kind, subject, message, hint);
     }
 }
@@ -72,7 +72,7 @@ fn describe(
     host: &str,
     served: &SecureHost,
     name: &dyn Fn(NodeId) -> String,
-) -> (CertificateStatus, Option<Trouble>) {
+) -> (CertificateStatus, Option<CertificateIssue>) {
     let of_node = |node: &NodeId| situation.reports.get(node).and_then(|report| report.hosts.get(host)).copied();
     let shown: Vec<(String, Option<Shown>)> = served.nodes.iter().map(|node| (name(*node), of_node(node))).collect();
     let nodes = shown.iter().map(|(node, shown)| NodeCertificate {
@@ -98,20 +98,20 @@ fn describe(
         problem: None,
         hint: None,
     };
-    let trouble = trouble(&status, &shown, obstacle, record, situation.now);
-    status.problem = trouble.as_ref().map(|trouble| trouble.message.clone());
-    status.hint = trouble.as_ref().map(|trouble| trouble.hint.clone());
-    (status, trouble)
+    let issue = issue(&status, &shown, obstacle, record, situation.now);
+    status.problem = issue.as_ref().map(|issue| issue.message.clone());
+    status.hint = issue.as_ref().map(|issue| issue.hint.clone());
+    (status, issue)
 }
 
 /// Returns a name's most serious problem. A missing certificate is expected until the first order has finished.
-fn trouble(
+fn issue(
     status: &CertificateStatus,
     shown: &[(String, Option<Shown>)],
     obstacle: Option<Obstacle>,
     record: Option<&HostRecord>,
     now: WallTime,
-) -> Option<Trouble> {
+) -> Option<CertificateIssue> {
     let host = &status.name;
     let is_first_order =
         obstacle.is_none() && record.is_none_or(|record| record.issued.is_none() && record.failures == 0);
@@ -119,12 +119,12 @@ fn trouble(
         let meant = shown.iter().filter(|(_, shown)| shown.is_some_and(is_meant));
         Some(some(meant.map(|(node, _)| node))).filter(|nodes| !nodes.is_empty())
     };
-    let unserved = lasting(Severity::Failing, "HTTPS_NO_CERTIFICATE");
+    let unserved = persistent(Severity::Failing, "HTTPS_NO_CERTIFICATE");
     if let Some(nodes) = nodes(&|shown| shown.source == Source::NoListener) {
         let hint = "On each of these nodes, set http.listen_tls, or set http.trusted_proxies if a proxy in front \
             terminates TLS. Then reload the node: postroad node reload";
         let message = format!("{host} is not served over HTTPS on {nodes}, because http.listen_tls is not set");
-        return Some(Trouble { kind: unserved, message, hint: hint.to_owned() });
+        return Some(CertificateIssue { kind: unserved, message, hint: hint.to_owned() });
     }
     let ending = |shown: Shown| shown.validity.is_some_and(|validity| validity.is_ending(now));
     let has_ending_file = nodes(&|shown| shown.source == Source::File && ending(shown)).is_some();
@@ -134,7 +134,7 @@ fn trouble(
         (unserved, format!("the certificate for {host} has expired on {nodes}"))
     } else {
         let left = time_left(status.expires?, now);
-        let kind = at_once(Severity::AtRisk, "HTTPS_NOT_RENEWED");
+        let kind = immediate(Severity::AtRisk, "HTTPS_NOT_RENEWED");
         match nodes(&ending) {
             Some(nodes) => (kind, format!("the certificate for {host} on {nodes} expires in {left}")),
             None if status.failures > 0 => {
@@ -166,7 +166,7 @@ fn trouble(
             "If this persists, check that the nodes can reach a control node: postroad node list".to_owned(),
         ),
     };
-    Some(Trouble { kind, message: format!("{what}, and {why}"), hint })
+    Some(CertificateIssue { kind, message: format!("{what}, and {why}"), hint })
 }
 
 fn time_left(expires: WallTime, now: WallTime) -> String {
@@ -235,7 +235,7 @@ mod tests {
             ("a.test", Source::File, 90, false, None, &["has expired on edge", "Replace the file"]),
         ] {
             let found = found(host, source, day, is_enabled, error);
-            let is_right = found.is_empty() == expected.is_empty() && expected.iter().all(|it| found.contains(it));
+            let is_right = found.is_empty() == expected.is_empty() && expected.iter().all(|part| found.contains(part));
             assert!(is_right, "{host} {source:?} on day {day}: {found:?}");
         }
     }

@@ -43,7 +43,7 @@ pub fn store(context: &ControlContext) -> Result<&Arc<dyn ReleaseStore>, Refusal
 }
 
 /// Handles a request for part of an archive.
-pub(super) async fn give(
+pub(super) async fn read_part(
     context: &Arc<ControlContext>,
     id: Digest,
     offset: u64,
@@ -74,20 +74,20 @@ pub(super) async fn give(
 
 /// Asks every other control node to fetch an archive that this node has, and returns the progress of each.
 pub async fn spread(context: &Arc<ControlContext>, id: Digest) -> BTreeMap<NodeId, Result<Held, String>> {
-    let mut asking = JoinSet::new();
+    let mut pending_calls = JoinSet::new();
     for other in sources(context) {
         let context = Arc::clone(context);
         // The offset is past the end, so the response carries no data.
         let request = ControlRequest::ArchiveRead { id, offset: u64::MAX, fetch_missing: true };
-        asking.spawn(async move {
-            let held = ask(&context, other, &request, CALL_TIMEOUT).await.map(|part| match part {
+        pending_calls.spawn(async move {
+            let held = request_part(&context, other, &request, CALL_TIMEOUT).await.map(|part| match part {
                 ArchivePart::Found { total, .. } => Held { bytes: total, is_whole: true },
                 ArchivePart::Missing { received } => Held { bytes: received, is_whole: false },
             });
             (other, held)
         });
     }
-    asking.join_all().await.into_iter().collect_map()
+    pending_calls.join_all().await.into_iter().collect_map()
 }
 
 /// The control nodes that this node can ask.
@@ -99,14 +99,14 @@ fn sources(context: &ControlContext) -> Vec<NodeId> {
     all.into_iter().filter(|other| *other != context.node.me).collect()
 }
 
-async fn ask(
+async fn request_part(
     context: &ControlContext,
     source: NodeId,
     request: &ControlRequest,
     wait: Duration,
 ) -> Result<ArchivePart, String> {
-    let answer = if context.group().is_some() {
-        context.client.ask_with(source, |level| (level > Level::FIRST).then_some(request), wait).await
+    let response = if context.group().is_some() {
+        context.client.call_with(source, |level| (level > Level::FIRST).then_some(request), wait).await
     } else {
         match context.connections().remove(&source) {
             Some(connection) if connection.level() > Level::FIRST => {
@@ -116,7 +116,7 @@ async fn ask(
             None => Err(ControlError::Silent(source)),
         }
     };
-    match answer.map_err(|error| error.to_string())? {
+    match response.map_err(|error| error.to_string())? {
         ControlResponse::ArchivePart(part) => Ok(part),
         ControlResponse::Refused(refusal) => Err(format!("{source}: {}", refusal.message)),
         _ => Err(format!("{source} sent an unexpected response")),
@@ -187,7 +187,7 @@ impl Download<'_> {
         let mut known = self.total;
         while !held.is_whole {
             let request = ControlRequest::ArchiveRead { id, offset: held.bytes, fetch_missing: self.is_own };
-            let (total, bytes) = match ask(self.context, source, &request, ARCHIVE_PART_TIMEOUT).await {
+            let (total, bytes) = match request_part(self.context, source, &request, ARCHIVE_PART_TIMEOUT).await {
                 Ok(ArchivePart::Found { total, bytes }) => (total, bytes),
                 Ok(ArchivePart::Missing { .. }) => return Ok(Some(format!("{source} does not have it"))),
                 Err(why) => return Ok(Some(why)),

@@ -107,11 +107,11 @@ pub(super) async fn by_connection(
 /// Requests a certificate from any reachable control node by proving possession of the key.
 async fn by_key(node: &NodeContext, identity: &NodeIdentity) -> Result<Vec<Vec<u8>>, RenewError> {
     let controls: Vec<String> = identity.controls.values().cloned().collect();
-    Ok(Claimant::of(node, identity).ask(&controls).await?.chain)
+    Ok(KeyRenewal::for_node(node, identity).ask(&controls).await?.chain)
 }
 
 /// A node that requests a certificate from control nodes using only its key.
-pub(crate) struct Claimant<'a> {
+pub(crate) struct KeyRenewal<'a> {
     pub(crate) identity: &'a NodeIdentity,
     pub(crate) network: &'a Arc<dyn Network>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -120,9 +120,9 @@ pub(crate) struct Claimant<'a> {
     pub(crate) local: IpAddr,
 }
 
-impl<'a> Claimant<'a> {
-    /// Creates a claimant for a running node.
-    pub(crate) fn of(node: &'a NodeContext, identity: &'a NodeIdentity) -> Self {
+impl<'a> KeyRenewal<'a> {
+    /// Prepares a renewal for a running node.
+    pub(crate) fn for_node(node: &'a NodeContext, identity: &'a NodeIdentity) -> Self {
         let clock = node.clock.clone();
         let entropy = Arc::clone(&node.entropy);
         Self { identity, network: &node.network, clock, entropy, local: node.settings.outbound.ip() }

@@ -136,12 +136,12 @@ impl ControlClient {
         request: &ControlRequest,
         within: Duration,
     ) -> Result<ControlResponse, ControlError> {
-        self.ask_with(to, |_| Some(request), within).await
+        self.call_with(to, |_| Some(request), within).await
     }
 
     /// Like [`Self::ask`], for a request that depends on the format level. `choose` gets the highest level that both
     /// ends support, and returns `None` if that level has no such request.
-    pub(super) async fn ask_with<R: Borrow<ControlRequest>>(
+    pub(super) async fn call_with<R: Borrow<ControlRequest>>(
         &self,
         to: NodeId,
         choose: impl FnOnce(Level) -> Option<R>,
@@ -156,21 +156,21 @@ impl ControlClient {
     /// Returns each node's release, merged from this control node and all others that respond in time.
     pub async fn announcements(self: &Arc<Self>, context: &ControlContext) -> Announcements {
         let controls = context.group().map(|group| group.state().controls()).unwrap_or_default();
-        let mut asking = JoinSet::new();
+        let mut pending_calls = JoinSet::new();
         for other in controls.into_keys().filter(|other| *other != context.node.me) {
             let client = Arc::clone(self);
             let request = |level: Level| if level > Level::FIRST { Some(ControlRequest::Releases) } else { None };
-            asking.spawn(async move { client.ask_with(other, request, RELEASES_TIMEOUT).await });
+            pending_calls.spawn(async move { client.call_with(other, request, RELEASES_TIMEOUT).await });
         }
         let mut announced = context.announced();
         let mut limit = sleep(&*context.node.clock, RELEASES_TIMEOUT);
         loop {
-            let answer = tokio::select! {
+            let response = tokio::select! {
                 biased;
-                answer = asking.join_next() => answer,
+                response = pending_calls.join_next() => response,
                 () = &mut limit => None,
             };
-            match answer {
+            match response {
                 Some(Ok(Ok(ControlResponse::Releases(other)))) => releases::merge(&mut announced, &other),
                 Some(Ok(Err(ControlError::Older(node)))) => {
                     announced.insert(node, Announced::now(Release::unannounced()));
@@ -196,8 +196,8 @@ impl RaftTransport for ControlTransport {
     fn call(&self, to: NodeId, message: Vec<u8>, deadline: Duration) -> Reply {
         let client = Arc::clone(&self.0);
         Box::pin(async move {
-            let answer = client.ask(to, &ControlRequest::Raft { message }, deadline).await;
-            match answer.map_err(|error| error.to_string())? {
+            let response = client.ask(to, &ControlRequest::Raft { message }, deadline).await;
+            match response.map_err(|error| error.to_string())? {
                 ControlResponse::Raft { message } => Ok(message),
                 ControlResponse::Refused(refusal) => Err(refusal.to_string()),
                 _ => Err(format!("{to} sent an unexpected response to a Raft message")),
@@ -241,7 +241,7 @@ async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Ou
         let refusal = match log_trace::propose(context, consensus, command.clone()).await {
             Ok((_, outcome)) => return Ok(outcome),
             Err(ProposeError::NotLeader { leader: Some(leader) }) => match forward(context, leader, &command).await {
-                Forwarded::Answered(outcome) => return Ok(outcome),
+                Forwarded::Responded(outcome) => return Ok(outcome),
                 Forwarded::Failed(refusal) => return Err(refusal),
                 Forwarded::NotDelivered(refusal) => refusal,
             },
@@ -264,7 +264,7 @@ async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Ou
 
 /// The result of forwarding a command to the leader.
 enum Forwarded {
-    Answered(Outcome),
+    Responded(Outcome),
     /// The command was rejected, or may have taken effect. It must not be resent.
     Failed(Refusal),
     /// No leader received the command, so it is safe to resend.
@@ -278,13 +278,13 @@ async fn forward(context: &ControlContext, leader: NodeId, command: &Command) ->
     };
     let request = ControlRequest::Propose { command: Box::new(command.clone()) };
     match connection.call_at(context.level(), &request, JOIN_ANSWER_TIMEOUT).await {
-        Ok(ControlResponse::Outcome(outcome)) => Forwarded::Answered(outcome),
+        Ok(ControlResponse::Outcome(outcome)) => Forwarded::Responded(outcome),
         Ok(ControlResponse::Refused(refusal)) => Forwarded::Failed(refusal),
         Ok(_) => {
             let found = format!("{leader} is no longer the leader");
             Forwarded::NotDelivered(no_leader(&found, "Try again in a few seconds"))
         }
-        // A busy connection has not sent the request. That happens when many hosts join at once.
+        // A busy connection has not sent the request. That happens when many hosts join concurrently.
         Err(error) if error.failure == CallFailure::Busy => {
             Forwarded::NotDelivered(no_leader(&error.to_string(), "Try again"))
         }
@@ -316,8 +316,8 @@ pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(),
     let mut last_failure = "this node is not connected to any control node".to_owned();
     loop {
         for (control, connection) in context.connections() {
-            let answer = connection.call_at(context.level(), &request, JOIN_ANSWER_TIMEOUT).await;
-            match answer.map_err(ControlError::Call) {
+            let response = connection.call_at(context.level(), &request, JOIN_ANSWER_TIMEOUT).await;
+            match response.map_err(ControlError::Call) {
                 Ok(ControlResponse::Outcome(Outcome::Refused(refusal))) => return Err(refusal),
                 Ok(ControlResponse::Outcome(_)) => return Ok(()),
                 // Any other control node would reject it too. That includes a revoked certificate.

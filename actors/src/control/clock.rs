@@ -12,17 +12,17 @@ use postroad_cluster::{
 };
 use postroad_core::time::{MonotonicTime, WallTime};
 
-use super::{ControlContext, certificate::Claimant};
+use super::{ControlContext, certificate::KeyRenewal};
 use crate::{addresses, ports::sleep};
 
 /// How often a node checks its host's clock while it can reach the cluster, when a delay does little harm.
-const LOOK_INTERVAL: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How often it checks while it cannot reach the cluster, because its wrong time may be the cause.
-const LOOK_INTERVAL_CUT_OFF: Duration = Duration::from_secs(5);
+const ISOLATED_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The minimum time between two rounds of requests. Each round costs the control nodes a handshake and a certificate.
-const ASK_INTERVAL: Duration = Duration::from_secs(20);
+const QUERY_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The largest jump that a single-node cluster follows without confirmation. It covers a wrong time zone or an
 /// overnight power outage, and is too short to expire a certificate.
@@ -31,13 +31,13 @@ const LONE_JUMP_MAX: Duration = Duration::from_hours(24);
 /// Watches the host's clock for the lifetime of the node.
 pub(crate) async fn follow_corrections(context: Arc<ControlContext>) {
     let node = &context.node;
-    let host = context.node.clock.of_host();
+    let host = context.node.clock.host_offset();
     let mut next_round = MonotonicTime::ZERO;
     loop {
         let jump = host.wall().since(node.wall());
         if jump > TIME_JUMP_MAX && node.now() >= next_round {
             let confirmed = if most_hosts_share(&context, jump) { Some(host.wall()) } else { ask(&context).await };
-            next_round = node.now().saturating_add(ASK_INTERVAL);
+            next_round = node.now().saturating_add(QUERY_INTERVAL);
             if let Some(wall) = confirmed {
                 node.clock.confirm(wall);
                 node.save_time();
@@ -52,11 +52,11 @@ pub(crate) async fn follow_corrections(context: Arc<ControlContext>) {
                 }
             }
         }
-        sleep(&*node.clock, if is_cut_off(&context) { LOOK_INTERVAL_CUT_OFF } else { LOOK_INTERVAL }).await;
+        sleep(&*node.clock, if is_isolated(&context) { ISOLATED_POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 
-fn is_cut_off(context: &ControlContext) -> bool {
+fn is_isolated(context: &ControlContext) -> bool {
     context.connections().is_empty()
         || context.node.missed_snapshot().is_some()
         || context.group().is_some_and(|group| group.leader().is_none())
@@ -79,10 +79,10 @@ fn most_hosts_share(context: &ControlContext, jump: Duration) -> bool {
 async fn ask(context: &ControlContext) -> Option<WallTime> {
     let node = &context.node;
     let identity = context.node.stored_identity();
-    let host = context.node.clock.of_host();
-    let claimant = Claimant { clock: Arc::clone(&host), ..Claimant::of(node, &identity) };
+    let host = context.node.clock.host_offset();
+    let renewal = KeyRenewal { clock: Arc::clone(&host), ..KeyRenewal::for_node(node, &identity) };
     for (_, address) in identity.controls.iter().filter(|(control, _)| **control != node.me) {
-        let Ok(joined) = claimant.ask(std::slice::from_ref(address)).await else { continue };
+        let Ok(joined) = renewal.ask(std::slice::from_ref(address)).await else { continue };
         let chain: Vec<&[u8]> = joined.chain.iter().map(Vec::as_slice).collect();
         let wall = host.wall();
         let Ok(verified) = node.credentials.trust.current().verify_chain(&chain, wall) else { continue };

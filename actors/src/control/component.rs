@@ -67,7 +67,7 @@ impl Component for ControlContext {
 
     fn report(&self, report: &mut FleetReport) {
         report.snapshot = self.node.snapshot().map_or(Version(0), |accepted| accepted.header.version);
-        let unreadable = self.node.held_snapshot().map(|held| held.unreadable).unwrap_or_default();
+        let unreadable = self.node.current_signed_snapshot().map(|held| held.unreadable).unwrap_or_default();
         report.unreadable = unreadable.iter().map(ToString::to_string).collect();
         report.store_failure = self.node.store.failure().map(|failure| failure.to_string());
         report.clock_ahead_seconds = self.node.clock.host_ahead_seconds();

@@ -45,7 +45,7 @@ use crate::{
         stale_policy, tunnel,
     },
     dial,
-    ports::{sleep, spawn_patiently},
+    ports::{sleep, spawn_with_grace},
     snapshot::{self, SnapshotError},
 };
 
@@ -95,7 +95,7 @@ impl ControlHandler {
                 }
             }
         };
-        spawn_patiently((me, &*self.context.node.clock), DIAL_TIMEOUT, timed_out, work);
+        spawn_with_grace((me, &*self.context.node.clock), DIAL_TIMEOUT, timed_out, work);
     }
 
     /// Starts the task that uses a new connection until it ends.
@@ -135,7 +135,7 @@ impl ControlHandler {
         let Search { due, round } = *self.search.get_or_insert(Search { due: next, round: 0 });
         if now >= due {
             self.search = Some(Search { due: next, round: round + 1 });
-            me.spawn(search::ask_relay(Arc::clone(&self.context), round));
+            me.spawn(search::query_relay(Arc::clone(&self.context), round));
         }
     }
 
@@ -150,7 +150,7 @@ impl ControlHandler {
 }
 
 /// If a poll takes at least this long, the control node was waiting for the next snapshot, so that snapshot is fresh.
-const SNAPSHOT_AWAITED: Duration = Duration::from_secs(1);
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(1);
 
 /// Long-polls for snapshots in a loop. Returns the reason once the connection is no longer usable.
 async fn fetch_snapshots(context: &Arc<ControlContext>, connection: &Connection) -> String {
@@ -161,7 +161,7 @@ async fn fetch_snapshots(context: &Arc<ControlContext>, connection: &Connection)
     let mut wants_whole = false;
     loop {
         let other_snapshot_accepted = context.node.next_snapshot();
-        let present = context.node.held_snapshot();
+        let present = context.node.current_signed_snapshot();
         let held = present.as_ref().map_or(Version(0), |held| held.active.header.version);
         // A delta can only refer to a snapshot whose signed bytes this node has.
         let base = present.filter(|held| held.signed.is_some() && !wants_whole);
@@ -174,7 +174,7 @@ async fn fetch_snapshots(context: &Arc<ControlContext>, connection: &Connection)
             answer = connection.call::<ControlRequest, ControlResponse>(&request, SNAPSHOT_POLL) => answer,
         };
         // A snapshot that arrived immediately may be older, but every lease renewal produces a new one.
-        let was_awaited = context.node.now().duration_since(asked) >= SNAPSHOT_AWAITED;
+        let was_awaited = context.node.now().duration_since(asked) >= SNAPSHOT_WAIT;
         let age_max = if was_awaited { Duration::ZERO } else { POLICY_LEASE_RENEW_INTERVAL * 2 };
         match answer {
             Ok(ControlResponse::Snapshot(signed)) => {
@@ -260,10 +260,10 @@ async fn receive(
     let Err(error) = verify_and_accept(context, connection, signed, age_max, origin).await else { return None };
     // It is not an error if another control node was faster, which is possible only if the node's version has changed
     // since the poll.
-    let is_overtaken =
-        error.is_overtaken() && context.node.snapshot().is_some_and(|active| active.header.version != held);
+    let is_superseded =
+        error.is_superseded() && context.node.snapshot().is_some_and(|active| active.header.version != held);
     let version = codec::decode::<SnapshotHeader>(&signed.header).ok().map(|header| header.version);
-    if !is_overtaken {
+    if !is_superseded {
         let is_newer = version.is_none_or(|version| version > held);
         note_refused(context, &error.to_string(), is_newer);
     }

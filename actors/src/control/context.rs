@@ -91,12 +91,12 @@ pub struct ControlContext {
     /// The hash of the last content that came with a digest, and that digest.
     pub(super) digest: Mutex<Option<([u8; 32], ContentDigest)>>,
     pub(super) pinning: UnauditedPinning,
-    pub(super) role: RoleTaking,
+    pub(super) role: RoleChange,
 }
 
 /// This node's progress in adopting the role from its snapshot.
 #[derive(Default)]
-pub(super) struct RoleTaking {
+pub(super) struct RoleChange {
     /// Why the role has not been adopted yet.
     pub(super) obstacle: Mutex<Option<String>>,
     /// Notified when a new role has been stored.
@@ -143,7 +143,7 @@ impl ControlContext {
             last_delivery: Mutex::default(),
             digest: Mutex::default(),
             pinning: UnauditedPinning::default(),
-            role: RoleTaking::default(),
+            role: RoleChange::default(),
         });
         context.client.set_node(&context);
         context

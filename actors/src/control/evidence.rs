@@ -22,10 +22,10 @@ use crate::context::NodeContext;
 
 /// Returns this node's snapshot in its signed form.
 pub(super) fn show(node: &NodeContext) -> ControlResponse {
-    let whole = |held: HeldSnapshot| {
+    let signed_if_complete = |held: HeldSnapshot| {
         Some(SignedSnapshot { content: Some(held.signed?.to_vec()), ..SignedSnapshot::clone(&*held.signature?) })
     };
-    let signed = node.held_snapshot().and_then(whole);
+    let signed = node.current_signed_snapshot().and_then(signed_if_complete);
     signed.map_or(ControlResponse::Unchanged, |signed| ControlResponse::Snapshot(Box::new(signed)))
 }
 
@@ -47,12 +47,12 @@ pub(super) async fn collect(
         return Ok(());
     }
     let _permit = share.page().await;
-    let silent =
+    let no_response =
         || Refusal::new(code::NODE_SILENT, "this node did not send its last snapshot", "It is retried automatically");
-    let connection = inbound.get(peer.node).ok_or_else(silent)?;
-    let answer = connection.call_at(context.level(), &ControlRequest::LastSnapshot, CALL_TIMEOUT).await;
+    let connection = inbound.get(peer.node).ok_or_else(no_response)?;
+    let response = connection.call_at(context.level(), &ControlRequest::LastSnapshot, CALL_TIMEOUT).await;
     let state = group.state();
-    let snapshot = match answer.map_err(|_| silent())? {
+    let snapshot = match response.map_err(|_| no_response())? {
         ControlResponse::Snapshot(signed) => verify(&context.node, &state, peer, &signed),
         _ => Err(EvidenceError::NoSignature),
     };

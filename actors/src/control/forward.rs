@@ -58,9 +58,9 @@ async fn send(
         };
         let request = ControlRequest::ReportsForward(batch.iter().map(forwarded).collect());
         let choose = |level| (level > Level::FIRST).then_some(request);
-        match context.client.ask_with(leader, choose, LEADER_TIMEOUT).await {
+        match context.client.call_with(leader, choose, LEADER_TIMEOUT).await {
             Ok(ControlResponse::Refused(_)) => encoders.clear(),
-            answer => return matches!(answer, Ok(ControlResponse::Done)),
+            response => return matches!(response, Ok(ControlResponse::Done)),
         }
     }
     false

@@ -48,7 +48,7 @@ impl InboundConnections {
         let mut nodes = lock(&self.nodes);
         nodes.retain(|_, inbound| {
             inbound.open.retain(|open| open.close_reason().is_none());
-            !inbound.open.is_empty() || inbound.share.has_proposed_lately(now)
+            !inbound.open.is_empty() || inbound.share.has_proposed_recently(now)
         });
         let inbound = nodes.entry(connection.node()).or_default();
         if inbound.open.len() >= CONTROL_CONNECTIONS_PER_NODE_MAX
@@ -140,7 +140,7 @@ impl NodeShare {
         Ok(recent)
     }
 
-    fn has_proposed_lately(&self, now: MonotonicTime) -> bool {
+    fn has_proposed_recently(&self, now: MonotonicTime) -> bool {
         let recent = self.proposals.try_lock();
         recent.map_or(true, |recent| recent.back().is_some_and(|at| now.duration_since(*at) < PROPOSALS_WINDOW))
     }
@@ -166,9 +166,9 @@ mod tests {
             drop(share.propose(at(1)).unwrap());
         }
         assert_eq!(share.propose(at(59)).unwrap_err().code, code::TOO_MANY);
-        assert!(share.has_proposed_lately(at(59)), "a new connection does not start over");
+        assert!(share.has_proposed_recently(at(59)), "a new connection does not start over");
         drop(share.propose(at(60)).unwrap());
         assert_eq!(share.propose(at(60)).unwrap_err().code, code::TOO_MANY, "only the first is a minute ago");
-        assert!(!share.has_proposed_lately(at(120)));
+        assert!(!share.has_proposed_recently(at(120)));
     }
 }

@@ -83,7 +83,7 @@ impl ControlService {
     }
 
     /// Refuses to replace a control node that is still responding, because quorum may depend on it.
-    async fn check_silent(&self, token: TokenId) -> Result<(), Refusal> {
+    async fn check_unreachable(&self, token: TokenId) -> Result<(), Refusal> {
         let context = &self.context;
         let state = self.context.consensus.as_ref().ok_or_else(client::not_control)?.state();
         let holder = state.tokens.get(&token).map(|record| &record.holder);
@@ -91,19 +91,19 @@ impl ControlService {
         if !state.issuers.contains_key(node) {
             return Ok(());
         }
-        let asking = context.client.ask(*node, &ControlRequest::Releases, REENROLMENT_SILENCE);
-        let answers = *node == context.node.me
+        let pending_request = context.client.ask(*node, &ControlRequest::Releases, REENROLMENT_SILENCE);
+        let responses = *node == context.node.me
             || tokio::select! {
                 biased;
-                answer = asking => answer.is_ok(),
+                answer = pending_request => answer.is_ok(),
                 () = sleep(&*context.node.clock, REENROLMENT_SILENCE) => false,
             };
-        if answers { Err(still_runs(&state.node(*node)?.name)) } else { Ok(()) }
+        if responses { Err(still_runs(&state.node(*node)?.name)) } else { Ok(()) }
     }
 
     async fn enrolled(&self, token: TokenId, enrolment: Enrolment, from: IpAddr) -> Result<JoinResponse, Refusal> {
         self.check_host(token, from).await?;
-        self.check_silent(token).await?;
+        self.check_unreachable(token).await?;
         // Check this before committing anything, so that a control node that cannot issue certificates does not use up
         // a token.
         self.issuer()?;

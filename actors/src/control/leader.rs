@@ -153,8 +153,8 @@ impl EffectHandler<Leader> for LeaderHandler {
         let consensus = self.consensus.clone();
         let back = me.clone();
         me.spawn(async move {
-            let why = consensus.stopped().await;
-            back.fail(format!("Raft has stopped on this control node: {why}"));
+            let reason = consensus.stopped().await;
+            back.fail(format!("Raft has stopped on this control node: {reason}"));
         });
         None
     }

@@ -40,7 +40,7 @@ pub(super) async fn raise_when_due(context: Arc<ControlContext>, consensus: Cons
         {
             continue;
         }
-        if releases::behind(&state, &heard_from_now_on(&context, &state).await, state.level.next()).is_some() {
+        if releases::behind(&state, &announcements_from_now(&context, &state).await, state.level.next()).is_some() {
             continue;
         }
         // An update may have started during the wait for announcements.
@@ -56,7 +56,7 @@ pub(super) async fn raise_when_due(context: Arc<ControlContext>, consensus: Cons
 
 /// Collects the announcements that members make after this call starts. An earlier announcement may come from a node
 /// that has since stopped in order to downgrade.
-async fn heard_from_now_on(context: &ControlContext, state: &ClusterState) -> Announcements {
+async fn announcements_from_now(context: &ControlContext, state: &ClusterState) -> Announcements {
     let node = &context.node;
     let next = state.level.next();
     let began = node.now();
@@ -89,7 +89,7 @@ impl ControlService {
         if level >= context.node.settings.release.level {
             return Ok((level, level));
         }
-        let announced = heard_from_now_on(context, &state).await;
+        let announced = announcements_from_now(context, &state).await;
         while level < context.node.settings.release.level {
             if releases::behind(&state, &announced, level.next()).is_none() {
                 level = level.next();
@@ -118,7 +118,7 @@ impl ControlService {
         }
         let mut survivors = ClusterState::clone(&state);
         survivors.nodes.retain(|node, _| !lost.contains(node));
-        let announced = heard_from_now_on(&self.context, &survivors).await;
+        let announced = announcements_from_now(&self.context, &survivors).await;
         while level < needed {
             if releases::behind(&survivors, &announced, level.next()).is_some() {
                 survivors.level = level;

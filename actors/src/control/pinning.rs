@@ -18,10 +18,11 @@ fn revokes_a_signer(snapshot: &ActiveSnapshot, state: &ClusterState) -> bool {
     state.issuers.keys().any(|signer| snapshot.content.revoked_nodes.contains(signer))
 }
 
-/// Whether the local state, even if it is behind, proves that a snapshot falsely revokes a control node. It does if the
-/// state is at least as new as the snapshot, or if the snapshot revokes its own recipient, because a removed node gets
-/// no snapshot.
-fn is_disproved(snapshot: &ActiveSnapshot, state: &ClusterState) -> bool {
+/// Whether the local state, even if it is behind, proves that a snapshot falsely revokes a control node. Either of
+/// these is proof:
+/// - The state is at least as new as the snapshot.
+/// - The snapshot revokes its own recipient. A removed node gets no snapshot.
+fn is_false_revocation(snapshot: &ActiveSnapshot, state: &ClusterState) -> bool {
     let ActiveSnapshot { header, content, .. } = snapshot;
     revokes_a_signer(snapshot, state)
         && (header.version <= state.version || content.revoked_nodes.contains(&header.recipient))
@@ -33,7 +34,7 @@ fn is_disproved(snapshot: &ActiveSnapshot, state: &ClusterState) -> bool {
 /// that a control node was stolen.
 pub(super) async fn refuses(context: &ControlContext, snapshot: &ActiveSnapshot) -> bool {
     let Some(group) = context.group().filter(|group| revokes_a_signer(snapshot, &group.state())) else { return false };
-    let is_false = is_disproved(snapshot, &group.state())
+    let is_false = is_false_revocation(snapshot, &group.state())
         || group.read_index().await.is_ok() && revokes_a_signer(snapshot, &group.state());
     if is_false {
         pin(context, &group.state(), snapshot);
@@ -44,7 +45,7 @@ pub(super) async fn refuses(context: &ControlContext, snapshot: &ActiveSnapshot)
 /// Checks the snapshot that the node starts with, which an older release may have accepted.
 pub(super) fn check_stored(context: &ControlContext) {
     if let Some((group, snapshot)) = context.group().zip(context.node.snapshot())
-        && is_disproved(&snapshot, &group.state())
+        && is_false_revocation(&snapshot, &group.state())
     {
         pin(context, &group.state(), &snapshot);
     }
@@ -65,7 +66,7 @@ pub(super) async fn audit(context: Arc<ControlContext>) {
         let signer = lock(&context.pinning.signer).take();
         let named = signer.map(tracing::field::display);
         tracing::error!(signer = named, "a snapshot revoked valid control nodes; pinning their keys again");
-        stale_policy::tell_audit(&context, Action::AuditKeysPinned { signer }).await;
+        stale_policy::write_audit_entry(&context, Action::AuditKeysPinned { signer }).await;
         sleep(&*context.node.clock, PINNING_AUDIT_INTERVAL).await;
     }
 }

@@ -22,10 +22,10 @@ use super::{
 use crate::ports::sleep;
 
 /// A poll gets its response one round trip before the deadline, so that the response arrives in time.
-const ANSWER_MARGIN: Duration = Duration::from_millis(500);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
 /// A polling node, and everything that the control node needs to respond to it.
-pub(super) struct Waiter<'a> {
+pub(super) struct PendingPoll<'a> {
     pub(super) node: NodeId,
     /// The highest format level that the node supports.
     pub(super) reads: Level,
@@ -37,7 +37,7 @@ pub(super) struct Waiter<'a> {
     pub(super) clock: &'a dyn Clock,
 }
 
-impl Waiter<'_> {
+impl PendingPoll<'_> {
     /// Waits until the node's snapshot is out of date, and returns the update. Returns `None` if the deadline comes
     /// first.
     ///
@@ -51,7 +51,7 @@ impl Waiter<'_> {
         deadline: MonotonicTime,
     ) -> Result<Option<SnapshotUpdate>, Refusal> {
         let mut limit =
-            self.clock.sleep_until(MonotonicTime(deadline.0.saturating_sub(ANSWER_MARGIN.as_nanos() as u64)));
+            self.clock.sleep_until(MonotonicTime(deadline.0.saturating_sub(RESPONSE_MARGIN.as_nanos() as u64)));
         let mut applied = self.consensus.applied();
         // A version far ahead of the state comes from a removed control node. It is treated as 0, so that the node gets
         // a snapshot and learns of that removal.

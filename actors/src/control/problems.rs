@@ -16,7 +16,7 @@ use postroad_core::{
 use super::status::{ControlConnection, ControlView, Member, NodeSummary, Status};
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, at_once, lasting, some},
+    problem::{ProblemCollector, Severity, immediate, persistent, some},
 };
 
 /// With fewer voters than this, losing one loses quorum.
@@ -31,7 +31,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     if let Some(control) = &status.group {
         group(collector, control, input);
         if !leaderless {
-            silent_nodes(collector, status, input);
+            unreachable_nodes(collector, status, input);
             clocks(collector, input);
             snapshots(collector, input);
             lost_voters(collector, input);
@@ -50,13 +50,18 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         let message = format!("the cluster was restored from a backup, and {found}");
         let hint = "Nodes get no new secrets or certificates until you review and accept the restore report: postroad \
             control restore-report";
-        collector.add(at_once(Severity::Degraded, "RESTORE_NOT_ACCEPTED").since(restore.at), "restore", message, hint);
+        collector.add(
+            immediate(Severity::Degraded, "RESTORE_NOT_ACCEPTED").since(restore.at),
+            "restore",
+            message,
+            hint,
+        );
     }
     if status.unpromoted {
         let name = input.names.get(&input.me).map_or("NAME", |name| name.as_str());
         let message = "this control node cannot vote or sign yet, because it has not been promoted";
         let hint = format!("Promote it on {name}: postroad control promote {name} --authority FILE");
-        collector.add_own(at_once(Severity::AtRisk, "CONTROL_NOT_PROMOTED"), "control", message, hint);
+        collector.add_own(immediate(Severity::AtRisk, "CONTROL_NOT_PROMOTED"), "control", message, hint);
     }
     if let Some(first) = status.secrets_without_key.first() {
         let message = format!(
@@ -67,7 +72,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
             "Bring the other control nodes back online. If they are permanently lost, set each secret again: postroad \
              secret set {first} --file FILE"
         );
-        collector.add_own(lasting(Severity::AtRisk, "SECRET_KEY_MISSING"), "secrets", message, hint);
+        collector.add_own(persistent(Severity::AtRisk, "SECRET_KEY_MISSING"), "secrets", message, hint);
     }
     connections(collector, &status.connections);
 }
@@ -77,7 +82,7 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         let name = input.name(control.seen_by);
         let message = format!("Raft has stopped on control node {name}: {why}");
         let hint = format!("Fix the cause on {name}. If the node does not recover automatically, restart it");
-        collector.add(at_once(Severity::Failing, "CONTROL_STOPPED"), "control", message, hint);
+        collector.add(immediate(Severity::Failing, "CONTROL_STOPPED"), "control", message, hint);
     }
     if control.leader.is_none() {
         let voters: Vec<&str> = control.voters().map(|member| member.name.as_str()).collect();
@@ -115,12 +120,12 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
                 lost.join(" --lost ")
             );
         }
-        collector.add(at_once(Severity::Failing, "CONTROL_NO_LEADER"), "control", message, hint);
+        collector.add(immediate(Severity::Failing, "CONTROL_NO_LEADER"), "control", message, hint);
     } else if input.present.is_none() {
         let message =
             "this status is missing the other nodes' reports, because the leader is not responding to this node";
         let hint = "Run postroad status on the leader. To find the leader: postroad control list";
-        collector.add(lasting(Severity::Degraded, "CONTROL_LEADER_SILENT"), "control", message, hint);
+        collector.add(persistent(Severity::Degraded, "CONTROL_LEADER_SILENT"), "control", message, hint);
     }
     // A stopped member hears from nobody, so it would report every other member as lost.
     if control.stopped.is_some() {
@@ -141,14 +146,14 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         };
         let hint = format!(
             "With three control nodes, the cluster survives the loss of one. {}",
-            way_to_three_voters(control, input)
+            hint_for_three_voters(control, input)
         );
-        collector.add(at_once(Severity::AtRisk, "CONTROL_FEW_VOTERS"), "control", message, hint);
+        collector.add(immediate(Severity::AtRisk, "CONTROL_FEW_VOTERS"), "control", message, hint);
     }
 }
 
 /// Suggests the next step toward three voters with the fleet's existing hosts, in the order that `setup` would use.
-fn way_to_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String {
+fn hint_for_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String {
     if let Some(lost) = control.members.iter().find(|member| input.awaits_host(member.id)) {
         return format!("Replace the lost host: {}", replacement(input, &lost.name));
     }
@@ -195,7 +200,7 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member, input: &StatusI
         let severity = if member.votes { Severity::Degraded } else { Severity::AtRisk };
         let silence = member.silent_ms.map_or_else(
             || "is unreachable from the current leader".to_owned(),
-            |silent| format!("has been unreachable for {} s", silent / 1_000),
+            |unreachable| format!("has been unreachable for {} s", unreachable / 1_000),
         );
         let message = format!("control node {name} {silence}");
         let hint = format!(
@@ -203,12 +208,12 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member, input: &StatusI
              it from the cluster: postroad control remove {name}",
             replacement(input, name)
         );
-        collector.add(at_once(severity, "CONTROL_SILENT"), subject.clone(), message, hint);
+        collector.add(immediate(severity, "CONTROL_SILENT"), subject.clone(), message, hint);
     } else if member.lag_entries.is_some_and(|lag| lag > RAFT_PROMOTE_LAG_MAX) {
         let lag = member.lag_entries.unwrap_or_default();
         let message = format!("control node {name} is {lag} log entries behind the leader");
         collector.add(
-            lasting(Severity::AtRisk, "CONTROL_BEHIND"),
+            persistent(Severity::AtRisk, "CONTROL_BEHIND"),
             subject.clone(),
             message,
             "Check its disk and network",
@@ -223,7 +228,7 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member, input: &StatusI
             "Never restore a control node's data directory from a copy. If nobody restored it, the disk is faulty and \
              you should remove the node: postroad control remove {name}"
         );
-        collector.add(at_once(Severity::AtRisk, "CONTROL_LOG_REVERTED"), subject, message, hint);
+        collector.add(immediate(Severity::AtRisk, "CONTROL_LOG_REVERTED"), subject, message, hint);
     }
 }
 
@@ -241,18 +246,18 @@ fn promotion(collector: &mut ProblemCollector<'_>, member: &Member, joined: usiz
         let message = format!("control node {name} {missing}");
         let when = if awaits_third { "After a third control node has joined, run on" } else { "On" };
         let hint = format!("{when} {name}: postroad control promote {name} --authority FILE");
-        collector.add(at_once(Severity::AtRisk, "CONTROL_NOT_PROMOTED"), format!("control {name}"), message, hint);
+        collector.add(immediate(Severity::AtRisk, "CONTROL_NOT_PROMOTED"), format!("control {name}"), message, hint);
     }
 }
 
 /// Reports nodes that the leader has not heard from, except unresponsive control nodes that are already reported.
-fn silent_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &StatusInput<'_>) {
+fn unreachable_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &StatusInput<'_>) {
     let members = status.group.iter().flat_map(|group| &group.members);
     let known: Vec<NodeId> =
         members.filter(|member| member.live == Some(false) && member.learns).map(|member| member.id).collect();
     let has_leader = status.group.as_ref().is_some_and(|group| group.leader.is_some());
-    let silent = status.nodes.iter().filter(|node| input.is_silent(node.id) && !known.contains(&node.id));
-    for NodeSummary { id, name, .. } in silent {
+    let unreachable = status.nodes.iter().filter(|node| input.is_silent(node.id) && !known.contains(&node.id));
+    for NodeSummary { id, name, .. } in unreachable {
         if input.awaits_host(*id) {
             let message =
                 format!("the host of {name} was lost, and everything that depends on it is waiting for a replacement");
@@ -260,7 +265,7 @@ fn silent_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &S
                 "Replace the host: {}. To remove the node instead: postroad node remove {name} --force",
                 replacement(input, name.as_str())
             );
-            collector.add(at_once(Severity::Degraded, "NODE_SILENT"), format!("node {name}"), message, hint);
+            collector.add(immediate(Severity::Degraded, "NODE_SILENT"), format!("node {name}"), message, hint);
             continue;
         }
         let message = format!("node {name} is down or unreachable: it is not reporting to the control nodes");
@@ -305,7 +310,7 @@ fn lost_voters(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
         if running < VOTERS_MIN && is_lost(record) {
             let message = format!("workload {name} cannot run because most of its voters were lost: {outlook}");
             collector.add(
-                at_once(Severity::Failing, "WORKLOAD_VOTERS_LOST"),
+                immediate(Severity::Failing, "WORKLOAD_VOTERS_LOST"),
                 format!("workload {name}"),
                 message,
                 &hint,
@@ -337,7 +342,7 @@ fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
                 release.version, release.level, state.level
             );
             let hint = format!("Start {name} with {}. You can keep its data directory", state.level.releases());
-            collector.add(at_once(Severity::Degraded, "NODE_LEVEL_BEHIND"), subject, message, hint);
+            collector.add(immediate(Severity::Degraded, "NODE_LEVEL_BEHIND"), subject, message, hint);
         } else if held < state.version {
             // In a busy cluster every report lags a little, but does not stay at the same version for long.
             let since = input.seen.since(format_args!("{node} holds the outdated {held}"), input.now);
@@ -351,7 +356,12 @@ fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
                     "Upgrade {name} if postroad node list shows an older release for it. Otherwise, find the cause on \
                      {name}: postroad status"
                 );
-                collector.add(at_once(Severity::Degraded, "NODE_SNAPSHOT_BEHIND").since(since), subject, message, hint);
+                collector.add(
+                    immediate(Severity::Degraded, "NODE_SNAPSHOT_BEHIND").since(since),
+                    subject,
+                    message,
+                    hint,
+                );
             }
         }
     }
@@ -390,7 +400,7 @@ fn clocks(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
             "On {name}, run timedatectl to check whether the clock is synchronized. If it is not, install chrony or \
              enable systemd-timesyncd"
         );
-        collector.add(at_once(severity, "CLOCK_WRONG"), format!("node {name}"), message, hint);
+        collector.add(immediate(severity, "CLOCK_WRONG"), format!("node {name}"), message, hint);
     }
 }
 
@@ -409,7 +419,7 @@ fn connections(collector: &mut ProblemCollector<'_>, controls: &[ControlConnecti
     );
     let hint = "Check that UDP traffic can reach the control nodes. On one of them, check that they are running: \
         postroad control list. If the cluster was restored at a new address: postroad control connect HOST:PORT";
-    collector.add_own(lasting(Severity::Degraded, "CONTROL_UNREACHABLE"), "control", message, hint);
+    collector.add_own(persistent(Severity::Degraded, "CONTROL_UNREACHABLE"), "control", message, hint);
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ pub(super) fn no_api() -> Refusal {
     refused(code::NO_API, "this node's API is not available", "The node may have just started. Try again")
 }
 
-pub(super) fn only_for_control() -> Refusal {
+pub(super) fn control_only_error() -> Refusal {
     refused(
         code::NOT_CONTROL,
         "this node only accepts requests that come from a control node and are addressed to it",
@@ -81,7 +81,7 @@ fn api_response(response: ControlResponse) -> Result<RemoteResponse, Refusal> {
     }
 }
 
-async fn ask(connection: &Connection, node: NodeId, call: &RemoteCall) -> Result<RemoteResponse, Refusal> {
+async fn call_node(connection: &Connection, node: NodeId, call: &RemoteCall) -> Result<RemoteResponse, Refusal> {
     match connection.call::<ControlRequest, ControlResponse>(&call.request(node), call.wait()).await {
         Ok(response) => api_response(response),
         Err(error) => Err(refused(code::NODE_SILENT, error.to_string(), "It is retried with the next request")),
@@ -89,7 +89,7 @@ async fn ask(connection: &Connection, node: NodeId, call: &RemoteCall) -> Result
 }
 
 /// Calls this node's own API.
-async fn own(context: &ControlContext, call: RemoteCall) -> Result<RemoteResponse, Refusal> {
+async fn call_local(context: &ControlContext, call: RemoteCall) -> Result<RemoteResponse, Refusal> {
     let (method, path, body) = match call {
         RemoteCall::Page(path) => ("GET", path, Vec::new()),
         RemoteCall::Act { path, .. } if context.node.settings.is_protected && path != renewal::PATH => {
@@ -112,14 +112,14 @@ async fn own(context: &ControlContext, call: RemoteCall) -> Result<RemoteRespons
 pub(crate) async fn answer(context: &ControlContext, peer: &PeerIdentity, request: ControlRequest) -> ControlResponse {
     let ours = |node: NodeId| node == context.node.me && peer.roles.contains(&Role::Control);
     let answer = match request {
-        ControlRequest::PageGet { node, path } if ours(node) => own(context, RemoteCall::Page(path)).await,
+        ControlRequest::PageGet { node, path } if ours(node) => call_local(context, RemoteCall::Page(path)).await,
         ControlRequest::RemoteAction { node, path } if ours(node) => {
-            own(context, RemoteCall::Act { path, body: Vec::new() }).await
+            call_local(context, RemoteCall::Act { path, body: Vec::new() }).await
         }
         ControlRequest::RemoteRequest { node, path, body } if ours(node) => {
-            own(context, RemoteCall::Act { path, body }).await
+            call_local(context, RemoteCall::Act { path, body }).await
         }
-        _ => Err(only_for_control()),
+        _ => Err(control_only_error()),
     };
     respond(answer)
 }
@@ -141,7 +141,7 @@ pub(crate) async fn call_from_control(
     passed_on: bool,
 ) -> Result<RemoteResponse, Refusal> {
     if node == context.node.me {
-        return own(context, call).await;
+        return call_local(context, call).await;
     }
     let Ok(_permit) = dialled.requests.try_acquire() else {
         return Err(refused(
@@ -152,28 +152,28 @@ pub(crate) async fn call_from_control(
     };
     let controls = context.consensus.as_ref().map(|consensus| consensus.state().controls()).unwrap_or_default();
     if controls.contains_key(&node) {
-        return ask_control(&context.client, node, node, &call).await;
+        return call_control(&context.client, node, node, &call).await;
     }
     if let Some(connection) = dialled.get(node) {
-        return ask(&connection, node, &call).await;
+        return call_node(&connection, node, &call).await;
     }
-    let silent = refused(
+    let unreachable = refused(
         code::NODE_SILENT,
         format!("{node} is not connected to any reachable control node"),
         "Check that the node is running",
     );
     if passed_on {
-        return Err(silent);
+        return Err(unreachable);
     }
-    let mut asking = JoinSet::new();
+    let mut pending_calls = JoinSet::new();
     let doing = context::context();
     for other in controls.into_keys().filter(|other| *other != context.node.me) {
         let client = Arc::clone(&context.client);
         let call = call.clone();
-        asking.spawn(in_context(doing.clone(), async move { ask_control(&client, other, node, &call).await }));
+        pending_calls.spawn(in_context(doing.clone(), async move { call_control(&client, other, node, &call).await }));
     }
-    let mut last = Err(silent);
-    while let Some(answer) = asking.join_next().await {
+    let mut last = Err(unreachable);
+    while let Some(answer) = pending_calls.join_next().await {
         match answer {
             Ok(Ok(response)) => return Ok(response),
             // Only a control node that is connected to the node can report why the call was rejected.
@@ -184,7 +184,7 @@ pub(crate) async fn call_from_control(
     last
 }
 
-async fn ask_control(
+async fn call_control(
     client: &ControlClient,
     to: NodeId,
     node: NodeId,
@@ -204,7 +204,7 @@ async fn ask_control(
 pub async fn call_from_node(context: &ControlContext, node: NodeId, path: String) -> Result<RemoteResponse, Refusal> {
     let call = RemoteCall::Page(path);
     if node == context.node.me {
-        return own(context, call).await;
+        return call_local(context, call).await;
     }
     let mut last = refused(
         code::CONTROL_UNREACHABLE,
@@ -212,7 +212,7 @@ pub async fn call_from_node(context: &ControlContext, node: NodeId, path: String
         "",
     );
     for (_, connection) in context.connections() {
-        match ask(&connection, node, &call).await {
+        match call_node(&connection, node, &call).await {
             Ok(response) => return Ok(response),
             Err(refusal) => last = refusal,
         }

@@ -63,7 +63,7 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
                     *lock(&node.connections.confirmed_report) = Some(now);
                 }
                 Ok(false) => {}
-                Err(error) if is_only_late(context, &error) => encoder.reset(),
+                Err(error) if is_only_delayed(context, &error) => encoder.reset(),
                 Err(error) => return error.to_string(),
             }
             propose(context, connection, reporter.proposals()).await;
@@ -77,7 +77,7 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
 
 /// Whether a request merely timed out on a lagging node. The connection is kept in that case, because a new one would
 /// cost the control node a handshake, and QUIC closes a connection whose peer is really dead.
-fn is_only_late(context: &ControlContext, error: &CallError) -> bool {
+fn is_only_delayed(context: &ControlContext, error: &CallError) -> bool {
     matches!(error.failure, CallFailure::TimedOut(_)) && !context.node.clock.grace().is_zero()
 }
 
@@ -115,7 +115,7 @@ async fn send(
         let request = ControlRequest::ReportUpdate { release: release.clone(), report: encoder.encode(&bytes) };
         match connection.call_at(level, &request, wait).await? {
             ControlResponse::Refused(_) => encoder.reset(),
-            answer => return Ok(answer == ControlResponse::Done),
+            response => return Ok(response == ControlResponse::Done),
         }
     }
     Ok(false)

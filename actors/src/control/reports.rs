@@ -103,7 +103,7 @@ mod tests {
         let add = |node, bytes| queue.add(NodeId(node), Release::unannounced(), vec![0; bytes]);
         let _awaited = [add(1, 5), add(1, 6), add(3, REPORT_BATCH_BYTES_MAX), add(4, 7)];
         drop(add(2, 5));
-        let take = || queue.take_waiting().iter().map(|it| (it.from.0, it.bytes.len())).collect::<Vec<_>>();
+        let take = || queue.take_waiting().iter().map(|report| (report.from.0, report.bytes.len())).collect::<Vec<_>>();
         assert_eq!(take(), [(1, 6), (3, REPORT_BATCH_BYTES_MAX)]);
         assert_eq!(take(), [(4, 7)]);
         assert_eq!(take(), []);

@@ -52,11 +52,16 @@ async fn connect(node: &NodeContext, peer: Option<NodeId>, address: &str, protoc
     }
 }
 
-async fn ask(node: &NodeContext, relay: NodeId, address: &str, request: &DirectoryRequest) -> Option<(NodeId, String)> {
+async fn query_directory(
+    node: &NodeContext,
+    relay: NodeId,
+    address: &str,
+    request: &DirectoryRequest,
+) -> Option<(NodeId, String)> {
     let connection = connect(node, Some(relay), address, Protocol::Directory).await?;
-    let answer = connection.call::<DirectoryRequest, DirectoryResponse>(request, CALL_TIMEOUT).await;
+    let response = connection.call::<DirectoryRequest, DirectoryResponse>(request, CALL_TIMEOUT).await;
     connection.close(CloseCode::Done, "asked the relay for a control node");
-    answer.ok()?.control
+    response.ok()?.control
 }
 
 /// Returns the ID of this cluster's control node at an address, if one responds.
@@ -78,14 +83,16 @@ async fn try_control(context: &ControlContext, control: NodeId, address: &str) {
 }
 
 /// Asks one relay for a control node. Each round uses the next relay, and different nodes start with different relays.
-pub(super) async fn ask_relay(context: Arc<ControlContext>, round: u64) {
+pub(super) async fn query_relay(context: Arc<ControlContext>, round: u64) {
     let node = &context.node;
     // Relays at level 1 do not support this request.
     let Some(snapshot) = node.snapshot().filter(|snapshot| snapshot.content.level > Level::FIRST) else { return };
     let relays: Vec<_> = snapshot.content.relays.iter().filter(|(id, relay)| !relay.local && **id != node.me).collect();
     let Some(index) = (node.me.0 + round).checked_rem(relays.len() as u64) else { return };
     let (relay, view) = relays[index as usize];
-    if let Some((control, address)) = ask(node, *relay, &view.address, &DirectoryRequest { advertised: None }).await {
+    if let Some((control, address)) =
+        query_directory(node, *relay, &view.address, &DirectoryRequest { advertised: None }).await
+    {
         try_control(&context, control, &address).await;
     }
 }
@@ -125,18 +132,19 @@ pub(crate) async fn announce(context: Arc<ControlContext>) {
         let Some(restore) = state.restore.as_ref().filter(|restore| restore.node == me) else { return };
         let request = DirectoryRequest { advertised: state.controls().remove(&me) };
         let is_open = |relay: &NodeId| *relay < me && !restore.heard.contains_key(relay) && !done.contains(relay);
-        let mut asking = JoinSet::new();
+        let mut pending_calls = JoinSet::new();
         for (relay, view) in state.relays().into_iter().filter(|(relay, _)| is_open(relay)) {
             let node = Arc::clone(&context.node);
             let request = request.clone();
             // A relay may not have noticed yet that its connection to a lost control node is dead.
             let follows = move |(control, _): (NodeId, String)| (control >= me).then_some(relay);
-            asking.spawn(async move { ask(&node, relay, &view.address, &request).await.and_then(follows) });
+            pending_calls
+                .spawn(async move { query_directory(&node, relay, &view.address, &request).await.and_then(follows) });
         }
-        if asking.is_empty() {
+        if pending_calls.is_empty() {
             return;
         }
-        done.extend(asking.join_all().await.into_iter().flatten());
+        done.extend(pending_calls.join_all().await.into_iter().flatten());
         sleep(&*context.node.clock, CONTROL_SEARCH_INTERVAL).await;
     }
 }

@@ -64,8 +64,8 @@ pub fn without_key(context: &ControlContext) -> Vec<Name> {
 }
 
 /// Accepts the keys in a response that actually decrypt their values, and starts storing them.
-fn accept(context: &ControlContext, answer: Option<ControlResponse>, missing: &mut Missing) {
-    if let Some(ControlResponse::SecretKeys(keys)) = answer {
+fn accept(context: &ControlContext, response: Option<ControlResponse>, missing: &mut Missing) {
+    if let Some(ControlResponse::SecretKeys(keys)) = response {
         for key in keys.into_iter().map(|(id, bytes)| SecretKey::received(id, bytes)) {
             if missing.get(&key.id()).is_some_and(|sealed| key.open(&context.node.cluster, sealed).is_some()) {
                 context.node.keyring.add(key);
@@ -83,25 +83,25 @@ fn request(missing: &Missing) -> ControlRequest {
 
 /// Asks several control nodes concurrently, until all keys have arrived or every node has responded. A control node
 /// asks all the others, and any other node asks those that it is connected to.
-async fn ask_all(context: &ControlContext, missing: &mut Missing) {
-    let mut asking = JoinSet::new();
+async fn request_from_all(context: &ControlContext, missing: &mut Missing) {
+    let mut pending_calls = JoinSet::new();
     if let Some(group) = context.group() {
         for other in group.state().controls().into_keys().filter(|other| *other != context.node.me) {
             let client = Arc::clone(&context.client);
             let request = request(missing);
-            asking.spawn(async move { client.ask(other, &request, CALL_TIMEOUT).await.ok() });
+            pending_calls.spawn(async move { client.ask(other, &request, CALL_TIMEOUT).await.ok() });
         }
     } else {
         for connection in context.connections().into_values() {
             let level = context.level();
             let request = request(missing);
-            asking.spawn(async move { connection.call_at(level, &request, CALL_TIMEOUT).await.ok() });
+            pending_calls.spawn(async move { connection.call_at(level, &request, CALL_TIMEOUT).await.ok() });
         }
     }
     while !missing.is_empty()
-        && let Some(answer) = asking.join_next().await
+        && let Some(response) = pending_calls.join_next().await
     {
-        accept(context, answer.ok().flatten(), missing);
+        accept(context, response.ok().flatten(), missing);
     }
 }
 
@@ -118,12 +118,12 @@ pub(super) async fn fetch_before(context: &ControlContext, source: &Connection, 
         return;
     }
     let fetching = async {
-        let answer = source.call_at(snapshot.content.level, &request(&missing), CALL_TIMEOUT).await;
-        accept(context, answer.ok(), &mut missing);
+        let response = source.call_at(snapshot.content.level, &request(&missing), CALL_TIMEOUT).await;
+        accept(context, response.ok(), &mut missing);
         // A control node that was down when the secret was set may still be fetching the key itself.
         while !missing.is_empty() {
             sleep(&*context.node.clock, KEY_RETRY_MIN).await;
-            ask_all(context, &mut missing).await;
+            request_from_all(context, &mut missing).await;
         }
     };
     tokio::select! {
@@ -139,14 +139,14 @@ pub async fn fetch_missing(context: &ControlContext) -> bool {
     let snapshot = context.node.snapshot();
     let mut missing = missing(context, needed(state.as_deref(), snapshot.as_deref()));
     if !missing.is_empty() {
-        ask_all(context, &mut missing).await;
+        request_from_all(context, &mut missing).await;
     }
     context.node.keyring.store().await.is_ok() && missing.is_empty()
 }
 
 fn forget_unused(context: &ControlContext) {
     let is_whole = |held: &HeldSnapshot| !held.lacks::<WorkloadView>() && !held.lacks::<CertificateView>();
-    let Some(held) = context.node.held_snapshot().filter(is_whole) else { return };
+    let Some(held) = context.node.current_signed_snapshot().filter(is_whole) else { return };
     let state = context.group().map(Consensus::state);
     let agreed = match &state {
         Some(state) => state.time.min(held.active.header.issued),
@@ -210,7 +210,11 @@ fn allowed(state: &ClusterState, node: NodeId) -> BTreeSet<SecretKeyId> {
 }
 
 /// Responds with the requested keys that this control node has and the peer is allowed to read.
-pub(super) fn give(context: &ControlContext, peer: &PeerIdentity, mut ids: BTreeSet<SecretKeyId>) -> ControlResponse {
+pub(super) fn export_keys(
+    context: &ControlContext,
+    peer: &PeerIdentity,
+    mut ids: BTreeSet<SecretKeyId>,
+) -> ControlResponse {
     let Some(state) = context.group().map(Consensus::state) else {
         return ControlResponse::Refused(client::not_control());
     };

@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 
 use super::{ControlContext, backup::Backup, client, secret_keys};
 use crate::{
-    agreement::{Asking, ControlPlane},
+    agreement::{ControlPlane, ControlPlaneFuture},
     ports::sleep,
 };
 
@@ -102,7 +102,7 @@ pub async fn seal(context: &ControlContext, value: &SecretValue) -> Result<Seale
 }
 
 impl ControlPlane for ControlContext {
-    fn propose(&self, action: CapabilityAction) -> Asking<'_, Result<Version, Refusal>> {
+    fn propose(&self, action: CapabilityAction) -> ControlPlaneFuture<'_, Result<Version, Refusal>> {
         let at = self.node.wall();
         let proposer = self.node.me;
         let action = Action::Capability(action);
@@ -115,22 +115,22 @@ impl ControlPlane for ControlContext {
         })
     }
 
-    fn seal<'a>(&'a self, value: &'a SecretValue) -> Asking<'a, Result<Sealed, Refusal>> {
+    fn seal<'a>(&'a self, value: &'a SecretValue) -> ControlPlaneFuture<'a, Result<Sealed, Refusal>> {
         Box::pin(seal(self, value))
     }
 
-    fn fetch_keys(&self) -> Asking<'_, bool> {
+    fn fetch_keys(&self) -> ControlPlaneFuture<'_, bool> {
         Box::pin(secret_keys::fetch_missing(self))
     }
 
-    fn take_backup(&self) -> Asking<'_, Result<(BackupDocument, Vec<Name>), Refusal>> {
+    fn take_backup(&self) -> ControlPlaneFuture<'_, Result<(BackupDocument, Vec<Name>), Refusal>> {
         Box::pin(async {
             let (backup, lacking) = Backup::take(self).await?;
             Ok((backup.to_document(&self.node), lacking))
         })
     }
 
-    fn last_output(&self, node: NodeId, workload: Name) -> Asking<'_, Vec<String>> {
+    fn last_output(&self, node: NodeId, workload: Name) -> ControlPlaneFuture<'_, Vec<String>> {
         match self.api() {
             Some(api) => api.last_output(node, workload),
             None => Box::pin(async { Vec::new() }),
@@ -142,11 +142,11 @@ impl ControlPlane for ControlContext {
 /// durable as the log entry that will refer to it.
 async fn store_on_majority(context: &ControlContext, group: &Consensus, key: &SecretKey) -> Result<(), Refusal> {
     secret_keys::store(context, key.id(), key.expose()).await?;
-    let mut asking = JoinSet::new();
+    let mut pending_calls = JoinSet::new();
     for other in group.state().controls().into_keys().filter(|other| *other != context.node.me) {
         let client = Arc::clone(&context.client);
         let request = ControlRequest::SecretKeyStore { id: key.id(), key: key.expose() };
-        asking.spawn(async move {
+        pending_calls.spawn(async move {
             matches!(client.ask(other, &request, CALL_TIMEOUT).await, Ok(ControlResponse::Done)).then_some(other)
         });
     }
@@ -158,13 +158,13 @@ async fn store_on_majority(context: &ControlContext, group: &Consensus, key: &Se
         if 2 * lacking.len() < voters {
             limit = sleep(&*context.node.clock, KEY_STORE_STRAGGLERS);
         }
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = asking.join_next() => answer,
+            response = pending_calls.join_next() => response,
             () = &mut limit => None,
         };
-        let Some(answer) = answer else { break };
-        if let Ok(Some(other)) = answer {
+        let Some(response) = response else { break };
+        if let Ok(Some(other)) = response {
             lacking.remove(&other);
         }
     }

@@ -34,7 +34,7 @@ use crate::{
         ControlContext, archives, client, evidence,
         inbound::{InboundConnections, NodeShare},
         log_trace,
-        poll::Waiter,
+        poll::PendingPoll,
         publisher::{Publisher, SnapshotCounts},
         remote::{self, RemoteCall, RemoteResponse},
         reports::PreviousReports,
@@ -188,10 +188,10 @@ impl ControlService {
             ControlRequest::CertificateRenew { public } => self.certificate(peer, public),
             ControlRequest::Propose { command } => self.proposed(peer, share, *command).await,
             ControlRequest::Report(report) => {
-                self.reported_whole(peer.node, share, Release::unannounced(), report).await
+                self.handle_full_report(peer.node, share, Release::unannounced(), report).await
             }
             ControlRequest::AnnouncedReport { release, report } => {
-                self.reported_whole(peer.node, share, release, report).await
+                self.handle_full_report(peer.node, share, release, report).await
             }
             ControlRequest::ReportUpdate { release, report } => match caller.reports.next(peer.node, &report) {
                 Ok(report) => self.reported(peer.node, share, release, report).await,
@@ -209,11 +209,11 @@ impl ControlService {
             ControlRequest::ReportForward { from, report } if control => self.to_leader_actor(from, report),
             ControlRequest::SecretKeys { ids } => {
                 let _permit = share.page().await;
-                secret_keys::give(&self.context, peer, ids)
+                secret_keys::export_keys(&self.context, peer, ids)
             }
             ControlRequest::ArchiveRead { id, offset, fetch_missing } => {
                 let _permit = share.page().await;
-                let part = archives::give(&self.context, id, offset, fetch_missing, control).await;
+                let part = archives::read_part(&self.context, id, offset, fetch_missing, control).await;
                 part.map_or_else(ControlResponse::Refused, ControlResponse::ArchivePart)
             }
             ControlRequest::SecretKeyStore { id, key } if control => {
@@ -333,7 +333,7 @@ impl ControlService {
         let publisher = &self.publisher;
         let clock = &*self.context.node.clock;
         *lock(&share.poll) = Some(poll);
-        let waiter = Waiter { node, reads, takes_deltas, share, consensus, publisher, signer, clock };
+        let waiter = PendingPoll { node, reads, takes_deltas, share, consensus, publisher, signer, clock };
         match waiter.answer(poll, deadline).await {
             Ok(Some(update)) if takes_deltas => ControlResponse::SnapshotUpdate(Box::new(update)),
             Ok(Some(SnapshotUpdate { signed, trace: Some(trace), .. })) => {
@@ -377,7 +377,7 @@ impl ControlService {
         }
     }
 
-    async fn reported_whole(
+    async fn handle_full_report(
         &self,
         from: NodeId,
         share: &NodeShare,
@@ -424,7 +424,7 @@ impl ControlService {
                 Level::FIRST => Some(ControlRequest::ReportForward { from, report }),
                 _ => Some(ControlRequest::AnnouncedReportForward { from, release, report }),
             };
-            matches!(context.client.ask_with(leader, request, client::LEADER_TIMEOUT).await, Ok(ControlResponse::Done))
+            matches!(context.client.call_with(leader, request, client::LEADER_TIMEOUT).await, Ok(ControlResponse::Done))
         };
         tokio::select! {
             biased;

@@ -33,12 +33,12 @@ pub(super) async fn audit(context: Arc<ControlContext>) {
             continue;
         }
         tracing::warn!(minutes = to.since(from).as_secs() / 60, "this relay was running on a stale policy");
-        tell_audit(&context, Action::AuditStalePolicy { relay: node.me, from, to }).await;
+        write_audit_entry(&context, Action::AuditStalePolicy { relay: node.me, from, to }).await;
     }
 }
 
 /// Proposes an audit entry about this relay's policy. This requires format level 2.
-pub(super) async fn tell_audit(context: &ControlContext, line: Action) {
+pub(super) async fn write_audit_entry(context: &ControlContext, line: Action) {
     for _ in (0..ATTEMPTS).filter(|_| context.level() > Level::FIRST) {
         match client::propose_own(context, line.clone()).await {
             Ok(()) => return,

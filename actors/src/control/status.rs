@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// How long a member may be unresponsive before it counts as lost, in milliseconds. This matches the longest election.
-const SILENT_MS_MAX: u64 = 3_000;
+const UNREACHABLE_AFTER_MS: u64 = 3_000;
 
 /// The state of the control plane, as a node sees it.
 #[derive(Clone, Debug)]
@@ -75,8 +75,9 @@ fn view(consensus: &Consensus, seen: &ProblemAges, now: WallTime) -> ControlView
     let member = |id: NodeId| {
         let record = state.nodes.get(&id);
         let follower = status.followers.get(&id);
-        let live = (leads && id != status.me)
-            .then(|| follower.and_then(|follower| follower.silent_ms).is_some_and(|silent| silent <= SILENT_MS_MAX));
+        let live = (leads && id != status.me).then(|| {
+            follower.and_then(|follower| follower.silent_ms).is_some_and(|silent| silent <= UNREACHABLE_AFTER_MS)
+        });
         let in_group = status.voters.get(&id).or_else(|| status.learners.get(&id));
         Member {
             id,

@@ -74,9 +74,9 @@ pub(super) async fn open(
         Refusal::new(code::REMOTE_BUSY, message, "Try again when one of those commands has finished")
     })?;
     let stream = match inbound {
-        _ if node == context.node.me => own(context)?,
-        Some(inbound) => other(context, inbound, node, is_passed_on).await?,
-        None => return Err(remote::only_for_control()),
+        _ if node == context.node.me => open_local(context)?,
+        Some(inbound) => open_remote(context, inbound, node, is_passed_on).await?,
+        None => return Err(remote::control_only_error()),
     };
     Ok(OpenTunnel { stream, _place: place })
 }
@@ -89,22 +89,22 @@ pub(super) async fn accept(
     mut tunnel: Tunnel,
 ) {
     let opened = if peer.roles.contains(&Role::Control) {
-        let Ok(node) = in_time(context, tunnel.read_u64()).await else { return };
+        let Ok(node) = with_timeout(context, tunnel.read_u64()).await else { return };
         open(context, inbound, NodeId(node), true).await
     } else {
-        Err(remote::only_for_control())
+        Err(remote::control_only_error())
     };
-    let answer = codec::encode(
+    let response = codec::encode(
         &opened.as_ref().map_or_else(|refusal| ControlResponse::Refused(refusal.clone()), |_| ControlResponse::Done),
     );
-    let answer = [&(answer.len() as u16).to_be_bytes()[..], &answer].concat();
-    match (in_time(context, tunnel.write_all(&answer)).await, opened) {
+    let response = [&(response.len() as u16).to_be_bytes()[..], &response].concat();
+    match (with_timeout(context, tunnel.write_all(&response)).await, opened) {
         (Ok(()), Ok(opened)) => opened.join(tunnel).await,
         _ => drop(tunnel.shutdown().await),
     }
 }
 
-fn own(context: &ControlContext) -> Result<Box<dyn PeerStream>, Refusal> {
+fn open_local(context: &ControlContext) -> Result<Box<dyn PeerStream>, Refusal> {
     if context.node.settings.is_protected {
         return Err(remote::protected(context));
     }
@@ -113,7 +113,7 @@ fn own(context: &ControlContext) -> Result<Box<dyn PeerStream>, Refusal> {
     Ok(Box::new(ours))
 }
 
-async fn other(
+async fn open_remote(
     context: &ControlContext,
     inbound: &InboundConnections,
     node: NodeId,
@@ -124,9 +124,9 @@ async fn other(
         return through_control(context, node, node).await;
     }
     if let Some(connection) = inbound.get(node) {
-        return through(context, &connection, node).await;
+        return open_through(context, &connection, node).await;
     }
-    let mut last = silent(format!("{node} is not connected to any reachable control node"));
+    let mut last = unreachable_error(format!("{node} is not connected to any reachable control node"));
     for control in controls.into_keys().filter(|control| !is_passed_on && *control != context.node.me) {
         match through_control(context, control, node).await {
             Ok(stream) => return Ok(stream),
@@ -142,11 +142,11 @@ async fn through_control(
     control: NodeId,
     node: NodeId,
 ) -> Result<Box<dyn PeerStream>, Refusal> {
-    let connection = context.client.connection(control).await.map_err(|error| silent(error.to_string()))?;
-    through(context, &connection, node).await
+    let connection = context.client.connection(control).await.map_err(|error| unreachable_error(error.to_string()))?;
+    open_through(context, &connection, node).await
 }
 
-async fn through(
+async fn open_through(
     context: &ControlContext,
     connection: &Connection,
     node: NodeId,
@@ -160,23 +160,24 @@ async fn through(
             "Upgrade the node. To see its release: postroad node list",
         ));
     }
-    let asking = async {
+    let pending_request = async {
         let mut tunnel = connection.open_tunnel().await?;
         tunnel.write_u64(node.0).await?;
-        let mut answer = vec![0; tunnel.read_u16().await?.into()];
-        tunnel.read_exact(&mut answer).await?;
-        Ok((tunnel, answer))
+        let mut response = vec![0; tunnel.read_u16().await?.into()];
+        tunnel.read_exact(&mut response).await?;
+        Ok((tunnel, response))
     };
-    let answered = in_time(context, asking).await;
-    let (tunnel, answer) = answered.map_err(|error| silent(format!("cannot open a stream to {peer}: {error}")))?;
-    match codec::decode(&answer) {
+    let responded = with_timeout(context, pending_request).await;
+    let (tunnel, response) =
+        responded.map_err(|error| unreachable_error(format!("cannot open a stream to {peer}: {error}")))?;
+    match codec::decode(&response) {
         Ok(ControlResponse::Done) => Ok(Box::new(tunnel)),
         Ok(ControlResponse::Refused(refusal)) => Err(refusal),
         _ => Err(remote::unexpected()),
     }
 }
 
-async fn in_time<T>(context: &ControlContext, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_timeout<T>(context: &ControlContext, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::select! {
         biased;
         done = work => done,
@@ -184,6 +185,6 @@ async fn in_time<T>(context: &ControlContext, work: impl Future<Output = io::Res
     }
 }
 
-fn silent(message: String) -> Refusal {
+fn unreachable_error(message: String) -> Refusal {
     Refusal::new(code::NODE_SILENT, message, "Check that the node is running")
 }

@@ -14,11 +14,11 @@ use postroad_cluster::{
 
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, at_once, lasting, some},
+    problem::{ProblemCollector, Severity, immediate, persistent, some},
 };
 
 /// The time within which a new address, or the address of a rebooted host, is expected to be recorded and reached.
-const FIRST_VERDICT_WITHIN: Duration = Duration::from_secs(30);
+const FIRST_VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Describes every name. `publisher` is set if this node is the leader and has a DNS command.
 pub(super) fn describe(state: &ClusterState, publisher: Option<&Publisher>) -> Vec<IngressName> {
@@ -55,8 +55,8 @@ pub(super) fn find_problems(input: &StatusInput<'_>, collector: &mut ProblemColl
         let node = input.name(*id);
         let advice = if is_automatic { None } else { removal_advice(state, &names, *id, &node) };
         if let Some(advice) = &advice {
-            collector.advise_first("NODE_SILENT", &format!("node {node}"), advice);
-            collector.advise_first("CONTROL_SILENT", &format!("control {node}"), advice);
+            collector.prepend_hint("NODE_SILENT", &format!("node {node}"), advice);
+            collector.prepend_hint("CONTROL_SILENT", &format!("control {node}"), advice);
         }
         if !input.reports.contains_key(id) {
             continue;
@@ -69,14 +69,14 @@ pub(super) fn find_problems(input: &StatusInput<'_>, collector: &mut ProblemColl
                 "Set http.listen and health.dns_addresses in postroad.toml on {node}, then reload that node: postroad \
                  node reload"
             );
-            let kind = at_once(Severity::AtRisk, "DNS_INCOMPLETE").after(FIRST_VERDICT_WITHIN);
+            let kind = immediate(Severity::AtRisk, "DNS_INCOMPLETE").after(FIRST_VERDICT_TIMEOUT);
             collector.add(kind, format!("ingress {node}"), message, hint);
         }
         let unreached = unreached(state, &names, *id);
         if !unreached.is_empty() {
             let message = format!("other nodes cannot reach the ingress of {node} at {}", some(unreached));
             let hint = format!("Check its firewall and health.dns_addresses. {}", advice.unwrap_or_default());
-            let kind = at_once(Severity::Degraded, "SERVER_UNREACHABLE").after(FIRST_VERDICT_WITHIN);
+            let kind = immediate(Severity::Degraded, "SERVER_UNREACHABLE").after(FIRST_VERDICT_TIMEOUT);
             collector.add(kind, format!("ingress {node}"), message, hint.trim_end_matches(['.', ' ']));
         }
     }
@@ -99,13 +99,13 @@ fn check_commands(state: &ClusterState, input: &StatusInput<'_>, collector: &mut
             let hint = format!(
                 "Copy health.dns_command to postroad.toml on {node}, then reload that node: postroad node reload"
             );
-            collector.add(at_once(Severity::AtRisk, "DNS_INCOMPLETE"), format!("dns {node}"), message, hint);
+            collector.add(immediate(Severity::AtRisk, "DNS_INCOMPLETE"), format!("dns {node}"), message, hint);
         } else if let Some(failure) = &report.failure {
             all_work = false;
             let message =
                 format!("health.dns_command is failing on {node} for {}", shortened(failure, REASON_BYTES_MAX));
             let hint = "It is retried until it succeeds. To see the records that it should set: postroad health";
-            collector.add(lasting(Severity::Degraded, "DNS_COMMAND_FAILED"), "dns", message, hint);
+            collector.add(persistent(Severity::Degraded, "DNS_COMMAND_FAILED"), "dns", message, hint);
         }
     }
     all_work

@@ -18,7 +18,7 @@ use postroad_core::{collect::StableSort, time::WallTime};
 use super::status::HealthSummary;
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, at_once, some},
+    problem::{ProblemCollector, Severity, immediate, some},
 };
 
 pub(super) fn find(status: &HealthSummary, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
@@ -34,7 +34,7 @@ pub(super) fn find(status: &HealthSummary, input: &StatusInput<'_>, collector: &
 }
 
 /// A mask of a prober's last three probes.
-const RUN_OF_FAILURES: u16 = 0b111;
+const CONSECUTIVE_FAILURES_MASK: u16 = 0b111;
 
 /// Returns why a server is not working, or `None` if it may be working. If there are too few probers for a vote, their
 /// raw reports are used.
@@ -45,7 +45,8 @@ fn failure(name: &Name, record: &ServerRecord, input: &StatusInput<'_>) -> Optio
     let all_fail = || {
         let probes = input.reports.values().filter_map(|report| report.health.probes.get(name));
         let mut probes = probes.filter(|probes| probes.changed == record.changed).peekable();
-        probes.peek().is_some() && probes.all(|probes| probes.failed & RUN_OF_FAILURES == RUN_OF_FAILURES)
+        probes.peek().is_some()
+            && probes.all(|probes| probes.failed & CONSECUTIVE_FAILURES_MASK == CONSECUTIVE_FAILURES_MASK)
     };
     (record.is_unreached() || record.mark.is_some() && all_fail()).then_some("unreachable from every prober")
 }
@@ -53,15 +54,15 @@ fn failure(name: &Name, record: &ServerRecord, input: &StatusInput<'_>) -> Optio
 // MH-27
 fn routes(records: &HealthRecords, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     for (route, servers) in members(records) {
-        let why =
+        let reason =
             |(name, record): &(&Name, &ServerRecord)| Some(format!("{name} is {}", failure(name, record, input)?));
-        let Some(failures) = servers.iter().map(why).collect::<Option<Vec<_>>>() else { continue };
+        let Some(failures) = servers.iter().map(reason).collect::<Option<Vec<_>>>() else { continue };
         let Some((first, _)) = servers.first() else { continue };
         let message = format!("route {route} has no working server: {}", some(failures));
         let hint = format!(
             "Clients are still sent to the least affected servers. For details: postroad health explain {first}"
         );
-        collector.add(at_once(Severity::Failing, "ROUTE_DOWN"), format!("route {route}"), message, hint);
+        collector.add(immediate(Severity::Failing, "ROUTE_DOWN"), format!("route {route}"), message, hint);
     }
 }
 
@@ -138,7 +139,7 @@ fn server(name: &Name, record: &ServerRecord, input: &StatusInput<'_>, collector
         };
         let advice = advice(name, record, newest_error(name, record, input));
         let message = format!("server {name} is {}: {}", found.verdict.as_str(), cause(&found.evidence));
-        let kind = at_once(Severity::Degraded, code).since(found.since);
+        let kind = immediate(Severity::Degraded, code).since(found.since);
         collector.add(kind, format!("server {name}"), message, format!("{advice}. {hint}"));
     } else if let Some(mark) = record.mark.as_ref().filter(|mark| !mark.unreached && !mark.bad_addresses.is_empty()) {
         let bad = some(mark.bad_addresses.keys().map(ToString::to_string));
@@ -147,7 +148,7 @@ fn server(name: &Name, record: &ServerRecord, input: &StatusInput<'_>, collector
             "Check firewalls and network routes to {bad}, or remove that address from the server's DNS records"
         );
         collector.add(
-            at_once(Severity::Degraded, "SERVER_MARKED").since(mark.since),
+            immediate(Severity::Degraded, "SERVER_MARKED").since(mark.since),
             format!("server {name}"),
             message,
             hint,
@@ -159,9 +160,9 @@ fn server(name: &Name, record: &ServerRecord, input: &StatusInput<'_>, collector
         } else {
             (Severity::AtRisk, if mark.is_of_new_server() { "" } else { " is intermittently unreachable" }, hint)
         };
-        let why = if mark.is_of_new_server() { mark.evidence.clone() } else { cause(&mark.evidence) };
-        let message = format!("server {name}{what}: {why}");
-        let kind = at_once(severity, "SERVER_MARKED").since(mark.since);
+        let reason = if mark.is_of_new_server() { mark.evidence.clone() } else { cause(&mark.evidence) };
+        let message = format!("server {name}{what}: {reason}");
+        let kind = immediate(severity, "SERVER_MARKED").since(mark.since);
         collector.add(kind, format!("server {name}"), message, hint);
     }
 }
@@ -184,7 +185,7 @@ fn certificates(servers: &BTreeMap<Name, ServerRecord>, input: &StatusInput<'_>,
         if left < CERTIFICATE_ENDS_SOON {
             let message = format!("the certificate of server {name} expires in {} days", left.as_secs() / 86_400);
             let hint = "Renew the certificate. Clients will reject the server once it expires";
-            let kind = at_once(Severity::AtRisk, "SERVER_CERTIFICATE_ENDS");
+            let kind = immediate(Severity::AtRisk, "SERVER_CERTIFICATE_ENDS");
             collector.add(kind, format!("certificate of server {name}"), message, hint);
         }
     }
@@ -258,7 +259,7 @@ mod tests {
             let reports = (1..).map(NodeId).zip(errors.iter().map(report)).collect();
             let seen = ProblemAges::default();
             let mut collector = ProblemCollector::new(&seen, WallTime(0));
-            server(&"web".parse().unwrap(), &record, &StatusInput::of_reports(reports, &seen), &mut collector);
+            server(&"web".parse().unwrap(), &record, &StatusInput::from_reports(reports, &seen), &mut collector);
             collector.finish().pop().unwrap().message
         };
         for (errors, start, end) in [
@@ -305,7 +306,7 @@ mod tests {
             let reports = (1..).map(NodeId).zip(ends.map(report)).collect();
             let seen = ProblemAges::default();
             let mut collector = ProblemCollector::new(&seen, WallTime(0));
-            certificates(&servers, &StatusInput::of_reports(reports, &seen), &mut collector);
+            certificates(&servers, &StatusInput::from_reports(reports, &seen), &mut collector);
             collector.finish().pop().map(|problem| problem.message)
         };
         let ends_in = |days: u64| Some(format!("the certificate of server web expires in {days} days"));

@@ -9,7 +9,7 @@ use postroad_core::level::Level;
 use postroad_runtime::locks::lock;
 
 use super::Health;
-use crate::problem::{ProblemCollector, Severity, at_once};
+use crate::problem::{ProblemCollector, Severity, immediate};
 
 impl Health {
     /// The age of this node's verdicts and a warning about it, if they are stale.
@@ -42,13 +42,13 @@ impl Health {
     pub(crate) fn report_staleness(&self, collector: &mut ProblemCollector<'_>) {
         if let Some((_, warning)) = self.staleness() {
             let hint = "Make sure that a majority of the control nodes are running and that this node can reach them";
-            collector.add_own(at_once(Severity::AtRisk, "SERVER_VERDICTS_STALE"), "servers", warning, hint);
+            collector.add_own(immediate(Severity::AtRisk, "SERVER_VERDICTS_STALE"), "servers", warning, hint);
         }
         // Below format level 4, reports cannot indicate that this node has the command.
         if self.has_dns_command() && self.consensus.as_ref().is_some_and(|group| group.state().level < Level(4)) {
             let message = "health.dns_command will not run until the cluster is at format level 4";
             let hint = "Upgrade the nodes that run an older release. To find them: postroad node list";
-            collector.add_own(at_once(Severity::AtRisk, "DNS_INCOMPLETE"), "dns", message, hint);
+            collector.add_own(immediate(Severity::AtRisk, "DNS_INCOMPLETE"), "dns", message, hint);
         }
     }
 }

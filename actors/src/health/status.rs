@@ -50,14 +50,14 @@ pub(super) fn summary(input: &StatusInput<'_>) -> HealthSummary {
 #[must_use]
 pub fn servers(state: &ClusterState, judge: Option<&Judge>, now: MonotonicTime, wall: WallTime) -> Vec<ServerHealth> {
     let independent = judge.map(|judge| judge.agreed.independent_probers()).unwrap_or_default();
-    let seen = Seen { state, judge, independent, now, wall };
-    let mut servers: Vec<_> = state.health.servers.iter().map(|(name, record)| seen.server(name, record)).collect();
+    let view = HealthView { state, judge, independent, now, wall };
+    let mut servers: Vec<_> = state.health.servers.iter().map(|(name, record)| view.server(name, record)).collect();
     servers.stable_sort_by(|one, other| (one.state, &one.name).cmp(&(other.state, &other.name)));
     servers
 }
 
 /// The inputs for describing a server.
-struct Seen<'a> {
+struct HealthView<'a> {
     state: &'a ClusterState,
     judge: Option<&'a Judge>,
     independent: BTreeMap<Name, usize>,
@@ -65,7 +65,7 @@ struct Seen<'a> {
     wall: WallTime,
 }
 
-impl Seen<'_> {
+impl HealthView<'_> {
     fn server(&self, name: &Name, record: &ServerRecord) -> ServerHealth {
         let spec = &record.spec;
         let node = spec.node.and_then(|node| self.state.nodes.get(&node));
@@ -73,7 +73,7 @@ impl Seen<'_> {
         let (since, evidence) = match (&record.verdict, &record.mark) {
             (Some(verdict), _) => (Some(verdict.since), Some(verdict.evidence.clone())),
             (None, Some(mark)) => (Some(mark.since), Some(mark.evidence.clone())),
-            (None, None) => (last_return(&self.state.health.events, name), None),
+            (None, None) => (last_recovery(&self.state.health.events, name), None),
         };
         let is_disputed = self.judge.is_some_and(|judge| judge.last.disputed.contains(name));
         let evidence = evidence.map(|votes| if is_disputed { votes + "; the checkers disagree" } else { votes });
@@ -91,7 +91,7 @@ impl Seen<'_> {
             clears: clears(record, self.wall),
             no_data: self.judge.is_some_and(|judge| judge.last.no_data.contains(name)),
             independent: self.independent.get(name).copied(),
-            probers: self.judge.map(|judge| self.sights(judge, name)).unwrap_or_default(),
+            probers: self.judge.map(|judge| self.observations(judge, name)).unwrap_or_default(),
             host: spec.node.and_then(|node| self.host(node, name)),
         }
     }
@@ -106,19 +106,19 @@ impl Seen<'_> {
         Some(HostReport { figures, age_ms: age.as_millis() as u64, stale: age > judge.agreed.rules.fresh })
     }
 
-    fn sights(&self, judge: &Judge, server: &Name) -> BTreeMap<String, Sight> {
+    fn observations(&self, judge: &Judge, server: &Name) -> BTreeMap<String, Sight> {
         let sight = |(node, (name, domain)): (&NodeId, &(Name, _))| {
             let domain: &postroad_cluster::failure_domain::FailureDomain = domain;
             let probes = judge.probes(*node, server)?;
             let opinion = judge.last.opinions.get(server).and_then(|opinions| opinions.get(node)).copied();
             let doubt = judge.last.discarded.get(node).map(|doubt| evidence::describe(*doubt));
             let zone = domain.zone.as_ref().map(ToString::to_string);
-            Some((name.to_string(), self.sight(probes, zone, opinion, doubt)))
+            Some((name.to_string(), self.observation(probes, zone, opinion, doubt)))
         };
         judge.agreed.nodes.iter().filter_map(sight).collect()
     }
 
-    fn sight(
+    fn observation(
         &self,
         probes: &ProbeMemory,
         zone: Option<String>,
@@ -142,7 +142,7 @@ impl Seen<'_> {
     }
 }
 
-fn last_return(events: &[VerdictEvent], name: &Name) -> Option<WallTime> {
+fn last_recovery(events: &[VerdictEvent], name: &Name) -> Option<WallTime> {
     events.iter().rev().find(|event| event.server == *name && event.verdict.is_none()).map(|event| event.at)
 }
 
@@ -180,7 +180,7 @@ fn clears(record: &ServerRecord, now: WallTime) -> Option<String> {
     })
 }
 
-pub(super) fn moment(state: Option<&ClusterState>, at: WallTime, frame: &Frame) -> Moment {
+pub(super) fn history_entry(state: Option<&ClusterState>, at: WallTime, frame: &Frame) -> Moment {
     let name = |node: &NodeId| {
         state.and_then(|state| state.nodes.get(node)).map_or_else(|| node.to_string(), |record| record.name.to_string())
     };

@@ -229,7 +229,7 @@ impl EffectHandler<MediaBalancer> for BalancerHandler {
                     me.set_timer_after(next, 0, Event::ReportTimer);
                 }
             }
-            Effect::ReturnAt(moment) => me.set_timer(moment, 1, Event::ReturnTimer),
+            Effect::ReturnAt(deadline) => me.set_timer(deadline, 1, Event::ReturnTimer),
         }
     }
 

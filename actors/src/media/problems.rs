@@ -12,23 +12,23 @@ use postroad_cluster::{
 
 use crate::{
     component::StatusInput,
-    problem::{Kind, ProblemCollector, Severity, at_once, lasting},
+    problem::{Kind, ProblemCollector, Severity, immediate, persistent},
 };
 
-const SEE_ALL: &str = "Check the media relays and balancers: postroad media status";
+const STATUS_HINT: &str = "Check the media relays and balancers: postroad media status";
 
 /// Reports the problems of the entire fleet if this node knows them, and otherwise those of its own balancer.
 pub(super) fn find(own: Option<&BalancerReport>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
-    let agreed = if input.knows_fleet() { input.agreed.as_ref() } else { None };
+    let agreed = if input.has_fleet_view() { input.agreed.as_ref() } else { None };
     let Some((published, table)) = agreed.and_then(|state| state.media.current()) else {
         let name = input.name(input.me);
-        if let Some((kind, message, hint)) = own.and_then(|report| of_balancer(&name, report)) {
+        if let Some((kind, message, hint)) = own.and_then(|report| balancer_problems(&name, report)) {
             collector.add_own(kind, format!("media balancer on {name}"), message, hint);
         }
         return;
     };
     if !table.balancers.is_empty() {
-        of_relays(table, &published.findings, collector);
+        relay_problems(table, &published.findings, collector);
     }
     // A node that has an open port but is not in the table rejects all clients.
     let has_port = |node| input.reports.get(node).is_some_and(|report| report.media.balancer.is_some());
@@ -40,39 +40,39 @@ pub(super) fn find(own: Option<&BalancerReport>, input: &StatusInput<'_>, collec
                 "media balancer {name} is not reporting; if it is still running, it rejects new requests after {limit} \
                  s"
             );
-            collector.add(lasting(Severity::Degraded, "MEDIA_BALANCER_SILENT"), subject, message, SEE_ALL);
+            collector.add(persistent(Severity::Degraded, "MEDIA_BALANCER_SILENT"), subject, message, STATUS_HINT);
             continue;
         };
         report.clean();
-        if let Some((kind, message, hint)) = of_balancer(name.as_str(), &report) {
+        if let Some((kind, message, hint)) = balancer_problems(name.as_str(), &report) {
             collector.add(kind, subject, message, hint);
         }
     }
 }
 
-fn of_relays(table: &Table, findings: &Findings, collector: &mut ProblemCollector<'_>) {
+fn relay_problems(table: &Table, findings: &Findings, collector: &mut ProblemCollector<'_>) {
     let severity = if findings.active(table).is_empty() { Severity::Failing } else { Severity::AtRisk };
     for (relay, _) in table.relays.iter().filter(|(_, spec)| !spec.drain) {
         let subject = format!("media relay {relay}");
         if let Some(health) = findings.health.get(relay).filter(|health| health.state == RelayState::Down) {
             let message = format!("{subject} is down: {}", health.reason);
-            collector.add(at_once(severity, "MEDIA_RELAY_DOWN"), subject, message, SEE_ALL);
+            collector.add(immediate(severity, "MEDIA_RELAY_DOWN"), subject, message, STATUS_HINT);
         } else if let Some(balancers) = findings.lost_by.get(relay) {
             let message = format!("{subject} is up, but not for {}", some(balancers.iter().map(Name::as_str)));
-            collector.add(lasting(Severity::Degraded, "MEDIA_RELAY_LOST"), subject, message, SEE_ALL);
+            collector.add(persistent(Severity::Degraded, "MEDIA_RELAY_LOST"), subject, message, STATUS_HINT);
         }
     }
 }
 
-fn of_balancer(name: &str, report: &BalancerReport) -> Option<(Kind, String, &'static str)> {
+fn balancer_problems(name: &str, report: &BalancerReport) -> Option<(Kind, String, &'static str)> {
     if let Some(reason) = &report.refused_snapshot {
         let message = format!("media balancer {name} rejected a snapshot: {reason}");
-        return Some((lasting(Severity::Degraded, "MEDIA_SNAPSHOT_REFUSED"), message, SEE_ALL));
+        return Some((persistent(Severity::Degraded, "MEDIA_SNAPSHOT_REFUSED"), message, STATUS_HINT));
     }
     let message = format!("media balancer {name} is rejecting new requests: {}", report.unavailable.as_ref()?);
     // After a start, a balancer briefly waits for its first confirmation.
-    let kind = if report.age_ms.is_some() { at_once } else { lasting };
+    let kind = if report.age_ms.is_some() { immediate } else { persistent };
     let hint =
-        if report.version.is_some() { SEE_ALL } else { "Add it to the media table: postroad media publish FILE" };
+        if report.version.is_some() { STATUS_HINT } else { "Add it to the media table: postroad media publish FILE" };
     Some((kind(Severity::Degraded, "MEDIA_BALANCER_REFUSES"), message, hint))
 }

@@ -475,9 +475,9 @@ impl KeptOutput {
 
     pub fn add(&mut self, is_error: bool, bytes: &[u8]) {
         let kept = if is_error { &mut self.stderr } else { &mut self.stdout };
-        let room = Self::BYTES_MAX - kept.len();
-        kept.extend_from_slice(&bytes[..room.min(bytes.len())]);
-        self.is_cut |= bytes.len() > room;
+        let remaining = Self::BYTES_MAX - kept.len();
+        kept.extend_from_slice(&bytes[..remaining.min(bytes.len())]);
+        self.is_cut |= bytes.len() > remaining;
     }
 
     pub fn with(&self, exit_code: Option<i32>) -> ExecOutput {

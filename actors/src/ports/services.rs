@@ -341,7 +341,7 @@ pub trait ProjectHandle: Send + Sync {
     fn is_on_trial(&self, service: &str) -> bool;
 
     /// Whether the main service overlaps, and has a container that gets connections regardless of the checks.
-    fn is_bridged(&self) -> bool;
+    fn is_serving_during_update(&self) -> bool;
 
     /// A connection may be reused only while this value is unchanged. It is `None` while one of the project's proxies
     /// reloads, because the proxy may then close a connection just as a request is sent.
@@ -369,9 +369,9 @@ pub trait ProjectHandle: Send + Sync {
 
     /// Reports that the workload's health check has definitely failed. This restarts the main service, unless the new
     /// version of another service is at fault.
-    fn heal(&self);
+    fn recover(&self);
 
-    fn standing(&self) -> Standing;
+    fn project_status(&self) -> ProjectStatus;
 }
 
 /// For each service with connections, a future that completes when they have closed or timed out. The main service has
@@ -398,11 +398,11 @@ pub struct Timing {
 
 /// The progress of a replica's services. The *main* service has the workload's port and health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct ProjectStatus {
     /// The main service, if it has one.
     pub main: Option<String>,
     /// Why the main service cannot be checked yet.
-    pub holdup: Option<Holdup>,
+    pub blocker: Option<StartBlocker>,
     /// Whether the main service is within the time that its own health check allows for a start.
     pub is_main_starting: bool,
     /// What an update is still waiting for.
@@ -410,7 +410,7 @@ pub struct Standing {
     /// Whether every service that this version started is healthy or has finished.
     pub may_prove: bool,
     /// A manually stopped service. While there is one, failed checks do not count.
-    pub stopped_by_hand: Option<String>,
+    pub stopped_manually: Option<String>,
     /// A server behind the main service that is down because an update is replacing it. While there is one, failed
     /// checks do not count.
     pub replaced_server: Option<String>,
@@ -419,7 +419,7 @@ pub struct Standing {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Holdup {
+pub enum StartBlocker {
     /// The project's start order has not reached it yet.
     Waiting(String),
     /// Only the pre-rollout command still has to run.
@@ -428,11 +428,11 @@ pub enum Holdup {
     Failed(String),
 }
 
-impl Holdup {
+impl StartBlocker {
     #[must_use]
     pub fn into_reason(self) -> String {
         match self {
-            Self::Waiting(why) | Self::Failed(why) => why,
+            Self::Waiting(reason) | Self::Failed(reason) => reason,
             Self::Command => "is waiting for the --before-rollout command".to_owned(),
         }
     }

@@ -22,7 +22,7 @@ use postroad_trust::{Authority, ControlKeys, SecretKey, SigningKey};
 
 pub use crate::control::backup::Backup;
 use crate::{
-    control::certificate::{self, Claimant},
+    control::certificate::{self, KeyRenewal},
     identity::{IssuingKeys, NodeIdentity},
     keyring::Keyring,
     ports::{FlooredClock, NodeSettings, Ports},
@@ -30,8 +30,8 @@ use crate::{
 };
 
 impl Backup {
-    /// Puts the backup under a new authority. No node trusts that one, so each has to be re-enrolled. Their old keys are
-    /// forgotten, because whoever had the old authority could have read them.
+    /// Puts the backup under a new authority. No node trusts that one, so each has to be re-enrolled. Their old keys
+    /// are forgotten, because whoever had the old authority could have read them.
     pub fn replace_authority(&mut self, authority: &Authority, entropy: &dyn Entropy) {
         self.state.authorities = vec![authority.certificate().to_vec()];
         for record in self.state.nodes.values_mut() {
@@ -55,7 +55,7 @@ impl Backup {
     }
 }
 
-/// Makes an empty data directory that of the only control node of the backup's cluster, and returns its state.
+/// Restores the backup into an empty data directory, as the cluster's only control node. Returns the state.
 ///
 /// # Errors
 /// If the directory belongs to a node, a control node of the backup still answers, or the name or the address is
@@ -139,9 +139,9 @@ pub async fn restore_certified_by(
     identity.chain = certificate::issue_own(&identity, wall, entropy).transpose()?.unwrap_or_default();
     let network = &ports.network;
     let local = settings.outbound.ip();
-    let claimant = Claimant { identity: &identity, network, clock, entropy: Arc::clone(&ports.entropy), local };
+    let renewal = KeyRenewal { identity: &identity, network, clock, entropy: Arc::clone(&ports.entropy), local };
     for lost in backup.state.issuers.keys() {
-        super::check_silent(&backup.state, *lost, &claimant).await?;
+        super::check_unreachable(&backup.state, *lost, &renewal).await?;
     }
     store(ports, databases, (node, key), &state, backup.keys).await?;
     // Last: without it the directory belongs to no node.

@@ -22,7 +22,7 @@ use postroad_trust::{Fingerprint, SigningKey};
 
 use crate::{
     addresses,
-    control::certificate::{Claimant, RenewError},
+    control::certificate::{KeyRenewal, RenewError},
     identity::{self, IdentityError, NodeIdentity},
     keyring::Keyring,
     ports::{FlooredClock, NodeSettings, Ports},
@@ -74,15 +74,15 @@ pub async fn reenrol(
     let network = &ports.network;
     let entropy = Arc::clone(&ports.entropy);
     let local = settings.outbound.ip();
-    let claimant = Claimant { identity: &identity, network, clock, entropy, local };
-    let (key, joined) = enrol_again(&claimant, store, settings, invitation).await?;
+    let renewal = KeyRenewal { identity: &identity, network, clock, entropy, local };
+    let (key, joined) = reenroll(&renewal, store, settings, invitation).await?;
     let keyring = Keyring::load(store.clone(), identity.key(), Arc::clone(&ports.entropy))?;
     identity.replace_key(&key, joined.chain, joined.controls);
     identity.save(store)?;
     // The snapshot is for the old key, and may list control nodes that are gone or revoke the current ones.
     snapshot::forget(store)?;
     // A key that is not stored is fetched again.
-    let _ = keyring.store_under(key).await;
+    let _ = keyring.store_with_key(key).await;
     Ok(identity)
 }
 
@@ -95,7 +95,7 @@ impl NodeHandle {
         let node = self.context();
         let identity = node.stored_identity();
         let (key, joined) =
-            enrol_again(&Claimant::of(node, &identity), &node.store, &node.settings, invitation).await?;
+            reenroll(&KeyRenewal::for_node(node, &identity), &node.store, &node.settings, invitation).await?;
         let shown = Identity::new(joined.chain.clone(), SigningKey::from_seed(*key.seed()), &identity.anchors())?;
         let described = shown.peer_identity();
         let addresses = joined.controls;
@@ -110,7 +110,7 @@ impl NodeHandle {
             let _ = root.send(node::Event::Renewed { certificate });
             let _ = control.send(connections::Event::ControlNodes { addresses });
         }
-        let _ = node.keyring.store_under(key).await;
+        let _ = node.keyring.store_with_key(key).await;
         for connection in self.control().connections().into_values() {
             connection.close(CloseCode::Done, "this node has a new key");
         }
@@ -120,13 +120,13 @@ impl NodeHandle {
 }
 
 /// Gets a certificate for a new key, without changing the current identity.
-async fn enrol_again(
-    claimant: &Claimant<'_>,
+async fn reenroll(
+    renewal: &KeyRenewal<'_>,
     store: &NodeStore,
     settings: &NodeSettings,
     invitation: Invitation,
 ) -> Result<(SigningKey, Joined), SetupError> {
-    let identity = claimant.identity;
+    let identity = renewal.identity;
     let is_same_cluster = identity.authorities.iter().any(|known| Fingerprint::of(known) == invitation.fingerprint);
     if !is_same_cluster || identity.name != invitation.name {
         let message = format!(
@@ -150,12 +150,12 @@ async fn enrol_again(
             "Stop the node, move its data directory away, and run the same command again",
         )));
     }
-    let key = setup::pending_key(&*claimant.entropy, store, Some(&identity.key()))?;
+    let key = setup::pending_key(&*renewal.entropy, store, Some(&identity.key()))?;
     let advertised = settings.advertised.clone();
     let domain = settings.domain.clone();
     let enrolment = Enrolment { name: invitation.name, public: key.public().0, advertised, domain };
     let claim = JoinClaim::Token { secret: invitation.secret, enrolment };
-    let joined = claimant.claim(&invitation.seeds, claim).await.map_err(|error| match error {
+    let joined = renewal.claim(&invitation.seeds, claim).await.map_err(|error| match error {
         RenewError::Join(error) => SetupError::Join(error),
         error => SetupError::Socket(std::io::Error::other(error.to_string())),
     })?;

@@ -103,7 +103,7 @@ impl Inner {
 #[derive(Debug, Default)]
 pub struct AdmissionTable {
     inner: Mutex<Inner>,
-    came: Notify,
+    received: Notify,
 }
 
 impl AdmissionTable {
@@ -127,7 +127,7 @@ impl AdmissionTable {
             }
         }
         drop(inner);
-        self.came.notify_waiters();
+        self.received.notify_waiters();
     }
 
     /// Consumes a tunnel's admission. Several relays may have admitted the same tunnel.
@@ -152,20 +152,20 @@ impl AdmissionTable {
         let mut of_relays = inner.of.values().filter_map(|admissions| admissions.get(&consumer));
         of_relays.any(|of| {
             let newest = of.by_number.values().next_back();
-            newest.is_some_and(|(_, came)| now.duration_since(*came) < ADMISSION_FRESH)
+            newest.is_some_and(|(_, received)| now.duration_since(*received) < ADMISSION_FRESH)
         })
     }
 
     /// Waits for a tunnel's admission and consumes it. The caller must apply a timeout.
     pub async fn wait(&self, admission: Admission) {
         loop {
-            let came = self.came.notified();
-            tokio::pin!(came);
-            came.as_mut().enable();
+            let received = self.received.notified();
+            tokio::pin!(received);
+            received.as_mut().enable();
             if self.take(&admission) {
                 return;
             }
-            came.await;
+            received.await;
         }
     }
 }

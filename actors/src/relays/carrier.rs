@@ -29,7 +29,7 @@ impl LinkCarrier for RelaysContext {
     }
 
     fn own_link(&self, own: LinkId) -> Option<OwnLink> {
-        Some(OwnLink::of(own, self.node.snapshot()?.content.links.get(&own)?))
+        Some(OwnLink::from_view(own, self.node.snapshot()?.content.links.get(&own)?))
     }
 
     fn link_to(&self, name: &Name, target: NodeId) -> Option<LinkId> {
@@ -90,12 +90,12 @@ impl LinkCarrier for RelaysContext {
 
     fn changed(&self) -> BoxFuture<'_, ()> {
         let paths_changed = self.socket.paths_changed();
-        let recheck_wanted = self.circuits.recheck_wanted();
+        let recheck_requested = self.circuits.recheck_requested();
         Box::pin(async move {
             tokio::select! {
                 biased;
                 () = paths_changed => {}
-                () = recheck_wanted => {}
+                () = recheck_requested => {}
             }
         })
     }

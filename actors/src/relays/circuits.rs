@@ -162,7 +162,7 @@ impl Circuits {
     }
 
     /// Completes at the first [`Circuits::recheck`] after this call.
-    pub(crate) fn recheck_wanted(&self) -> tokio::sync::futures::Notified<'_> {
+    pub(crate) fn recheck_requested(&self) -> tokio::sync::futures::Notified<'_> {
         self.recheck.notified()
     }
 

@@ -53,14 +53,14 @@ use crate::{
 };
 
 /// How long a connection's driver needs to send its close, with a margin.
-const CLOSES_SENT: Duration = Duration::from_millis(20);
+const CLOSE_FLUSH_WAIT: Duration = Duration::from_millis(20);
 
 /// How long the driver gets to send a goodbye during a handover. This is shorter because every flow is paused in the
 /// meantime. A lost goodbye is harmless here, because the next worker's session replaces this one.
-const GOODBYES_SENT: Duration = Duration::from_millis(2);
+const SHUTDOWN_NOTICE_WAIT: Duration = Duration::from_millis(2);
 
 /// The maximum time to wait for relays to respond to goodbyes.
-const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
+const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Component for RelaysContext {
     type Status = Status;
@@ -124,11 +124,11 @@ impl Component for RelaysContext {
 
     /// Resets the flows, and closes the circuits while the relays can still forward the close to the peers. Then
     /// disconnects from the relays, which keep the node's registrations for a while (RP-34).
-    async fn say_goodbye(&self) {
+    async fn announce_shutdown(&self) {
         self.flows.abort();
         self.close_circuits();
-        sleep(&*self.node.clock, CLOSES_SENT).await;
-        self.leave_sessions(CLOSES_SENT).await;
+        sleep(&*self.node.clock, CLOSE_FLUSH_WAIT).await;
+        self.leave_sessions(CLOSE_FLUSH_WAIT).await;
     }
 
     async fn detach(&self, stragglers: Stragglers) -> Result<Detached, Deferred> {
@@ -147,9 +147,9 @@ impl Component for RelaysContext {
         self.flows.abort();
         if self.circuits.all().iter().any(|circuit| circuit.connection.close_reason().is_none()) {
             self.close_circuits();
-            sleep(&*self.node.clock, CLOSES_SENT).await;
+            sleep(&*self.node.clock, CLOSE_FLUSH_WAIT).await;
         }
-        self.leave_sessions(GOODBYES_SENT).await;
+        self.leave_sessions(SHUTDOWN_NOTICE_WAIT).await;
         local_deposited.and(others_deposited)
     }
 
@@ -187,13 +187,13 @@ impl RelaysContext {
         report.relays_over_tcp = over_tcp;
     }
 
-    /// Sends a goodbye to every relay. `sent` is the time allowed for a packet to be sent.
+    /// Sends a shutdown notice to every relay. `sent` is the time allowed for a packet to be sent.
     async fn leave_sessions(&self, sent: Duration) {
         let clock = &*self.node.clock;
         for session in addresses::sessions(&self.node.registry) {
             let _ = session.send(session::Event::Leave);
         }
-        let until = self.node.now().saturating_add(GOODBYE_TIMEOUT);
+        let until = self.node.now().saturating_add(SHUTDOWN_NOTICE_TIMEOUT);
         while !self.sessions().is_empty() && self.node.now() < until {
             sleep(clock, sent).await;
         }

@@ -42,7 +42,7 @@ use super::{
 use crate::{
     context::{NodeContext, STOPPING_REASON},
     ports::sleep,
-    relay_call::{AnswerFuture, RelayCaller},
+    relay_call::{RelayCaller, ResponseFuture},
 };
 
 /// The state shared by the relay, link and circuit actors.
@@ -81,7 +81,7 @@ struct LinkEnds {
     listen_failures: Mutex<BTreeMap<LinkId, ListenFailure>>,
     /// Routes that this node knows to be revoked only because their target said so. Each has a deadline until which new
     /// connections wait for the next route.
-    doubted: Mutex<BTreeMap<LinkId, (Generation, MonotonicTime)>>,
+    suspect_routes: Mutex<BTreeMap<LinkId, (Generation, MonotonicTime)>>,
 }
 
 impl fmt::Debug for RelaysContext {
@@ -104,7 +104,7 @@ pub struct RelaySession {
 }
 
 impl RelayCaller for RelaysContext {
-    fn call(&self, relay: NodeId, request: Vec<u8>) -> AnswerFuture {
+    fn call(&self, relay: NodeId, request: Vec<u8>) -> ResponseFuture {
         let session = self.session(relay);
         let level = self.node.snapshot().map_or(Level::FIRST, |accepted| accepted.content.level);
         Box::pin(async move {
@@ -113,12 +113,12 @@ impl RelayCaller for RelaysContext {
         })
     }
 
-    fn call_together(&self, relay: NodeId, request: Vec<u8>) -> AnswerFuture {
+    fn call_batched(&self, relay: NodeId, request: Vec<u8>) -> ResponseFuture {
         let session = self.session(relay);
         let level = self.node.snapshot().map_or(Level::FIRST, |accepted| accepted.content.level);
         Box::pin(async move {
             let session = session.ok_or("there is no session with the relay")?;
-            session.leases.ask_together(&session.connection, level, request).await
+            session.leases.call_batched(&session.connection, level, request).await
         })
     }
 }
@@ -226,7 +226,7 @@ impl RelaysContext {
 
     /// Whether this route was revoked, even if this node's snapshot still has it.
     pub fn is_revoked(&self, link: LinkId, generation: Generation) -> bool {
-        self.revoked.look(|revocations| revocations.is_revoked(link, generation))
+        self.revoked.with_state(|revocations| revocations.is_revoked(link, generation))
     }
 
     /// Returns the link, after a bounded wait while its target is changing (RP-31). The old target's revocation, or its
@@ -235,8 +235,8 @@ impl RelaysContext {
         let limit = self.node.now().saturating_add(self.flow_wait());
         loop {
             let view = self.link(link)?;
-            let is_changed = self.revoked.look(|revocations| revocations.is_changed(link, view.generation));
-            if !(is_changed || self.is_doubted(link, view.generation)) || self.node.now() >= limit {
+            let is_changed = self.revoked.with_state(|revocations| revocations.is_changed(link, view.generation));
+            if !(is_changed || self.is_suspect(link, view.generation)) || self.node.now() >= limit {
                 return Some(view);
             }
             sleep(&*self.node.clock, SNAPSHOT_CHECK_INTERVAL).await;
@@ -248,32 +248,32 @@ impl RelaysContext {
     /// New connections then wait for the next route, because the application may reconnect before this node learns of
     /// the revocation. The deadline is not extended, so a removed consumer that cannot reach a control node resets its
     /// connections once it passes.
-    pub(super) fn doubt_route(&self, link: LinkId, generation: Generation) {
+    pub(super) fn suspect_route(&self, link: LinkId, generation: Generation) {
         // A link to a replica needs no wait, because the next connection to the workload goes to another replica.
         let Some(accepted) = self.node.snapshot() else { return };
         if link.leads_to_replica() {
             return;
         }
-        let mut doubted = lock(&self.link_ends.doubted);
+        let mut suspect_routes = lock(&self.link_ends.suspect_routes);
         let is_present = |link: &LinkId, generation| {
             accepted.content.links.get(link).is_some_and(|view| view.generation == generation)
         };
-        doubted.retain(|link, (generation, _)| is_present(link, *generation));
+        suspect_routes.retain(|link, (generation, _)| is_present(link, *generation));
         if is_present(&link, generation) && !self.is_revoked(link, generation) {
-            doubted.entry(link).or_insert((generation, self.node.now().saturating_add(NEW_CONSUMER_TIMEOUT)));
+            suspect_routes.entry(link).or_insert((generation, self.node.now().saturating_add(NEW_CONSUMER_TIMEOUT)));
         }
     }
 
-    fn is_doubted(&self, link: LinkId, generation: Generation) -> bool {
-        let doubt = lock(&self.link_ends.doubted).get(&link).copied();
-        doubt.is_some_and(|(doubted, until)| doubted == generation && self.node.now() < until)
+    fn is_suspect(&self, link: LinkId, generation: Generation) -> bool {
+        let doubt = lock(&self.link_ends.suspect_routes).get(&link).copied();
+        doubt.is_some_and(|(suspect_routes, until)| suspect_routes == generation && self.node.now() < until)
     }
 
     /// Whether a relay is stale for a link, so that its new flows avoid that relay (RP-35).
     pub fn is_stale(&self, relay: NodeId, link: LinkId) -> bool {
         let applied = read(&self.applied).get(&relay).copied().unwrap_or_default();
         let now = self.node.clock.wall();
-        self.revoked.look(|revocations| revocations.is_stale(link, applied, now))
+        self.revoked.with_state(|revocations| revocations.is_stale(link, applied, now))
     }
 
     /// Stops accepting and dialing circuits.
@@ -321,7 +321,7 @@ impl RelaysContext {
     }
 
     /// Records the result of a flow's connection to its target.
-    pub(super) fn target_tried(&self, link: LinkId, generation: Generation, failure: Option<&str>) {
+    pub(super) fn record_target_attempt(&self, link: LinkId, generation: Generation, failure: Option<&str>) {
         let is_news = lock(&self.flows.targets).note(self.node.now(), link, generation, failure);
         if is_news {
             self.report_soon.notify_waiters();
@@ -338,7 +338,7 @@ impl RelaysContext {
     }
 
     /// Records the result of opening a link's listener.
-    pub(super) fn listen_tried(&self, link: LinkId, address: &str, reason: Option<&str>) {
+    pub(super) fn record_listen_attempt(&self, link: LinkId, address: &str, reason: Option<&str>) {
         let failure = reason.map(|reason| ListenFailure { address: address.to_owned(), reason: reason.to_owned() });
         let before = match failure.clone() {
             Some(failure) => lock(&self.link_ends.listen_failures).insert(link, failure),

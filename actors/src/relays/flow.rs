@@ -74,7 +74,7 @@ use tokio::sync::Notify;
 
 use self::{
     departure::Departure,
-    kept::{FlowPlace, KeptFlows},
+    kept::{FlowPlace, ResumableFlows},
     lane_table::NodeLanes,
 };
 pub use crate::deprecated::in_relays_flow::*;
@@ -108,7 +108,7 @@ pub struct FlowView {
 
 impl FlowView {
     /// A flow at the consumer's end, before a circuit serves it.
-    fn of_consumer(link: LinkId, view: &LinkView, counters: &Arc<FlowCounters>) -> Self {
+    fn for_consumer(link: LinkId, view: &LinkView, counters: &Arc<FlowCounters>) -> Self {
         Self {
             tunnel: None,
             link,
@@ -167,7 +167,7 @@ pub struct Flows {
     /// traffic.
     inherited: Mutex<BTreeMap<LinkId, LinkTraffic>>,
     /// The flows that have no stream. Lock it after `open`.
-    kept: KeptFlows,
+    kept: ResumableFlows,
     pub(super) local: local_table::LocalFlows,
     /// The detach state of each circuit during a handover. Lock it before `open`.
     departures: Mutex<BTreeMap<CircuitKey, Departure>>,
@@ -312,7 +312,7 @@ impl Flows {
         link: LinkId,
         counters: &Arc<FlowCounters>,
     ) -> Option<FlowGuard> {
-        let view = FlowView::of_consumer(link, context.node.snapshot()?.content.links.get(&link)?, counters);
+        let view = FlowView::for_consumer(link, context.node.snapshot()?.content.links.get(&link)?, counters);
         Self::list(context, view, Ending::Process)
     }
 

@@ -24,17 +24,17 @@ use tokio::{
     task::{JoinSet, yield_now},
 };
 
-use crate::relay_call::AnswerFuture;
+use crate::relay_call::ResponseFuture;
 
 /// How long a batch waits for its slowest response, so that a slow disk does not make the other leases miss a renewal.
 /// By then an election has failed, and a holder with the fastest failover setting asks again.
-pub(super) const ANSWERS_WAIT: Duration = Duration::from_millis(500);
+pub(super) const RESPONSE_WAIT: Duration = Duration::from_millis(500);
 
 /// A relay's response or an error.
-type Answer = Result<Vec<u8>, String>;
+type Response = Result<Vec<u8>, String>;
 
 /// A request and the channel for its response.
-type Request = (Vec<u8>, oneshot::Sender<Answer>);
+type Request = (Vec<u8>, oneshot::Sender<Response>);
 
 /// The requests of one session that are waiting for a call.
 #[derive(Debug)]
@@ -52,9 +52,9 @@ impl Default for LeaseCalls {
 
 impl LeaseCalls {
     /// Sends a request in its own call if the concurrency limit allows, and returns the response.
-    pub(super) async fn ask(self: &Arc<Self>, connection: &Connection, level: Level, request: Vec<u8>) -> Answer {
+    pub(super) async fn ask(self: &Arc<Self>, connection: &Connection, level: Level, request: Vec<u8>) -> Response {
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
-            return self.ask_together(connection, level, request).await;
+            return self.call_batched(connection, level, request).await;
         };
         let (sender, answer) = oneshot::channel();
         call(connection.clone(), vec![(request, sender)], place).await;
@@ -63,12 +63,12 @@ impl LeaseCalls {
 
     /// Queues a request for the next batch, and returns the response. Each call runs in its own task, so a canceled
     /// caller does not cancel the requests of other leases.
-    pub(super) async fn ask_together(
+    pub(super) async fn call_batched(
         self: &Arc<Self>,
         connection: &Connection,
         level: Level,
         request: Vec<u8>,
-    ) -> Answer {
+    ) -> Response {
         let (sender, answer) = oneshot::channel();
         let is_first = {
             let mut waiting = lock(&self.waiting);
@@ -117,7 +117,7 @@ impl LeaseCalls {
     }
 }
 
-async fn receive(answer: oneshot::Receiver<Answer>) -> Answer {
+async fn receive(answer: oneshot::Receiver<Response>) -> Response {
     answer.await.unwrap_or_else(|_| Err("the node is stopping".to_owned()))
 }
 
@@ -144,7 +144,7 @@ async fn call(connection: Connection, batch: Vec<Request>, _place: OwnedSemaphor
 
 /// On a relay, awaits the responses for one call concurrently, because each may wait for the disk. Responses that are
 /// still missing when `limit` completes become errors.
-pub(super) async fn collect_answers(answers: Vec<AnswerFuture>, limit: impl Future<Output = ()>) -> Vec<Answer> {
+pub(super) async fn collect_responses(answers: Vec<ResponseFuture>, limit: impl Future<Output = ()>) -> Vec<Response> {
     let mut collected = vec![None; answers.len()];
     let mut awaited = JoinSet::new();
     for (at, answer) in answers.into_iter().enumerate() {
@@ -172,14 +172,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_response_times_out_without_failing_the_others() {
-        let after = |seconds: u8| -> AnswerFuture {
+        let after = |seconds: u8| -> ResponseFuture {
             Box::pin(async move {
                 sleep(Duration::from_secs(seconds.into())).await;
                 Ok(vec![seconds])
             })
         };
         let began = Instant::now();
-        let answers = collect_answers(vec![after(1), after(60), after(0)], sleep(Duration::from_secs(2))).await;
+        let answers = collect_responses(vec![after(1), after(60), after(0)], sleep(Duration::from_secs(2))).await;
         assert!(matches!(&answers[..], [Ok(first), Err(_), Ok(last)] if first == &[1] && last == &[0]), "{answers:?}");
         assert_eq!(began.elapsed(), Duration::from_secs(2));
     }

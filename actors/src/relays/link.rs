@@ -21,7 +21,7 @@ use crate::{
 type Me = Handle<Link>;
 
 /// How long a listener's task may take to close the listener.
-const CLOSED_WITHIN: Duration = Duration::from_millis(100);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Executes a link's effects.
 pub(crate) struct LinkHandler {
@@ -59,7 +59,7 @@ impl LinkHandler {
     fn listen(&mut self, address: String, me: &Me) {
         let opened = self.open_listeners(&address);
         let failure = opened.as_ref().err().map(String::as_str);
-        self.context.listen_tried(self.link, &address, failure);
+        self.context.record_listen_attempt(self.link, &address, failure);
         let event = match opened {
             Ok(listeners) => {
                 tracing::info!(link = %self.link, address, "listening");
@@ -127,7 +127,7 @@ impl EffectHandler<Link> for LinkHandler {
             }
             Effect::ListenAfter { after_ms } => {
                 // If this link's previous listener still held the port, the port will be free shortly.
-                let wait = if self.has_just_closed { CLOSED_WITHIN } else { Duration::from_millis(after_ms) };
+                let wait = if self.has_just_closed { CLOSE_TIMEOUT } else { Duration::from_millis(after_ms) };
                 self.has_just_closed = false;
                 me.set_timer_after(wait, 0, Event::ListenTimer);
             }

@@ -35,7 +35,7 @@ use tokio::sync::oneshot;
 use crate::{
     addresses,
     context::STOPPING_REASON,
-    ports::{sleep, spawn_patiently},
+    ports::{sleep, spawn_with_grace},
     relays::{
         RelaysContext,
         context::RelaySession,
@@ -117,20 +117,20 @@ impl PeerHandler {
         let work = async move {
             let request = NodeRequest::ChannelOpen { circuit, peer };
             let began = context.node.now();
-            let answer = loop {
-                let answer = session.connection.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await;
+            let response = loop {
+                let response = session.connection.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await;
                 let now = context.node.now();
                 // After a restart of the peer's worker or of the only relay, flows stall until the peer has its session
                 // again. Retry quickly, because the usual backoff would prolong the stall.
                 let is_relay_new = now.duration_since(session.began) < CHANNEL_RETRY_MAX;
                 let is_peer_due = context.circuits.is_returning(peer, now)
                     || is_relay_new && context.has_stranded_flows(CircuitKey { peer, circuit });
-                if !matches!(answer, Ok(NodeResponse::Refused(_))) || !is_peer_due {
-                    break answer;
+                if !matches!(response, Ok(NodeResponse::Refused(_))) || !is_peer_due {
+                    break response;
                 }
                 sleep(&*context.node.clock, retry_pause(now.duration_since(began))).await;
             };
-            match answer {
+            match response {
                 Ok(NodeResponse::ChannelOpened { token_out, token_in }) => {
                     let tokens = ChannelTokens { outgoing: token_out, incoming: token_in };
                     Event::ChannelOpened { relay, circuit, tokens }
@@ -140,7 +140,7 @@ impl PeerHandler {
                 Err(error) => refused(error.to_string()),
             }
         };
-        spawn_patiently((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
+        spawn_with_grace((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
     }
 
     fn channel_close(&self, relay: NodeId, circuit: CircuitId, me: &Me) {
@@ -198,14 +198,14 @@ impl PeerHandler {
                     closed".to_owned()),
             };
             match outcome {
-                Ok(connection) => match keyed(&context, key, &connection) {
+                Ok(connection) => match register_connection(&context, key, &connection) {
                     Ok(()) => Event::Connected { circuit, connection: context.node.connections.add(connection) },
                     Err(error) => failed(error.to_string()),
                 },
                 Err(error) => failed(error.to_string()),
             }
         };
-        spawn_patiently((me, &*self.context.node.clock), DIAL_TIMEOUT, late, work);
+        spawn_with_grace((me, &*self.context.node.clock), DIAL_TIMEOUT, late, work);
     }
 
     fn up(&mut self, circuit: CircuitId, number: u64, me: &Me) {
@@ -348,7 +348,7 @@ enum RegisterError {
 
 /// Registers a circuit's connection with the socket, so that the socket can authenticate moves and see what is in
 /// flight. Fails if the connection cannot belong to this circuit.
-fn keyed(context: &RelaysContext, key: CircuitKey, connection: &Connection) -> Result<(), RegisterError> {
+fn register_connection(context: &RelaysContext, key: CircuitKey, connection: &Connection) -> Result<(), RegisterError> {
     // A control node could certify its own key for the peer's ID, and then read the traffic through its relay.
     let snapshot = context.node.snapshot();
     let known = snapshot.as_ref().and_then(|accepted| accepted.content.peers.get(&key.peer));
@@ -378,7 +378,7 @@ pub(crate) fn accept_circuit(context: &Arc<RelaysContext>, connection: Connectio
     let Some(peer) = addresses::peer(&context.node.registry, key.peer) else {
         return refuse("there is no link between the two nodes");
     };
-    if let Err(error) = keyed(context, key, &connection) {
+    if let Err(error) = register_connection(context, key, &connection) {
         return refuse(&error.to_string());
     }
     let number = context.node.connections.add(connection);

@@ -14,7 +14,7 @@ use postroad_core::collect::Collect;
 use super::status::{Relay, RelayState, Relays, Session, Status};
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, at_once, lasting, plural, some},
+    problem::{ProblemCollector, Severity, immediate, persistent, plural, some},
 };
 
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
@@ -49,7 +49,7 @@ fn relays(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &StatusI
                 let message = format!("relay {name} is pending: no other node has reached {address}{}", reasons());
                 let hint = "Check that the relay is running, that its relay.advertised address leads to listen.relay, \
                     and that the port forward and firewall allow UDP";
-                collector.add(lasting(Severity::Degraded, "RELAY_PENDING"), subject, message, hint);
+                collector.add(persistent(Severity::Degraded, "RELAY_PENDING"), subject, message, hint);
             }
             // Without the leader's reports, it is unknown which nodes cannot reach the relay. If this node cannot, its
             // session reports that.
@@ -65,7 +65,7 @@ fn relays(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &StatusI
                 );
                 let hint = "The relay gets no connections until this is fixed. Check the port forward and firewall, \
                     and that its relay.advertised address leads to listen.relay";
-                collector.add(lasting(Severity::Degraded, "RELAY_UNREACHABLE"), subject, message, hint);
+                collector.add(persistent(Severity::Degraded, "RELAY_UNREACHABLE"), subject, message, hint);
             }
             RelayState::Ready | RelayState::Draining => {}
         }
@@ -85,12 +85,12 @@ fn revocations(collector: &mut ProblemCollector<'_>, relay: &Relay) {
              their revocation within 90 s",
             plural(found.stale, "link route", "link routes")
         );
-        collector.add(at_once(Severity::Degraded, "RELAY_STALE"), subject.clone(), message, hint.clone());
+        collector.add(immediate(Severity::Degraded, "RELAY_STALE"), subject.clone(), message, hint.clone());
     }
     if found.pending > 0 {
         let message =
             format!("revocation of {} pending at relay {name}", plural(found.pending, "link route", "link routes"));
-        collector.add(lasting(Severity::AtRisk, "RELAY_REVOCATION_PENDING"), subject, message, hint);
+        collector.add(persistent(Severity::AtRisk, "RELAY_REVOCATION_PENDING"), subject, message, hint);
     }
 }
 
@@ -99,7 +99,7 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
     if ready.is_empty() {
         let message = "no relay is ready, so links cannot open new connections";
         let hint = "See why each relay is not ready: postroad relay list";
-        return collector.add(lasting(Severity::Failing, "RELAYS_NONE"), "relays", message, hint);
+        return collector.add(persistent(Severity::Failing, "RELAYS_NONE"), "relays", message, hint);
     }
     // RP-4
     if ready.len() == 1 {
@@ -109,7 +109,7 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
         } else {
             "Add hosts (the first three become relays): postroad node add root@HOST"
         };
-        return collector.add(at_once(Severity::AtRisk, "RELAYS_ONE"), "relays", message, hint);
+        return collector.add(immediate(Severity::AtRisk, "RELAYS_ONE"), "relays", message, hint);
     }
     // RP-3
     if relays.independent < 2 {
@@ -121,7 +121,7 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
         );
         let hint = "Set host, power and network under [domain] in each relay's postroad.toml, then reload the relay. \
             Postroad does not guess failure domains, so two ready relays must differ in all three";
-        return collector.add(at_once(Severity::AtRisk, "RELAYS_NOT_INDEPENDENT"), "relays", message, hint);
+        return collector.add(immediate(Severity::AtRisk, "RELAYS_NOT_INDEPENDENT"), "relays", message, hint);
     }
     // RP-61. Three voters survive the loss of any one host, so in that case only `diagnose` mentions this. Without a
     // leader, the voters are unknown.
@@ -136,7 +136,7 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
         );
         let hint = "Links still survive the loss of any one relay. This warning clears once there are three voting \
             control nodes. To add one: postroad node add root@HOST";
-        collector.add(at_once(Severity::AtRisk, "RELAYS_ON_CONTROL"), "relays", message, hint);
+        collector.add(immediate(Severity::AtRisk, "RELAYS_ON_CONTROL"), "relays", message, hint);
     }
 }
 
@@ -145,7 +145,7 @@ fn sessions(collector: &mut ProblemCollector<'_>, status: &Status, input: &Statu
     if !status.sessions.is_empty() && down.len() == status.sessions.len() {
         let message = "all connections through relays are paused, because this node cannot reach any relay".to_owned();
         let hint = "Check that this node's network allows outgoing UDP to the relays' ports";
-        collector.add_own(lasting(Severity::Failing, "SESSIONS_NONE"), "sessions", message, hint);
+        collector.add_own(persistent(Severity::Failing, "SESSIONS_NONE"), "sessions", message, hint);
     }
     for session in down {
         trust::revoked_control(session, input, collector);
@@ -162,7 +162,7 @@ fn sessions(collector: &mut ProblemCollector<'_>, status: &Status, input: &Statu
             format!("The node reconnects automatically. Check the relay: postroad relay show {}", session.name)
         };
         collector.add_own(
-            lasting(Severity::Degraded, "SESSION_DOWN"),
+            persistent(Severity::Degraded, "SESSION_DOWN"),
             format!("relay {}", session.name),
             message,
             hint,
@@ -173,7 +173,7 @@ fn sessions(collector: &mut ProblemCollector<'_>, status: &Status, input: &Statu
             let message = format!("relay {} rejected this node's registration of {link}: {refusal}", session.name);
             let subject = format!("relay {} {link}", session.name);
             collector.add_own(
-                lasting(Severity::Degraded, "REGISTRATION_REFUSED"),
+                persistent(Severity::Degraded, "REGISTRATION_REFUSED"),
                 subject,
                 message,
                 "It is retried automatically",
@@ -190,7 +190,7 @@ fn links(collector: &mut ProblemCollector<'_>, status: &Status) {
             let message =
                 format!("link {name} cannot accept connections, because its endpoint is not registered with any relay");
             collector.add_own(
-                lasting(Severity::Failing, "LINK_UNREGISTERED"),
+                persistent(Severity::Failing, "LINK_UNREGISTERED"),
                 subject,
                 message,
                 "Check this node's relay sessions: postroad status --verbose",
@@ -211,7 +211,7 @@ fn circuits(collector: &mut ProblemCollector<'_>, status: &Status) {
             let message = format!("the circuit to {peer} has no fallback if relay {relay} fails");
             let hint = "On both nodes, check which relays are reachable: postroad status --verbose";
             let subject = format!("circuit to {peer}");
-            collector.add_own(lasting(Severity::AtRisk, "CIRCUIT_NO_SPARE"), subject, message, hint);
+            collector.add_own(persistent(Severity::AtRisk, "CIRCUIT_NO_SPARE"), subject, message, hint);
         }
     }
 }
@@ -224,6 +224,6 @@ fn too_small(collector: &mut ProblemCollector<'_>, status: &Status) {
     for relay in relays {
         let message = format!("relay {relay} drops full-size packets, so circuits use it only as a last resort");
         let hint = "Raise the MTU of the paths between that relay and both nodes to 1280 or more";
-        collector.add_own(lasting(Severity::AtRisk, "PACKETS_TOO_LARGE"), format!("relay {relay}"), message, hint);
+        collector.add_own(persistent(Severity::AtRisk, "PACKETS_TOO_LARGE"), format!("relay {relay}"), message, hint);
     }
 }

@@ -30,10 +30,10 @@ const KEY: &[u8] = b"revocations";
 
 /// The revoked routes of a node.
 #[derive(Default)]
-pub(super) struct RevokedRoutes(RwLock<Option<Known>>);
+pub(super) struct RevokedRoutes(RwLock<Option<RevocationState>>);
 
 /// A list in both its signed and its verified form.
-struct Known {
+struct RevocationState {
     signed: SignedRevocations,
     all: Verified<Revocations>,
 }
@@ -68,7 +68,7 @@ impl RevokedRoutes {
     ) -> Result<Option<Verified<Revocations>>, TrustError> {
         let all = verify_revocations(signed, &node.credentials.trust.current())?;
         let older = Version(all.get().version.0.saturating_sub(1));
-        Ok(self.replace(node, older, Some(Known { signed: signed.clone(), all: all.clone() })).then_some(all))
+        Ok(self.replace(node, older, Some(RevocationState { signed: signed.clone(), all: all.clone() })).then_some(all))
     }
 
     /// Accepts a snapshot's revocations, and returns them if they replaced the current ones. A snapshot has every
@@ -79,8 +79,9 @@ impl RevokedRoutes {
         snapshot: &ActiveSnapshot,
     ) -> Result<Option<Verified<Revocations>>, TrustError> {
         let trust = node.credentials.trust.current();
-        let known =
-            |signed: &SignedRevocations| Ok(Known { signed: signed.clone(), all: verify_revocations(signed, &trust)? });
+        let known = |signed: &SignedRevocations| {
+            Ok(RevocationState { signed: signed.clone(), all: verify_revocations(signed, &trust)? })
+        };
         let known = snapshot.content.revocations.as_ref().map(known).transpose()?;
         let all = known.as_ref().map(|known| known.all.clone());
         Ok(if self.replace(node, snapshot.header.version, known) { all } else { None })
@@ -89,11 +90,12 @@ impl RevokedRoutes {
     /// Replaces the current revocations if their version is `until` or older, and returns whether it did. Newer ones
     /// are replaced only if their signer has since been removed, because that signer may have listed links that were
     /// never revoked.
-    fn replace(&self, node: &NodeContext, until: Version, new: Option<Known>) -> bool {
+    fn replace(&self, node: &NodeContext, until: Version, new: Option<RevocationState>) -> bool {
         let trust = node.credentials.trust.current();
         let mut present = write(&self.0);
-        let stays =
-            |known: &Known| known.all.get().version > until && verify_revocations(&known.signed, &trust).is_ok();
+        let stays = |known: &RevocationState| {
+            known.all.get().version > until && verify_revocations(&known.signed, &trust).is_ok()
+        };
         let same = present.as_ref().map(|known| &known.signed) == new.as_ref().map(|known| &known.signed);
         if same || present.as_ref().is_some_and(stays) {
             return false;
@@ -103,7 +105,7 @@ impl RevokedRoutes {
         node.set_revoked_nodes(&present.iter().flat_map(|known| known.all.get().nodes()).collect_set());
         // Notify while holding the lock, so that an older list can never be delivered last.
         if let Some(relay) = addresses::relay_service(&node.registry) {
-            tell(&relay, present.as_ref());
+            notify_relay(&relay, present.as_ref());
         }
         // Sessions forward them to relays that have older ones.
         let version = present.as_ref().map_or(Version(0), |known| known.all.get().version);
@@ -114,8 +116,8 @@ impl RevokedRoutes {
     }
 
     /// Sends the current list to a relay service that has just started.
-    pub(super) fn tell(&self, relay: &Handle<Relay, NodeResponse>) {
-        tell(relay, read(&self.0).as_ref());
+    pub(super) fn notify_relay(&self, relay: &Handle<Relay, NodeResponse>) {
+        notify_relay(relay, read(&self.0).as_ref());
     }
 
     /// Returns the signed list for forwarding.
@@ -124,17 +126,17 @@ impl RevokedRoutes {
     }
 
     /// Applies `find` to the revocations, or returns the default value if there are none.
-    pub(super) fn look<T: Default>(&self, find: impl FnOnce(&Revocations) -> T) -> T {
+    pub(super) fn with_state<T: Default>(&self, find: impl FnOnce(&Revocations) -> T) -> T {
         read(&self.0).as_ref().map_or_else(T::default, |known| find(known.all.get()))
     }
 }
 
-fn tell(relay: &Handle<Relay, NodeResponse>, known: Option<&Known>) {
+fn notify_relay(relay: &Handle<Relay, NodeResponse>, known: Option<&RevocationState>) {
     let _ = relay.send(service::Event::Revoked { revocations: known.map(|known| known.all.clone()) });
 }
 
 /// Persists the list for the next start.
-fn keep(node: &NodeContext, known: Option<&Known>) {
+fn keep(node: &NodeContext, known: Option<&RevocationState>) {
     let value = known.map(|known| codec::encode(&known.signed));
     let done = |kept: Result<(), StoreError>| {
         if let Err(error) = kept {

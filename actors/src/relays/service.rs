@@ -30,11 +30,11 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use crate::{
     addresses,
     context::NodeContext,
-    ports::{sleep, spawn_patiently},
-    relay_call::AnswerFuture,
+    ports::{sleep, spawn_with_grace},
+    relay_call::ResponseFuture,
     relays::{
         RelaysContext, grants,
-        lease_calls::{ANSWERS_WAIT, collect_answers},
+        lease_calls::{RESPONSE_WAIT, collect_responses},
         notices::{self, Notice},
         revoke,
     },
@@ -62,28 +62,28 @@ impl RelayHandler {
     fn ask(&self, number: u64, ask: u64, request: RelayRequest, me: &Me) {
         if matches!(request, RelayRequest::ChannelOffer { .. }) {
             // An offer goes through the queue, so that it cannot overtake the notice that the same channel was closed.
-            return self.tell(number, request, Some(ask), me);
+            return self.notify(number, request, Some(ask), me);
         }
-        let answered = move |response| Event::Answered { ask, response };
+        let responded = move |response| Event::Answered { ask, response };
         let Some(connection) = self.context.node.connections.get(number) else {
-            let _ = me.send(answered(Err("its session has ended".to_owned())));
+            let _ = me.send(responded(Err("its session has ended".to_owned())));
             return;
         };
-        let late = answered(Err("it did not respond in time".to_owned()));
+        let late = responded(Err("it did not respond in time".to_owned()));
         let work = async move {
-            answered(
+            responded(
                 connection
                     .call::<RelayRequest, RelayResponse>(&request, CALL_TIMEOUT)
                     .await
                     .map_err(|error| error.to_string()),
             )
         };
-        spawn_patiently((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
+        spawn_with_grace((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
     }
 
     /// Queues a notice for a node. If the queue is full, the node is disconnected and resynchronizes in its next
     /// session. Ending the session also ends its pending requests.
-    fn tell(&self, number: u64, request: RelayRequest, ask: Option<u64>, me: &Me) {
+    fn notify(&self, number: u64, request: RelayRequest, ask: Option<u64>, me: &Me) {
         let notice = Notice { request, ask, context: context::context(), relay: me.clone() };
         let is_full = |notices: &mpsc::Sender<Notice>| matches!(notices.try_send(notice), Err(TrySendError::Full(_)));
         if self.context.served(|served| served.get(&number).is_some_and(is_full)) {
@@ -126,7 +126,7 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, connection: Connection) {
     switch.session_address(SwitchSession(number), connection.remote_address());
     switch.session_dialled(SwitchSession(number), connection.quinn().local_ip());
     if relay.send(Event::Connected { connection: number, node, public }).is_ok() {
-        let (notices, told) = mpsc::channel(NOTICES_PER_SESSION_MAX);
+        let (notices, notice_receiver) = mpsc::channel(NOTICES_PER_SESSION_MAX);
         context.served(|served| served.insert(number, notices));
         let of = Arc::clone(&context);
         let to = relay.clone();
@@ -148,7 +148,7 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, connection: Connection) {
         let closed = tokio::select! {
             biased;
             closed = connection.serve::<NodeRequest, NodeResponse, _, _>(handler) => closed,
-            () = notices::send_all(&connection, number, told) => connection.closed().await,
+            () = notices::send_all(&connection, number, notice_receiver) => connection.closed().await,
         };
         let _ = relay.send(Event::Disconnected { connection: number, reason: closed.to_string() });
         context.served(|served| served.remove(&number));
@@ -172,10 +172,10 @@ async fn answer(context: &RelaysContext, relay: &Me, connection: u64, request: N
             }
         }
         NodeRequest::Lease { request } => {
-            let answer = answer_lease(context, connection, request).await;
-            return answer.map_or_else(lease_not_answered, |response| NodeResponse::Lease { response });
+            let answer = handle_lease_request(context, connection, request).await;
+            return answer.map_or_else(lease_request_failed, |response| NodeResponse::Lease { response });
         }
-        NodeRequest::Leases { requests } => return answer_leases(context, connection, requests).await,
+        NodeRequest::Leases { requests } => return handle_lease_requests(context, connection, requests).await,
         NodeRequest::Admit { .. } | NodeRequest::AdmitBatch { .. } | NodeRequest::LaneOpen { .. } => {
             measure_resources(context, relay);
         }
@@ -204,7 +204,7 @@ fn measure_resources(context: &RelaysContext, relay: &Me) {
 
 /// Passes a lease request to the workloads capability, which authorizes it. This function only checks that the node's
 /// key matches the policy.
-fn answer_lease(context: &RelaysContext, connection: u64, request: &[u8]) -> AnswerFuture {
+fn handle_lease_request(context: &RelaysContext, connection: u64, request: &[u8]) -> ResponseFuture {
     let node = &context.node;
     let snapshot = context.node.snapshot();
     let peer = node.connections.get(connection).map(|connection| connection.peer());
@@ -212,23 +212,23 @@ fn answer_lease(context: &RelaysContext, connection: u64, request: &[u8]) -> Ans
         let policy = snapshot.as_ref().and_then(|accepted| accepted.content.policy.as_ref());
         policy.is_some_and(|policy| policy.nodes.get(&peer.node) == Some(&peer.public.0))
     });
-    let answerer = node.connections.relay_answerer.get().and_then(Weak::upgrade);
+    let answerer = node.connections.relay_responder.get().and_then(Weak::upgrade);
     match (member, answerer) {
         (Some(member), Some(answerer)) => answerer.answer(member.node, request),
         _ => Box::pin(async { Err("this relay does not know the node or has just started".to_owned()) }),
     }
 }
 
-async fn answer_leases(context: &RelaysContext, connection: u64, requests: &[Vec<u8>]) -> NodeResponse {
+async fn handle_lease_requests(context: &RelaysContext, connection: u64, requests: &[Vec<u8>]) -> NodeResponse {
     if requests.len() > LEASE_BATCH_MAX {
-        return lease_not_answered(format!("a call can contain at most {LEASE_BATCH_MAX} lease requests"));
+        return lease_request_failed(format!("a call can contain at most {LEASE_BATCH_MAX} lease requests"));
     }
-    let answers = requests.iter().map(|request| answer_lease(context, connection, request)).collect();
-    let responses = collect_answers(answers, sleep(&*context.node.clock, ANSWERS_WAIT)).await;
+    let answers = requests.iter().map(|request| handle_lease_request(context, connection, request)).collect();
+    let responses = collect_responses(answers, sleep(&*context.node.clock, RESPONSE_WAIT)).await;
     NodeResponse::Leases { responses }
 }
 
-fn lease_not_answered(error: String) -> NodeResponse {
+fn lease_request_failed(error: String) -> NodeResponse {
     NodeResponse::Refused(Refusal::new(code::LEASE_NOT_ANSWERED, error, "It is retried automatically"))
 }
 
@@ -254,8 +254,10 @@ impl EffectHandler<Relay> for RelayHandler {
                 me.reply(reply, response);
             }
             Effect::Ask { connection, ask, request } => self.ask(connection, ask, request, me),
-            Effect::Notify { connection, request } => self.tell(connection, request, None, me),
-            Effect::Ping { connection, sequence } => self.tell(connection, RelayRequest::Ping { sequence }, None, me),
+            Effect::Notify { connection, request } => self.notify(connection, request, None, me),
+            Effect::Ping { connection, sequence } => {
+                self.notify(connection, RelayRequest::Ping { sequence }, None, me);
+            }
             Effect::SwitchOpen { ends } => self.switch_open(&ends),
             Effect::SwitchClose { tokens } => {
                 for token in tokens {
@@ -284,7 +286,7 @@ impl EffectHandler<Relay> for RelayHandler {
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
-        self.context.revoked.tell(me);
+        self.context.revoked.notify_relay(me);
         policy_event(&self.context.node, &*self.context.node.snapshot()?)
     }
 }

@@ -33,7 +33,7 @@ use crate::{
     addresses,
     context::NodeContext,
     dial,
-    ports::{sleep, spawn_patiently},
+    ports::{sleep, spawn_with_grace},
     relays::{RelaysContext, admissions::Admission, context::RelaySession, revoke},
 };
 
@@ -89,7 +89,7 @@ impl SessionHandler {
                 Err(error) => Event::DialFailed { reason: error.to_string() },
             }
         };
-        spawn_patiently((me, &*self.context.node.clock), DIAL_TIMEOUT, late, work);
+        spawn_with_grace((me, &*self.context.node.clock), DIAL_TIMEOUT, late, work);
     }
 
     fn hello(&mut self, number: u64, session: postroad_cluster::id::Generation, me: &Me) {
@@ -106,7 +106,7 @@ impl SessionHandler {
                 Err(error) => closed(error.to_string()),
             }
         };
-        spawn_patiently((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
+        spawn_with_grace((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
     }
 
     /// Serves the relay's requests until the connection ends, and then notifies the session.
@@ -128,10 +128,10 @@ impl SessionHandler {
     }
 
     /// Forwards this node's revocations to the relay (RP-35).
-    fn pass_on(&self, number: u64, me: &Me) {
+    fn forward(&self, number: u64, me: &Me) {
         let Some(connection) = self.context.node.connections.get(number) else { return };
         let Some(signed) = self.context.revoked.signed() else { return };
-        let version = self.context.revoked.look(|revocations| revocations.version);
+        let version = self.context.revoked.with_state(|revocations| revocations.version);
         let relay = self.relay;
         let back = me.clone();
         me.spawn_in_trace(async move {
@@ -178,12 +178,12 @@ impl SessionHandler {
         clock.note_wakeup(self.pings.send(clock.now()));
         let timeout = self.ping_timeout.clone();
         let work = async move {
-            let is_answered = tokio::select! {
+            let has_response = tokio::select! {
                 biased;
                 answer = connection.call::<NodeRequest, NodeResponse>(&ping, GRACE_MAX) => answer.is_ok(),
                 () = timeout.passed(&*clock, || clock.patience.timeout_grace()) => false,
             };
-            if is_answered {
+            if has_response {
                 let round_trip_us = clock.now().duration_since(begin).as_micros() as u64;
                 return Event::Pong { connection: number, round_trip_us };
             }
@@ -193,7 +193,7 @@ impl SessionHandler {
                 None => Event::Silent { connection: number },
             }
         };
-        spawn_patiently((me, &*self.context.node.clock), GRACE_MAX, Event::Silent { connection: number }, work);
+        spawn_with_grace((me, &*self.context.node.clock), GRACE_MAX, Event::Silent { connection: number }, work);
     }
 
     fn ping_after(&mut self, wait: Duration, me: &Me) {
@@ -203,7 +203,7 @@ impl SessionHandler {
     }
 
     /// Records a ping reply, and returns whether the latency to the relay changed significantly.
-    fn ping_answered(&mut self, round_trip: Duration) -> bool {
+    fn record_pong(&mut self, round_trip: Duration) -> bool {
         let node = &self.context.node;
         match self.pings.answered(node.now(), round_trip) {
             Some(late) if self.relay == node.me => node.clock.patience.note_own(late),
@@ -252,7 +252,7 @@ impl SessionHandler {
         }
     }
 
-    fn tell(&self, number: u64, request: NodeRequest, me: &Me) {
+    fn notify(&self, number: u64, request: NodeRequest, me: &Me) {
         let Some(connection) = self.context.node.connections.get(number) else { return };
         me.spawn_in_trace(async move {
             // Losing this request is harmless, because the relay also drops the state when the session ends.
@@ -371,10 +371,12 @@ impl EffectHandler<Session> for SessionHandler {
                     self.context.socket.ping_overdue(self.relay, connection.remote_address());
                 }
             }
-            Effect::ForwardRevocations { connection } => self.pass_on(connection, me),
+            Effect::ForwardRevocations { connection } => self.forward(connection, me),
             Effect::FetchRevocations { connection } => self.fetch(connection, me),
             Effect::Applied { version } => self.context.relay_applied(self.relay, version),
-            Effect::Goodbye { connection, session } => self.tell(connection, NodeRequest::Goodbye { session }, me),
+            Effect::Goodbye { connection, session } => {
+                self.notify(connection, NodeRequest::Goodbye { session }, me);
+            }
             Effect::Close { connection, reason } => self.close(connection, &reason),
             Effect::StartTimer { timer: Timer::Ping, after_ms } => self.ping_after(Duration::from_millis(after_ms), me),
             Effect::StartTimer { timer: timer @ Timer::Register, after_ms } => {
@@ -388,7 +390,7 @@ impl EffectHandler<Session> for SessionHandler {
             Effect::Up { connection } => self.up(connection),
             Effect::Down { reason } => self.down(&reason),
             Effect::Measured { round_trip_us } => {
-                let has_changed = self.ping_answered(Duration::from_micros(round_trip_us));
+                let has_changed = self.record_pong(Duration::from_micros(round_trip_us));
                 if self.pings.is_put_off() {
                     self.ping_after(SESSION_PING_INTERVAL, me);
                 }
@@ -405,7 +407,7 @@ impl EffectHandler<Session> for SessionHandler {
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         let wanted = self.context.endpoints();
         let _ = me.send(Event::Endpoints { wanted });
-        let version = self.context.revoked.look(|revocations| revocations.version);
+        let version = self.context.revoked.with_state(|revocations| revocations.version);
         let _ = me.send(Event::Revocations { version });
         let seconds = pace::ping_seconds(self.context.node.snapshot()?.content.relays.len());
         let _ = me.send(Event::Pace { seconds });

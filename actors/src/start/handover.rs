@@ -17,7 +17,7 @@ use crate::{
 
 /// How long connection drivers get to send their close frames. Every flow is stalled meanwhile, and the next worker
 /// resets any peer that missed a close.
-const CLOSES_SENT: Duration = Duration::from_millis(3);
+const CLOSE_FLUSH_WAIT: Duration = Duration::from_millis(3);
 
 impl NodeHandle {
     /// The role in which this worker runs. A role change requires a new worker.
@@ -72,7 +72,7 @@ impl NodeHandle {
         self.release();
         let node = self.context();
         node.outbound.close(CloseCode::Stopping, STOPPING_REASON);
-        sleep(&*node.clock, CLOSES_SENT).await;
+        sleep(&*node.clock, CLOSE_FLUSH_WAIT).await;
         deposited
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     component::{Component, StatusInput},
     context::NodeContext,
     ports::release::ReleaseStore,
-    problem::{ProblemCollector, Severity, at_once, lasting},
+    problem::{ProblemCollector, Severity, immediate, persistent},
 };
 
 /// Reports the supervisor's information about this node's workers.
@@ -74,7 +74,7 @@ impl Component for Workers {
             let hint = "On your own machine, use the node's release to run setup with all hosts: postroad setup \
                 CLUSTER TARGET";
             let subject = format!("node {}", input.name(input.me));
-            collector.add_own(lasting(Severity::AtRisk, "UPDATE_NODE_BEHIND"), subject, message, hint);
+            collector.add_own(persistent(Severity::AtRisk, "UPDATE_NODE_BEHIND"), subject, message, hint);
         }
         let own = &status.restarts;
         // If reports include restarts, every control node raises the same problem, so that a new leader does not open a
@@ -99,7 +99,7 @@ impl Component for Workers {
                 "Read the node's log on {name}. If the worker was killed, check journalctl -k for out-of-memory kills. \
                  If this started with an update: postroad update restore"
             );
-            let kind = at_once(Severity::Degraded, "WORKER_RESTARTS");
+            let kind = immediate(Severity::Degraded, "WORKER_RESTARTS");
             let subject = format!("node {name}");
             if node == input.me && !is_shared {
                 collector.add_own(kind, subject, message, hint);
@@ -122,7 +122,7 @@ mod tests {
         let reason = format!("{}make room on the disk", "gave up after 5 restarts in 60 s: ".repeat(9));
         let restarts = Some(Restarts { count: RESTARTS_MIN, age: Duration::ZERO, reason });
         let seen = ProblemAges::default();
-        let input = StatusInput::of_reports(BTreeMap::new(), &seen);
+        let input = StatusInput::from_reports(BTreeMap::new(), &seen);
         let mut collector = ProblemCollector::new(&seen, input.now);
         Workers::problems(&WorkersStatus { restarts, outdated_program: None }, &input, &mut collector);
         let problem = collector.finish().remove(0);

@@ -16,7 +16,7 @@ use postroad_core::collect::StableSort;
 
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, at_once},
+    problem::{ProblemCollector, Severity, immediate},
 };
 
 /// The latest run, without the nodes that have been removed since.
@@ -75,7 +75,7 @@ pub(super) fn problems(run: &RunStatus, input: &StatusInput<'_>, collector: &mut
         && run.state == RunState::Failed
     {
         let hint = format!("{}; to abandon the update: postroad update abandon", run.advice().unwrap_or_default());
-        collector.add(at_once(Severity::AtRisk, "UPDATE_FAILED"), "update", message, hint);
+        collector.add(immediate(Severity::AtRisk, "UPDATE_FAILED"), "update", message, hint);
     }
     if run.state != RunState::Finished {
         return;
@@ -103,5 +103,5 @@ pub(super) fn problems(run: &RunStatus, input: &StatusInput<'_>, collector: &mut
     } else {
         return;
     };
-    collector.add(at_once(Severity::AtRisk, "UPDATE_NODE_BEHIND"), "update", message, hint);
+    collector.add(immediate(Severity::AtRisk, "UPDATE_NODE_BEHIND"), "update", message, hint);
 }

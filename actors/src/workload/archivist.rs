@@ -1,7 +1,7 @@
 //! The actor that backs up and restores one workload's data on this host. It executes the effects of an [`Archivist`],
 //! and shares the copier with the custodian.
 //!
-//! The `backup` and `restore` modules implement its tasks, which the code calls errands.
+//! The `backup` and `restore` modules implement its tasks (`Errand`).
 
 mod backup;
 mod restore;
@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use super::{
     Workloads,
     data::{JobRunner, Writers},
-    replicas::{Custody, trouble},
+    replicas::{Custody, describe_error},
 };
 use crate::ports::data::{DataHost, DataPurpose, WantedData};
 
@@ -38,7 +38,7 @@ pub(super) struct ArchivistHandler {
 }
 
 /// The context of one backup or restore task.
-struct ErrandRunner {
+struct TaskRunner {
     runner: JobRunner,
     /// The log entry that started the task.
     id: Version,
@@ -48,9 +48,9 @@ struct ErrandRunner {
     archivist: Handle<Archivist>,
 }
 
-impl ErrandRunner {
+impl TaskRunner {
     fn wanted(&self, purpose: DataPurpose) -> WantedData {
-        wanted_data(&self.runner.workload, &self.view, purpose)
+        desired_data(&self.runner.workload, &self.view, purpose)
     }
 
     fn announce(&self, state: ErrandState) {
@@ -66,7 +66,7 @@ impl ErrandRunner {
     }
 }
 
-fn wanted_data(workload: &Name, view: &ArchivistView, purpose: DataPurpose) -> WantedData {
+fn desired_data(workload: &Name, view: &ArchivistView, purpose: DataPurpose) -> WantedData {
     WantedData { workload: workload.clone(), roots: view.roots.clone(), program: view.program.clone(), purpose }
 }
 
@@ -104,7 +104,7 @@ impl ArchivistHandler {
         });
     }
 
-    fn start_errand(&mut self, errand: Errand, me: &Handle<Archivist>) {
+    fn start_task(&mut self, errand: Errand, me: &Handle<Archivist>) {
         let (keep_running, cancelled) = oneshot::channel();
         let (allow_writing, writing_allowed) = oneshot::channel();
         self.keep_running = Some(keep_running);
@@ -119,22 +119,22 @@ impl ArchivistHandler {
                 return;
             };
             let writers = Writers::new(&runner.workloads, &runner.workload, &runner.custody);
-            let errands = ErrandRunner { runner, id: errand.id, view, writers, archivist };
+            let task_runner = TaskRunner { runner, id: errand.id, view, writers, archivist };
             let state = tokio::select! {
                 biased;
                 _ = cancelled => None,
-                state = Box::pin(errands.run(errand, writing_allowed)) => Some(state),
+                state = Box::pin(task_runner.run(errand, writing_allowed)) => Some(state),
             };
-            errands.writers.release().await;
-            let _ = errands.archivist.send(Event::ErrandEnded { state });
+            task_runner.writers.release().await;
+            let _ = task_runner.archivist.send(Event::ErrandEnded { state });
         });
     }
 
-    fn start_tidying(&self, me: &Handle<Archivist>) {
+    fn start_cleanup(&self, me: &Handle<Archivist>) {
         let runner = self.runner.clone();
         let archivist = me.clone();
         me.spawn_on(&self.runner.workloads.node.io_runtime, async move {
-            let failure = Box::pin(tidy(&runner)).await.err().map(|error| trouble(&error).1);
+            let failure = Box::pin(tidy(&runner)).await.err().map(|error| describe_error(&error).1);
             let _ = archivist.send(Event::Tidied { failure });
         });
     }
@@ -149,7 +149,7 @@ async fn tidy(runner: &JobRunner) -> Result<(), Error> {
     let tidied = async {
         let own = runner.open_record().await?.files;
         if site.kept(&own).await?.is_half_restored {
-            let data = host.open(wanted_data(workload, &view, DataPurpose::Receive)).await?;
+            let data = host.open(desired_data(workload, &view, DataPurpose::Receive)).await?;
             undo_restore(&mut site, &data.files).await?;
             tracing::warn!(%workload, "rolled back an interrupted restore");
         }
@@ -165,8 +165,8 @@ impl EffectHandler<Archivist> for ArchivistHandler {
 
     fn handle_effect(&mut self, effect: Effect, me: &Handle<Archivist>) {
         match effect {
-            Effect::Tidy => self.start_tidying(me),
-            Effect::Start { errand } => self.start_errand(errand, me),
+            Effect::Tidy => self.start_cleanup(me),
+            Effect::Start { errand } => self.start_task(errand, me),
             Effect::AllowWriting => {
                 if let Some(allow_writing) = self.allow_writing.take() {
                     let _ = allow_writing.send(());
@@ -176,7 +176,7 @@ impl EffectHandler<Archivist> for ArchivistHandler {
             Effect::Publish { report, trouble } => {
                 let mut state = self.runner.custody.state();
                 state.errand = report;
-                state.archivist_trouble = trouble;
+                state.archivist_error = trouble;
                 drop(state);
                 self.runner.workloads.report_soon.notify_waiters();
             }
@@ -218,7 +218,7 @@ impl Workloads {
                 set_back_since: state.kept.set_back_since,
                 stray_links: state.stray_links.clone(),
                 errand: state.errand.clone(),
-                trouble: state.archivist_trouble.clone(),
+                trouble: state.archivist_error.clone(),
                 dropped: DroppedCopies {
                     for_space: state.kept.dropped_for_space,
                     at_limit: state.kept.dropped_at_limit,

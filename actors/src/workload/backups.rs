@@ -245,7 +245,7 @@ impl Workloads {
     }
 
     /// Forwards the progress of a node's backup and restore tasks to the scheduler. Most reports contain no tasks.
-    pub(super) fn inform_scheduler(&self, from: NodeId, report: &WorkloadReport) {
+    pub(super) fn notify_scheduler(&self, from: NodeId, report: &WorkloadReport) {
         let errands =
             report.archivists.iter().filter_map(|(name, report)| Some((name.clone(), report.errand.clone()?)));
         let mut errands = errands.collect_map();

@@ -26,16 +26,16 @@ use tokio::sync::oneshot;
 
 use super::{
     Workloads,
-    failures::{OUTPUTS_MAX, without_secrets},
+    failures::{OUTPUTS_MAX, redact_secrets},
     placement,
-    replicas::{Purpose, RunningReplica, Wanted},
+    replicas::{OneOffSpec, Purpose, RunningReplica},
 };
 use crate::{
     addresses,
     ports::{
         command::{CommandOutput, CommandRequest},
         driver::ContainerHandle,
-        services::Holdup,
+        services::StartBlocker,
         sleep,
     },
 };
@@ -51,7 +51,7 @@ const LAST_OUTPUT_WAIT: Duration = Duration::from_secs(5);
 
 /// How long the command waits for a replica that is restarting, and how often it polls.
 const REPLICA_WAIT: Duration = Duration::from_secs(30);
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The one-offs that must be gone before a run starts, and before its outcome is reported.
 const RIVALS: [Purpose; 2] = [Purpose::BeforeRollout, Purpose::Found];
@@ -77,7 +77,7 @@ impl Commands {
     }
 
     /// A workload whose command outcome has not been recorded in the log yet, if any.
-    pub(super) fn under_way(&self) -> Option<Name> {
+    pub(super) fn in_progress(&self) -> Option<Name> {
         lock(&self.runs).keys().next().cloned()
     }
 }
@@ -94,19 +94,19 @@ impl Lines {
     /// Returns the lines that these bytes complete.
     fn add(&mut self, is_error: bool, bytes: &[u8]) -> Vec<String> {
         let open = &mut self.open[usize::from(is_error)];
-        let mut whole = Vec::new();
+        let mut complete_lines = Vec::new();
         for byte in bytes {
             if *byte != b'\n' {
                 open.push(*byte);
             }
             if *byte == b'\n' || open.len() >= LINE_BYTES_MAX {
-                whole.push(String::from_utf8_lossy(open).into_owned());
+                complete_lines.push(String::from_utf8_lossy(open).into_owned());
                 open.clear();
             }
         }
-        self.last.extend(whole.iter().cloned());
+        self.last.extend(complete_lines.iter().cloned());
         self.last.drain(..self.last.len().saturating_sub(OUTPUT_LINES_MAX));
-        whole.iter().map(|line| format!("{LABEL} | {line}")).collect()
+        complete_lines.iter().map(|line| format!("{LABEL} | {line}")).collect()
     }
 
     fn close(&mut self) -> Vec<String> {
@@ -182,15 +182,15 @@ impl Workloads {
                 () = limit => format!("was stopped after {} min", BEFORE_ROLLOUT_TIMEOUT.as_secs() / 60),
             }
         });
-        let is_broken_off = Arc::new(AtomicBool::new(false));
+        let is_aborted = Arc::new(AtomicBool::new(false));
         let starting = async {
-            let wanted = self.await_turn(workload, &order, Arc::clone(&is_broken_off)).await?;
+            let wanted = self.await_turn(workload, &order, Arc::clone(&is_aborted)).await?;
             self.start_one_off(workload, wanted).await
         };
         let started = tokio::select! {
             biased;
-            why = &mut broken_off => Err(why),
-            started = starting => started.map_err(|why| format!("could not start: {why}")),
+            reason = &mut broken_off => Err(reason),
+            started = starting => started.map_err(|reason| format!("could not start: {reason}")),
         };
         let (started, enclosure) = match started {
             Ok(started) => started,
@@ -201,20 +201,20 @@ impl Workloads {
             let status = tokio::select! {
                 biased;
                 status = started.control.ended() => status,
-                why = &mut broken_off => {
+                reason = &mut broken_off => {
                     enclosure.0.order(Order::Stop);
                     enclosure.0.ended().await;
-                    return Err(why);
+                    return Err(reason);
                 }
             };
             enclosure.0.order(Order::Kill);
             // Check for a stop before the exit status, because a program may exit with any status on its stop signal.
             match (enclosure.0.ended().await.failure, status) {
-                (Some(why), _) => Err(format!("was stopped: {why}")),
-                _ if is_broken_off.load(Ordering::Relaxed) => Err("was stopped with the replica beside it".to_owned()),
+                (Some(reason), _) => Err(format!("was stopped: {reason}")),
+                _ if is_aborted.load(Ordering::Relaxed) => Err("was stopped with the replica beside it".to_owned()),
                 (None, Ok(0)) => Ok(()),
                 (None, Ok(status)) => Err(format!("exited with status {status}")),
-                (None, Err(why)) => Err(format!("has an unknown outcome: {why}")),
+                (None, Err(reason)) => Err(format!("has an unknown outcome: {reason}")),
             }
         };
         let mut lines = Lines::default();
@@ -236,7 +236,7 @@ impl Workloads {
         };
         tracing::info!(%workload, failure = ended.as_ref().err().map(String::as_str), "--before-rollout command ended");
         let Err(what) = ended else { return CommandOutcome::Succeeded };
-        let output = without_secrets(&self.node, &order.program, lines.last.make_contiguous());
+        let output = redact_secrets(&self.node, &order.program, lines.last.make_contiguous());
         CommandOutcome::with_output(self.node.wall(), &what, output)
     }
 
@@ -245,14 +245,14 @@ impl Workloads {
         &self,
         workload: &Name,
         order: &CommandOrder,
-        is_broken_off: Arc<AtomicBool>,
-    ) -> Result<Wanted, String> {
+        is_aborted: Arc<AtomicBool>,
+    ) -> Result<OneOffSpec, String> {
         for keeper in self.replicas.one_offs(workload, &RIVALS) {
             keeper.ended().await;
         }
         // A problem with the host's data is not the revision's fault, so wait instead of failing.
         while self.replicas.check_and_pass(workload).await.is_err() {
-            sleep(&*self.node.clock, LOOK_INTERVAL).await;
+            sleep(&*self.node.clock, POLL_INTERVAL).await;
         }
         // The workload may get a lease during the wait for its replica.
         let follows_lease = || order.needs_replica && self.placement(workload).is_none();
@@ -260,14 +260,14 @@ impl Workloads {
         if order.needs_replica {
             beside = Some(self.await_replica(workload, follows_lease()).await?);
         }
-        Ok(Wanted {
+        Ok(OneOffSpec {
             purpose: Purpose::BeforeRollout,
             program: order.program.clone(),
             links: order.links.clone(),
             request: CommandRequest { words: order.words.clone(), ..CommandRequest::default() },
             beside,
             deadline: (!follows_lease()).then(|| placement::deadline(self.node.now())),
-            is_broken_off,
+            is_aborted,
         })
     }
 
@@ -289,16 +289,16 @@ impl Workloads {
                 let exists = containers.await.is_ok_and(|containers| !containers.is_empty());
                 let is_due = exists && first.is_none_or(|version| replica.version >= version);
                 // The command has the same dependencies as the main service, such as a healthy database.
-                match replica.project().and_then(|project| project.standing().holdup) {
-                    Some(Holdup::Failed(why)) if first.is_some() => failure = Some(why),
-                    None | Some(Holdup::Command | Holdup::Failed(_)) if is_due => return Ok(replica),
+                match replica.project().and_then(|project| project.project_status().blocker) {
+                    Some(StartBlocker::Failed(reason)) if first.is_some() => failure = Some(reason),
+                    None | Some(StartBlocker::Command | StartBlocker::Failed(_)) if is_due => return Ok(replica),
                     _ => {
                         seen = self.node.now();
                         failure = None;
                     }
                 }
             }
-            sleep(&*self.node.clock, LOOK_INTERVAL).await;
+            sleep(&*self.node.clock, POLL_INTERVAL).await;
         }
         Err(failure.unwrap_or_else(|| "the replica beside which it was to run has stopped".to_owned()))
     }
@@ -306,11 +306,11 @@ impl Workloads {
     /// Appends the command's output to the workload's output.
     async fn copy(&self, workload: &Name, mut output: CommandOutput, lines: &mut Lines) {
         while let Some(written) = output.recv().await {
-            let whole = match written {
+            let complete_lines = match written {
                 Ok(written) => lines.add(written.is_error, &written.bytes),
-                Err(why) => lines.add(true, format!("postroad: some output was lost here: {why}\n").as_bytes()),
+                Err(reason) => lines.add(true, format!("postroad: some output was lost here: {reason}\n").as_bytes()),
             };
-            self.replicas.write_output(workload, whole).await;
+            self.replicas.write_output(workload, complete_lines).await;
         }
         self.replicas.write_output(workload, lines.close()).await;
     }

@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 
 use super::{
     Workloads,
-    container_health::{self, Miss},
+    container_health::{self, CheckFailure},
     readiness::{self, Pass},
     replicas::RunningReplica,
 };
@@ -28,7 +28,7 @@ use crate::{
     context::NodeContext,
     ports::{
         driver::ContainerHandle,
-        services::{Holdup, ProjectHandle},
+        services::{ProjectHandle, StartBlocker},
         sleep,
     },
 };
@@ -51,68 +51,73 @@ pub(super) struct CheckerHandler {
 }
 
 /// Converts a check result into an event. Failures do not count against a replica that the engine has not started.
-fn ended(replica: &RunningReplica, result: Result<(), Miss>) -> Event {
+fn ended(replica: &RunningReplica, result: Result<(), CheckFailure>) -> Event {
     let epoch = replica.epoch;
     let delay = replica.handle.containers().and_then(ContainerHandle::delay);
     let unanswered =
         |why: String, is_started| Event::Unanswered { epoch, reason: shortened(&why, END_BYTES_MAX), is_started };
-    let is_starting = || replica.project().is_some_and(|project| project.standing().is_main_starting);
+    let is_starting = || replica.project().is_some_and(|project| project.project_status().is_main_starting);
     // While a service is manually stopped, the replica is neither restarted nor moved.
     if result.is_err()
-        && let Some(standing) = replica.project().map(ProjectHandle::standing)
-        && let Some(service) = &standing.stopped_by_hand
+        && let Some(project_status) = replica.project().map(ProjectHandle::project_status)
+        && let Some(service) = &project_status.stopped_manually
     {
         // The service's report also says how to start it.
-        let report = standing.services.iter().find(|report| report.name == *service);
+        let report = project_status.services.iter().find(|report| report.name == *service);
         let state = report.map_or(ServiceReport::WAS_STOPPED, |report| &report.state);
         return unanswered(format!("its service {service} {state}"), true);
     }
     if result.is_err()
         && replica.serves
-        && let Some(service) = replica.project().and_then(|project| project.standing().replaced_server)
+        && let Some(service) = replica.project().and_then(|project| project.project_status().replaced_server)
     {
         return unanswered(format!("its service {service} is being replaced"), true);
     }
     match (result, delay) {
         (Ok(()), _) => Event::Checked { epoch, failure: None },
         (Err(_), Some(delay)) => unanswered(format!("its start is delayed: {delay}"), false),
-        (Err(Miss::Unanswered(why)), None) => unanswered(format!("it could not be checked: {why}"), true),
-        (Err(Miss::Waiting(why)), None) => Event::Waiting { epoch, reason: shortened(&why, END_BYTES_MAX) },
-        (Err(Miss::Failed(why)), None) if !replica.serves && is_starting() => {
+        (Err(CheckFailure::NoResponse(why)), None) => unanswered(format!("it could not be checked: {why}"), true),
+        (Err(CheckFailure::Waiting(why)), None) => Event::Waiting { epoch, reason: shortened(&why, END_BYTES_MAX) },
+        (Err(CheckFailure::Failed(why)), None) if !replica.serves && is_starting() => {
             Event::Waiting { epoch, reason: shortened(&why, END_BYTES_MAX) }
         }
-        (Err(Miss::Failed(why)), None) => Event::Checked { epoch, failure: Some(shortened(&why, END_BYTES_MAX)) },
+        (Err(CheckFailure::Failed(why)), None) => {
+            Event::Checked { epoch, failure: Some(shortened(&why, END_BYTES_MAX)) }
+        }
     }
 }
 
-async fn run(replica: &RunningReplica, command: Vec<String>, timeout: Duration) -> Result<(), Miss> {
+async fn run(replica: &RunningReplica, command: Vec<String>, timeout: Duration) -> Result<(), CheckFailure> {
     match replica.handle.containers() {
-        Some(containers) => container_health::of_command(&containers.exec_check(command, timeout).await?, timeout),
-        None => replica.handle.check(command, timeout).await.map_err(Miss::Failed),
+        Some(containers) => {
+            container_health::check_command_result(&containers.exec_check(command, timeout).await?, timeout)
+        }
+        None => replica.handle.check(command, timeout).await.map_err(CheckFailure::Failed),
     }
 }
 
-async fn inspect(node: &NodeContext, replica: &RunningReplica, timeout: Duration) -> Result<(), Miss> {
-    let containers = replica.handle.containers().ok_or_else(|| Miss::Failed("it has no containers".to_owned()))?;
+async fn inspect(node: &NodeContext, replica: &RunningReplica, timeout: Duration) -> Result<(), CheckFailure> {
+    let containers =
+        replica.handle.containers().ok_or_else(|| CheckFailure::Failed("it has no containers".to_owned()))?;
     tokio::select! {
         biased;
         inspected = containers.inspect() => match replica.project() {
-            Some(project) => container_health::of_project(inspected?, project.standing().main.as_deref()),
-            None => container_health::of_containers(&inspected?),
+            Some(project) => container_health::project_health(inspected?, project.project_status().main.as_deref()),
+            None => container_health::containers_health(&inspected?),
         },
         () = sleep(&*node.clock, timeout) => {
-            Err(Miss::Unanswered(format!("the engine did not respond within {} s", timeout.as_secs())))
+            Err(CheckFailure::NoResponse(format!("the engine did not respond within {} s", timeout.as_secs())))
         }
     }
 }
 
 /// To confirm an update, this also runs the main service's own check, because the engine's result may be older.
-async fn ask_engine(
+async fn query_engine(
     node: &NodeContext,
     replica: &RunningReplica,
     timeout: Duration,
     is_confirming: bool,
-) -> Result<(), Miss> {
+) -> Result<(), CheckFailure> {
     inspect(node, replica, timeout).await?;
     if !is_confirming {
         return Ok(());
@@ -121,8 +126,10 @@ async fn ask_engine(
     if project.repeat_own_check().await? {
         return Ok(());
     }
-    let main = project.standing().main.unwrap_or_default();
-    Err(Miss::Failed(format!("service {main} has been failing its health check since the old containers stopped")))
+    let main = project.project_status().main.unwrap_or_default();
+    Err(CheckFailure::Failed(format!(
+        "service {main} has been failing its health check since the old containers stopped"
+    )))
 }
 
 /// Checks each container of a scaled main service, and returns whether none failed. The results only select the
@@ -204,9 +211,9 @@ impl CheckerHandler {
                 workloads.replicas.thawed(&workload).await;
             }
             let began = node.now();
-            let standing = replica.project().map(ProjectHandle::standing).unwrap_or_default();
-            let is_settled = standing.may_prove;
-            let tell = |result: Result<(), Miss>| {
+            let project_status = replica.project().map(ProjectHandle::project_status).unwrap_or_default();
+            let is_settled = project_status.may_prove;
+            let report_result = |result: Result<(), CheckFailure>| {
                 // The result is dropped if the main service was updated or restarted during the check, because it
                 // describes the earlier run.
                 if workloads.replicas.get(&workload).is_some_and(|now| now.epoch == epoch && now.run != replica.run) {
@@ -223,12 +230,12 @@ impl CheckerHandler {
                 workloads.replicas.note_check(&workload, &replica, is_settled, result.is_ok());
                 let _ = back.send(ended(&replica, result));
             };
-            match standing.holdup {
-                Some(Holdup::Waiting(why)) => return tell(Err(Miss::Waiting(why))),
-                Some(command @ Holdup::Command) => {
-                    return tell(Err(Miss::Waiting(format!("it {}", command.into_reason()))));
+            match project_status.blocker {
+                Some(StartBlocker::Waiting(why)) => return report_result(Err(CheckFailure::Waiting(why))),
+                Some(command @ StartBlocker::Command) => {
+                    return report_result(Err(CheckFailure::Waiting(format!("it {}", command.into_reason()))));
                 }
-                Some(Holdup::Failed(why)) => return tell(Err(Miss::Failed(why))),
+                Some(StartBlocker::Failed(why)) => return report_result(Err(CheckFailure::Failed(why))),
                 None => handler.spawn_container_checks(&replica, &probe, timeout, &back),
             }
             // Another program on the port could pass the check instead of the replica.
@@ -236,39 +243,41 @@ impl CheckerHandler {
                 Some(port) => replica.handle.check_port(port).await,
                 None => Ok(()),
             };
-            workloads.replicas.update(&workload, epoch, |replica| replica.is_port_doubted = owned.is_err());
+            workloads.replicas.update(&workload, epoch, |replica| replica.is_port_suspect = owned.is_err());
             if let Err(why) = owned {
-                return tell(Err(Miss::Failed(why)));
+                return report_result(Err(CheckFailure::Failed(why)));
             }
             let backends = workloads.replicas.backends_on_trial(&workload, &replica);
             let unserved = readiness::find_unserved(&node, &replica, backends, timeout).await;
             workloads.replicas.update(&workload, epoch, |replica| replica.unserved_address = unserved);
-            let tell_port = |result: Result<Pass, String>| {
+            let report_port = |result: Result<Pass, String>| {
                 workloads
                     .replicas
                     .update(&workload, epoch, |replica| replica.is_redirected = result == Ok(Pass::Redirect));
-                tell(result.map(drop).map_err(Miss::Failed));
+                report_result(result.map(drop).map_err(CheckFailure::Failed));
             };
             let is_confirming = is_settled && replica.is_confirmation_due();
             match probe {
                 Probe::Http(http) => {
-                    readiness::check(&node, &replica, http.port, Some(&http), timeout, tell_port).await;
+                    readiness::check(&node, &replica, http.port, Some(&http), timeout, report_port).await;
                 }
-                Probe::Tcp { port } => readiness::check(&node, &replica, port, None, timeout, tell_port).await,
-                Probe::Command(command) => tell(run(&replica, command, timeout).await),
-                Probe::Engine { port } => match (ask_engine(&node, &replica, timeout, is_confirming).await, port) {
-                    (verdict @ Err(Miss::Failed(_)), _) | (verdict, None) => tell(verdict),
+                Probe::Tcp { port } => readiness::check(&node, &replica, port, None, timeout, report_port).await,
+                Probe::Command(command) => report_result(run(&replica, command, timeout).await),
+                Probe::Engine { port } => match (query_engine(&node, &replica, timeout, is_confirming).await, port) {
+                    (verdict @ Err(CheckFailure::Failed(_)), _) | (verdict, None) => report_result(verdict),
                     // A refused connection is a failure even while the engine is unresponsive.
                     (verdict, Some(port)) => {
-                        let tell_both = |result: Result<Pass, String>| tell(result.map_err(Miss::Failed).and(verdict));
-                        readiness::check(&node, &replica, port, None, timeout, tell_both).await;
+                        let report_both = |result: Result<Pass, String>| {
+                            report_result(result.map_err(CheckFailure::Failed).and(verdict));
+                        };
+                        readiness::check(&node, &replica, port, None, timeout, report_both).await;
                     }
                 },
             }
         });
     }
 
-    fn tell(&self, epoch: Epoch, serves: bool) {
+    fn report_result(&self, epoch: Epoch, serves: bool) {
         self.workloads.replicas.update(&self.workload, epoch, |replica| replica.serves = serves);
         if let Some(placed) = addresses::placement(&self.workloads.node.registry, &self.workload) {
             let _ = placed.send(placement::Event::Checked { epoch, accepts: serves });
@@ -309,7 +318,7 @@ impl EffectHandler<Checker> for CheckerHandler {
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
             Effect::Check { epoch, probe, timeout } => self.check(epoch, probe, timeout, false, me),
-            Effect::Tell { epoch, serves } => self.tell(epoch, serves),
+            Effect::Tell { epoch, serves } => self.report_result(epoch, serves),
             Effect::Fail { epoch, reason, remedy } => self.fail(epoch, reason, remedy, me),
             Effect::Stop { epoch } => {
                 if let Some(replica) = self.replica(epoch) {

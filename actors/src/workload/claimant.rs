@@ -19,7 +19,7 @@ use postroad_cluster::{
 use postroad_core::{codec, level::Level, time::MonotonicTime};
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
-use super::{Workloads, lifecycle::Ending, replicas::Asked};
+use super::{Workloads, lifecycle::Ending, replicas::RequestedEpoch};
 use crate::ports::sleep;
 
 type Me = Handle<Claimant>;
@@ -31,20 +31,20 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A node polls and renews at multiples of this interval on its clock, so that the requests for all its leases are
 /// batched. Every lease's interval is a multiple of it.
-const BEAT: Duration = Terms::FAST.interval;
+const TICK: Duration = Terms::FAST.interval;
 
 /// The format level from which lease requests are aligned to the beat. Older relays delay all responses in a batch
 /// while any one of them waits for the disk.
-const BEATS_FROM: Level = Level(4);
+const TICK_ALIGNMENT_MIN: Level = Level(4);
 
 /// Rounds the end of a wait down to the last beat, unless the wait is shorter than a beat. The result is never later,
 /// and an early poll or renewal is harmless.
-fn on_beat(now: MonotonicTime, wait: Duration) -> MonotonicTime {
+fn align_to_tick(now: MonotonicTime, wait: Duration) -> MonotonicTime {
     let end = now.saturating_add(wait);
-    if wait < BEAT {
+    if wait < TICK {
         return end;
     }
-    MonotonicTime(end.0 - end.0 % BEAT.as_nanos() as u64)
+    MonotonicTime(end.0 - end.0 % TICK.as_nanos() as u64)
 }
 
 /// Executes the claimant's effects.
@@ -55,7 +55,7 @@ pub(super) struct ClaimantHandler {
     retries_until: MonotonicTime,
     /// Whether the current effect is a poll or renewal aligned to the beat. A timer set right after it is for the next
     /// beat.
-    is_on_beat: bool,
+    is_tick_aligned: bool,
 }
 
 impl ClaimantHandler {
@@ -77,12 +77,16 @@ impl ClaimantHandler {
             Some(item) => item.lease,
             None => first.clone(),
         };
-        let asked = Asked::load(&node.store, workload).map_err(|error| error.to_string())?.epoch;
+        let asked = RequestedEpoch::load(&node.store, workload).map_err(|error| error.to_string())?.epoch;
         let claimant = Claimant { is_unprepared, ..Claimant::new(node.me, policy, asked, node.entropy.next_u64()) };
         let retry_for = if workloads.replicas.runs(workload) { RETRY_FOR } else { Duration::ZERO };
         let retries_until = node.now().saturating_add(retry_for);
-        let handler =
-            Self { workloads: Arc::clone(workloads), workload: workload.clone(), retries_until, is_on_beat: false };
+        let handler = Self {
+            workloads: Arc::clone(workloads),
+            workload: workload.clone(),
+            retries_until,
+            is_tick_aligned: false,
+        };
         Ok((claimant, handler))
     }
 
@@ -100,12 +104,12 @@ impl ClaimantHandler {
         let claimant = me.clone();
         let node = Arc::clone(&self.workloads.node);
         let retries_until = self.retries_until;
-        let is_on_beat = self.is_on_beat;
+        let is_tick_aligned = self.is_tick_aligned;
         let call = async move {
             let bytes = loop {
                 let encoded = codec::encode(&request);
-                let answer = if is_on_beat {
-                    relays.call_together(voter.relay(), encoded)
+                let answer = if is_tick_aligned {
+                    relays.call_batched(voter.relay(), encoded)
                 } else {
                     relays.call(voter.relay(), encoded)
                 };
@@ -124,7 +128,7 @@ impl ClaimantHandler {
     }
 
     /// Tells all voters that no replica of this epoch is running or will ever run.
-    fn say_ended(&self, epoch: Epoch, me: &Me) {
+    fn announce_end(&self, epoch: Epoch, me: &Me) {
         let ended = Ended { node: self.workloads.node.me, epoch };
         for voter in self.voters(me) {
             self.send_to_voter(voter, LeaseRequestKind::Ended(ended), me);
@@ -175,14 +179,14 @@ impl EffectHandler<Claimant> for ClaimantHandler {
     type Reply = ();
 
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
-        let was_on_beat = self.is_on_beat;
+        let was_on_beat = self.is_tick_aligned;
         let is_repeated = match &effect {
             Effect::Look { .. } => true,
             Effect::Ask { ask, .. } => !ask.is_first,
             _ => false,
         };
-        self.is_on_beat =
-            is_repeated && self.workloads.node.snapshot().is_some_and(|accepted| accepted.content.level >= BEATS_FROM);
+        self.is_tick_aligned = is_repeated
+            && self.workloads.node.snapshot().is_some_and(|accepted| accepted.content.level >= TICK_ALIGNMENT_MIN);
         match effect {
             Effect::Write { epoch } => self.write_epoch(epoch, me),
             Effect::Look { to, revision } => self.send_to_voter(to, LeaseRequestKind::Look { revision }, me),
@@ -198,16 +202,16 @@ impl EffectHandler<Claimant> for ClaimantHandler {
                 }
             }
             Effect::Kill => self.order_keeper(Order::Kill),
-            Effect::SayEnded { epoch } => self.say_ended(epoch, me),
+            Effect::SayEnded { epoch } => self.announce_end(epoch, me),
             Effect::TimerAfter { number, after } if was_on_beat => {
-                me.set_timer(on_beat(me.now(), after), 0, Event::Timer { number });
+                me.set_timer(align_to_tick(me.now(), after), 0, Event::Timer { number });
             }
             Effect::TimerAfter { number, after } => me.set_timer_after(after, 0, Event::Timer { number }),
         }
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
-        self.workloads.replicas.inform_starter(&self.workload);
+        self.workloads.replicas.notify_starter(&self.workload);
         // A replica may still run from before a restart of this actor, or of the node.
         let event = match self.watch_replica(me) {
             Some(epoch) => Event::Found { epoch },
@@ -227,7 +231,7 @@ mod tests {
         for (now, wait, due) in
             [(1_000, 500, 1_500), (1_003, 500, 1_500), (1_499, 500, 1_500), (1_203, 2_000, 3_000), (1_400, 200, 1_600)]
         {
-            assert_eq!(on_beat(at(now), Duration::from_millis(wait)), at(due), "{wait} ms after {now}");
+            assert_eq!(align_to_tick(at(now), Duration::from_millis(wait)), at(due), "{wait} ms after {now}");
         }
     }
 }

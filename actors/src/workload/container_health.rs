@@ -6,40 +6,40 @@ use crate::ports::engine::{Container, ContainerState, EngineError, ExecOutput};
 
 /// Why a check did not pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Miss {
+pub(super) enum CheckFailure {
     /// The replica is not healthy.
     Failed(String),
     /// The engine did not respond, which is not the replica's fault.
-    Unanswered(String),
+    NoResponse(String),
     /// The project's start order has not reached the checked service yet.
     Waiting(String),
 }
 
-impl From<EngineError> for Miss {
+impl From<EngineError> for CheckFailure {
     fn from(error: EngineError) -> Self {
-        if error.is_transient() { Self::Unanswered(error.message) } else { Self::Failed(error.message) }
+        if error.is_transient() { Self::NoResponse(error.message) } else { Self::Failed(error.message) }
     }
 }
 
 /// Passes if every container is running and recently passed its own health check. That check's output is omitted,
 /// because it may contain passwords that the node cannot redact.
-pub(super) fn of_containers(containers: &[Container]) -> Result<(), Miss> {
+pub(super) fn containers_health(containers: &[Container]) -> Result<(), CheckFailure> {
     if containers.is_empty() {
-        return Err(Miss::Failed("not all of its containers have started".to_owned()));
+        return Err(CheckFailure::Failed("not all of its containers have started".to_owned()));
     }
     let fault = containers.iter().filter(|container| !container.is_one_off).find_map(fault);
-    fault.map_or(Ok(()), |fault| Err(Miss::Failed(fault)))
+    fault.map_or(Ok(()), |fault| Err(CheckFailure::Failed(fault)))
 }
 
-/// Like `of_containers`, for the main service of a project. The health of other services is tracked separately, and
-/// does not take traffic away from the main service.
-pub(super) fn of_project(mut containers: Vec<Container>, main: Option<&str>) -> Result<(), Miss> {
+/// Like `containers_health`, for the main service of a project. The health of other services is tracked
+/// separately, and does not take traffic away from the main service.
+pub(super) fn project_health(mut containers: Vec<Container>, main: Option<&str>) -> Result<(), CheckFailure> {
     let Some(main) = main else {
         let runs = containers.iter().any(|container| container.pid().is_some());
-        return if runs { Ok(()) } else { Err(Miss::Failed("none of its services is running".to_owned())) };
+        return if runs { Ok(()) } else { Err(CheckFailure::Failed("none of its services is running".to_owned())) };
     };
     containers.retain(|container| container.service == main);
-    if containers.iter().any(|container| fault(container).is_none()) { Ok(()) } else { of_containers(&containers) }
+    if containers.iter().any(|container| fault(container).is_none()) { Ok(()) } else { containers_health(&containers) }
 }
 
 fn fault(container: &Container) -> Option<String> {
@@ -68,11 +68,11 @@ fn fault(container: &Container) -> Option<String> {
 }
 
 /// Passes if a check's command exited with status 0.
-pub(super) fn of_command(output: &ExecOutput, timeout: Duration) -> Result<(), Miss> {
+pub(super) fn check_command_result(output: &ExecOutput, timeout: Duration) -> Result<(), CheckFailure> {
     match output.exit_code {
         Some(0) => Ok(()),
-        Some(status) => Err(Miss::Failed(format!("the command exited with status {status}"))),
-        None => Err(Miss::Failed(format!("the command did not finish within {} s", timeout.as_secs()))),
+        Some(status) => Err(CheckFailure::Failed(format!("the command exited with status {status}"))),
+        None => Err(CheckFailure::Failed(format!("the command did not finish within {} s", timeout.as_secs()))),
     }
 }
 
@@ -111,8 +111,8 @@ mod tests {
                 "the container is unhealthy; for details, run on its host: docker inspect web",
             ),
         ] {
-            let expected = if expected.is_empty() { Ok(()) } else { Err(Miss::Failed(expected.to_owned())) };
-            assert_eq!(of_containers(&containers), expected);
+            let expected = if expected.is_empty() { Ok(()) } else { Err(CheckFailure::Failed(expected.to_owned())) };
+            assert_eq!(containers_health(&containers), expected);
         }
     }
 }

@@ -151,7 +151,7 @@ impl ContainerDriver for ContainerRunner {
     fn tend(&self, workload: &Name, original: OriginalView) -> EngineFuture<OriginalReport> {
         let host = Arc::clone(&self.host);
         let workload = workload.clone();
-        Box::pin(async move { original::tend(&host, &workload, &original).await })
+        Box::pin(async move { original::reconcile(&host, &workload, &original).await })
     }
 
     fn clean_up(&self, images: BTreeSet<PinnedImage>, originals: BTreeSet<Name>) -> EngineFuture<()> {

@@ -61,7 +61,7 @@ impl CustodianHandler {
         host: &Arc<dyn DataHost>,
         custody: &Arc<Custody>,
     ) -> (Custodian, Self) {
-        // The gate stays shut until the new custodian has read the record.
+        // The gate stays closed until the new custodian has read the record.
         custody.state().standing = Standing::default();
         let runner = JobRunner::new(workloads, workload, host, custody);
         let handler = Self { runner, keep_running: None, allow_rest: None };
@@ -120,8 +120,8 @@ impl CustodianHandler {
         let JobRunner { workloads, workload, custody, .. } = &self.runner;
         custody.state().standing = standing;
         if is_news {
-            workloads.replicas.inform_starter(workload);
-            workloads.replicas.inform_checker(workload);
+            workloads.replicas.notify_starter(workload);
+            workloads.replicas.notify_checker(workload);
             workloads.report_soon.notify_waiters();
         }
     }

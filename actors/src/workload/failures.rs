@@ -28,18 +28,18 @@ use crate::context::NodeContext;
 pub(super) const OUTPUTS_MAX: usize = 16;
 
 /// The replacement text for a redacted secret.
-const BLANK: &str = "[secret]";
+const REDACTED: &str = "[secret]";
 
 /// In a multi-line secret, a shorter line such as a brace reveals nothing, and is not redacted.
 const SECRET_LINE_BYTES_MIN: usize = 4;
 
 #[derive(Default)]
-pub(super) struct Failures(Mutex<BTreeMap<Name, Known>>);
+pub(super) struct Failures(Mutex<BTreeMap<Name, FailureHistory>>);
 
 /// A worker passes this to the next worker, which may run another release.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Known {
+pub(super) struct FailureHistory {
     #[serde(serialize_with = "with_output")]
     latest: Option<ReplicaFailure>,
     /// The number of consecutive strict replicas that failed soon after starting.
@@ -51,8 +51,11 @@ pub(super) struct Known {
 /// The next worker also gets the output, which JSON otherwise omits.
 #[allow(clippy::ref_option, reason = "serde passes a reference to the field")]
 fn with_output<S: Serializer>(latest: &Option<ReplicaFailure>, serializer: S) -> Result<S::Ok, S::Error> {
-    let whole = |ReplicaFailure { version, at, reason, output, count }: &ReplicaFailure| json!({ "version": version, "at": at, "reason": reason, "output": output, "count": count });
-    latest.as_ref().map(whole).serialize(serializer)
+    let to_json = |failure: &ReplicaFailure| {
+        let ReplicaFailure { version, at, reason, output, count } = failure;
+        json!({ "version": version, "at": at, "reason": reason, "output": output, "count": count })
+    };
+    latest.as_ref().map(to_json).serialize(serializer)
 }
 
 /// The strings to redact from a replica's output, longest first. `None` if its secrets cannot be decrypted.
@@ -68,21 +71,21 @@ fn hidden(node: &NodeContext, program: &ProgramSpec) -> Option<Vec<String>> {
     Some(texts)
 }
 
-fn blank(text: &str, hidden: &[String]) -> String {
-    hidden.iter().fold(text.to_owned(), |text, secret| text.replace(secret, BLANK))
+fn redact(text: &str, hidden: &[String]) -> String {
+    hidden.iter().fold(text.to_owned(), |text, secret| text.replace(secret, REDACTED))
 }
 
 /// Redacts a program's secrets from its output. Returns no lines if the secrets cannot be decrypted.
-pub(super) fn without_secrets(node: &NodeContext, program: &ProgramSpec, lines: &[String]) -> Vec<String> {
-    hidden(node, program).map(|hidden| lines.iter().map(|line| blank(line, &hidden)).collect()).unwrap_or_default()
+pub(super) fn redact_secrets(node: &NodeContext, program: &ProgramSpec, lines: &[String]) -> Vec<String> {
+    hidden(node, program).map(|hidden| lines.iter().map(|line| redact(line, &hidden)).collect()).unwrap_or_default()
 }
 
 impl Failures {
-    pub(super) fn get(&self, workload: &Name) -> Known {
+    pub(super) fn get(&self, workload: &Name) -> FailureHistory {
         lock(&self.0).get(workload).cloned().unwrap_or_default()
     }
 
-    pub(super) fn inherit(&self, workload: &Name, known: Known) {
+    pub(super) fn inherit(&self, workload: &Name, known: FailureHistory) {
         lock(&self.0).insert(workload.clone(), known);
     }
 
@@ -135,7 +138,7 @@ impl Failures {
             part = own.filter(|own| own.position >= part.position).unwrap_or(part);
         }
         let last = &part.lines[part.lines.len().saturating_sub(OUTPUT_LINES_MAX)..];
-        without_secrets(node, &replica.program, last)
+        redact_secrets(node, &replica.program, last)
     }
 
     /// The lines that led to the current version's latest failure, or else the last lines of its replica.

@@ -16,7 +16,7 @@ use postroad_cluster::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Workloads, failures::Known, replicas::Notes};
+use super::{Workloads, failures::FailureHistory, replicas::Notes};
 use crate::{
     addresses::{self, CLAIMANTS},
     ports::{driver::ContainerHandle, handover::Parcel, sleep},
@@ -25,7 +25,7 @@ use crate::{
 const KIND: &str = "replicas";
 
 /// The polling interval while a reload waits.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long the voters have to grant extended leases. A holder that cannot reach a quorum for much longer loses its
 /// replica with or without a reload.
@@ -41,7 +41,7 @@ struct WorkloadNotes {
     #[serde(default)]
     notes: Notes,
     #[serde(default)]
-    failures: Known,
+    failures: FailureHistory,
 }
 
 impl Workloads {
@@ -66,8 +66,8 @@ impl Workloads {
     }
 
     /// Describes the operation that a handover would interrupt now, if any.
-    pub(super) fn change_under_way(&self) -> Option<String> {
-        if let Some(workload) = self.commands.under_way() {
+    pub(super) fn change_in_progress(&self) -> Option<String> {
+        if let Some(workload) = self.commands.in_progress() {
             return Some(format!("the --before-rollout command of {workload} is running"));
         }
         if let Some(workload) = self.stopped_for_move() {
@@ -108,27 +108,27 @@ impl Workloads {
     }
 
     /// Polls `find` until it returns `None` or the limit is reached, and returns its last result.
-    async fn outwait<T: Send>(&self, limit: Duration, find: impl Fn() -> Option<T> + Send) -> Option<T> {
+    async fn wait_until_expired<T: Send>(&self, limit: Duration, find: impl Fn() -> Option<T> + Send) -> Option<T> {
         let until = self.node.now().saturating_add(limit);
         loop {
             let found = find();
             if found.is_none() || self.node.now() >= until {
                 return found;
             }
-            sleep(&*self.node.clock, LOOK_INTERVAL).await;
+            sleep(&*self.node.clock, POLL_INTERVAL).await;
         }
     }
 
     /// Waits for changes in progress, and then for extended leases.
     pub(super) async fn settle(&self) {
         let had_jobs = self.has_jobs();
-        if self.outwait(RELOAD_WAIT, || self.change_under_way()).await.is_none() && had_jobs {
+        if self.wait_until_expired(RELOAD_WAIT, || self.change_in_progress()).await.is_none() && had_jobs {
             sleep(&*self.node.clock, RESULT_WAIT).await;
         }
         self.set_reloading(true);
         // The next worker would not know that a replica is frozen, and would count its failed checks.
-        self.outwait(RELOAD_WAIT, || self.paused()).await;
-        if let Some(workload) = self.outwait(PROMISES_WAIT, || self.short_lease()).await {
+        self.wait_until_expired(RELOAD_WAIT, || self.paused()).await;
+        if let Some(workload) = self.wait_until_expired(PROMISES_WAIT, || self.short_lease()).await {
             tracing::warn!(%workload, "the replica may stop because a quorum of relays has not extended its lease");
         }
     }

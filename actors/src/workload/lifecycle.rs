@@ -65,7 +65,7 @@ impl Workloads {
     ) -> Option<Epoch> {
         let replica = self.replicas.get(workload)?;
         let epoch = replica.epoch;
-        self.replicas.inform_checker(workload);
+        self.replicas.notify_checker(workload);
         self.report_soon.notify_waiters();
         self.watch_replica(workload, replica, me, gone);
         Some(epoch)
@@ -92,7 +92,7 @@ impl Workloads {
     pub(super) async fn follow_to_end(&self, workload: &Name, watched: &RunningReplica) -> Ending {
         // Wake the preparer now. If the replica's image was pruned, the start waits until the preparer has fetched it
         // again.
-        self.inform_preparer(workload, watched);
+        self.notify_preparer(workload, watched);
         let end = tokio::select! {
             biased;
             end = watched.handle.ended() => end,
@@ -110,7 +110,7 @@ impl Workloads {
         self.replicas.end_one_offs(workload, watched.epoch, has_failed).await;
         self.replicas.note_end(workload, watched.epoch, end);
         self.report_soon.notify_waiters();
-        self.inform_preparer(workload, watched);
+        self.notify_preparer(workload, watched);
         replica.map_or(Ending::Stopped(cause), |replica| self.ending(workload, &replica, cause))
     }
 
@@ -125,14 +125,14 @@ impl Workloads {
             // Health checks start over only if the replica was serving. Any other replica keeps its start period, so
             // that the period runs out for a service that keeps exiting.
             if news.has_main_ended && replica.serves {
-                self.replicas.check_anew(workload, replica.epoch);
+                self.replicas.restart_checks(workload, replica.epoch);
             } else if news.has_switched && replica.serves {
-                self.replicas.begin_trial_anew(workload, replica.epoch);
+                self.replicas.restart_trial(workload, replica.epoch);
             }
             if news.is_renewed {
                 self.failures.mark_output(&self.replicas, workload).await;
                 self.replicas.note_renewed(workload, &replica);
-                self.inform_preparer(workload, &replica);
+                self.notify_preparer(workload, &replica);
             }
             if let Some(reason) = news.failure {
                 tracing::warn!(%workload, epoch = replica.epoch.0, reason, "workload service failed");
@@ -142,7 +142,7 @@ impl Workloads {
         }
     }
 
-    fn inform_preparer(&self, workload: &Name, replica: &RunningReplica) {
+    fn notify_preparer(&self, workload: &Name, replica: &RunningReplica) {
         if let (Some(preparer), Some(_)) = (addresses::preparer(&self.node.registry), replica.handle.containers()) {
             let _ = preparer.send(preparer::Event::ReplicaChanged { workload: workload.clone() });
         }

@@ -9,7 +9,7 @@ use postroad_cluster::{
 
 use super::{
     Workloads, placement,
-    replicas::{Purpose, Wanted},
+    replicas::{OneOffSpec, Purpose},
 };
 use crate::{
     addresses,
@@ -64,8 +64,8 @@ impl CommandControl for Enclosed {
 }
 
 impl Workloads {
-    /// Runs a command in a new process or container, with the revision that this node runs. It is killed when the future
-    /// or the command's control is dropped.
+    /// Runs a command in a new process or container, with the revision that this node runs. It is killed when the
+    /// future or the command's control is dropped.
     #[doc(hidden)]
     pub fn run_one_off(self: &Arc<Self>, workload: &Name, request: CommandRequest) -> CommandFuture<StartedCommand> {
         let this = Arc::clone(self);
@@ -82,7 +82,7 @@ impl Workloads {
             let purpose = Purpose::Run;
             let program = view.program;
             let links = view.links;
-            let wanted = Wanted { purpose, program, links, request, beside, deadline, is_broken_off: Arc::default() };
+            let wanted = OneOffSpec { purpose, program, links, request, beside, deadline, is_aborted: Arc::default() };
             let (started, enclosure) = this.start_one_off(&workload, wanted).await?;
             let control = Arc::new(Enclosed { command: started.control, enclosure: Arc::new(enclosure) });
             Ok(StartedCommand { input: started.input, output: started.output, control })
@@ -92,7 +92,7 @@ impl Workloads {
     pub(super) async fn start_one_off(
         &self,
         workload: &Name,
-        wanted: Wanted,
+        wanted: OneOffSpec,
     ) -> Result<(StartedCommand, Enclosure), String> {
         if wanted.request.words.is_empty() {
             return Err("no command was specified".to_owned());

@@ -14,17 +14,17 @@ use postroad_cluster::{
 use postroad_core::time::MonotonicTime;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
-use super::{Workloads, replicas::Asked, spares};
+use super::{Workloads, replicas::RequestedEpoch, spares};
 use crate::ports::sleep;
 
 type Me = Handle<Placement>;
 
 /// How long killing a replica may take.
-const KILL_WITHIN: Duration = Duration::from_secs(2);
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The deadline of a replica without a lease, which only its own node extends.
 pub(super) const fn deadline(now: MonotonicTime) -> Deadline {
-    Deadline { until: now.saturating_add(OUTLIVES_NODE), grace: STOP_GRACE, kill: KILL_WITHIN }
+    Deadline { until: now.saturating_add(OUTLIVES_NODE), grace: STOP_GRACE, kill: KILL_TIMEOUT }
 }
 
 /// Executes the placement's effects.
@@ -41,7 +41,7 @@ impl PlacementHandler {
         first: &PlacementView,
     ) -> Result<(Placement, Self), String> {
         let view = workloads.placement(workload).unwrap_or_else(|| first.clone());
-        let last = Asked::load(&workloads.node.store, workload).map_err(|error| error.to_string())?.epoch;
+        let last = RequestedEpoch::load(&workloads.node.store, workload).map_err(|error| error.to_string())?.epoch;
         let former = workloads.replicas.former(workload);
         let former =
             former.map(|former| Former { epoch: former.epoch, version: former.version, stands_by: !former.is_ending });
@@ -125,7 +125,7 @@ impl EffectHandler<Placement> for PlacementHandler {
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         self.prolong(me);
         let Self { workloads, workload } = self;
-        workloads.replicas.inform_starter(workload);
+        workloads.replicas.notify_starter(workload);
         if let Some(former) = workloads.replicas.former(workload) {
             // Set the drain timer again. It was lost when this actor or the worker restarted.
             if former.is_ending {

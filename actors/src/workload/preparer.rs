@@ -64,7 +64,7 @@ impl PreparerHandler {
         };
         // A pull may take minutes, and must not keep a whole snapshot alive.
         let work: Pin<Box<dyn Future<Output = _> + Send + '_>> = match job {
-            Job::Engine => Box::pin(self.ask_engine()),
+            Job::Engine => Box::pin(self.query_engine()),
             Job::Original { workload, added } => Box::pin(self.tend(view, workload, *added)?),
             Job::Revision { workload, added, number } => {
                 let known = view.preparations.get(workload).filter(|known| known.added == *added);
@@ -111,9 +111,9 @@ impl PreparerHandler {
         work.await
     }
 
-    async fn ask_engine(&self) -> Result<Outcome, EngineError> {
-        let asking = self.driver.engine().info();
-        let info = asking.await?;
+    async fn query_engine(&self) -> Result<Outcome, EngineError> {
+        let pending_request = self.driver.engine().info();
+        let info = pending_request.await?;
         let problem = self.driver.obstacle().map(|obstacle| short(&obstacle));
         Ok(Outcome::Engine(EngineReport { version: short(&info.version), platform: short(&info.platform), problem }))
     }
@@ -128,9 +128,9 @@ impl PreparerHandler {
         if matches!(original.order, OriginalOrder::GiveBack { .. }) && self.workloads.replicas.stop_clones(workload) {
             return Err(EngineError::unavailable("its clone is stopping"));
         }
-        let tending = self.driver.tend(workload, original.clone());
+        let reconciling = self.driver.tend(workload, original.clone());
         Ok(async move {
-            let report = tending.await?;
+            let report = reconciling.await?;
             Ok(Outcome::Original(OriginalReport { problem: report.problem.as_deref().map(short), ..report }))
         })
     }

@@ -8,7 +8,7 @@ use postroad_cluster::{printable::some, workload::rollout::RolloutState};
 use postroad_core::time::WallTime;
 
 use super::status::{CandidateStatus, Outcome, WorkloadState, WorkloadStatus};
-use crate::problem::{Kind, ProblemCollector, Severity, at_once, lasting};
+use crate::problem::{Kind, ProblemCollector, Severity, immediate, persistent};
 
 pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut ProblemCollector<'_>) {
     for workload in workloads {
@@ -49,7 +49,7 @@ fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     };
     let hint = format!("Check the failed replica's output: postroad workload history {name}. Then {end}");
     let began = rollout.rollback_began.filter(|_| !rollout.is_manual_rollback).unwrap_or(rollout.since);
-    Some((at_once(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(began), message, hint))
+    Some((immediate(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(began), message, hint))
 }
 
 /// The replicas that a halted restart did not reach are running a program that may no longer be able to start.
@@ -61,7 +61,7 @@ fn halted_restart(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
         "Check the program's output: postroad workload logs {name}. Fix the cause, then run: postroad workload restart \
          {name}"
     );
-    Some((at_once(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(error.at), message, hint))
+    Some((immediate(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(error.at), message, hint))
 }
 
 /// Reports an original that someone restarted, or that its node cannot take over or give back.
@@ -72,7 +72,7 @@ fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let problem = original.problem.as_ref()?;
     let message = format!("the original of workload {name} ({} on {node}) needs attention: {problem}", original.name);
     let hint = format!("See its state: postroad workload show {name}");
-    Some((lasting(Severity::AtRisk, "WORKLOAD_ORIGINAL"), message, hint))
+    Some((persistent(Severity::AtRisk, "WORKLOAD_ORIGINAL"), message, hint))
 }
 
 /// Reports unhealthy services. Each service of a project has its own health, so the replica may still serve without it.
@@ -85,7 +85,7 @@ fn services(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let lines = troubled.iter().map(|(node, service)| format!("{} on {node} {}", service.name, service.state));
     let message = format!("workload {name} is serving, but some of its services have problems: {}", some(lines));
     let hint = format!("See the service's output: postroad workload logs {name} --service {first}");
-    Some((lasting(Severity::Degraded, "WORKLOAD_SERVICE"), message, hint))
+    Some((persistent(Severity::Degraded, "WORKLOAD_SERVICE"), message, hint))
 }
 
 /// The engine problem on a host, if that host runs a replica.
@@ -110,7 +110,7 @@ fn engine(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
         format!("workload {name} has a replica on a host whose container engine is not working; {}", some(hosts));
     let hint =
         "The replica cannot be restarted or updated until the engine works. Check the engine on that host: docker info";
-    Some((lasting(Severity::Degraded, "WORKLOAD_ENGINE"), message, hint.to_owned()))
+    Some((persistent(Severity::Degraded, "WORKLOAD_ENGINE"), message, hint.to_owned()))
 }
 
 /// Reports hosts that have an engine but cannot prepare the containers. A pull in progress is not a problem.
@@ -132,7 +132,7 @@ fn unprepared(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let hint = format!(
         "Fix the cause on the host, which retries automatically. To see all hosts: postroad workload show {name}"
     );
-    Some((lasting(Severity::AtRisk, "WORKLOAD_UNPREPARED"), message, hint))
+    Some((persistent(Severity::AtRisk, "WORKLOAD_UNPREPARED"), message, hint))
 }
 
 /// Reports former replicas that may still be running. When the control nodes replace a replica, they remove it from
@@ -147,18 +147,18 @@ fn unfenced(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
         let hint = "The replica will stop when its node is back. If that node was removed or re-enrolled, this clears \
                     automatically. If it is still a member and its host is gone for good: postroad node remove NAME \
                     --force";
-        (at_once(Severity::AtRisk, "WORKLOAD_UNFENCED"), message, hint.to_owned())
+        (immediate(Severity::AtRisk, "WORKLOAD_UNFENCED"), message, hint.to_owned())
     })
 }
 
 fn lost_data(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let (message, hint) = workload.lost_data()?;
-    Some((lasting(Severity::Failing, "WORKLOAD_DATA_LOST"), format!("workload {}: {message}", workload.name), hint))
+    Some((persistent(Severity::Failing, "WORKLOAD_DATA_LOST"), format!("workload {}: {message}", workload.name), hint))
 }
 
 fn stale_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let (message, hint) = workload.stale_copy()?;
-    Some((lasting(Severity::AtRisk, "WORKLOAD_COPY_STALE"), format!("workload {}: {message}", workload.name), hint))
+    Some((persistent(Severity::AtRisk, "WORKLOAD_COPY_STALE"), format!("workload {}: {message}", workload.name), hint))
 }
 
 /// Reports files that changed without a metadata change, and so were missing from the copies until the daily
@@ -178,7 +178,7 @@ fn differing_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
         "Check the disks of both hosts, and make sure that only the workload writes to the data. This clears after the \
          next comparison that finds no differences. To see the copies: postroad workload data {name}"
     );
-    Some((at_once(Severity::AtRisk, "WORKLOAD_COPY_DIFFERS"), message, hint))
+    Some((immediate(Severity::AtRisk, "WORKLOAD_COPY_DIFFERS"), message, hint))
 }
 
 fn no_standby(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
@@ -187,27 +187,29 @@ fn no_standby(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
         return None;
     }
     let message = format!("workload {} has no standby, so its data is not replicated", workload.name);
-    Some((lasting(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
+    Some((persistent(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
 }
 
 /// The most severe other problem of a workload, with its message and hint.
 fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, String)> {
     let name = &workload.name;
     let reason = workload.reason.as_deref().unwrap_or_default();
-    let look = hint_to_look(workload);
+    let inspect = inspect_hint(workload);
     Some(match workload.state {
-        WorkloadState::Down => {
-            (lasting(Severity::Failing, "WORKLOAD_DOWN"), format!("workload {name} is not running: {reason}"), look)
-        }
+        WorkloadState::Down => (
+            persistent(Severity::Failing, "WORKLOAD_DOWN"),
+            format!("workload {name} is not running: {reason}"),
+            inspect,
+        ),
         WorkloadState::Degraded if !workload.is_changing(now) => {
             let message = format!("workload {name} has too few replicas: {reason}");
-            (lasting(Severity::Degraded, "WORKLOAD_FEW_COPIES"), message, look)
+            (persistent(Severity::Degraded, "WORKLOAD_FEW_COPIES"), message, inspect)
         }
         _ if !workload.closed.is_empty() => {
             let closed = workload.closed.iter().map(|(node, reason)| format!("{node}: {reason}"));
             let message = format!("workload {name} is unreachable through some of its nodes; {}", some(closed));
             let hint = "For details, run on that host: postroad status".to_owned();
-            (lasting(Severity::Degraded, "WORKLOAD_CLOSED"), message, hint)
+            (persistent(Severity::Degraded, "WORKLOAD_CLOSED"), message, hint)
         }
         _ if !workload.unlinked.is_empty() => {
             let unlinked = workload.unlinked.iter().map(|(node, reason)| format!("{node}: {reason}"));
@@ -215,14 +217,14 @@ fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, St
             let hint = format!(
                 "Use a different port for the link, for example: postroad workload set {name} --link NAME:8081"
             );
-            (lasting(Severity::Degraded, "WORKLOAD_LINK_CLOSED"), message, hint)
+            (persistent(Severity::Degraded, "WORKLOAD_LINK_CLOSED"), message, hint)
         }
         WorkloadState::Running => return no_successor(workload).or_else(|| few_voters(workload)),
         _ => return None,
     })
 }
 
-fn hint_to_look(workload: &WorkloadStatus) -> String {
+fn inspect_hint(workload: &WorkloadStatus) -> String {
     format!("See why each of its nodes is not running it: postroad workload show {}", workload.name)
 }
 
@@ -240,11 +242,11 @@ fn no_successor(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let hint = if let Some(drained) = workload.candidates.iter().find(|candidate| candidate.is_drained) {
         format!("Resume a drained node: postroad node resume {}", drained.node)
     } else if workload.candidates.iter().any(|candidate| candidate.is_reporting && candidate.obstacle.is_some()) {
-        hint_to_look(workload)
+        inspect_hint(workload)
     } else {
         format!("Bring its other nodes back online, or add another node: postroad workload set {name} --on NODE")
     };
-    Some((lasting(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
+    Some((persistent(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
 }
 
 /// Reports that, according to its verdict, losing some host would cost the workload its lease.
@@ -263,5 +265,5 @@ fn few_voters(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
         workload.name,
         some(places)
     );
-    Some((lasting(Severity::AtRisk, "WORKLOAD_FEW_VOTERS"), message, hint_to_look(workload)))
+    Some((persistent(Severity::AtRisk, "WORKLOAD_FEW_VOTERS"), message, inspect_hint(workload)))
 }

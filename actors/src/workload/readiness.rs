@@ -22,37 +22,38 @@ pub(super) enum Pass {
     Redirect,
 }
 
-/// Connects to a replica, and sends the HTTP request if there is one. `tell` receives the result before the connection
-/// is closed.
+/// Connects to a replica, and sends the HTTP request if there is one. `report_result` receives the result before the
+/// connection is closed.
 pub(super) async fn check(
     node: &NodeContext,
     replica: &RunningReplica,
     port: u16,
     http: Option<&HealthCheck>,
     timeout: Duration,
-    tell: impl FnOnce(Result<Pass, String>) + Send,
+    report_result: impl FnOnce(Result<Pass, String>) + Send,
 ) {
     let what = http.map_or_else(|| format!("port {port}"), |http| format!("GET {}", http.path));
-    let asking = async {
+    let pending_request = async {
         let connected = replica.connect_for_check(node, "", port).await;
         let mut tcp = connected.map_err(|error| format!("cannot connect to 127.0.0.1:{port} ({})", error.kind()))?;
         let Some(http) = http else { return Ok((tcp, Ok(Pass::Plain))) };
-        let answer = ask(&mut tcp, http).await.ok_or_else(|| format!("{what} was closed without a response"))?;
-        let pass = if HealthCheck::is_redirect(&answer) { Pass::Redirect } else { Pass::Plain };
+        let response =
+            send_check(&mut tcp, http).await.ok_or_else(|| format!("{what} was closed without a response"))?;
+        let pass = if HealthCheck::is_redirect(&response) { Pass::Redirect } else { Pass::Plain };
         let origin = http.origin.as_ref().map(|origin| format!(", requested as {origin}")).unwrap_or_default();
-        let judged = HealthCheck::judge(&answer).map_err(|answered| format!("{what} responded {answered}{origin}"));
+        let judged = HealthCheck::judge(&response).map_err(|responded| format!("{what} responded {responded}{origin}"));
         Ok((tcp, judged.map(|()| pass)))
     };
     let asked: Result<(TcpStream, Result<Pass, String>), String> = tokio::select! {
         biased;
-        asked = asking => asked,
+        asked = pending_request => asked,
         () = sleep(&*node.clock, timeout) => Err(format!("{what} did not respond within {} s", timeout.as_secs())),
     };
     let (tcp, result) = match asked {
-        Ok(answered) => answered,
-        Err(why) => return tell(Err(why)),
+        Ok(responded) => responded,
+        Err(reason) => return report_result(Err(reason)),
     };
-    tell(result);
+    report_result(result);
     tokio::select! {
         biased;
         () = sleep(&*node.clock, LEAVE_TIMEOUT) => {}
@@ -68,14 +69,14 @@ pub(super) async fn passes_in(
     http: &HealthCheck,
     timeout: Duration,
 ) -> bool {
-    let asking = async {
+    let pending_request = async {
         let mut tcp = replica.connect_to_container(container, http.port)?.await.ok()?;
-        let answer = ask(&mut tcp, http).await?;
-        Some((tcp, HealthCheck::is_passed(&answer)))
+        let response = send_check(&mut tcp, http).await?;
+        Some((tcp, HealthCheck::is_passed(&response)))
     };
     let asked = tokio::select! {
         biased;
-        asked = asking => asked,
+        asked = pending_request => asked,
         () = sleep(&*node.clock, timeout) => None,
     };
     let Some((tcp, has_passed)) = asked else { return false };
@@ -119,19 +120,19 @@ pub(super) async fn find_unserved(
 }
 
 /// Sends the request, and returns the start of the response if there is one.
-async fn ask(tcp: &mut TcpStream, check: &HealthCheck) -> Option<[u8; HealthCheck::ANSWER_BYTES]> {
+async fn send_check(tcp: &mut TcpStream, check: &HealthCheck) -> Option<[u8; HealthCheck::ANSWER_BYTES]> {
     let request = check.request();
     let mut unsent = request.as_bytes();
     while !unsent.is_empty() {
         let sent = poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(unsent)])).await;
         unsent = &unsent[sent.ok().filter(|count| *count > 0)?..];
     }
-    let mut answer = [0; HealthCheck::ANSWER_BYTES];
+    let mut response = [0; HealthCheck::ANSWER_BYTES];
     let mut filled = 0;
-    while filled < answer.len() {
-        filled += read(tcp, &mut answer[filled..]).await?;
+    while filled < response.len() {
+        filled += read(tcp, &mut response[filled..]).await?;
     }
-    Some(answer)
+    Some(response)
 }
 
 /// Closes a connection gracefully, because many programs log a reset as an error.

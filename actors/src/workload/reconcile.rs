@@ -256,7 +256,7 @@ impl Workloads {
         }
         for workload in addresses::workloads(&self.node.registry, CHECKERS) {
             if self.replicas.runs(&workload) {
-                self.replicas.inform_checker(&workload);
+                self.replicas.notify_checker(&workload);
             } else if !wanted.contains(&workload) {
                 self.remove(CHECKERS, &workload);
             }
@@ -266,7 +266,7 @@ impl Workloads {
     fn claim(self: &Arc<Self>, workload: &Name, policy: &LeasePolicy) {
         if let Some(claimant) = addresses::claimant(&self.node.registry, workload) {
             let _ = claimant.send(ClaimantEvent::PolicyChanged { policy: Box::new(policy.clone()) });
-            return self.replicas.inform_starter(workload);
+            return self.replicas.notify_starter(workload);
         }
         let workloads = Arc::clone(self);
         let name = workload.clone();
@@ -281,7 +281,7 @@ impl Workloads {
     fn place(self: &Arc<Self>, workload: &Name, view: &PlacementView) {
         if let Some(placement) = addresses::placement(&self.node.registry, workload) {
             let _ = placement.send(PlacementEvent::Changed { view: Box::new(view.clone()) });
-            return self.replicas.inform_starter(workload);
+            return self.replicas.notify_starter(workload);
         }
         let workloads = Arc::clone(self);
         let name = workload.clone();

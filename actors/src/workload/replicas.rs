@@ -49,11 +49,11 @@ use postroad_core::{
 use postroad_runtime::locks::lock;
 
 pub(super) use self::{
-    asked::Asked,
-    custody::{Arrival, Custody, trouble, wanted_data},
+    asked::RequestedEpoch,
+    custody::{Arrival, Custody, describe_error, desired_data},
     gate::added,
     notes::Notes,
-    one_offs::{Purpose, Wanted},
+    one_offs::{OneOffSpec, Purpose},
     running::RunningReplica,
     serving::Serving,
 };
@@ -159,7 +159,7 @@ impl Replicas {
         let (one_offs, mut found): (Vec<_>, Vec<_>) = found.into_iter().partition(|found| is_one_off(found.epoch));
         found.stable_sort_by_key(|replica| replica.epoch);
         for FoundReplica { workload, epoch, handle } in found {
-            let asked = Asked::of_found(&node.store, &workload, epoch);
+            let asked = RequestedEpoch::load_for_found(&node.store, &workload, epoch);
             let mut replica = RunningReplica::found(node, &workload, epoch, asked.version, asked.at, handle);
             if let Some(former) = slots.present.remove(&workload) {
                 // The newer of the two may never have been ready, so it has to pass a check first.
@@ -258,7 +258,7 @@ impl Replicas {
     /// Moves the current replica to the other slot to make way for a successor. Its health checks end.
     pub(super) fn set_aside(&self, workload: &Name, epoch: Epoch) {
         lock(&self.running).set_aside(workload, epoch);
-        self.inform_checker(workload);
+        self.notify_checker(workload);
     }
 
     /// The workloads that have a running replica.
@@ -307,7 +307,9 @@ impl Replicas {
         let checked = match replica.health.clone() {
             Some(checked) => checked,
             // Its checks are restarting or have ended, and its old containers serve in the meantime.
-            None if replica.is_bridged() => ReplicaHealth { version: replica.version, ..ReplicaHealth::default() },
+            None if replica.is_serving_during_update() => {
+                ReplicaHealth { version: replica.version, ..ReplicaHealth::default() }
+            }
             None => return None,
         };
         let mut health = replica.with_services(ReplicaHealth { reloaded, is_redirected, ..checked });
@@ -325,7 +327,7 @@ impl Replicas {
     }
 
     /// Tells the checker which replica to check now.
-    pub(super) fn inform_checker(&self, workload: &Name) {
+    pub(super) fn notify_checker(&self, workload: &Name) {
         // The lock keeps an older state from overtaking a newer one.
         let _in_order = lock(&self.informing);
         if let Some(checker) = addresses::checker(&self.node.registry, workload) {
@@ -351,20 +353,20 @@ impl Replicas {
             before = Some(replica.clone());
             replica.is_ending = true;
         });
-        self.inform_checker(workload);
+        self.notify_checker(workload);
         before
     }
 
     /// Stops a replica that has failed its health check.
     pub(super) fn stop_unhealthy(&self, workload: &Name, replica: &RunningReplica, reason: &str, remedy: Remedy) {
         if let Some(project) = replica.project()
-            && (remedy == Remedy::Restart || project.is_bridged())
+            && (remedy == Remedy::Restart || project.is_serving_during_update())
         {
             // The other services keep running, as do old containers that are serving. If an update arrived in the
             // meantime, the check result is obsolete.
             if self.get(workload).is_some_and(|present| (present.epoch, present.run) == (replica.epoch, replica.run)) {
-                project.heal();
-                self.check_anew(workload, replica.epoch);
+                project.recover();
+                self.restart_checks(workload, replica.epoch);
             }
             return;
         }

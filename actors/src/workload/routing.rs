@@ -63,7 +63,7 @@ use postroad_transport::{
 use tokio::sync::Notify;
 
 use self::{
-    answers::AnswerCounts, check_table::AddressChecks, images::ImageStreams, loads::ReplicaLoads, peers::Peers,
+    answers::ResponseCounts, check_table::AddressChecks, images::ImageStreams, loads::ReplicaLoads, peers::Peers,
     places::ReplicaPlaces, requests::HttpRequests,
 };
 use super::replicas::{Replicas, Serving};
@@ -91,7 +91,7 @@ pub struct Routing {
     places: ReplicaPlaces,
     checks: AddressChecks,
     loads: Arc<ReplicaLoads>,
-    pub(super) answers: Arc<AnswerCounts>,
+    pub(super) answers: Arc<ResponseCounts>,
     /// The HTTP requests that this process proxies to workloads.
     pub requests: HttpRequests,
     /// The host's ingress sets it when it starts.
@@ -116,7 +116,7 @@ impl Routing {
     ) -> Arc<Self> {
         let started = node.now();
         let (image_streams, places, loads, requests) = Default::default();
-        let answers = AnswerCounts::new(report_soon);
+        let answers = ResponseCounts::new(report_soon);
         let routing = Arc::new(Self {
             node,
             voters,

@@ -54,16 +54,16 @@ pub(super) async fn ask_voters(
 ) -> Vec<SpareAnswer> {
     let request = codec::encode(&LeaseRequest { workload: workload.clone(), kind: LeaseRequestKind::Spare(request) });
     let mut asked = JoinSet::new();
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for voter in voters {
         asked.spawn(relays.call(*voter, request.clone()));
     }
     let collecting = async {
-        while let Some(answered) = asked.join_next().await {
-            if let Ok(Ok(bytes)) = answered
+        while let Some(responded) = asked.join_next().await {
+            if let Ok(Ok(bytes)) = responded
                 && let Ok(answer) = codec::decode::<SpareAnswer>(&bytes)
             {
-                answers.push(answer);
+                responses.push(answer);
             }
         }
     };
@@ -72,7 +72,7 @@ pub(super) async fn ask_voters(
         () = collecting => {}
         () = sleep(&*node.clock, SPARE_ROUND) => {}
     }
-    answers
+    responses
 }
 
 /// Responds to a node's request, based on this relay's current sessions.
@@ -86,8 +86,8 @@ pub(super) async fn answer(
     let (voter, absent) =
         voter.zip(absent(node, workload)).ok_or("this relay does not vote on the workload's spares")?;
     let has_leader = has_leader(node);
-    let answered = voter.ask(CALL_TIMEOUT, |reply| Event::Asked { reply, from, request, absent, has_leader }).await;
-    answered.map_err(|error| error.to_string())
+    let responded = voter.ask(CALL_TIMEOUT, |reply| Event::Asked { reply, from, request, absent, has_leader }).await;
+    responded.map_err(|error| error.to_string())
 }
 
 fn absent(node: &NodeContext, workload: &Name) -> Option<BTreeSet<NodeId>> {
@@ -104,7 +104,7 @@ fn key(workload: &Name) -> Vec<u8> {
 /// Deletes the votes for a workload that no longer has spares, or has different voters.
 pub(super) fn forget(node: &NodeContext, workload: &Name) {
     // The votes are kept if this release cannot read the snapshot's workloads, because the relay may still be a voter.
-    if !node.held_snapshot().is_some_and(|held| held.lacks::<WorkloadView>()) {
+    if !node.current_signed_snapshot().is_some_and(|held| held.lacks::<WorkloadView>()) {
         let write = KeyWrite { table: Table::Promise, key: key(workload), value: None };
         // If the votes stay on disk, a later proof merely has to wait for the spare's own confirmation.
         let _ = node.store.write_then(vec![write], Box::new(|_| {}));

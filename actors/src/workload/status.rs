@@ -57,7 +57,7 @@ pub(super) fn workloads(input: &StatusInput<'_>) -> Vec<WorkloadStatus> {
     for (name, record) in &state.workloads.workloads {
         statuses.push(view.workload(name, record));
     }
-    if input.knows_fleet() {
+    if input.has_fleet_view() {
         view.add_verdicts(state, &mut statuses);
     }
     statuses
@@ -173,11 +173,11 @@ impl View<'_> {
         if status.reason.is_none() && record.is_wanted() && record.unconfirmed().is_some() {
             status.reason = Some(describe_unconfirmed_lease(&status));
         }
-        if let Some(silent) = self.silent_host(record)
+        if let Some(unreachable) = self.unreachable_host(record)
             && status.state == WorkloadState::Down
         {
             status.state = WorkloadState::Unknown;
-            status.reason = Some(format!("{silent} is unreachable; any replica there keeps running"));
+            status.reason = Some(format!("{unreachable} is unreachable; any replica there keeps running"));
         }
         status
     }
@@ -209,14 +209,14 @@ impl View<'_> {
     }
 
     /// The only node that may run it, if that is unreachable: nothing stops its replica, and nothing takes its place.
-    fn silent_host(&self, record: &WorkloadRecord) -> Option<String> {
+    fn unreachable_host(&self, record: &WorkloadRecord) -> Option<String> {
         let listed = if let [node] = record.spec.on[..] { Some(node) } else { None };
         let node = listed.or(record.unleased)?;
-        let is_silent = !self.input.reports.contains_key(&node) && self.planner.agreed.nodes.contains_key(&node);
+        let is_unreachable = !self.input.reports.contains_key(&node) && self.planner.agreed.nodes.contains_key(&node);
         let is_unleased = record.spec.policy.available_mode
             || record.placements.contains_key(&node)
             || record.unconfirmed() == Some(node);
-        (record.is_wanted() && is_unleased && is_silent).then(|| self.input.name(node))
+        (record.is_wanted() && is_unleased && is_unreachable).then(|| self.input.name(node))
     }
 
     /// URLs come first, since people look for them.

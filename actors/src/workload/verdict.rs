@@ -19,7 +19,7 @@ use postroad_cluster::workload::view::Amount;
 use self::{
     facts::{Fleet, Workload},
     losses::{Loss, Losses},
-    succession::{Decider, Line},
+    succession::{Decider, Successors},
 };
 
 /// The resources that each node would have to provide after one loss. All lost replicas need that capacity at the same
@@ -105,15 +105,20 @@ fn end_of_lease(workload: &Workload, loss: &Loss<'_>) -> Option<Reason> {
 }
 
 /// Completes a forecast in which replicas are lost.
-fn replace_replicas<'a>(workload: &'a Workload, line: Line<'a>, arrivals: &mut Arrivals<'a>, forecast: &mut Forecast) {
-    let Line { mut nodes, decider, reasons } = line;
+fn replace_replicas<'a>(
+    workload: &'a Workload,
+    line: Successors<'a>,
+    arrivals: &mut Arrivals<'a>,
+    forecast: &mut Forecast,
+) {
+    let Successors { mut nodes, decider, reasons } = line;
     let lost = forecast.replicas.len();
     forecast.reasons = reasons;
 
     let mut has_room = true;
     while forecast.successors.len() < lost && !nodes.is_empty() {
-        let node = nodes.remove(place_of_next(workload, &nodes, decider, arrivals));
-        has_room &= has_room_on(workload, node, arrivals);
+        let node = nodes.remove(next_placement(workload, &nodes, decider, arrivals));
+        has_room &= has_capacity_on(workload, node, arrivals);
         let arrived = arrivals.entry(node).or_default();
         *arrived = arrived.plus(workload.need);
         forecast.successors.push(node.to_owned());
@@ -141,15 +146,15 @@ fn replace_replicas<'a>(workload: &'a Workload, line: Line<'a>, arrivals: &mut A
 }
 
 /// The position of the next successor in the line. Only a leader can skip a node that is full.
-fn place_of_next(workload: &Workload, nodes: &[&str], decider: Decider, arrivals: &Arrivals<'_>) -> usize {
+fn next_placement(workload: &Workload, nodes: &[&str], decider: Decider, arrivals: &Arrivals<'_>) -> usize {
     if !matches!(decider, Decider::Leader { prefers_room: true }) {
         return 0;
     }
-    nodes.iter().position(|node| has_room_on(workload, node, arrivals)).unwrap_or(0)
+    nodes.iter().position(|node| has_capacity_on(workload, node, arrivals)).unwrap_or(0)
 }
 
 /// A host that reports no capacity figures is assumed to have enough.
-fn has_room_on(workload: &Workload, node: &str, arrivals: &Arrivals<'_>) -> bool {
+fn has_capacity_on(workload: &Workload, node: &str, arrivals: &Arrivals<'_>) -> bool {
     let Some(capacity) = workload.capacities.get(node) else { return true };
     let arrived = arrivals.get(node).copied().unwrap_or_default();
     capacity.after(arrived).holds(workload.need)

@@ -83,7 +83,7 @@ impl VoterHandler {
 pub(super) fn forget(node: &NodeContext, workload: &Name) {
     // The promises are kept if this release cannot read the snapshot's workloads, because the relay may still be a
     // voter.
-    if node.held_snapshot().is_some_and(|held| held.lacks::<WorkloadView>()) {
+    if node.current_signed_snapshot().is_some_and(|held| held.lacks::<WorkloadView>()) {
         return;
     }
     let write = KeyWrite { table: Table::Promise, key: record_key(workload), value: None };
@@ -94,7 +94,7 @@ pub(super) fn forget(node: &NodeContext, workload: &Name) {
 /// Passes a node's request to the voter, and returns the response. A node may make requests only for itself, because it
 /// could otherwise declare that another node's replica has stopped.
 pub(super) async fn answer(voter: &Me, from: NodeId, kind: LeaseRequestKind) -> Result<LeaseResponse, String> {
-    let answered = match kind {
+    let responded = match kind {
         // Most requests are polls, which change nothing and prove nothing, so they are served without waking the actor.
         LeaseRequestKind::Look { .. } => {
             if !voter.is_up() {
@@ -115,7 +115,7 @@ pub(super) async fn answer(voter: &Me, from: NodeId, kind: LeaseRequestKind) -> 
             return Err("a node may only send requests about its own replicas".to_owned());
         }
     };
-    answered.map_err(|error| error.to_string())
+    responded.map_err(|error| error.to_string())
 }
 
 impl EffectHandler<Voter> for VoterHandler {

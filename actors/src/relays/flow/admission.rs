@@ -28,13 +28,13 @@ pub(super) fn take_cached(
     }
     let taken = circuit.admission_cache(|cache| cache.take(context.node.now(), via));
     if let Some(batch) = taken.request {
-        tokio::spawn(ask(Arc::clone(context), Arc::clone(circuit), via, grant.clone(), batch));
+        tokio::spawn(request_admission(Arc::clone(context), Arc::clone(circuit), via, grant.clone(), batch));
     }
     taken.tunnel
 }
 
 /// Requests a batch. If that fails, each flow requests its own tunnel and gets the error directly.
-async fn ask(
+async fn request_admission(
     context: Arc<RelaysContext>,
     circuit: Arc<Circuit>,
     via: AdmissionKey,

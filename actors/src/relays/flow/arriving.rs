@@ -172,7 +172,7 @@ fn make_task(
             () = guard.revoked() => {}
             end = carried => {
                 if flow.consumer && end == FlowEnd::PeerReset(ResetCode::Revoked as u64) {
-                    context.doubt_route(flow.link, flow.generation);
+                    context.suspect_route(flow.link, flow.generation);
                 }
                 tracing::debug!(link = %flow.link, %end, "flow closed");
             }
@@ -196,7 +196,7 @@ async fn carry_to_end(
         }
         NextStep::Deliver(end) => (Pumped::Delivering(end), None),
     };
-    carrying::go_on(context, place, pumped, stream_guard).await
+    carrying::resume(context, place, pumped, stream_guard).await
 }
 
 /// Counts a flow from this node to a replica in the router, until the result is dropped. Other flows are not counted.

@@ -21,7 +21,7 @@ use postroad_transport::flow::LocalEnd;
 use tokio::sync::oneshot;
 
 use super::{
-    kept::{Attachment, FlowPlace, Keeping},
+    kept::{Attachment, FlowPlace, ResumableGuard},
     stream::Stream,
 };
 use crate::{
@@ -29,15 +29,15 @@ use crate::{
     relays::{RelaysContext, circuits::StreamGuard},
 };
 
-const GONE: &str = "the peer lost the connection during a reload";
+const FLOW_LOST: &str = "the peer lost the connection during a reload";
 
 /// A detached flow. The other end can find it as soon as this value is created.
 ///
 /// It holds `None` if the flow has no unique tunnel, in which case the flow is reset immediately.
-pub(super) struct Detached(Option<(Keeping, oneshot::Receiver<Attachment>)>);
+pub(super) struct Detached(Option<(ResumableGuard, oneshot::Receiver<Attachment>)>);
 
 /// The other end's response about a detached flow.
-enum Answer {
+enum AttachResponse {
     /// The flow resumes on this stream.
     Attached(Attachment),
     /// The other end is not ready or is unreachable, so the request should be retried.
@@ -81,10 +81,10 @@ impl Detached {
 async fn attach_as_consumer(context: &RelaysContext, place: &FlowPlace) -> Result<Attachment, &'static str> {
     let began = context.node.now();
     loop {
-        match ask_other_end(context, place).await {
-            Answer::Attached(attachment) => return Ok(attachment),
-            Answer::Gone => return Err(GONE),
-            Answer::NotYet => {
+        match request_attach(context, place).await {
+            AttachResponse::Attached(attachment) => return Ok(attachment),
+            AttachResponse::Gone => return Err(FLOW_LOST),
+            AttachResponse::NotYet => {
                 let waited = context.node.now().duration_since(began);
                 sleep(&*context.node.clock, retry_pause(waited)).await;
             }
@@ -102,10 +102,10 @@ async fn attach_as_target(
     let (mut stream, guard) = tokio::select! {
         biased;
         claimed = claimed => claimed.map_err(|_| "the two ends disagree on how much data was sent before a reload")?,
-        () = wait_until_consumer_is_gone(context, place) => return Err(GONE),
+        () = wait_until_consumer_is_gone(context, place) => return Err(FLOW_LOST),
     };
-    let (send, _) = stream.halves().ok_or(GONE)?;
-    send.write_all(&[ATTACHED]).await.map_err(|_| GONE)?;
+    let (send, _) = stream.halves().ok_or(FLOW_LOST)?;
+    send.write_all(&[ATTACHED]).await.map_err(|_| FLOW_LOST)?;
     Ok((stream, guard))
 }
 
@@ -113,7 +113,7 @@ async fn attach_as_target(
 async fn wait_until_consumer_is_gone(context: &RelaysContext, place: &FlowPlace) {
     loop {
         sleep(&*context.node.clock, ATTACH_INQUIRY_INTERVAL).await;
-        if !matches!(Box::pin(ask_other_end(context, place)).await, Answer::NotYet) {
+        if !matches!(Box::pin(request_attach(context, place)).await, AttachResponse::NotYet) {
             return;
         }
     }
@@ -132,30 +132,32 @@ async fn wait_for_circuit(context: &RelaysContext, peer: NodeId, link: LinkId) -
 
 /// Sends one request on a new stream. A consumer includes its position, which requests an attach. A target omits it,
 /// which only asks whether the consumer still has the flow.
-async fn ask_other_end(context: &RelaysContext, place: &FlowPlace) -> Answer {
-    let FlowIdentity { link, peer, consumer, tunnel: Some(tunnel), .. } = place.identity else { return Answer::Gone };
+async fn request_attach(context: &RelaysContext, place: &FlowPlace) -> AttachResponse {
+    let FlowIdentity { link, peer, consumer, tunnel: Some(tunnel), .. } = place.identity else {
+        return AttachResponse::Gone;
+    };
     let mut guard = wait_for_circuit(context, peer, link).await;
     let position = if consumer { Some(place.counters.position()) } else { None };
     let frame = codec::encode(&AttachFrame { tunnel, position });
     let circuit = Arc::clone(guard.circuit());
     let tie = |stream| context.circuits.tie(&mut guard, stream);
     let opened = Stream::open_if(&circuit.connection, &frame, std::future::pending(), tie).await;
-    let Ok(mut stream) = opened else { return Answer::NotYet };
-    let Some((_, receive)) = stream.halves() else { return Answer::NotYet };
+    let Ok(mut stream) = opened else { return AttachResponse::NotYet };
+    let Some((_, receive)) = stream.halves() else { return AttachResponse::NotYet };
     let mut answer = [0];
     if receive.read_exact(&mut answer).await.is_ok() {
-        return if answer == [ATTACHED] { Answer::Attached((stream, guard)) } else { Answer::Gone };
+        return if answer == [ATTACHED] { AttachResponse::Attached((stream, guard)) } else { AttachResponse::Gone };
     }
     match receive.received_reset().await {
-        Ok(Some(code)) if ResetCode::from_number(code.into_inner()).allows_retry() => Answer::NotYet,
+        Ok(Some(code)) if ResetCode::from_number(code.into_inner()).allows_retry() => AttachResponse::NotYet,
         // The circuit has ended. If the target had already attached the flow, it has reset the flow by this time, and
         // the next attempt finds that out.
-        Err(_) => Answer::NotYet,
-        Ok(_) => Answer::Gone,
+        Err(_) => AttachResponse::NotYet,
+        Ok(_) => AttachResponse::Gone,
     }
 }
 
-/// Responds on the stream that the other end of a detached flow opened in [`ask_other_end`].
+/// Responds on the stream that the other end of a detached flow opened in [`request_attach`].
 ///
 /// Any response other than an attach is a reset: `NotConnected` means "not yet", and `PeerReset` means that the flow is
 /// gone.

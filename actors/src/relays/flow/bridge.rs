@@ -31,9 +31,9 @@ use crate::{
 };
 
 /// The application's end. If it is dropped without a shutdown, the flow is reset.
-pub(super) struct Bridge(Arc<Mutex<Way>>);
+pub(super) struct Bridge(Arc<Mutex<Mode>>);
 
-enum Way {
+enum Mode {
     Direct(Direct),
     InMemory(TcpStream),
 }
@@ -54,7 +54,7 @@ struct Direct {
 }
 
 /// Woken by the stream's tether.
-struct Watcher(Weak<Mutex<Way>>);
+struct Watcher(Weak<Mutex<Mode>>);
 
 impl Bridge {
     pub(super) fn new(context: &Arc<RelaysContext>, number: u64, stream: Stream, guard: StreamGuard) -> Self {
@@ -71,19 +71,19 @@ impl Bridge {
             waiting: [None, None],
             stopped: None,
         };
-        let way = Arc::new(Mutex::new(Way::Direct(direct)));
+        let mode = Arc::new(Mutex::new(Mode::Direct(direct)));
         if let Some(tether) = tether {
-            let watcher = Waker::from(Arc::new(Watcher(Arc::downgrade(&way))));
+            let watcher = Waker::from(Arc::new(Watcher(Arc::downgrade(&mode))));
             tether.watch(&watcher);
             // A handover may have started while the flow was opening.
             watcher.wake();
         }
-        Self(way)
+        Self(mode)
     }
 
     /// Whether the application still uses the stream itself.
     pub(super) fn is_direct(&self) -> bool {
-        matches!(*lock(&self.0), Way::Direct(_))
+        matches!(*lock(&self.0), Mode::Direct(_))
     }
 
     pub(super) fn allow_lanes(&self) {
@@ -96,13 +96,13 @@ impl Wake for Watcher {
     /// learns of the mark, so the application never sees the stream end early. The stream also moves for a trunk's
     /// piece, which must come before the stream's next bytes.
     fn wake(self: Arc<Self>) {
-        let Some(way) = self.0.upgrade() else { return };
-        let mut way = lock(&way);
-        let Way::Direct(direct) = &mut *way else { return };
+        let Some(mode) = self.0.upgrade() else { return };
+        let mut mode = lock(&mode);
+        let Mode::Direct(direct) = &mut *mode else { return };
         let Some(tether) = direct.guard.tether() else { return };
         let has_peer_waited = direct.credit().is_some_and(FlowCredit::has_peer_waited);
         if tether.is_in_handover() || tether.pieces.next_offset().is_some() || has_peer_waited {
-            way.leave_to_task();
+            mode.leave_to_task();
         } else if let Some(writer) = direct.waiting[1].take() {
             // More credit may have arrived.
             writer.wake();
@@ -110,7 +110,7 @@ impl Wake for Watcher {
     }
 }
 
-impl Way {
+impl Mode {
     fn leave_to_task(&mut self) {
         let Self::Direct(direct) = self else { return };
         let [mut application, flow] = memory::pair();
@@ -137,7 +137,7 @@ impl Direct {
         let place = FlowPlace { counters, ..listed };
         context.node.io_runtime.clone().spawn(async move {
             let pumped = carrying::pump(&context, end, (&mut stream, &guard), &place.counters, false).await;
-            carrying::go_on(&context, place, pumped, Some(guard)).await;
+            carrying::resume(&context, place, pumped, Some(guard)).await;
         });
     }
 
@@ -156,7 +156,7 @@ impl Direct {
 impl AsyncRead for Bridge {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match &mut *lock(&self.0) {
-            Way::Direct(direct) => {
+            Mode::Direct(direct) => {
                 let (_, receive) = direct.stream.halves().ok_or(io::ErrorKind::NotConnected)?;
                 let before = buffer.filled().len();
                 let polled = AsyncRead::poll_read(Pin::new(receive), context, buffer);
@@ -166,7 +166,7 @@ impl AsyncRead for Bridge {
                 }
                 direct.note_waiting(0, context, polled)
             }
-            Way::InMemory(tcp) => {
+            Mode::InMemory(tcp) => {
                 ready!(tcp.read.poll_readable(context))?;
                 let count = tcp.read.try_read(buffer.initialize_unfilled())?;
                 buffer.advance(count);
@@ -179,7 +179,7 @@ impl AsyncRead for Bridge {
 impl AsyncWrite for Bridge {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match &mut *lock(&self.0) {
-            Way::Direct(direct) => {
+            Mode::Direct(direct) => {
                 let room = direct.credit().map_or(usize::MAX, |credit| credit.room(Carrier::Circuit));
                 let (send, _) = direct.stream.halves().ok_or(io::ErrorKind::NotConnected)?;
                 if room == 0 {
@@ -203,7 +203,7 @@ impl AsyncWrite for Bridge {
                 }
                 Poll::Ready(Ok(written))
             }
-            Way::InMemory(tcp) => tcp.write.poll_write(context, &[IoSlice::new(bytes)]),
+            Mode::InMemory(tcp) => tcp.write.poll_write(context, &[IoSlice::new(bytes)]),
         }
     }
 
@@ -213,20 +213,20 @@ impl AsyncWrite for Bridge {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *lock(&self.0) {
-            Way::Direct(direct) => {
+            Mode::Direct(direct) => {
                 let (send, _) = direct.stream.halves().ok_or(io::ErrorKind::NotConnected)?;
                 ready!(AsyncWrite::poll_shutdown(Pin::new(send), context))?;
                 direct.is_shut_down = true;
                 Poll::Ready(Ok(()))
             }
-            Way::InMemory(tcp) => tcp.write.poll_shutdown(context),
+            Mode::InMemory(tcp) => tcp.write.poll_shutdown(context),
         }
     }
 }
 
 impl Drop for Bridge {
     fn drop(&mut self) {
-        if let Way::Direct(Direct { stream, is_shut_down: true, .. }) = &mut *lock(&self.0) {
+        if let Mode::Direct(Direct { stream, is_shut_down: true, .. }) = &mut *lock(&self.0) {
             // Skip the reset, so that the data already sent still arrives.
             drop(stream.take());
         }

@@ -34,7 +34,7 @@ pub(super) async fn carry(
     }
     let Some(place) = context.flows.place(number) else { return FlowEnd::Finished };
     // Boxed, so that flows that never see a handover do not reserve memory for this future.
-    Box::pin(go_on(context, place, pumped, guard.take())).await
+    Box::pin(resume(context, place, pumped, guard.take())).await
 }
 
 /// Carries a flow on one stream.
@@ -53,7 +53,7 @@ pub(super) async fn pump(
 }
 
 /// Carries a flow that has left the stream of `guard`.
-pub(super) async fn go_on(
+pub(super) async fn resume(
     context: &Arc<RelaysContext>,
     place: FlowPlace,
     mut pumped: Pumped,
@@ -113,7 +113,7 @@ async fn deliver(context: &RelaysContext, place: &FlowPlace, mut end: LocalEnd) 
 
 /// Parks a connection whose flow has not opened yet, along with the bytes read from it. Returns the connection if the
 /// handover is canceled.
-pub(super) async fn set_unopened_aside(
+pub(super) async fn park_unopened(
     context: &RelaysContext,
     number: u64,
     tcp: TcpStream,

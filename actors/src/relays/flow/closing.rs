@@ -21,7 +21,7 @@ use crate::{
 /// Agrees with the other end that no more streams will be opened on the circuit. Closing is safe even if that end does
 /// not respond, because it has no stream open here and new ones are rejected.
 pub(crate) async fn request_close(context: &RelaysContext, circuit: &Circuit) {
-    let asking = async {
+    let pending_request = async {
         let frame = codec::encode(&CircuitCloseFrame);
         let mut stream = match Stream::open(&circuit.connection, &frame, std::future::pending()).await {
             Ok(stream) => stream,
@@ -36,7 +36,7 @@ pub(crate) async fn request_close(context: &RelaysContext, circuit: &Circuit) {
     };
     tokio::select! {
         biased;
-        () = asking => {}
+        () = pending_request => {}
         () = sleep(&*context.node.clock, CIRCUIT_CLOSE_TIMEOUT) => {}
     }
 }

@@ -33,7 +33,7 @@ use crate::{
 pub(crate) enum Origin {
     /// At the link's own address on this host.
     Listener,
-    /// Inside a container. Its loopback address must not be mistaken for that of a trusted proxy.
+    /// Inside a container. Its loopback address must not be mistaken for a trusted proxy.
     Container,
     /// By the node's previous worker, which already read these bytes from it.
     LastWorker(Box<EarlyData>),
@@ -59,7 +59,7 @@ pub(super) fn spawn(
     accepted: (TcpStream, Origin),
     counters: Arc<FlowCounters>,
 ) -> bool {
-    let listed = FlowView::of_consumer(link, &view, &counters);
+    let listed = FlowView::for_consumer(link, &view, &counters);
     let task_context = Arc::clone(context);
     Flows::spawn(context, listed, move |guard| run(task_context, guard, link, view, accepted, counters))
 }
@@ -91,14 +91,14 @@ async fn run(
 ) {
     let outcome = tokio::select! {
         biased;
-        () = guard.revoked() => Err(OpenRefusal::of(ResetCode::Revoked)),
+        () = guard.revoked() => Err(OpenRefusal::from_reset(ResetCode::Revoked)),
         outcome = carry(&context, &guard, link, &view, accepted, counters) => outcome,
     };
     match outcome {
         Ok(end) => tracing::debug!(%link, %end, "flow closed"),
         Err(OpenRefusal { code, reason }) => {
             if code == code::ROUTE_REVOKED {
-                context.doubt_route(link, view.generation);
+                context.suspect_route(link, view.generation);
             }
             refused(&context, FlowSide::Consumer, code, &view.name, &reason);
         }
@@ -163,10 +163,10 @@ async fn carry(
     if link.leads_to_replica() {
         let Some(router) = context.flows.router() else {
             reset(tcp);
-            return Err(OpenRefusal::of(ResetCode::Stopping));
+            return Err(OpenRefusal::from_reset(ResetCode::Stopping));
         };
         let tcp = strip_proxy_header(context, tcp, &origin).await?;
-        let carried = router.carry(guard, OwnLink::of(link, view), tcp, counters).await;
+        let carried = router.carry(guard, OwnLink::from_view(link, view), tcp, counters).await;
         return carried.map_err(|reason| OpenRefusal { code: code::PATH_ABSENT, reason });
     }
     if view.target == context.node.me {
@@ -196,7 +196,7 @@ async fn carry(
             // A handover has started, so park the connection for the next worker. If the handover is canceled, this
             // worker gets the connection back and retries.
             let Some(tcp) = held.0.take() else { return Ok(FlowEnd::Finished) };
-            held.0 = Box::pin(carrying::set_unopened_aside(context, guard.number, tcp, early_data.kept())).await;
+            held.0 = Box::pin(carrying::park_unopened(context, guard.number, tcp, early_data.kept())).await;
             if held.0.is_none() {
                 return Ok(FlowEnd::Finished);
             }
@@ -223,7 +223,7 @@ async fn carry(
     if let FlowEnd::PeerReset(code) = end {
         let code = ResetCode::from_number(code);
         if code != ResetCode::PeerReset {
-            return Err(OpenRefusal::of(code));
+            return Err(OpenRefusal::from_reset(code));
         }
     }
     Ok(end)

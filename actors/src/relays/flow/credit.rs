@@ -38,9 +38,9 @@ async fn open(circuit: &Circuit) -> Option<Stream> {
     let frame = codec::encode(&CreditFrame);
     let mut stream = Stream::open(&circuit.connection, &frame, std::future::pending()).await.ok()?;
     let (_, receive) = stream.halves()?;
-    let mut answer = [0];
-    receive.read_exact(&mut answer).await.ok()?;
-    (answer == [ACCEPTED]).then_some(stream)
+    let mut response = [0];
+    receive.read_exact(&mut response).await.ok()?;
+    (response == [ACCEPTED]).then_some(stream)
 }
 
 /// Receives the other end's notices until the circuit ends.

@@ -10,7 +10,7 @@ use crate::relays::circuits::Circuit;
 
 /// The step that the departing worker requests from an exchange.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Wish {
+pub(super) enum DepartureRequest {
     /// Neither end opens new flows. Open flows continue.
     #[default]
     Hold,
@@ -39,8 +39,8 @@ pub(super) enum Progress {
 /// The departing end's state for one exchange. The wish and the progress only move forward.
 #[derive(Debug, Default)]
 pub(super) struct Exchange {
-    state: Mutex<(Wish, Progress)>,
-    wished: Notify,
+    state: Mutex<(DepartureRequest, Progress)>,
+    requested: Notify,
 }
 
 /// A circuit of a departing worker.
@@ -53,10 +53,10 @@ pub(super) struct Departure {
 }
 
 impl Exchange {
-    pub(super) fn wish(&self, wish: Wish) {
+    pub(super) fn request(&self, request: DepartureRequest) {
         let mut state = lock(&self.state);
-        state.0 = state.0.max(wish);
-        self.wished.notify_waiters();
+        state.0 = state.0.max(request);
+        self.requested.notify_waiters();
     }
 
     pub(super) fn reach(&self, progress: Progress) {
@@ -69,14 +69,14 @@ impl Exchange {
     }
 
     /// Waits for a wish that goes beyond `done`, and returns it.
-    pub(super) async fn wish_after(&self, done: Wish) -> Wish {
+    pub(super) async fn request_after(&self, done: DepartureRequest) -> DepartureRequest {
         loop {
-            let wished = self.wished.notified();
-            let wish = lock(&self.state).0;
-            if wish > done {
-                return wish;
+            let requested = self.requested.notified();
+            let request = lock(&self.state).0;
+            if request > done {
+                return request;
             }
-            wished.await;
+            requested.await;
         }
     }
 }

@@ -17,7 +17,7 @@ use postroad_transport::{
 };
 
 use super::{
-    departure::{Exchange, Progress, Wish},
+    departure::{DepartureRequest, Exchange, Progress},
     stream::{Stream, framed, read_frame},
 };
 use crate::{
@@ -56,7 +56,7 @@ async fn read(receive: &mut Receiver) -> Option<DetachMessage> {
 
 /// Closes the circuit when an exchange fails halfway. One end may have marked streams without the other knowing which,
 /// so the end of any stream could be misread.
-fn break_off(circuit: &Circuit) {
+fn abort_exchange(circuit: &Circuit) {
     circuit.connection.close(CloseCode::Refused, "the peer aborted while flows were being detached");
     circuit.drain_flows();
 }
@@ -65,13 +65,13 @@ fn break_off(circuit: &Circuit) {
 pub(super) async fn lead(circuit: Arc<Circuit>, exchange: Arc<Exchange>, clock: Arc<dyn Clock>) {
     let holding = tokio::select! {
         biased;
-        _ = exchange.wish_after(Wish::Detach) => None,
+        _ = exchange.request_after(DepartureRequest::Detach) => None,
         holding = hold(&circuit, &exchange, &*clock) => holding,
     };
     if let Some(mut messages) = holding {
         match stop_flows(&circuit, &mut messages).await {
             Some(()) => finish(&circuit, &exchange, &mut messages).await,
-            None => break_off(&circuit),
+            None => abort_exchange(&circuit),
         }
     }
     exchange.reach(Progress::Unable);
@@ -88,7 +88,7 @@ async fn hold(circuit: &Circuit, exchange: &Exchange, clock: &dyn Clock) -> Opti
         sleep(clock, DETACH_CHECK_INTERVAL).await;
     }
     exchange.reach(Progress::Holding);
-    (exchange.wish_after(Wish::Hold).await == Wish::Detach).then_some(messages)
+    (exchange.request_after(DepartureRequest::Hold).await == DepartureRequest::Detach).then_some(messages)
 }
 
 async fn stop_flows(circuit: &Circuit, messages: &mut Messages) -> Option<()> {
@@ -117,12 +117,12 @@ async fn finish(circuit: &Circuit, exchange: &Exchange, messages: &mut Messages)
         exchange.reach(if is_complete { Progress::Complete } else { Progress::Unable });
         std::future::pending().await
     };
-    let wish = tokio::select! {
+    let request = tokio::select! {
         biased;
-        wish = exchange.wish_after(Wish::Detach) => wish,
-        wish = completing => wish,
+        request = exchange.request_after(DepartureRequest::Detach) => request,
+        request = completing => request,
     };
-    if wish == Wish::Leave && messages.write(&DetachMessage::Leaving).await.is_some() {
+    if request == DepartureRequest::Leave && messages.write(&DetachMessage::Leaving).await.is_some() {
         circuit.connection.closed().await;
     }
 }
@@ -134,7 +134,7 @@ pub(super) async fn follow(circuits: &Circuits, circuit: &Circuit, stream: Strea
     messages.write(&DetachMessage::Holding { opened_below: hold.opened_below }).await?;
     let DetachMessage::Streams(streams) = messages.read().await? else { return None };
     if mark_flows(circuit, streams, &mut messages).await.is_none() {
-        break_off(circuit);
+        abort_exchange(circuit);
         return None;
     }
     // The peer's return is expected from here on, because this end may see the circuit close before it reads `Leaving`.

@@ -28,7 +28,7 @@ pub(super) struct FlowPlace {
     pub(super) has_socket: bool,
 }
 
-struct Kept {
+struct ResumableFlow {
     place: FlowPlace,
     stage: Stage,
     end: LocalEnd,
@@ -49,25 +49,25 @@ struct Awaited {
 
 #[derive(Default)]
 struct Tables {
-    flows: BTreeMap<u64, Kept>,
+    flows: BTreeMap<u64, ResumableFlow>,
     awaited: BTreeMap<Key, Awaited>,
 }
 
 /// The flows without a stream. All clones share the same tables.
 #[derive(Clone, Default)]
-pub(super) struct KeptFlows(Arc<Mutex<Tables>>);
+pub(super) struct ResumableFlows(Arc<Mutex<Tables>>);
 
 /// A flow's entry. Dropping it resets the connection, unless that was taken back or deposited.
-pub(super) struct Keeping {
-    flows: KeptFlows,
+pub(super) struct ResumableGuard {
+    flows: ResumableFlows,
     number: u64,
     key: Option<Key>,
 }
 
-impl KeptFlows {
-    pub(super) fn keep(&self, place: &FlowPlace, stage: Stage, end: LocalEnd) -> Keeping {
-        lock(&self.0).flows.insert(place.number, Kept { place: place.clone(), stage, end });
-        Keeping { flows: self.clone(), number: place.number, key: None }
+impl ResumableFlows {
+    pub(super) fn keep(&self, place: &FlowPlace, stage: Stage, end: LocalEnd) -> ResumableGuard {
+        lock(&self.0).flows.insert(place.number, ResumableFlow { place: place.clone(), stage, end });
+        ResumableGuard { flows: self.clone(), number: place.number, key: None }
     }
 
     /// Stores a detached flow where the other end's attach can find it. Returns `None` if the flow has no tunnel, or if
@@ -76,7 +76,7 @@ impl KeptFlows {
         &self,
         place: &FlowPlace,
         end: LocalEnd,
-    ) -> Option<(Keeping, oneshot::Receiver<Attachment>)> {
+    ) -> Option<(ResumableGuard, oneshot::Receiver<Attachment>)> {
         let FlowIdentity { peer, consumer, tunnel, .. } = place.identity;
         let number = place.number;
         let key = (peer, consumer, tunnel?);
@@ -84,8 +84,8 @@ impl KeptFlows {
         let mut tables = lock(&self.0);
         let Entry::Vacant(free) = tables.awaited.entry(key) else { return None };
         free.insert(Awaited { number, position: place.counters.position(), attach });
-        tables.flows.insert(number, Kept { place: place.clone(), stage: Stage::Detached, end });
-        Some((Keeping { flows: self.clone(), number, key: Some(key) }, attached))
+        tables.flows.insert(number, ResumableFlow { place: place.clone(), stage: Stage::Detached, end });
+        Some((ResumableGuard { flows: self.clone(), number, key: Some(key) }, attached))
     }
 
     pub(super) fn awaits(&self, key: Key) -> bool {
@@ -114,7 +114,7 @@ impl KeptFlows {
     /// Removes all flows, and packs those that have a socket into parcels.
     pub(super) fn pack(&self, now: MonotonicTime) -> Vec<Parcel> {
         let flows = std::mem::take(&mut lock(&self.0).flows);
-        let pack = |Kept { place, stage, end }: Kept| {
+        let pack = |ResumableFlow { place, stage, end }: ResumableFlow| {
             let Position { sent, received } = place.counters.position();
             let record = FlowRecord {
                 flow: place.identity,
@@ -131,7 +131,7 @@ impl KeptFlows {
     }
 }
 
-impl Keeping {
+impl ResumableGuard {
     /// Takes back the flow's connection, or returns `None` if it was deposited.
     pub(super) fn take(&self) -> Option<LocalEnd> {
         let mut tables = lock(&self.flows.0);
@@ -145,7 +145,7 @@ impl Keeping {
     }
 }
 
-impl Drop for Keeping {
+impl Drop for ResumableGuard {
     fn drop(&mut self) {
         drop(self.take());
     }

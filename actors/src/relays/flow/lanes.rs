@@ -153,7 +153,7 @@ impl ListedLane {
     }
 
     /// Applies the lane open timeout to one step.
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
         step: impl Future<Output = Result<T, OpenError>>,
         late: OpenError,
@@ -174,7 +174,7 @@ impl ListedLane {
     async fn connect(&self) -> Result<TcpStream, OpenError> {
         let failed = |kind| OpenError::Connect(self.channel.address, kind);
         let connecting = async { self.dial().await.map_err(|error| failed(error.kind())) };
-        self.in_time(connecting, failed(io::ErrorKind::TimedOut)).await
+        self.with_timeout(connecting, failed(io::ErrorKind::TimedOut)).await
     }
 
     async fn greet(&self, tcp: &mut TcpStream, token: LaneToken) -> Result<(), OpenError> {
@@ -183,12 +183,12 @@ impl ListedLane {
     }
 
     async fn request_tokens(&self) -> Result<[LaneToken; 2], OpenError> {
-        let session = self.context.session(self.channel.relay).ok_or(OpenError::Unanswered)?;
+        let session = self.context.session(self.channel.relay).ok_or(OpenError::NoResponse)?;
         let request = NodeRequest::LaneOpen { channel: ChannelToken(self.channel.token) };
         match session.connection.call(&request, LANE_OPEN_TIMEOUT).await {
             Ok(NodeResponse::LaneAdmitted { tokens }) => Ok(tokens),
             Ok(NodeResponse::Refused(refusal)) => Err(OpenError::Refused(refusal.code)),
-            _ => Err(OpenError::Unanswered),
+            _ => Err(OpenError::NoResponse),
         }
     }
 
@@ -198,9 +198,9 @@ impl ListedLane {
         let opened = Stream::open(&self.circuit.connection, &frame, std::future::pending()).await;
         let mut stream = opened.map_err(|_| OpenError::Declined)?;
         let (_, receive) = stream.halves().ok_or(OpenError::Declined)?;
-        let mut answer = [0];
-        if receive.read_exact(&mut answer).await.is_ok() {
-            return if answer == [READY] { Ok(stream) } else { Err(OpenError::Declined) };
+        let mut response = [0];
+        if receive.read_exact(&mut response).await.is_ok() {
+            return if response == [READY] { Ok(stream) } else { Err(OpenError::Declined) };
         }
         match receive.received_reset().await {
             Ok(Some(code)) if code.into_inner() != ResetCode::NoLane as u64 => Err(OpenError::PeerAbsent),
@@ -218,11 +218,11 @@ impl ListedLane {
             let [own, other] = self.request_tokens().await?;
             let joined = async { switch.join_own_lane(own).await.ok_or(OpenError::PeerAbsent) };
             let both = async { tokio::try_join!(biased; joined, self.invite(flow, other)) };
-            return self.in_time(both, OpenError::PeerAbsent).await;
+            return self.with_timeout(both, OpenError::PeerAbsent).await;
         }
         let (mut tcp, [own, other]) = tokio::try_join!(self.connect(), self.request_tokens())?;
         self.greet(&mut tcp, own).await?;
-        Ok((tcp, self.in_time(self.invite(flow, other), OpenError::PeerAbsent).await?))
+        Ok((tcp, self.with_timeout(self.invite(flow, other), OpenError::PeerAbsent).await?))
     }
 
     /// The receiver's connection, once the relay has joined it with the sender's.
@@ -341,7 +341,7 @@ enum OpenError {
     #[error("it rejects lanes ({0})")]
     Refused(Code),
     #[error("it does not respond, or its release does not support lanes")]
-    Unanswered,
+    NoResponse,
     #[error("the other node cannot reach it over TCP, or its release does not support lanes")]
     PeerAbsent,
     /// The other end declined a lane for this flow, which is not the relay's fault.
@@ -382,7 +382,7 @@ pub(super) async fn accept(context: &Arc<RelaysContext>, mut guard: StreamGuard,
     let channel = context.socket.usable_channels(circuit.key).into_iter().find(|channel| channel.relay == frame.relay);
     let listed = channel.and_then(|channel| ListedLane::new(Arc::clone(context), circuit, frame.flow, channel, false));
     let Some((slot, mut listed)) = slot.zip(listed) else { return stream.end(ResetCode::NoLane) };
-    let connected = listed.in_time(listed.connect_receiver(frame.token, &mut stream), OpenError::PeerAbsent).await;
+    let connected = listed.with_timeout(listed.connect_receiver(frame.token, &mut stream), OpenError::PeerAbsent).await;
     let Ok(tcp) = connected else { return stream.end(ResetCode::NotConnected) };
     // Counting the stream as admitted keeps it from using up the other end's limit of tunnels.
     guard.admit();

@@ -16,7 +16,7 @@ use postroad_transport::node_socket::CircuitKey;
 
 use super::{
     Ending,
-    departure::{Departure, Exchange, Progress, Wish},
+    departure::{Departure, DepartureRequest, Exchange, Progress},
     detaching,
 };
 use crate::{
@@ -37,7 +37,7 @@ fn can_detach(circuit: &Circuit) -> bool {
 
 /// Whether a circuit's flows will not detach, because its exchange failed while the circuit is still open. The flows of
 /// a closed circuit are worth waiting for, because they either end or become ready on their own.
-fn keeps_its_flows(departure: &Departure) -> bool {
+fn preserves_flows(departure: &Departure) -> bool {
     departure.exchange.progress() == Progress::Unable && departure.circuit.connection.close_reason().is_none()
 }
 
@@ -68,11 +68,11 @@ impl RelaysContext {
     /// Asks every peer to stop opening flows, and waits for the responses. A peer that times out defers the handover.
     /// With [`Stragglers::Reset`], the handover continues without that peer.
     async fn wait_for_peers_to_agree(&self, stragglers: Stragglers) -> Result<(), Deferred> {
-        let have_all_agreed = || self.advance_exchanges(Wish::Hold, Progress::Holding).is_empty();
+        let have_all_agreed = || self.advance_exchanges(DepartureRequest::Hold, Progress::Holding).is_empty();
         if self.poll_until(DETACH_AGREE_TIMEOUT, have_all_agreed).await {
             return Ok(());
         }
-        let late = self.advance_exchanges(Wish::Hold, Progress::Holding);
+        let late = self.advance_exchanges(DepartureRequest::Hold, Progress::Holding);
         if stragglers == Stragglers::Defer
             && let Some((peer, _)) = late.first()
         {
@@ -110,7 +110,7 @@ impl RelaysContext {
     /// streams.
     pub(in crate::relays) fn resume_flows(&self) {
         for departure in std::mem::take(&mut *lock(&self.flows.departures)).into_values() {
-            departure.exchange.wish(Wish::Stay);
+            departure.exchange.request(DepartureRequest::Stay);
         }
         self.circuits.set_leaving(false);
     }
@@ -121,7 +121,7 @@ impl RelaysContext {
         let parcels = self.flows.kept.pack(self.node.now());
         let mut closing = Vec::new();
         for departure in lock(&self.flows.departures).values() {
-            departure.exchange.wish(Wish::Leave);
+            departure.exchange.request(DepartureRequest::Leave);
             if departure.exchange.progress() == Progress::Complete {
                 closing.push(Arc::clone(&departure.circuit));
             }
@@ -144,9 +144,9 @@ impl RelaysContext {
         true
     }
 
-    /// Advances every circuit's exchange to `wish`, starting one where needed. Returns the exchanges that have not
+    /// Advances every circuit's exchange to `request`, starting one where needed. Returns the exchanges that have not
     /// reached `wanted` and are worth waiting for, each with its peer.
-    fn advance_exchanges(&self, wish: Wish, wanted: Progress) -> Vec<(NodeId, Arc<Exchange>)> {
+    fn advance_exchanges(&self, request: DepartureRequest, wanted: Progress) -> Vec<(NodeId, Arc<Exchange>)> {
         let mut departures = lock(&self.flows.departures);
         let now = self.node.now();
         for circuit in self.circuits.all() {
@@ -154,7 +154,7 @@ impl RelaysContext {
         }
         let mut late = Vec::new();
         for Departure { circuit, exchange, since } in departures.values() {
-            exchange.wish(wish);
+            exchange.request(request);
             let progress = exchange.progress();
             // An unresponsive peer without flows gets only a short timeout, because it may be down and has nothing to
             // lose.
@@ -182,14 +182,14 @@ impl RelaysContext {
         }
         let replaced = departures.insert(circuit.key, Departure { circuit, exchange, since: self.node.now() });
         if let Some(replaced) = replaced {
-            replaced.exchange.wish(Wish::Stay);
+            replaced.exchange.request(DepartureRequest::Stay);
         }
     }
 
     /// Tells every exchange to detach its flows. Returns the peer of an exchange or flow that is not ready yet but may
     /// still become ready.
     fn detach_and_find_straggler(&self) -> Option<NodeId> {
-        if let Some((peer, _)) = self.advance_exchanges(Wish::Detach, Progress::Complete).first() {
+        if let Some((peer, _)) = self.advance_exchanges(DepartureRequest::Detach, Progress::Complete).first() {
             return Some(*peer);
         }
         let departures = lock(&self.flows.departures);
@@ -200,7 +200,7 @@ impl RelaysContext {
                 continue;
             }
             let departure = flow.view.circuit.and_then(|key| departures.get(&key));
-            if !departure.is_some_and(keeps_its_flows) {
+            if !departure.is_some_and(preserves_flows) {
                 return Some(flow.view.peer);
             }
         }

@@ -97,7 +97,7 @@ pub(super) fn take_over(context: &Arc<RelaysContext>) {
         }
         let splice = splicer(context).resume(path);
         let counters = Arc::new(FlowCounters::new(context.node.clock.clone()));
-        Flows::spawn(context, FlowView::of_consumer(link, &view, &counters), |guard| {
+        Flows::spawn(context, FlowView::for_consumer(link, &view, &counters), |guard| {
             let carried = run(&guard, splice);
             async move {
                 let _counted = counted;

@@ -76,7 +76,7 @@ pub(super) struct OpenRefusal {
 
 impl OpenRefusal {
     /// Converts the target's reset code.
-    pub(super) fn of(reset: ResetCode) -> Self {
+    pub(super) fn from_reset(reset: ResetCode) -> Self {
         Self { code: reset.code(), reason: reset.describe().to_owned() }
     }
 }
@@ -111,7 +111,7 @@ impl std::fmt::Display for OpenError {
 }
 
 /// The outcome of asking relays.
-enum Answer {
+enum AdmissionResponse {
     Admitted,
     /// This circuit's relay rejected the tunnel, but another circuit's relay may admit it.
     Elsewhere(Refusal),
@@ -126,9 +126,9 @@ fn refused_by_target(guard: &StreamGuard, number: u64) -> OpenError {
         guard.circuit().close();
     }
     match code {
-        code if code.allows_retry() => OpenError::Free(OpenRefusal::of(code)),
+        code if code.allows_retry() => OpenError::Free(OpenRefusal::from_reset(code)),
         ResetCode::PeerReset => OpenError::Ended(FlowEnd::PeerReset(number)),
-        code => OpenError::Refused(OpenRefusal::of(code)),
+        code => OpenError::Refused(OpenRefusal::from_reset(code)),
     }
 }
 
@@ -221,11 +221,11 @@ impl OpenRequest<'_> {
         }
         // Boxed because this future is large, and the flow's task would otherwise hold its memory for as long as the
         // flow is open.
-        let answer = Box::pin(self.answered(&mut stream, &guard, relay, tunnel, tried, client)).await?;
-        match answer {
-            Answer::Admitted => Ok(OpenTunnel { stream, tunnel, guard, why }),
-            Answer::Refused(refused) => Err(OpenError::Refused(refused)),
-            Answer::Elsewhere(refusal) => Err(Box::pin(self.withdrawn(&mut stream, &refusal)).await),
+        let response = Box::pin(self.read_response(&mut stream, &guard, relay, tunnel, tried, client)).await?;
+        match response {
+            AdmissionResponse::Admitted => Ok(OpenTunnel { stream, tunnel, guard, why }),
+            AdmissionResponse::Refused(refused) => Err(OpenError::Refused(refused)),
+            AdmissionResponse::Elsewhere(refusal) => Err(Box::pin(self.withdrawn(&mut stream, &refusal)).await),
         }
     }
 
@@ -247,7 +247,7 @@ impl OpenRequest<'_> {
 
     /// Waits for a relay's response, a rejection by the target, or the application's close, whichever comes first. The
     /// application's first bytes are sent in the meantime.
-    async fn answered(
+    async fn read_response(
         &self,
         stream: &mut Stream,
         guard: &StreamGuard,
@@ -255,7 +255,7 @@ impl OpenRequest<'_> {
         tunnel: TunnelId,
         tried: &BTreeSet<CircuitId>,
         client: &mut Option<EarlyClient<'_>>,
-    ) -> Result<Answer, OpenError> {
+    ) -> Result<AdmissionResponse, OpenError> {
         let over = || OpenError::Ended(FlowEnd::Finished);
         let Some((send, _)) = stream.halves() else { return Err(over()) };
         let stopped = send.stopped();
@@ -272,7 +272,7 @@ impl OpenRequest<'_> {
                 Ok(None) => over(),
                 Err(error) => OpenError::Ended(error.into()),
             }),
-            answer = self.admit(guard.circuit().key, relay, tunnel, tried) => Ok(answer),
+            response = self.admit(guard.circuit().key, relay, tunnel, tried) => Ok(response),
             end = early_data => Err(OpenError::Ended(end)),
         }
     }
@@ -306,7 +306,7 @@ impl OpenRequest<'_> {
         own: Option<NodeId>,
         tunnel: TunnelId,
         tried: &BTreeSet<CircuitId>,
-    ) -> Answer {
+    ) -> AdmissionResponse {
         // Without any session, the tunnel waits as long as an open flow would. Once a relay has responded, a shorter
         // timeout applies.
         let give_up = self.context.node.now().saturating_add(self.context.flow_wait());
@@ -316,16 +316,16 @@ impl OpenRequest<'_> {
             let mut asked = BTreeSet::new();
             while let Some(relay) = self.next(key, &asked) {
                 asked.insert(relay);
-                let answer = if self.context.allow_attempt(relay, self.link) {
-                    self.ask_while_carrying(key, relay, tunnel).await
+                let response = if self.context.allow_attempt(relay, self.link) {
+                    self.request_admission_while_forwarding(key, relay, tunnel).await
                 } else {
-                    Some(Err(last.clone().unwrap_or_else(|| self.held_back(relay))))
+                    Some(Err(last.clone().unwrap_or_else(|| self.throttled(relay))))
                 };
-                match answer {
-                    Some(Ok(())) => return Answer::Admitted,
+                match response {
+                    Some(Ok(())) => return AdmissionResponse::Admitted,
                     Some(Err(refusal)) => {
                         if Some(relay) == own && self.context.has_alternative(self.view.target, self.link, tried) {
-                            return Answer::Elsewhere(refusal);
+                            return AdmissionResponse::Elsewhere(refusal);
                         }
                         answered_by.get_or_insert(self.context.node.now());
                         last = Some(refusal);
@@ -335,9 +335,9 @@ impl OpenRequest<'_> {
             }
             let limit = answered_by.map_or(give_up, |since| since.saturating_add(ADMISSION_TIMEOUT).min(give_up));
             if self.context.node.now() >= limit {
-                let silent =
+                let unreachable =
                     || OpenRefusal { code: code::RELAY_SILENT, reason: "no relay responded in time".to_owned() };
-                return Answer::Refused(last.as_ref().map_or_else(silent, OpenRefusal::from));
+                return AdmissionResponse::Refused(last.as_ref().map_or_else(unreachable, OpenRefusal::from));
             }
             sleep(&*self.context.node.clock, ADMIT_PAUSE).await;
         }
@@ -345,7 +345,7 @@ impl OpenRequest<'_> {
 
     /// Returns a relay's response if it arrives in time. The wait ends early if the relay stops carrying the circuit,
     /// because the relay is then probably dead and its session has not noticed yet.
-    async fn ask_while_carrying(
+    async fn request_admission_while_forwarding(
         &self,
         key: CircuitKey,
         relay: NodeId,
@@ -362,14 +362,14 @@ impl OpenRequest<'_> {
         };
         tokio::select! {
             biased;
-            answer = self.ask(relay, tunnel) => answer,
+            response = self.ask(relay, tunnel) => response,
             () = left => None,
         }
     }
 
     /// Builds the error for a tunnel that may not try the relay now. It reuses the code from the relay's earlier
     /// rejections.
-    fn held_back(&self, relay: NodeId) -> Refusal {
+    fn throttled(&self, relay: NodeId) -> Refusal {
         let code = self.context.refuses(relay, self.link).unwrap_or(code::OTHER);
         let name = self.context.relay(relay).map_or_else(|| relay.to_string(), |view| view.name.to_string());
         Refusal::new(

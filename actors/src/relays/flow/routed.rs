@@ -58,13 +58,13 @@ impl RoutedFlow for FlowGuard {
             let purpose = requests_for.map_or(Purpose::Connection, Purpose::Requests);
             let opened = OpenRequest { context, link, view: &view, grant, purpose }.open(None).await.ok()?;
             let OpenTunnel { mut stream, tunnel, guard, why } = opened;
-            let mut answer = [0];
-            stream.halves()?.1.read_exact(&mut answer).await.ok()?;
+            let mut response = [0];
+            stream.halves()?.1.read_exact(&mut response).await.ok()?;
             if link.carries_data() {
                 // A copy can wait for the applications' flows on the same circuit.
                 stream.halves()?.0.set_priority(-1).ok()?;
             }
-            (answer == [ACCEPTED]).then(|| {
+            (response == [ACCEPTED]).then(|| {
                 self.served(tunnel, guard.circuit().key, why);
                 confirmed(self, stream, guard, purpose)
             })
@@ -84,7 +84,7 @@ impl RoutedFlow for FlowGuard {
     }
 
     fn set_aside(&self, tcp: TcpStream) -> BoxFuture<'_, Option<TcpStream>> {
-        Box::pin(carrying::set_unopened_aside(&self.context, self.number, tcp, &[]))
+        Box::pin(carrying::park_unopened(&self.context, self.number, tcp, &[]))
     }
 }
 

@@ -367,7 +367,7 @@ pub(in crate::relays) async fn connect(
     let target = context.link(link).and_then(|view| view.target_address).ok_or("the link no longer exists")?;
     let connected = dial(context, &target).await.map_err(|error| error.to_string());
     let failure = connected.as_ref().err().map(String::as_str);
-    context.target_tried(link, generation, failure);
+    context.record_target_attempt(link, generation, failure);
     connected
 }
 
@@ -380,7 +380,7 @@ enum TargetError {
     #[error("{0} does not resolve to an address")]
     NoAddress(String),
     #[error("{0} did not respond within {seconds} s", seconds = TARGET_CONNECT_TIMEOUT.as_secs())]
-    Silent(String),
+    TimedOut(String),
 }
 
 /// Resolves the target, and races connections to those of its addresses that this node's settings allow.
@@ -402,6 +402,6 @@ async fn dial(context: &RelaysContext, target: &str) -> Result<TcpStream, Target
     tokio::select! {
         biased;
         tcp = dialling => tcp,
-        () = sleep(&*context.node.clock, TARGET_CONNECT_TIMEOUT) => Err(TargetError::Silent(target.to_owned())),
+        () = sleep(&*context.node.clock, TARGET_CONNECT_TIMEOUT) => Err(TargetError::TimedOut(target.to_owned())),
     }
 }

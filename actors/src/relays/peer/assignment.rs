@@ -71,7 +71,7 @@ pub(super) async fn run_checks(
     let mut reported: Option<(Vec<NodeId>, CircuitSummaries)> = None;
     loop {
         let paths_changed = context.socket.paths_changed();
-        let recheck_wanted = context.circuits.recheck_wanted();
+        let recheck_requested = context.circuits.recheck_requested();
         let mut is_refused = false;
         let latest = context.node.now().saturating_add(LATE_ASSIGNMENT_PAUSE);
         // Run one more check than must agree, because the first may precede a probe's reply.
@@ -116,7 +116,7 @@ pub(super) async fn run_checks(
             tokio::select! {
                 biased;
                 () = paths_changed => {}
-                () = recheck_wanted => {}
+                () = recheck_requested => {}
                 () = wait_ended => {}
             }
         }
@@ -126,7 +126,7 @@ pub(super) async fn run_checks(
 /// Whether a relay has yet to apply a revocation, and is not stale for it yet.
 fn is_revocation_pending(context: &RelaysContext) -> bool {
     let now = context.node.clock.wall();
-    context.applied().into_values().any(|applied| context.revoked.look(|all| all.outstanding(applied, now).0 > 0))
+    context.applied().into_values().any(|applied| context.revoked.with_state(|all| all.outstanding(applied, now).0 > 0))
 }
 
 /// Aligns the checks of all pairs, so that the node wakes up once for them regardless of the number of peers.
@@ -193,7 +193,7 @@ impl Pair {
     fn absence(&self, relay: NodeId, is_chosen: bool) -> Absence {
         let context = &self.context;
         // In a large pool the pair itself closes the channels that it does not need.
-        let is_unselected = || !is_chosen && self.ranking.leaves_out(relay) && context.session(relay).is_some();
+        let is_unselected = || !is_chosen && self.ranking.excludes(relay) && context.session(relay).is_some();
         if context.relay(relay).is_none() {
             Absence::Removed
         } else if context.is_draining(relay) {

@@ -51,20 +51,20 @@ async fn probe(context: &RelaysContext, peer: NodeId, relay: NodeId) -> ProbeRes
     else {
         return ProbeResult::Transient;
     };
-    if is_answered(context, key, relay).await {
+    if gets_response(context, key, relay).await {
         return ProbeResult::Answered;
     }
     // The relay is at fault only if the peer responds through another relay, and the channel stayed up during both
     // probes.
     let other = with_channel(key).as_ref().and_then(current_relay).filter(|other| *other != relay);
     match other {
-        Some(other) if is_answered(context, key, other).await && with_channel(key).is_some() => ProbeResult::Failed,
+        Some(other) if gets_response(context, key, other).await && with_channel(key).is_some() => ProbeResult::Failed,
         _ => ProbeResult::Transient,
     }
 }
 
 /// Whether a new probe gets a reply in time.
-async fn is_answered(context: &RelaysContext, key: CircuitKey, relay: NodeId) -> bool {
+async fn gets_response(context: &RelaysContext, key: CircuitKey, relay: NodeId) -> bool {
     let began = context.node.now();
     if context.socket.probe(key, relay).is_err() {
         return false;

@@ -35,7 +35,7 @@ impl Ranking {
     }
 
     /// Whether a relay ranks so low that it may lose its channel to assigned or better relays.
-    pub(super) fn leaves_out(&self, relay: NodeId) -> bool {
+    pub(super) fn excludes(&self, relay: NodeId) -> bool {
         self.place(relay) > SPARE_CHANNELS
     }
 

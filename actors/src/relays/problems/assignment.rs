@@ -8,13 +8,13 @@ use postroad_core::collect::Collect;
 
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, at_once, lasting, some},
+    problem::{ProblemCollector, Severity, immediate, persistent, some},
     relays::status::{RelayState, Status},
 };
 
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     failed_moves(status, input, collector);
-    if input.knows_fleet() {
+    if input.has_fleet_view() {
         on_control_alone(status, input, collector);
         protected_ends(status, input, collector);
     }
@@ -32,13 +32,13 @@ fn failed_moves(status: &Status, input: &StatusInput<'_>, collector: &mut Proble
         }
     }
     for (relay, pairs) in pairs {
-        let kind = at_once(Severity::Degraded, "REBALANCE_FAILED");
+        let kind = immediate(Severity::Degraded, "REBALANCE_FAILED");
         let name = input.name(relay);
         let message =
             format!("connections could not move to relay {name}, because it forwards no traffic {}", some(pairs));
         let hint = "The connections stay on a working relay, and the move is retried after 5 min. Fix the relay or its \
             firewall. To retry immediately: postroad relay rebalance";
-        if input.knows_fleet() {
+        if input.has_fleet_view() {
             collector.add(kind, format!("relay {name}"), message, hint);
         } else {
             collector.add_own(kind, format!("relay {name}"), message, hint);
@@ -65,7 +65,7 @@ fn on_control_alone(status: &Status, input: &StatusInput<'_>, collector: &mut Pr
             let hint = format!(
                 "Check the outbound firewall rules on {name}, then test again: postroad relay test --from {name}"
             );
-            collector.add(lasting(Severity::Ok, "LINK_DEPENDS_ON_CONTROL"), format!("node {name}"), message, hint);
+            collector.add(persistent(Severity::Ok, "LINK_DEPENDS_ON_CONTROL"), format!("node {name}"), message, hint);
         }
     }
 }
@@ -80,7 +80,7 @@ fn protected_ends(status: &Status, input: &StatusInput<'_>, collector: &mut Prob
             let message = format!("{name} is protected and does not serve its end of these links: {links}");
             let hint =
                 format!("Move those link ends to another node, or ask the owner of {name} to unset relay.protected");
-            collector.add(at_once(Severity::Degraded, "LINK_END_PROTECTED"), format!("node {name}"), message, hint);
+            collector.add(immediate(Severity::Degraded, "LINK_END_PROTECTED"), format!("node {name}"), message, hint);
         }
     }
 }

@@ -4,11 +4,11 @@ use postroad_cluster::{address::listen_address, id::NodeId, limits::REASON_BYTES
 
 use crate::{
     component::StatusInput,
-    problem::{Kind, ProblemCollector, Severity, at_once},
+    problem::{Kind, ProblemCollector, Severity, immediate},
     relays::status::Status,
 };
 
-const KIND: Kind = at_once(Severity::Degraded, "LINK_LISTEN_FAILED");
+const KIND: Kind = immediate(Severity::Degraded, "LINK_LISTEN_FAILED");
 
 const HTTP_HINT: &str = "If the port is in use, the node retries automatically. Otherwise, fix [http] in the node's \
     postroad.toml and reload: postroad node reload";
@@ -17,7 +17,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     for link in &status.links {
         let Some(reason) = &link.failure else { continue };
         let Some(listen) = &link.listen else { continue };
-        if input.knows_fleet() && !link.id.leads_to_replica() {
+        if input.has_fleet_view() && !link.id.leads_to_replica() {
             add_to_fleet(collector, input, input.me, &link.name, listen, reason);
             continue;
         }

@@ -7,7 +7,7 @@ use postroad_cluster::{id::NodeId, limits::REPORT_CIRCUITS_MAX, report::FleetRep
 
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, at_once, lasting, some},
+    problem::{ProblemCollector, Severity, immediate, persistent, some},
     relays::status::{Circuit, LinkEnds, Status},
 };
 
@@ -20,7 +20,7 @@ const BOTH_ENDS: &str =
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Cause {
     /// The given node has stopped reporting.
-    Silent(NodeId),
+    Unreachable(NodeId),
     /// There is no working circuit between the two nodes. Includes the reason if it is known.
     NoPath(Option<String>),
     /// A circuit exists, but no relay currently carries it.
@@ -34,7 +34,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     }
     for link in &status.ends {
         let cause = |consumer: &NodeId| {
-            let cause = if input.knows_fleet() {
+            let cause = if input.has_fleet_view() {
                 cause_by_reports(input, *consumer, link.target)
             } else {
                 let peer = if *consumer == input.me { link.target } else { *consumer };
@@ -59,8 +59,8 @@ fn cause_by_reports(input: &StatusInput<'_>, consumer: NodeId, target: NodeId) -
     let report = |from: NodeId, to: NodeId| carries(input.reports.get(&from)?, to);
     match (report(consumer, target), report(target, consumer)) {
         (Some(true), _) | (_, Some(true)) => None,
-        _ if input.is_silent(target) => Some(Cause::Silent(target)),
-        _ if input.is_silent(consumer) => Some(Cause::Silent(consumer)),
+        _ if input.is_silent(target) => Some(Cause::Unreachable(target)),
+        _ if input.is_silent(consumer) => Some(Cause::Unreachable(consumer)),
         // An ingress on the target's node needs no circuit.
         (Some(false), Some(false)) if consumer != target => Some(Cause::NoPath(None)),
         _ => None,
@@ -76,9 +76,9 @@ fn carries(report: &FleetReport, peer: NodeId) -> Option<bool> {
 /// Reports one problem per link, even if its consumers are down for different reasons.
 fn report(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>, link: &LinkEnds, down: &[(NodeId, Cause)]) {
     let Some((_, first)) = down.first() else { return };
-    let whole = down.len() == link.consumers.len();
-    let severity = if whole { Severity::Failing } else { Severity::Degraded };
-    let only = if whole {
+    let is_total = down.len() == link.consumers.len();
+    let severity = if is_total { Severity::Failing } else { Severity::Degraded };
+    let only = if is_total {
         String::new()
     } else {
         format!(" from {}", some(down.iter().map(|(consumer, _)| input.name(*consumer))))
@@ -88,15 +88,15 @@ fn report(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>, link: &
     causes.dedup();
     let message = format!("link {} is down{only}: {}", link.name, some(causes));
     let (kind, hint) = match first {
-        Cause::Silent(node) => (
+        Cause::Unreachable(node) => (
             input.silence(*node, severity, CODE),
             format!("On {}, check whether the node is running: postroad status", input.name(*node)),
         ),
-        Cause::NoPath(_) => (lasting(severity, CODE), BOTH_ENDS.to_owned()),
-        Cause::NoRelay => (at_once(severity, CODE), BOTH_ENDS.to_owned()),
+        Cause::NoPath(_) => (persistent(severity, CODE), BOTH_ENDS.to_owned()),
+        Cause::NoRelay => (immediate(severity, CODE), BOTH_ENDS.to_owned()),
     };
     let subject = format!("link {}", link.name);
-    if input.knows_fleet() {
+    if input.has_fleet_view() {
         collector.add(kind, subject, message, hint);
     } else {
         collector.add_own(kind, subject, message, hint);
@@ -107,7 +107,7 @@ fn describe(input: &StatusInput<'_>, cause: &Cause, consumer: NodeId, target: No
     let from = input.name(consumer);
     let to = input.name(target);
     match cause {
-        Cause::Silent(node) => format!("{} is not reporting to the control nodes", input.name(*node)),
+        Cause::Unreachable(node) => format!("{} is not reporting to the control nodes", input.name(*node)),
         Cause::NoPath(None) => format!("there is no circuit between {from} and {to}"),
         Cause::NoPath(Some(reason)) => format!("there is no circuit between {from} and {to} ({reason})"),
         Cause::NoRelay => format!("no relay is available for the circuit between {from} and {to}"),
@@ -139,13 +139,13 @@ mod tests {
         let seen = ProblemAges::default();
         let cause = |reports: &[(u64, FleetReport)]| {
             let reports = reports.iter().map(|(node, report)| (NodeId(*node), report.clone())).collect();
-            cause_by_reports(&StatusInput::of_reports(reports, &seen), NodeId(3), NodeId(4))
+            cause_by_reports(&StatusInput::from_reports(reports, &seen), NodeId(3), NodeId(4))
         };
         let (carried, stranded, none) = (report_of(&[(4, Some(1))]), report_of(&[(4, None)]), report_of(&[]));
         assert_eq!(cause(&[(3, carried.clone()), (4, none.clone())]), None);
         assert_eq!(cause(&[(3, stranded.clone()), (4, none.clone())]), Some(Cause::NoPath(None)));
-        assert_eq!(cause(&[(3, stranded)]), Some(Cause::Silent(NodeId(4))));
-        assert_eq!(cause(&[(4, none.clone())]), Some(Cause::Silent(NodeId(3))));
+        assert_eq!(cause(&[(3, stranded)]), Some(Cause::Unreachable(NodeId(4))));
+        assert_eq!(cause(&[(4, none.clone())]), Some(Cause::Unreachable(NodeId(3))));
         assert_eq!(cause(&[(3, carried)]), None, "the target is cut off from the control nodes alone");
         let many = report_of(&[(9, Some(1)); REPORT_CIRCUITS_MAX]);
         assert_eq!(cause(&[(3, many), (4, none)]), None, "a long report may have left it out");

@@ -6,7 +6,7 @@ use postroad_cluster::{limits::REASON_BYTES_MAX, printable::cleaned, relays::tar
 
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, at_once},
+    problem::{ProblemCollector, Severity, immediate},
     relays::status::Status,
 };
 
@@ -24,9 +24,9 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
              retarget {link} --to HOST:PORT"
         );
         let began = input.now.before(Duration::from_secs(failure.seconds.min(input.now.0 / 1_000)));
-        let kind = at_once(Severity::Failing, "LINK_TARGET_UNREACHABLE").since(began);
+        let kind = immediate(Severity::Failing, "LINK_TARGET_UNREACHABLE").since(began);
         let subject = format!("link {link}");
-        if input.knows_fleet() {
+        if input.has_fleet_view() {
             collector.add(kind, subject, message, hint);
         } else {
             collector.add_own(kind, subject, message, hint);

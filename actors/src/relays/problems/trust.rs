@@ -8,7 +8,7 @@ use postroad_core::level::Level;
 
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, lasting},
+    problem::{ProblemCollector, Severity, persistent},
     relays::status::{Relay, Session},
 };
 
@@ -32,8 +32,8 @@ pub(super) fn find(relays: &[Relay], input: &StatusInput<'_>, collector: &mut Pr
              its last snapshot revoked the control nodes, and the node that signed it may be compromised",
             relay.name
         );
-        let kind = lasting(Severity::Degraded, "RELAY_DISTRUSTS_CLUSTER");
-        collector.add(kind, format!("relay {}", relay.name), message, way_back(relay, input));
+        let kind = persistent(Severity::Degraded, "RELAY_DISTRUSTS_CLUSTER");
+        collector.add(kind, format!("relay {}", relay.name), message, recovery_hint(relay, input));
     }
 }
 
@@ -53,14 +53,14 @@ pub(super) fn revoked_control(session: &Session, input: &StatusInput<'_>, collec
             "Shut it down. To reuse its host, move its data directory away and re-enroll it: postroad node re-enroll \
              {name}"
         );
-        collector.add_own(lasting(Severity::Degraded, "CONTROL_REMOVED_RUNS"), subject, message, hint);
+        collector.add_own(persistent(Severity::Degraded, "CONTROL_REMOVED_RUNS"), subject, message, hint);
     } else if state.issuers.contains_key(&session.relay) && is_revoked(error) {
         let message = format!("control node {name} rejects this node as removed from the cluster");
         let hint = format!(
             "If control recover was run on {name}, or this node was replaced, shut this node down: it is no longer \
              part of the cluster, and its status is outdated. To find out, run on {name}: postroad status"
         );
-        collector.add_own(lasting(Severity::Degraded, "CONTROL_DISOWNED"), subject, message, hint);
+        collector.add_own(persistent(Severity::Degraded, "CONTROL_DISOWNED"), subject, message, hint);
     }
 }
 
@@ -71,7 +71,7 @@ fn refuses_all_controls(relay: NodeId, input: &StatusInput<'_>) -> bool {
     tried.clone().any(is_refused) && tried.clone().all(Result::is_err)
 }
 
-fn way_back(relay: &Relay, input: &StatusInput<'_>) -> String {
+fn recovery_hint(relay: &Relay, input: &StatusInput<'_>) -> String {
     let name = &relay.name;
     if !relay.local {
         return format!(
@@ -122,21 +122,21 @@ mod tests {
     #[test]
     fn relay_is_marked_only_if_it_rejects_control_nodes_and_accepts_none() {
         let failed = |error| Err(reported_reason(Some(error)).to_owned());
-        let (refused, silent) = (failed("lost: n1 was revoked (CERTIFICATE_REVOKED)"), failed("no answer"));
+        let (refused, unreachable) = (failed("lost: n1 was revoked (CERTIFICATE_REVOKED)"), failed("no answer"));
         assert_eq!(refused, Err("the relay refuses this node as revoked".to_owned()));
         let seen = ProblemAges::default();
         for (first, second, plain, is_marked) in [
             (&refused, &refused, &Ok(1), true),
-            (&refused, &silent, &Ok(1), true),
+            (&refused, &unreachable, &Ok(1), true),
             (&refused, &Ok(1), &Ok(1), false),
-            (&silent, &silent, &refused, false),
+            (&unreachable, &unreachable, &refused, false),
         ] {
             let report = |result: &Result<u64, String>| FleetReport {
                 relays: [(RELAY, result.clone())].into(),
                 ..FleetReport::default()
             };
             let mut input =
-                StatusInput::of_reports((1..).map(NodeId).zip([first, second, plain].map(report)).collect(), &seen);
+                StatusInput::from_reports((1..).map(NodeId).zip([first, second, plain].map(report)).collect(), &seen);
             input.control_voters = [NodeId(1), NodeId(2)].into();
             assert_eq!(refuses_all_controls(RELAY, &input), is_marked, "{first:?}, {second:?}, {plain:?}");
         }
@@ -146,12 +146,12 @@ mod tests {
     #[test]
     fn hint_for_an_old_local_relay_says_to_upgrade_manually_and_update_relays_first() {
         let seen = ProblemAges::default();
-        let mut input = StatusInput::of_reports([].into(), &seen);
-        assert!(way_back(&relay(false), &input).ends_with("postroad relay re-enroll ber"));
-        assert!(way_back(&relay(true), &input).starts_with("Restart ber. It trusts the keys again"));
+        let mut input = StatusInput::from_reports([].into(), &seen);
+        assert!(recovery_hint(&relay(false), &input).ends_with("postroad relay re-enroll ber"));
+        assert!(recovery_hint(&relay(true), &input).starts_with("Restart ber. It trusts the keys again"));
         input.releases.insert(RELAY, Release::unannounced());
         assert_eq!(
-            way_back(&relay(true), &input),
+            recovery_hint(&relay(true), &input),
             "Release 0.1.0 cannot restore trust in the keys, so update the relays first, starting with a manual \
              upgrade of ber. Otherwise, remove the node and add it again: postroad control remove ber"
         );

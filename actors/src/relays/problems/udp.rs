@@ -7,7 +7,7 @@ use postroad_core::collect::Collect;
 
 use crate::{
     component::StatusInput,
-    problem::{ProblemCollector, Severity, lasting, some},
+    problem::{ProblemCollector, Severity, persistent, some},
     relays::status::{Session, Status},
 };
 
@@ -22,7 +22,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         let message =
             format!("traffic to relay {name} has fallen back to TCP, because no other node can reach it over UDP");
         let hint = format!("Allow incoming UDP to {address} in the firewall on {name} and at its provider. {COST}");
-        collector.add(lasting(Severity::AtRisk, "UDP_BLOCKED"), format!("relay {name}"), message, hint);
+        collector.add(persistent(Severity::AtRisk, "UDP_BLOCKED"), format!("relay {name}"), message, hint);
         closed.insert(relay.id);
     }
     let others = status
@@ -33,7 +33,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     if let Some(reason) = status.relay_service.as_ref().and_then(|relay| relay.tcp_failure.as_ref()) {
         let message = format!("nodes on networks that block UDP cannot reach this relay: {reason}");
         let hint = "Free the TCP port of the relay's listen address. The node retries automatically";
-        collector.add_own(lasting(Severity::AtRisk, "RELAY_TCP_CLOSED"), "relay service", message, hint);
+        collector.add_own(persistent(Severity::AtRisk, "RELAY_TCP_CLOSED"), "relay service", message, hint);
     }
 }
 
@@ -75,5 +75,5 @@ fn own(sessions: &[&Session], collector: &mut ProblemCollector<'_>) {
         format!("Allow outgoing UDP to the relays' ports, and incoming UDP on {names}. {COST}")
     };
     let message = format!("traffic to {names} has fallen back to TCP, because UDP gets no response");
-    collector.add_own(lasting(Severity::AtRisk, "UDP_BLOCKED"), "sessions", message, hint);
+    collector.add_own(persistent(Severity::AtRisk, "UDP_BLOCKED"), "sessions", message, hint);
 }

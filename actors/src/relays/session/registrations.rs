@@ -82,11 +82,11 @@ async fn send_all(context: Arc<RelaysContext>, queue: Arc<Mutex<Queue>>, me: Me)
             continue;
         };
         // A grant may wait at the relay for its policy (RP-32).
-        let answer = grants::present(&context, &connection, &mut request, TUNNEL_TIMEOUT + CALL_TIMEOUT).await;
+        let response = grants::present(&context, &connection, &mut request, TUNNEL_TIMEOUT + CALL_TIMEOUT).await;
         lock(&queue).finish(number, &request);
         // Losing an unregistration is harmless, because the relay also drops the registration when the session ends.
         let NodeRequest::Register { link, generation, .. } = request else { continue };
-        let refusal = match answer {
+        let refusal = match response {
             Ok(NodeResponse::Refused(refusal)) => Some(refusal),
             Ok(_) => None,
             Err(error) => Some(Refusal::new(code::TIMED_OUT, error.to_string(), "It is retried automatically")),

@@ -280,7 +280,7 @@ pub(super) fn relay_service(context: &RelaysContext) -> Option<RelayService> {
 /// Returns the ends of every link in the fleet if the fleet's state is known, or of this node's links otherwise.
 pub(super) fn ends(context: &RelaysContext, input: &StatusInput<'_>) -> Vec<LinkEnds> {
     if let Some(agreed) = input.agreed.as_ref()
-        && input.knows_fleet()
+        && input.has_fleet_view()
     {
         let links = agreed.links.values().map(|link| LinkEnds {
             name: link.name.to_string(),

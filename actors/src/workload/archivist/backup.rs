@@ -13,20 +13,20 @@ use postroad_cluster::workload::{
 use postroad_copier::{Ending, Error, Staging, files::Files};
 use postroad_core::time::WallTime;
 
-use super::ErrandRunner;
+use super::TaskRunner;
 use crate::{
     ports::{backup::BackupContent, data::DataPurpose, sleep},
-    workload::{backups::OpenRepository, replicas::trouble},
+    workload::{backups::OpenRepository, replicas::describe_error},
 };
 
 /// The delay before retrying a copy. A copy always fails while a replica is starting.
-const SECOND_TRY_AFTER: Duration = Duration::from_secs(5);
+const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-fn of_data(error: &Error) -> BackupError {
-    BackupError::new(BackupCause::Data, trouble(error).1)
+fn backup_source(error: &Error) -> BackupError {
+    BackupError::new(BackupCause::Data, describe_error(error).1)
 }
 
-impl ErrandRunner {
+impl TaskRunner {
     /// Runs the backup task of the host that holds the data.
     pub(super) async fn back_up_data(&self) -> ErrandState {
         if self.view.has_only_images() {
@@ -106,10 +106,10 @@ impl ErrandRunner {
         }
         let data = runner.workloads.data_view(&runner.workload);
         if data.is_some() {
-            let open = runner.host.open(self.wanted(DataPurpose::Look)).await.map_err(|error| of_data(&error))?;
+            let open = runner.host.open(self.wanted(DataPurpose::Look)).await.map_err(|error| backup_source(&error))?;
             postroad_copier::check_roots(&open.files, &*runner.host.threads())
                 .await
-                .map_err(|error| of_data(&error))?;
+                .map_err(|error| backup_source(&error))?;
         }
         Ok((opened, data))
     }
@@ -121,11 +121,11 @@ impl ErrandRunner {
         let transfer = Transfer { to, term: data.ownership.term, for_move: None, is_thorough: false };
         let mut sent = self.send_copy(data, transfer).await;
         if matches!(sent, Err(Error::Failed(_))) {
-            self.wait_for_second_try().await;
+            self.wait_for_retry().await;
             sent = self.send_copy(data, transfer).await;
         }
         let Err(error) = sent else { return true };
-        let (_, reason) = trouble(&error);
+        let (_, reason) = describe_error(&error);
         tracing::info!(workload = %self.runner.workload, reason, "backing up here: the standby has no fresh copy");
         false
     }
@@ -135,9 +135,9 @@ impl ErrandRunner {
         self.runner.send_copy(&mut site, data, transfer, &self.writers, Ending::Freeze).await.map(drop)
     }
 
-    async fn wait_for_second_try(&self) {
+    async fn wait_for_retry(&self) {
         self.writers.release().await;
-        sleep(&*self.runner.workloads.node.clock, SECOND_TRY_AFTER).await;
+        sleep(&*self.runner.workloads.node.clock, RETRY_AFTER).await;
     }
 
     async fn back_up_staged(&self, opened: OpenRepository) -> BackupResult {
@@ -145,15 +145,15 @@ impl ErrandRunner {
         self.announce(ErrandState::Copying);
         let mut staged = self.stage().await;
         if matches!(staged, Err(Error::Failed(_))) {
-            self.wait_for_second_try().await;
+            self.wait_for_retry().await;
             staged = self.stage().await;
         }
         let taken = staged.map_err(|error| match error {
-            Error::NoRoom(why) => of_data(&Error::NoRoom(format!(
+            Error::NoRoom(why) => backup_source(&Error::NoRoom(format!(
                 "without a standby's copy, a backup needs disk space for a temporary copy of the data, in the node's \
                  data directory or next to the data: {why}"
             ))),
-            other => of_data(&other),
+            other => backup_source(&other),
         })?;
         self.announce(ErrandState::Uploading);
         let content = self.content(true, taken);
@@ -186,7 +186,8 @@ impl ErrandRunner {
     }
 
     async fn back_up_in_place(&self, opened: OpenRepository) -> BackupResult {
-        let open = self.runner.host.open(self.wanted(DataPurpose::Look)).await.map_err(|error| of_data(&error))?;
+        let open =
+            self.runner.host.open(self.wanted(DataPurpose::Look)).await.map_err(|error| backup_source(&error))?;
         // restic runs with the node's privileges, so it must not follow paths that a restricted user can swap.
         if open.is_confined {
             return self.back_up_staged(opened).await;
@@ -221,7 +222,7 @@ impl ErrandRunner {
     async fn upload_copy(&self, opened: &OpenRepository, files: &Arc<dyn Files>) -> BackupResult {
         let OpenRepository { store, repository, .. } = opened;
         let mut site = self.runner.lock_site().await;
-        let before = site.check_files(files).await.map_err(|error| of_data(&error))?;
+        let before = site.check_files(files).await.map_err(|error| backup_source(&error))?;
         let content = self.content(false, before.copy.taken);
         let made = store.back_up(repository.clone(), content).await?;
         let after = site.check_files(files).await;

@@ -15,21 +15,21 @@ use postroad_copier::{Error, Restore, Site, Source, files::Files};
 use postroad_core::level::Level;
 use tokio::sync::oneshot;
 
-use super::ErrandRunner;
+use super::TaskRunner;
 use crate::{
     ports::{
         backup::Download,
         data::{DataPurpose, WantedData},
         sleep,
     },
-    workload::replicas::trouble,
+    workload::replicas::describe_error,
 };
 
 /// The number of attempts, one second apart, to open the data after the workload has stopped. An engine may still list
 /// a container shortly after it has exited.
-const OPEN_TRIES: u32 = 10;
+const OPEN_ATTEMPTS: u32 = 10;
 
-impl ErrandRunner {
+impl TaskRunner {
     pub(super) async fn restore(
         &self,
         id: Version,
@@ -55,7 +55,7 @@ impl ErrandRunner {
             // The files were restored and only freeing disk space failed, which the next cleanup retries.
             Err(_) if self.has_finished(id) => ErrandState::Restored(Ok(Restored::default())),
             Err(error) => {
-                let (_, reason) = trouble(&error);
+                let (_, reason) = describe_error(&error);
                 tracing::warn!(%workload, reason, "workload restore failed");
                 ErrandState::Restored(Err(reason))
             }
@@ -184,7 +184,7 @@ impl ErrandRunner {
         self.announce(ErrandState::Verified);
 
         writing_allowed.await.map_err(|_| Error::Failed("the restore was aborted".to_owned()))?;
-        self.writers.shut_gate_and_wait().await.map_err(|error| Error::Failed(error.to_string()))?;
+        self.writers.close_gate_and_wait().await.map_err(|error| Error::Failed(error.to_string()))?;
         self.announce(ErrandState::Writing);
         let files = self.open_stopped_data().await?;
         // If this task is cancelled, replicas must stay blocked until the host has checked whether the files are
@@ -200,7 +200,7 @@ impl ErrandRunner {
         let mut tries = 1;
         loop {
             match self.runner.host.open(self.wanted(DataPurpose::Receive)).await {
-                Err(Error::Failed(_)) if tries < OPEN_TRIES => tries += 1,
+                Err(Error::Failed(_)) if tries < OPEN_ATTEMPTS => tries += 1,
                 opened => return opened.map(|open| open.files),
             }
             sleep(&*self.runner.workloads.node.clock, Duration::from_secs(1)).await;

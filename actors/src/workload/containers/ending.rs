@@ -22,7 +22,7 @@ use crate::ports::{
 const EXPLAIN_MAX: Duration = Duration::from_millis(600);
 
 /// The timeout for the last output, and again for the removal. The next cleanup removes anything that is left.
-const TIDY_MAX: Duration = Duration::from_secs(30);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of a container that was killed by SIGKILL.
 const KILLED: ContainerState = ContainerState::Exited { status: 137, is_out_of_memory: false };
@@ -33,17 +33,17 @@ pub(super) const fn stopped() -> ReplicaEnd {
 }
 
 /// The result for a replica that failed, which counts against a rollout.
-pub(super) const fn failed(why: String) -> ReplicaEnd {
-    ReplicaEnd { cause: Cause::Exited, failure: Some(why), kill: None }
+pub(super) const fn failed(reason: String) -> ReplicaEnd {
+    ReplicaEnd { cause: Cause::Exited, failure: Some(reason), kill: None }
 }
 
 /// Tells the keeper to kill a replica that cannot continue, and returns the error for [`close`].
 ///
 /// If the replica is already stopping, this does neither, because its keeper has closed the gate, which makes any start
 /// fail. The exception is a container that the keeper does not hold, because the keeper's stop does not reach it.
-pub(super) fn give_up(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, refusal: Refusal) -> Option<Refusal> {
-    let is_told_to_stop = replica.state().is_told_to_stop;
-    let is_ending = is_told_to_stop || host.clock.now() >= replica.ends_from();
+pub(super) fn abort(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, refusal: Refusal) -> Option<Refusal> {
+    let is_stop_requested = replica.state().is_stop_requested;
+    let is_ending = is_stop_requested || host.clock.now() >= replica.ends_from();
     if is_ending && !matches!(refusal, Refusal::Unfenced(_)) {
         return None;
     }
@@ -51,29 +51,29 @@ pub(super) fn give_up(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, 
     Some(refusal)
 }
 
-/// Finalizes a replica whose keeper reported `end`. `given_up` is the result of [`give_up`], if it was called.
+/// Finalizes a replica whose keeper reported `end`. `given_up` is the result of [`abort`], if it was called.
 pub(super) async fn close(mut observer: Observer<'_>, end: ReplicaEnd, given_up: Option<Refusal>) {
     let host = observer.host;
     let replica = observer.replica;
     if matches!(given_up, Some(Refusal::Unfenced(_))) {
         // The keeper's proof does not cover that container, so the replica lasts until the engine has removed it.
-        host.insist(|| host.engine.remove(replica.id_on_engine())).await;
+        host.retry_until_ok(|| host.engine.remove(replica.id_on_engine())).await;
     }
     original::prevent_late_starts(host, replica).await;
     project_notes::note_end(host, replica).await;
     // The keeper's own reason, such as an expired lease, takes precedence over `given_up`.
     let has_own_reason = end.cause != Cause::Exited && end.failure.is_some();
     let end = match given_up {
-        Some(Refusal::Failed(why) | Refusal::Unfenced(why)) if !has_own_reason => {
+        Some(Refusal::Failed(reason) | Refusal::Unfenced(reason)) if !has_own_reason => {
             host.within(EXPLAIN_MAX, record_last_output(&mut observer)).await;
-            failed(why)
+            failed(reason)
         }
-        Some(Refusal::Abandoned(why)) if !has_own_reason => ReplicaEnd { failure: Some(why), ..stopped() },
+        Some(Refusal::Abandoned(reason)) if !has_own_reason => ReplicaEnd { failure: Some(reason), ..stopped() },
         _ if end.cause == Cause::Exited => explain_exit(&mut observer, end).await,
         _ => end,
     };
     report_end(host, replica, end);
-    tidy(observer).await;
+    clean_up(observer).await;
 }
 
 async fn record_last_output(observer: &mut Observer<'_>) {
@@ -86,21 +86,21 @@ async fn record_last_output(observer: &mut Observer<'_>) {
 async fn explain_exit(observer: &mut Observer<'_>, mut end: ReplicaEnd) -> ReplicaEnd {
     let host = observer.host;
     // The engine's latest response is used even on timeout.
-    let mut answer = Ok(Vec::new());
-    let asking = async {
-        let mut pauses = host.pauses();
-        answer = observer.inspect().await;
+    let mut response = Ok(Vec::new());
+    let pending_request = async {
+        let mut backoff = host.backoff();
+        response = observer.inspect().await;
         // The engine notices an exit later than the keeper does.
-        while answer.as_ref().is_ok_and(|containers| containers.iter().any(may_run)) {
-            pauses.pause().await;
-            answer = observer.inspect().await;
+        while response.as_ref().is_ok_and(|containers| containers.iter().any(may_run)) {
+            backoff.pause().await;
+            response = observer.inspect().await;
         }
-        if answer.is_ok() {
+        if response.is_ok() {
             observer.all_output_recorded().await;
         }
     };
-    host.within(EXPLAIN_MAX, asking).await;
-    match answer {
+    host.within(EXPLAIN_MAX, pending_request).await;
+    match response {
         Ok(containers) => end.failure = first_exit_reason(&containers).or(end.failure),
         // An engine that shuts down stops its containers, which is not the revision's fault (AV-33).
         Err(error) if error.kind == EngineErrorKind::Unavailable => {
@@ -133,7 +133,7 @@ pub(super) fn report_end(host: &Host, replica: &Replica, end: ReplicaEnd) {
 }
 
 /// Records the last output, and removes the containers that the node created only for this replica.
-async fn tidy(mut observer: Observer<'_>) {
+async fn clean_up(mut observer: Observer<'_>) {
     let host = observer.host;
     let replica = observer.replica;
     let (may_have_clones, is_detached) = {
@@ -145,20 +145,20 @@ async fn tidy(mut observer: Observer<'_>) {
     if !is_detached {
         tokio::select! {
             biased;
-            _ = host.within(TIDY_MAX, observer.all_output_recorded()) => {}
+            _ = host.within(CLEANUP_TIMEOUT, observer.all_output_recorded()) => {}
             // The next replica records the same containers, so each line would be copied twice.
             () = next_replica(host, replica), if replica.is_lasting() => {}
         }
     }
     if may_have_clones {
-        host.within(TIDY_MAX, host.insist(|| host.engine.remove(replica.id.clone()))).await;
+        host.within(CLEANUP_TIMEOUT, host.retry_until_ok(|| host.engine.remove(replica.id.clone()))).await;
     }
 }
 
 /// Completes when the ended replica's workload has another replica on this host.
 async fn next_replica(host: &Host, ended: &Replica) {
-    let mut pauses = host.pauses();
+    let mut backoff = host.backoff();
     while host.replicas_of(&ended.id.workload).is_empty() {
-        pauses.pause().await;
+        backoff.pause().await;
     }
 }

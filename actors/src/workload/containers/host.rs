@@ -46,22 +46,22 @@ pub(super) struct KnownOriginal {
     /// Whether its keeper has stopped it, which the engine may not have noticed yet.
     pub(super) is_winding_down: bool,
     /// The containers that were stopped because they replaced it.
-    pub(super) newcomers: BTreeSet<String>,
+    pub(super) new_containers: BTreeSet<String>,
     /// When the original was last stopped because someone had restarted it.
     pub(super) stopped_again: Option<MonotonicTime>,
     /// Whether part of it was restarted in order to give it back.
     pub(super) was_restarted: bool,
     /// The entry that added the workload whose original was given back.
-    pub(super) given_back: Option<Version>,
+    pub(super) released: Option<Version>,
 }
 
 /// Exponential backoff.
-pub(super) struct Pauses<'a> {
+pub(super) struct Backoff<'a> {
     clock: &'a dyn Clock,
     next: Duration,
 }
 
-impl Pauses<'_> {
+impl Backoff<'_> {
     pub(super) fn pause(&mut self) -> Timer {
         let pause = sleep(self.clock, self.next);
         self.next = (self.next * 2).min(PAUSE_MAX);
@@ -90,8 +90,8 @@ impl Host {
         with(lock(&self.originals).entry(workload.clone()).or_default())
     }
 
-    pub(super) fn pauses(&self) -> Pauses<'_> {
-        Pauses { clock: &*self.clock, next: PAUSE_MIN }
+    pub(super) fn backoff(&self) -> Backoff<'_> {
+        Backoff { clock: &*self.clock, next: PAUSE_MIN }
     }
 
     /// Runs `work` with a timeout, and returns `None` if it expires.
@@ -104,14 +104,14 @@ impl Host {
     }
 
     /// Retries a call until it succeeds. The caller applies the timeout.
-    pub(super) async fn insist<T, E, F: Future<Output = Result<T, E>>>(&self, call: impl Fn() -> F) -> T {
-        let mut pauses = self.pauses();
+    pub(super) async fn retry_until_ok<T, E, F: Future<Output = Result<T, E>>>(&self, call: impl Fn() -> F) -> T {
+        let mut backoff = self.backoff();
         loop {
             let outcome = call().await.ok();
             if let Some(done) = outcome {
                 return done;
             }
-            pauses.pause().await;
+            backoff.pause().await;
         }
     }
 

@@ -97,7 +97,7 @@ impl Launch<'_, '_> {
     pub(super) async fn run(mut self) -> Result<Vec<Container>, Refusal> {
         let host = self.observer.host;
         let replica = self.observer.replica;
-        let mut pauses = host.pauses();
+        let mut backoff = host.backoff();
         loop {
             match self.attempt().await {
                 Ok(Attempt::Running(containers)) => return Ok(containers),
@@ -105,7 +105,7 @@ impl Launch<'_, '_> {
                 Err(error) if is_worth_retrying(&error) => replica.note_delay(&error),
                 Err(error) => return Err(Refusal::Failed(format!("it could not be started: {error}"))),
             }
-            pauses.pause().await;
+            backoff.pause().await;
         }
     }
 
@@ -122,21 +122,21 @@ impl Launch<'_, '_> {
             never = self.hold_as_they_start() => match never {},
         }
 
-        let mut pauses = host.pauses();
+        let mut backoff = host.backoff();
         let give_up_at = host.clock.now().saturating_add(UNHELD_MAX);
         loop {
             let (containers, unheld) = self.inspect_and_hold().await?;
-            if let Some(why) = containers.iter().find_map(exit_reason) {
-                return Ok(Attempt::GiveUp(Refusal::Failed(why)));
+            if let Some(reason) = containers.iter().find_map(exit_reason) {
+                return Ok(Attempt::GiveUp(Refusal::Failed(reason)));
             }
             if containers.is_empty() || containers.iter().any(|container| container.state == ContainerState::Created) {
                 return Err(EngineError::unavailable("the engine has not started all of its containers"));
             }
-            let Some(why) = unheld else { return Ok(Attempt::Running(containers)) };
+            let Some(reason) = unheld else { return Ok(Attempt::Running(containers)) };
             if host.clock.now() >= give_up_at {
-                return Ok(Attempt::GiveUp(Refusal::Unfenced(why)));
+                return Ok(Attempt::GiveUp(Refusal::Unfenced(reason)));
             }
-            pauses.pause().await;
+            backoff.pause().await;
         }
     }
 
@@ -163,8 +163,8 @@ impl Launch<'_, '_> {
                 (None, ContainerState::Other(state)) if !container.is_one_off => Err(format!("its state is {state}")),
                 (None, _) => Ok(()),
             };
-            if let Err(why) = held {
-                unheld = Some(format!("the keeper cannot hold {}: {why}", called(container)));
+            if let Err(reason) = held {
+                unheld = Some(format!("the keeper cannot hold {}: {reason}", called(container)));
             }
         }
         Ok((containers, unheld))

@@ -5,9 +5,9 @@
 //!
 //! | the keeper holds | function | what happens |
 //! |---|---|---|
-//! | a project | [`run_project`] | It waits for [`Room`], and then `project_loop` keeps the services running. |
+//! | a project | [`run_project`] | It waits out any [`Conflict`]. Then `project_loop` keeps the services running. |
 //! | an original | [`take_over`] | The containers are already running, so nothing is started. |
-//! | new containers | [`run_containers`] | It waits for [`Room`], and then `launch` creates and starts them once. |
+//! | new containers | [`run_containers`] | It waits out any [`Conflict`]. Then `launch` creates and starts them once. |
 //!
 //! All three lead to `ending`, which reports the end and removes the containers unless they are persistent. Pending
 //! engine calls are dropped when the keeper ends, so a hung engine cannot delay that report for long.
@@ -24,14 +24,14 @@ use postroad_cluster::workload::{
 use postroad_core::time::MonotonicTime;
 
 use super::{
-    ending::{close, failed, give_up, report_end, stopped},
+    ending::{abort, close, failed, report_end, stopped},
     host::Host,
     launch::{self, Launch},
     observer::Observer,
     project_loop::ProjectLoop,
     project_state::Project,
     replica::Replica,
-    room::Room,
+    room::Conflict,
     subject::{Choice, choose_subject},
 };
 use crate::ports::{
@@ -64,7 +64,7 @@ pub(super) async fn begin(host: Arc<Host>, replica: Arc<Replica>, start: Replica
 
     let Choice { subject, taken } = tokio::select! {
         biased;
-        () = replica.told_to_stop() => return report_end(host, replica, stopped()),
+        () = replica.stop_requested() => return report_end(host, replica, stopped()),
         () = deadline_too_near(host, replica) => return report_end(host, replica, stopped()),
         choice = choose_subject(host, replica, &start, services.as_deref()) => choice,
     };
@@ -80,7 +80,7 @@ pub(super) async fn begin(host: Arc<Host>, replica: Arc<Replica>, start: Replica
     let original = start.setup.original.as_ref().map(|view| &view.original);
     let is_original = replica.state().is_original;
     let replaced = if is_alone && !is_original { original } else { None };
-    let room = Room::needed(replaced, spec.anchor().is_some(), plan.has_original || has_services);
+    let room = Conflict::needed(replaced, spec.anchor().is_some(), plan.has_original || has_services);
     if let Some(mut project) = Project::held_by(&*keeper)
         && let Some(services) = services
     {
@@ -103,14 +103,14 @@ pub(super) async fn resume(host: Arc<Host>, replica: Arc<Replica>, found: FoundF
     let replica = &*replica;
     let keeper = found.handle;
     if keeper.project().is_some() {
-        return run_project(host, replica, &*keeper, Room::NotNeeded).await;
+        return run_project(host, replica, &*keeper, Conflict::NotNeeded).await;
     }
     let selection =
         if found.original.is_empty() { Selection::Replica(found.replica) } else { Selection::Ids(found.original) };
     let mut observer = Observer::new(host, replica, vec![selection.clone()]);
     let resuming = async {
         if found.is_started {
-            let containers = host.insist(|| host.engine.inspect(selection.clone())).await;
+            let containers = host.retry_until_ok(|| host.engine.inspect(selection.clone())).await;
             observer.note(&containers);
             replica.change(|state| state.start(containers));
         } else {
@@ -123,7 +123,7 @@ pub(super) async fn resume(host: Arc<Host>, replica: Arc<Replica>, found: FoundF
     close(observer, end, None).await;
 }
 
-async fn run_project(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, room: Room<'_>) {
+async fn run_project(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, room: Conflict<'_>) {
     let originals = keeper.project().map(|held| held.originals).unwrap_or_default();
     let mut selections = Vec::new();
     if !originals.is_empty() {
@@ -136,7 +136,7 @@ async fn run_project(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, r
         let Some(engine) = host.engine.projects() else { return };
         room.wait(host, replica).await;
         let refusal = ProjectLoop::new(&mut observer, keeper, engine).run().await;
-        given_up = give_up(host, replica, keeper, refusal);
+        given_up = abort(host, replica, keeper, refusal);
     };
     let end = until_ended(keeper, running).await;
     close(observer, end, given_up).await;
@@ -146,7 +146,7 @@ async fn run_containers(
     host: &Host,
     replica: &Replica,
     keeper: &dyn FenceHandle,
-    room: Room<'_>,
+    room: Conflict<'_>,
     plan: Arc<ContainerPlan>,
     gate: Gate,
 ) {
@@ -161,7 +161,7 @@ async fn run_containers(
                 let _ = keeper.started().await;
                 replica.change(|state| state.start(containers));
             }
-            Err(refusal) => given_up = give_up(host, replica, keeper, refusal),
+            Err(refusal) => given_up = abort(host, replica, keeper, refusal),
         }
     };
     let end = until_ended(keeper, launching).await;
@@ -189,9 +189,9 @@ async fn take_over(
     }
     let mut end = keeper.ended().await;
     if !is_whole {
-        let why = "a part of the original had stopped before its takeover, so a clone replaces it".to_owned();
+        let reason = "a part of the original had stopped before its takeover, so a clone replaces it".to_owned();
         end.cause = Cause::Kept;
-        end.failure = Some(why);
+        end.failure = Some(reason);
     }
     close(observer, end, None).await;
 }

@@ -77,7 +77,7 @@ pub(super) fn register(
         ended.await;
         network.close();
         lock(&host.one_offs).remove(&id);
-        host.within(REMOVAL_MAX, host.insist(|| host.engine.remove(id.clone()))).await;
+        host.within(REMOVAL_MAX, host.retry_until_ok(|| host.engine.remove(id.clone()))).await;
     };
     (Arc::new(Keeper(keeper)), removal)
 }
@@ -127,7 +127,7 @@ async fn hold(
     network: &dyn ReplicaNetwork,
     id: String,
 ) -> Result<(), HoldError> {
-    let mut pauses = host.pauses();
+    let mut backoff = host.backoff();
     let give_up = host.clock.now().saturating_add(UNHELD_MAX);
     loop {
         let containers = host.engine.inspect(Selection::Ids(vec![id.clone()])).await?;
@@ -136,9 +136,9 @@ async fn hold(
         // The keeper outlasts the process, so that the container is not removed before its status has been read.
         match keeper.hold(FirstProcess { is_one_off: true, ..process }).await {
             Ok(()) => return Ok(()),
-            Err(why) if host.clock.now() >= give_up => return Err(HoldError::Keeper(why)),
+            Err(reason) if host.clock.now() >= give_up => return Err(HoldError::Keeper(reason)),
             Err(_) => {}
         }
-        pauses.pause().await;
+        backoff.pause().await;
     }
 }

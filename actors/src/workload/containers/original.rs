@@ -28,10 +28,10 @@ const NO_RESTART: &str = "no";
 
 /// How long sealing is retried before it is reported as a problem. The engine removes a container's cgroup soon after
 /// it exits.
-pub(super) const SEAL_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const SEAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a keeper may take to exit after it has detached.
-const DETACH_WITHIN: Duration = Duration::from_secs(10);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to report that someone started the original. The report expires because no user action would clear it.
 const CONFLICT_SHOWN_FOR: Duration = Duration::from_mins(15);
@@ -52,7 +52,11 @@ async fn turn_off_restarts(host: &Host, containers: &[Container]) -> Result<bool
 }
 
 /// Ensures that the engine will not restart the original. Each returned container is either running or stopped.
-pub(super) async fn disarm(host: &Host, workload: &Name, original: &Original) -> Result<Vec<Container>, EngineError> {
+pub(super) async fn disable_restart_policies(
+    host: &Host,
+    workload: &Name,
+    original: &Original,
+) -> Result<Vec<Container>, EngineError> {
     let mut containers = inspect(host, original).await?;
     if containers.iter().any(may_run) {
         // Any existing state belongs to an earlier workload with the same name.
@@ -80,14 +84,18 @@ fn state_at_rest(original: &Original, containers: &[Container]) -> OriginalState
     if containers.len() == original.containers.len() { OriginalState::Stopped } else { OriginalState::Lost }
 }
 
-pub(super) async fn tend(host: &Host, workload: &Name, view: &OriginalView) -> Result<OriginalReport, EngineError> {
+pub(super) async fn reconcile(
+    host: &Host,
+    workload: &Name,
+    view: &OriginalView,
+) -> Result<OriginalReport, EngineError> {
     let OriginalView { added, original, order } = view;
     let is_held = host.replicas_of(workload).iter().any(|replica| replica.is_original() && replica.keeper().is_some());
     let (state, problem) = match *order {
-        OriginalOrder::GiveBack { starts } => (give_back(host, workload, view, starts).await?, None),
+        OriginalOrder::GiveBack { starts } => (release_original(host, workload, view, starts).await?, None),
         OriginalOrder::TakeOver if is_held => (OriginalState::Running, None),
         OriginalOrder::TakeOver => {
-            let containers = disarm(host, workload, original).await?;
+            let containers = disable_restart_policies(host, workload, original).await?;
             let is_waiting = containers.iter().any(may_run);
             (if is_waiting { OriginalState::Waiting } else { state_at_rest(original, &containers) }, None)
         }
@@ -105,7 +113,7 @@ async fn keep(
     let was_replica = is_replica(host, workload);
     let containers = inspect(host, original).await?;
     turn_off_restarts(host, &containers).await?;
-    let conflict = stop_newcomers(host, workload, original).await?;
+    let conflict = stop_new_containers(host, workload, original).await?;
     // Compose may have removed a replaced container of a project, while the replica still runs the others.
     let is_complete = containers.len() == original.containers.len();
     let in_replica = if is_complete { OriginalState::Running } else { OriginalState::Lost };
@@ -149,9 +157,9 @@ async fn seal(host: &Host, workload: &Name) -> Result<(), String> {
         // A seal would make the starts of a new replica fail.
         if is_replica(host, workload) { Ok(()) } else { host.fence.seal(workload).await }
     };
-    match host.within(SEAL_WITHIN, host.insist(attempt)).await {
+    match host.within(SEAL_TIMEOUT, host.retry_until_ok(attempt)).await {
         Some(()) => Ok(()),
-        None => attempt().await.map_err(|why| format!("cannot prevent the original from being restarted: {why}")),
+        None => attempt().await.map_err(|reason| format!("cannot prevent the original from being restarted: {reason}")),
     }
 }
 
@@ -159,17 +167,17 @@ async fn seal(host: &Host, workload: &Name) -> Result<(), String> {
 /// is it proven that no part of the replica can run.
 pub(super) async fn prevent_late_starts(host: &Host, replica: &Replica) {
     let is_detached = replica.state().is_detached;
-    if is_detached || replica.with_project(|project| project.unanswered_original_starts) == 0 {
+    if is_detached || replica.with_project(|project| project.pending_original_starts) == 0 {
         return;
     }
     let held = replica.keeper().and_then(|keeper| keeper.project()).unwrap_or_default();
-    let mut pauses = host.pauses();
+    let mut backoff = host.backoff();
     while host.fence.seal(&replica.id.workload).await.is_err() {
         for container in &held.originals {
             // The next seal attempt shows whether this worked.
             let _ = host.engine.stop(container.clone()).await;
         }
-        pauses.pause().await;
+        backoff.pause().await;
     }
 }
 
@@ -179,7 +187,7 @@ async fn restore_names(host: &Host, workload: &Name) -> Result<(), EngineError> 
 }
 
 /// Stops containers that replaced the original, and reports them for as long as they exist.
-async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Result<Option<String>, EngineError> {
+async fn stop_new_containers(host: &Host, workload: &Name, original: &Original) -> Result<Option<String>, EngineError> {
     let is_project = original.containers.iter().any(|container| !container.service.is_empty());
     let name = original.name.clone();
     let running =
@@ -190,16 +198,18 @@ async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Re
             && (!is_project || original.containers.iter().any(|recorded| recorded.service == container.service))
     };
     for container in running.iter().filter(is_newcomer) {
-        host.known(workload, |known| known.newcomers.insert(container.id.clone()));
+        host.known(workload, |known| known.new_containers.insert(container.id.clone()));
         foreign::stop(host, workload, &container.id, &container.name).await?;
         // Compose stopped the workload's container in order to replace it, so that container is started again.
         for replica in host.replicas_of(workload) {
-            replica.lift_stop(&container.service);
+            replica.clear_stop(&container.service);
         }
     }
-    let known = host.known(workload, |known| known.newcomers.iter().cloned().collect());
+    let known = host.known(workload, |known| known.new_containers.iter().cloned().collect());
     let left = host.engine.inspect(Selection::Ids(known)).await?;
-    host.known(workload, |known| known.newcomers = left.iter().map(|container| container.id.clone()).collect_set());
+    host.known(workload, |known| {
+        known.new_containers = left.iter().map(|container| container.id.clone()).collect_set();
+    });
     let names: Vec<&str> = left.iter().map(|container| container.name.as_str()).collect();
     Ok((!names.is_empty()).then(|| {
         let names = names.join(" ");
@@ -210,13 +220,13 @@ async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Re
     }))
 }
 
-async fn give_back(
+async fn release_original(
     host: &Host,
     workload: &Name,
     view: &OriginalView,
     starts: bool,
 ) -> Result<OriginalState, EngineError> {
-    if host.known(workload, |known| known.given_back == Some(view.added)) {
+    if host.known(workload, |known| known.released == Some(view.added)) {
         return Ok(OriginalState::GivenBack);
     }
     // First check that the engine responds. Otherwise the original would lose its keeper while its restart policies
@@ -231,13 +241,13 @@ async fn give_back(
             return Err(EngineError::unavailable("its clones are stopping"));
         }
         replica.change(|state| state.is_detached = true);
-        if let Err(why) = keeper.detach().await {
+        if let Err(reason) = keeper.detach().await {
             replica.change(|state| state.is_detached = false);
             let has_ended = replica.state().ended().is_some();
             host.known(workload, |known| known.is_winding_down |= has_ended);
-            return Err(EngineError::unavailable(format!("the keeper has not released the original: {why}")));
+            return Err(EngineError::unavailable(format!("the keeper has not released the original: {reason}")));
         }
-        let ended = host.within(DETACH_WITHIN, replica.ended()).await;
+        let ended = host.within(DETACH_TIMEOUT, replica.ended()).await;
         ended.ok_or_else(|| EngineError::unavailable("the original's keeper has not exited yet"))?;
     }
     // A clone may still have the original's name and published ports.
@@ -268,7 +278,7 @@ async fn give_back(
         reload_proxies(host, workload, &view.original).await?;
     }
     host.known(workload, |known| {
-        known.given_back = Some(view.added);
+        known.released = Some(view.added);
         known.unprotected = None;
     });
     Ok(OriginalState::GivenBack)

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::ports::{
     engine::{ContainerPlan, EngineError, EngineFuture, ExecOutput},
-    services::{OverlapRules, ProjectHandle, Quiet, Service, Standing},
+    services::{OverlapRules, ProjectHandle, ProjectStatus, Quiet, Service},
 };
 
 impl Replica {
@@ -47,8 +47,8 @@ impl Replica {
     }
 
     /// Allows a manually stopped service to start again.
-    pub(super) fn lift_stop(&self, service: &str) {
-        self.request(|project| project.services.lift_stop(service));
+    pub(super) fn clear_stop(&self, service: &str) {
+        self.request(|project| project.services.clear_stop(service));
     }
 
     /// Asks the project's loop to stop and remove the clones. Returns whether any clone is left, or is being created.
@@ -100,9 +100,9 @@ impl ProjectHandle for Replica {
         self.state().project.as_ref().is_some_and(|project| project.services.blames_version(service))
     }
 
-    fn is_bridged(&self) -> bool {
+    fn is_serving_during_update(&self) -> bool {
         let state = self.state();
-        state.project.as_ref().is_some_and(|project| project.services.is_bridged(&state.main_service))
+        state.project.as_ref().is_some_and(|project| project.services.is_serving_during_update(&state.main_service))
     }
 
     fn generation(&self) -> Option<u64> {
@@ -118,7 +118,7 @@ impl ProjectHandle for Replica {
     }
 
     fn repeat_own_check(&self) -> EngineFuture<bool> {
-        let main = self.standing().main;
+        let main = self.project_status().main;
         let container = main.and_then(|main| self.state().running_container(Some(&main), Choice::Newest).ok());
         match self.engine.projects().zip(container) {
             Some((engine, container)) => engine.run_health_check(container),
@@ -152,11 +152,15 @@ impl ProjectHandle for Replica {
         self.with_project(|project| project.services.note_container_check(id, has_passed));
     }
 
-    fn heal(&self) {
-        self.request(|project| project.services.heal(self.clock.now()));
+    fn recover(&self) {
+        self.request(|project| project.services.recover(self.clock.now()));
     }
 
-    fn standing(&self) -> Standing {
-        self.state().project.as_ref().map(|project| project.services.standing(self.clock.now())).unwrap_or_default()
+    fn project_status(&self) -> ProjectStatus {
+        self.state()
+            .project
+            .as_ref()
+            .map(|project| project.services.project_status(self.clock.now()))
+            .unwrap_or_default()
     }
 }

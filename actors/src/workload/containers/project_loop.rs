@@ -5,9 +5,9 @@
 //!
 //! | outcome | when | what follows |
 //! |---|---|---|
-//! | [`Turn::RestUntil`] | The step is done, or nothing is due. | the next turn, at that time |
+//! | [`NextAction::SleepUntil`] | The step is done, or nothing is due. | the next iteration, at that time |
 //! | an error | The engine is down or unresponsive, or a container is not held yet. | the next turn, after a pause |
-//! | [`Turn::GiveUp`] | The engine rejects the first start, or a container stays unheld. | the replica's end |
+//! | [`NextAction::GiveUp`] | The engine rejects the first start, or a container stays unheld. | the replica's end |
 //!
 //! The next turn starts earlier if the engine or the keeper reports a change, or the node makes a request. The loop
 //! also aborts if all containers have stopped while the engine is down. It does not watch for the replica's end,
@@ -23,9 +23,9 @@ use super::{
     host::Host,
     launch::{Refusal, UNHELD_MAX, first_process, is_worth_retrying},
     observer::Observer,
-    original::SEAL_WITHIN,
+    original::SEAL_TIMEOUT,
     project_notes::Stored,
-    project_overlaps::{announce, look_at_ports},
+    project_overlaps::{announce, check_ports},
     replica::Replica,
     replica_state::State,
     services::Step,
@@ -33,7 +33,7 @@ use super::{
 use crate::ports::{
     engine::{Container, ContainerPlan, EngineError, EngineErrorKind, EngineFuture},
     fence::{FenceHandle, FirstProcess, StopRule},
-    services::{ExitCause, News, Part, ProjectEngine, Site, Standing},
+    services::{ExitCause, News, Part, ProjectEngine, ProjectStatus, Site},
     sleep,
 };
 
@@ -45,7 +45,7 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 
 /// How long a start waits for the engine's response before it inspects the containers anyway. An earlier inspection
 /// could end the watch for a container's network namespace.
-const ANSWER_WAIT: Duration = Duration::from_secs(2);
+const RESPONSE_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) struct ProjectLoop<'a, 'b> {
     host: &'a Host,
@@ -63,7 +63,7 @@ pub(super) struct ProjectLoop<'a, 'b> {
     /// Whether the engine has been down since the services last observed their containers.
     was_engine_down: bool,
     /// The status of the services at the latest turn. The node is notified when it changes.
-    last_standing: Standing,
+    last_status: ProjectStatus,
     last_step: Option<Step>,
 }
 
@@ -84,8 +84,8 @@ enum Hold {
 }
 
 /// The outcome of a turn that did not end in a transient error.
-enum Turn {
-    RestUntil(MonotonicTime),
+enum NextAction {
+    SleepUntil(MonotonicTime),
     GiveUp(Refusal),
 }
 
@@ -121,7 +121,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             held: BTreeMap::new(),
             hold: Hold::Complete,
             was_engine_down: false,
-            last_standing: Standing::default(),
+            last_status: ProjectStatus::default(),
             last_step: None,
         }
     }
@@ -132,15 +132,15 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         let guard = Guard::new(self.host, self.replica, self.keeper.project().unwrap_or_default().originals);
         tokio::select! {
             biased;
-            refusal = self.run_turns(&guard) => refusal,
+            refusal = self.run_loop(&guard) => refusal,
             never = guard.watch() => match never {},
         }
     }
 
-    async fn run_turns(mut self, guard: &Guard<'_>) -> Refusal {
+    async fn run_loop(mut self, guard: &Guard<'_>) -> Refusal {
         let host = self.host;
         let replica = self.replica;
-        let mut pauses = host.pauses();
+        let mut backoff = host.backoff();
         loop {
             // These three are set up before the turn, so that a change during the turn is not missed.
             let engine_changed = host.engine.changed();
@@ -148,10 +148,10 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             let requests = replica.with_project(|project| project.requests);
 
             let is_main_running = self.check_main_service();
-            let rest = match self.take_turn(guard).await {
-                Ok(Turn::GiveUp(refusal)) => return refusal,
-                Ok(Turn::RestUntil(until)) => {
-                    pauses = host.pauses();
+            let rest = match self.run_iteration(guard).await {
+                Ok(NextAction::GiveUp(refusal)) => return refusal,
+                Ok(NextAction::SleepUntil(until)) => {
+                    backoff = host.backoff();
                     replica.change(|state| state.delay = None);
                     host.clock.sleep_until(until)
                 }
@@ -166,7 +166,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
                     }
                     let delay = if is_main_running { None } else { Some(error.message) };
                     replica.change(|state| state.delay = delay);
-                    pauses.pause()
+                    backoff.pause()
                 }
             };
             tokio::select! {
@@ -189,7 +189,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
     /// service has exited, the node is told immediately, so that it stops sending connections there.
     fn check_main_service(&self) -> bool {
         let running = self.running_containers();
-        let main = self.last_standing.main.as_ref();
+        let main = self.last_status.main.as_ref();
         let mut was_held = false;
         let mut is_running = false;
         for (id, held) in &self.held {
@@ -204,23 +204,23 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         is_running
     }
 
-    async fn take_turn(&mut self, guard: &Guard<'_>) -> Result<Turn, EngineError> {
+    async fn run_iteration(&mut self, guard: &Guard<'_>) -> Result<NextAction, EngineError> {
         let host = self.host;
         self.replica.with_project(|project| project.is_launching = false);
         self.stored.read_overlaps(self.replica).await?;
         let containers = self.inspect_and_hold().await?;
         let now = host.clock.now();
-        let is_told_to_stop = self.replica.state().is_told_to_stop;
-        let is_ending = is_told_to_stop || self.keeper.project().is_some_and(|project| project.is_stopping);
+        let is_stop_requested = self.replica.state().is_stop_requested;
+        let is_ending = is_stop_requested || self.keeper.project().is_some_and(|project| project.is_stopping);
         if let Hold::Failing { since, why } = &self.hold {
             if now.duration_since(*since) >= UNHELD_MAX {
-                return Ok(Turn::GiveUp(Refusal::Unfenced(why.clone())));
+                return Ok(NextAction::GiveUp(Refusal::Unfenced(why.clone())));
             }
             return Err(EngineError::new(EngineErrorKind::Unanswered, why.clone()));
         }
         if is_ending {
             // A keeper that has started stopping has closed the gate, and the exits that follow are not failures.
-            return Ok(Turn::RestUntil(MonotonicTime::NEVER));
+            return Ok(NextAction::SleepUntil(MonotonicTime::NEVER));
         }
         for container in &containers {
             if container.pid().is_none() {
@@ -229,12 +229,12 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         }
 
         self.stored.read(self.replica, &containers).await?;
-        let causes = self.ask_exit_causes(&containers).await?;
+        let causes = self.query_exit_causes(&containers).await?;
         // This follows the inspection, so it finds any container that Compose created before it stopped one of ours.
         let checked = guard.check().await?;
-        look_at_ports(self.replica, &containers);
+        check_ports(self.replica, &containers);
         let Some((step, plan)) = self.choose_step(containers.clone(), &causes) else {
-            return Ok(Turn::RestUntil(MonotonicTime::NEVER));
+            return Ok(NextAction::SleepUntil(MonotonicTime::NEVER));
         };
         self.stored.write(self.replica, &plan).await?;
         self.unseal_idle_originals().await;
@@ -244,7 +244,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
                 self.provided = Some(Arc::clone(&plan));
             }
             if let Err(error) = provided {
-                return self.end_turn(vec![LaunchError { service: None, error }], MonotonicTime::ZERO);
+                return self.end_iteration(vec![LaunchError { service: None, error }], MonotonicTime::ZERO);
             }
         }
 
@@ -252,7 +252,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         self.last_step = Some(step.clone());
         let mut errors = Vec::new();
         match step {
-            Step::Rest(until) => return Ok(Turn::RestUntil(until)),
+            Step::Rest(until) => return Ok(NextAction::SleepUntil(until)),
             // The plan arrived during this turn, so the check did not cover its services.
             Step::Start(_) if !checked.is_some_and(|checked| Arc::ptr_eq(&checked, &plan)) => {}
             Step::Announce(announcement) => announce(host, self.replica, announcement).await,
@@ -264,7 +264,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             Step::Start(ids) => errors = self.start(ids, &containers).await,
         }
         let next_turn = if is_repeated { host.clock.now().saturating_add(REPEAT_PAUSE) } else { MonotonicTime::ZERO };
-        self.end_turn(errors, next_turn)
+        self.end_iteration(errors, next_turn)
     }
 
     /// Inspects the containers, and tells the keeper to hold the running ones.
@@ -300,7 +300,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
     }
 
     /// Asks the engine why containers exited. The result is keyed by container ID.
-    async fn ask_exit_causes(&self, containers: &[Container]) -> Result<BTreeMap<String, ExitCause>, EngineError> {
+    async fn query_exit_causes(&self, containers: &[Container]) -> Result<BTreeMap<String, ExitCause>, EngineError> {
         let mut causes = BTreeMap::new();
         for container in self.replica.with_project(|project| project.services.new_exits(containers)) {
             let id = container.id.clone();
@@ -336,11 +336,11 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         let (next, present, has_original) = replica.with_project(|project| {
             project.services.observe(now, containers, causes);
             let news = take(&mut project.services.news);
-            let standing = project.services.standing(now);
-            if news != News::default() || standing != self.last_standing {
+            let project_status = project.services.project_status(now);
+            if news != News::default() || project_status != self.last_status {
                 project.add_news(news);
             }
-            self.last_standing = standing;
+            self.last_status = project_status;
             let next = project.begin_step(now);
             (next, project.services.present(), project.services.has_original())
         });
@@ -365,14 +365,14 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
             return Ok(());
         }
         let calls = stops.into_iter().map(|(id, grace)| self.engine.stop(id, grace)).collect();
-        run_side_by_side(calls).await
+        run_concurrently(calls).await
     }
 
     async fn seal(&self, container: &str) -> Result<(), EngineError> {
         let host = self.host;
         let replica = self.replica;
         let seal = || host.fence.seal_container(&replica.id.workload, container);
-        if host.within(SEAL_WITHIN, host.insist(seal)).await.is_none() {
+        if host.within(SEAL_TIMEOUT, host.retry_until_ok(seal)).await.is_none() {
             // Try once more to get the error.
             seal().await.map_err(|why| EngineError::new(EngineErrorKind::Unanswered, why))?;
         }
@@ -382,7 +382,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
 
     async fn remove(&self, ids: Vec<String>) -> Result<(), EngineError> {
         let calls = ids.into_iter().map(|id| self.engine.remove(id)).collect();
-        run_side_by_side(calls).await
+        run_concurrently(calls).await
     }
 
     /// Creates containers in one call, so an error counts for each of their services.
@@ -417,7 +417,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         for id in ids {
             self.observer.forget(&id);
             if originals.contains(&id) {
-                replica.with_project(|project| project.unanswered_original_starts += 1);
+                replica.with_project(|project| project.pending_original_starts += 1);
             }
             let starting = self.engine.start(id.clone());
             starts.spawn(async move { (id, starting.await) });
@@ -431,7 +431,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
         for (id, outcome) in outcomes {
             let is_unanswered = outcome.as_ref().is_err_and(|error| error.kind == EngineErrorKind::Unanswered);
             if originals.contains(&id) && !is_unanswered {
-                replica.with_project(|project| project.unanswered_original_starts -= 1);
+                replica.with_project(|project| project.pending_original_starts -= 1);
             }
             let Err(error) = outcome else {
                 replica.with_project(|project| project.services.note_started(host.clock.now(), &id));
@@ -451,7 +451,7 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
     /// Tells the keeper to hold containers whose start calls are still pending, because a response may be lost.
     async fn hold_as_they_start(&mut self) -> Infallible {
         let host = self.host;
-        sleep(&*host.clock, ANSWER_WAIT).await;
+        sleep(&*host.clock, RESPONSE_WAIT).await;
         loop {
             let changed = host.engine.changed();
             // If this fails, the next turn catches up.
@@ -463,14 +463,14 @@ impl<'a, 'b> ProjectLoop<'a, 'b> {
     /// Determines the outcome of a turn from the errors of its step. If the engine rejects a replica in which nothing
     /// has run yet, the replica ends, so that another node can try. A later rejection is only a fault of the affected
     /// service.
-    fn end_turn(&self, errors: Vec<LaunchError>, next_turn: MonotonicTime) -> Result<Turn, EngineError> {
+    fn end_iteration(&self, errors: Vec<LaunchError>, next_turn: MonotonicTime) -> Result<NextAction, EngineError> {
         let host = self.host;
-        let mut outcome = Ok(Turn::RestUntil(next_turn));
+        let mut outcome = Ok(NextAction::SleepUntil(next_turn));
         for LaunchError { service, error } in errors {
             if is_worth_retrying(&error) {
                 outcome = Err(error);
             } else if self.has_never_run() {
-                return Ok(Turn::GiveUp(Refusal::Failed(format!("it could not be started: {error}"))));
+                return Ok(NextAction::GiveUp(Refusal::Failed(format!("it could not be started: {error}"))));
             } else if let Some(service) = service {
                 self.replica
                     .with_project(|project| project.services.note_refusal(host.clock.now(), &service, &error.message));
@@ -490,7 +490,7 @@ fn has_new_request(state: &State, known: u64) -> bool {
 }
 
 /// Runs all calls concurrently to completion, and returns the first error.
-async fn run_side_by_side(calls: Vec<EngineFuture<()>>) -> Result<(), EngineError> {
+async fn run_concurrently(calls: Vec<EngineFuture<()>>) -> Result<(), EngineError> {
     let tasks: JoinSet<Result<(), EngineError>> = calls.into_iter().collect();
     tasks.join_all().await.into_iter().collect()
 }

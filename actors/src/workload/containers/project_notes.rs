@@ -38,7 +38,7 @@ impl Stored {
     pub(super) async fn read_overlaps(&self, replica: &Replica) -> Result<(), EngineError> {
         if self.notes.is_none() {
             let notes = self.engine.read_notes(replica.id.workload.clone()).await?;
-            replica.with_project(|project| project.services.recall_overlaps(&notes, replica.id.epoch));
+            replica.with_project(|project| project.services.restore_overlaps(&notes, replica.id.epoch));
         }
         Ok(())
     }
@@ -49,7 +49,7 @@ impl Stored {
         if self.notes.is_none() {
             let notes = self.engine.read_notes(workload.clone()).await?;
             self.notes = Some(notes.clone());
-            replica.with_project(|project| project.services.recall_notes(notes, replica.id.epoch, containers));
+            replica.with_project(|project| project.services.restore_notes(notes, replica.id.epoch, containers));
         }
         let plan =
             replica.with_project(|project| if project.services.awaits_data() { project.plan.clone() } else { None });
@@ -58,7 +58,7 @@ impl Stored {
             let record = self.engine.read_finished(workload.clone(), root.clone()).await?;
             self.records.insert(root, record);
         }
-        replica.with_project(|project| project.services.recall_data(mounts(&plan), &self.records, containers));
+        replica.with_project(|project| project.services.restore_data(mounts(&plan), &self.records, containers));
         Ok(())
     }
 
@@ -85,9 +85,9 @@ impl Stored {
 /// Records that a replica with persistent containers was told to stop, so that the next replica can distinguish that
 /// from a shutdown.
 pub(super) async fn note_end(host: &Host, replica: &Replica) {
-    let is_told_to_stop = replica.state().is_told_to_stop;
+    let is_stop_requested = replica.state().is_stop_requested;
     let Some(engine) = host.engine.projects() else { return };
-    if !is_told_to_stop || !replica.is_lasting() {
+    if !is_stop_requested || !replica.is_lasting() {
         return;
     }
     let workload = &replica.id.workload;

@@ -7,7 +7,7 @@ use super::{host::Host, replica::Replica};
 use crate::ports::{engine::Container, services::Announcement};
 
 /// Tells the services what the containers listen on, for each service that is being replaced.
-pub(super) fn look_at_ports(replica: &Replica, containers: &[Container]) {
+pub(super) fn check_ports(replica: &Replica, containers: &[Container]) {
     let mut listening = BTreeMap::new();
     for container in containers {
         if replica.with_project(|project| project.services.tracks_listeners(&container.service)) {

@@ -32,7 +32,7 @@ pub(super) struct Project {
     pub(super) is_launching: bool,
     /// The number of start calls for originals that got no response. The engine may still execute them, and no gate
     /// stops them.
-    pub(super) unanswered_original_starts: usize,
+    pub(super) pending_original_starts: usize,
 }
 
 /// Whether the containers of a new replica are to outlast it. Under a lease they must not, because their epoch is a
@@ -69,7 +69,7 @@ impl Project {
             requests: 0,
             news: None,
             is_launching: false,
-            unanswered_original_starts: 0,
+            pending_original_starts: 0,
         }
     }
 
@@ -101,16 +101,16 @@ impl Project {
         mut quiet: Quiet,
     ) -> bool {
         let replaces_main = self.services.renew(now, services, named_main(&plan));
-        let is_bridged = self.services.is_bridged(named_main(&plan));
+        let is_serving_during_update = self.services.is_serving_during_update(named_main(&plan));
         self.plan = Some(Arc::new(plan));
-        let stops_main = replaces_main && !is_bridged;
+        let stops_main = replaces_main && !is_serving_during_update;
         quiet.retain(|service, _| if service.is_empty() { stops_main } else { self.services.is_outgoing(service) });
         self.quiet = quiet;
         // The node would mistake news about the earlier version for news about this version.
         if let Some(news) = &mut self.news {
             news.failure = None;
             news.is_renewed = false;
-            news.has_main_ended &= !is_bridged;
+            news.has_main_ended &= !is_serving_during_update;
         }
         replaces_main
     }
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn news_is_merged_until_the_node_takes_it() {
-        let failure = |why: &str| News { failure: Some(why.to_owned()), ..News::default() };
+        let failure = |reason: &str| News { failure: Some(reason.to_owned()), ..News::default() };
         let main_ended = News { has_main_ended: true, ..News::default() };
         let renewed = News { is_renewed: true, ..News::default() };
         for (first, second, expected) in [

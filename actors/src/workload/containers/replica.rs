@@ -115,8 +115,8 @@ impl Replica {
         self.shared.wait_for(|state| holds(state).then_some(())).await;
     }
 
-    pub(super) async fn told_to_stop(&self) {
-        self.wait_until(|state| state.is_told_to_stop).await;
+    pub(super) async fn stop_requested(&self) {
+        self.wait_until(|state| state.is_stop_requested).await;
     }
 
     /// When its keeper will start stopping it, unless its deadline is extended.
@@ -173,7 +173,7 @@ fn with_fallback(first: Pending<TcpStream>, second: Pending<TcpStream>) -> Pendi
 
 impl ReplicaHandle for Replica {
     fn order(&self, order: Order) {
-        self.change(|state| state.take_order(order));
+        self.change(|state| state.apply_order(order));
     }
 
     fn shortened(&self) -> Option<Shortened> {
@@ -194,7 +194,7 @@ impl ReplicaHandle for Replica {
     }
 
     fn start_command(&self, request: CommandRequest) -> CommandFuture<StartedCommand> {
-        let starting = match self.running_container(request.service.as_deref(), Choice::Front) {
+        let starting = match self.running_container(request.service.as_deref(), Choice::Active) {
             Ok(container) => self.engine.start_command(container, request),
             Err(error) => return Box::pin(ready(Err(error.message))),
         };
@@ -293,7 +293,7 @@ impl ContainerHandle for Replica {
         if is_check {
             return connect(Choice::Newest);
         }
-        let mut connecting = connect(Choice::Front);
+        let mut connecting = connect(Choice::Active);
         for target in targets.iter().rev() {
             let preferred = self.network.connect_among(service, port, avoids_loopback, &|_, id| id == target);
             connecting = with_fallback(preferred, connecting);
@@ -303,11 +303,11 @@ impl ContainerHandle for Replica {
         }
         // With this fallback, a crash of a container on trial loses no connection, no matter how late the engine
         // reports it.
-        with_fallback(connecting, connect(Choice::StandingBy))
+        with_fallback(connecting, connect(Choice::Standby))
     }
 
     fn exec(&self, service: Option<String>, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
-        self.exec_in(self.running_container(service.as_deref(), Choice::Front), command, timeout)
+        self.exec_in(self.running_container(service.as_deref(), Choice::Active), command, timeout)
     }
 
     fn exec_check(&self, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
@@ -355,7 +355,7 @@ impl ContainerHandle for Replica {
     fn set_last_seen(&self, containers: Vec<Container>) {
         self.change(|state| {
             // If the engine has already described the containers to this worker, that description is newer.
-            if state.lacks_description() {
+            if state.is_missing_description() {
                 self.network.enter(&containers);
                 state.containers = containers;
             }

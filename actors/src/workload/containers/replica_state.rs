@@ -28,7 +28,7 @@ pub(super) struct State {
     keeper: Keeper,
     /// `None` if the replica was rediscovered, or runs without a deadline.
     pub(super) deadline: Option<Deadline>,
-    pub(super) is_told_to_stop: bool,
+    pub(super) is_stop_requested: bool,
     /// Whether it is the workload's original, or may turn out to be. A project counts as long as any original container
     /// may run.
     pub(super) is_original: bool,
@@ -136,7 +136,7 @@ impl State {
     }
 
     /// Whether the containers have been started, but this worker has no description of them.
-    pub(super) fn lacks_description(&self) -> bool {
+    pub(super) fn is_missing_description(&self) -> bool {
         self.phase == Phase::Started && self.containers.is_empty()
     }
 
@@ -158,7 +158,7 @@ impl State {
     }
 
     /// Records an order, and passes it to the keeper or queues it until there is a keeper.
-    pub(super) fn take_order(&mut self, order: Order) {
+    pub(super) fn apply_order(&mut self, order: Order) {
         match order {
             Order::Extend(new) => {
                 let is_later = self.deadline.is_some_and(|known| new.until > known.until);
@@ -170,7 +170,7 @@ impl State {
                 }
             }
             Order::Release => self.deadline = None,
-            Order::Stop | Order::Kill => self.is_told_to_stop = true,
+            Order::Stop | Order::Kill => self.is_stop_requested = true,
             Order::StopTimeout(_) | Order::Shorten { .. } => {}
         }
         match &mut self.keeper {
@@ -280,11 +280,11 @@ mod tests {
         ] {
             let mut state = State::new(deadline(10), false);
             for order in &orders {
-                state.take_order(*order);
+                state.apply_order(*order);
             }
             assert!(matches!(&state.keeper, Keeper::Awaited(waiting) if *waiting == expected), "{orders:?}");
             assert_eq!(state.deadline, until.map(deadline), "{orders:?}");
-            assert_eq!(state.is_told_to_stop, orders.contains(&Order::Stop), "{orders:?}");
+            assert_eq!(state.is_stop_requested, orders.contains(&Order::Stop), "{orders:?}");
         }
     }
 }

@@ -9,10 +9,10 @@ use super::{host::Host, original, replica::Replica, services::may_run};
 use crate::ports::engine::{EngineError, ReplicaId, Selection};
 
 /// How long a start waits for the engine to free the previous replica's ports and subnets.
-const MAKE_ROOM_MAX: Duration = Duration::from_secs(5);
+const FREE_RESOURCES_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room<'a> {
+pub(super) enum Conflict<'a> {
     NotNeeded,
     /// The replica needs the ports or subnets of earlier replicas, and of the original if it replaces one. A busy port
     /// only makes a start fail, so this wait has a timeout.
@@ -22,7 +22,7 @@ pub(super) enum Room<'a> {
     ForData(&'a Original),
 }
 
-impl<'a> Room<'a> {
+impl<'a> Conflict<'a> {
     /// `replaced` is the original that the replica replaces. `is_anchored` means that the containers use something on
     /// this host, such as data. `reuses_ports` means that they publish an original's ports, or have a project's
     /// networks.
@@ -38,23 +38,23 @@ impl<'a> Room<'a> {
         match self {
             Self::NotNeeded => {}
             Self::ForPorts(replaced) => {
-                host.within(MAKE_ROOM_MAX, make_room(host, replica, replaced)).await;
+                host.within(FREE_RESOURCES_TIMEOUT, free_resources(host, replica, replaced)).await;
             }
-            Self::ForData(replaced) => make_room(host, replica, Some(replaced)).await,
+            Self::ForData(replaced) => free_resources(host, replica, Some(replaced)).await,
         }
     }
 }
 
 /// Completes when the workload's earlier replicas are removed, and the engine has seen the replaced original stop.
-async fn make_room(host: &Host, replica: &Replica, replaced: Option<&Original>) {
+async fn free_resources(host: &Host, replica: &Replica, replaced: Option<&Original>) {
     let attempt = || async {
-        let outcome = try_to_make_room(host, replica, replaced).await;
+        let outcome = try_to_free_resources(host, replica, replaced).await;
         outcome.inspect_err(|error| replica.note_delay(error))
     };
-    host.insist(attempt).await;
+    host.retry_until_ok(attempt).await;
 }
 
-async fn try_to_make_room(host: &Host, replica: &Replica, replaced: Option<&Original>) -> Result<(), EngineError> {
+async fn try_to_free_resources(host: &Host, replica: &Replica, replaced: Option<&Original>) -> Result<(), EngineError> {
     host.sweep(Some(&replica.id.workload)).await?;
     let has_services = replica.state().project.is_some();
     if has_services && !replica.is_lasting() {
@@ -85,14 +85,14 @@ mod tests {
     fn only_a_clone_of_an_original_with_data_waits_indefinitely() {
         let original = Original { node: NodeId(1), name: "shop".to_owned(), containers: Vec::new() };
         for (replaced, is_anchored, reuses_ports, expected) in [
-            (None, false, false, Room::NotNeeded),
-            (None, true, false, Room::NotNeeded),
-            (None, false, true, Room::ForPorts(None)),
-            (None, true, true, Room::ForPorts(None)),
-            (Some(&original), false, true, Room::ForPorts(Some(&original))),
-            (Some(&original), true, true, Room::ForData(&original)),
+            (None, false, false, Conflict::NotNeeded),
+            (None, true, false, Conflict::NotNeeded),
+            (None, false, true, Conflict::ForPorts(None)),
+            (None, true, true, Conflict::ForPorts(None)),
+            (Some(&original), false, true, Conflict::ForPorts(Some(&original))),
+            (Some(&original), true, true, Conflict::ForData(&original)),
         ] {
-            assert_eq!(Room::needed(replaced, is_anchored, reuses_ports), expected);
+            assert_eq!(Conflict::needed(replaced, is_anchored, reuses_ports), expected);
         }
     }
 }

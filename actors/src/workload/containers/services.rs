@@ -47,7 +47,7 @@ use std::{
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-use self::records::{ContainerRecord, Fate, Life, ServiceRecord};
+use self::records::{ContainerRecord, Disposition, Lifecycle, ServiceRecord};
 pub(super) use self::{notes::data_directories, overlap::Choice};
 use crate::ports::{
     engine::{Container, ContainerState},
@@ -92,7 +92,7 @@ pub(super) struct Services {
     removed_at: Option<MonotonicTime>,
     foreign: foreign::Foreign,
     finished: Finished,
-    recall: notes::Recall,
+    restored: notes::RestoredState,
     /// The overlap rules of the plan.
     pub(super) rules: OverlapRules,
     /// Keyed by service name.
@@ -150,7 +150,7 @@ pub(super) const fn may_run(container: &Container) -> bool {
     matches!(container.state, ContainerState::Running { .. } | ContainerState::Other(_))
 }
 
-fn lacks_name(container: &Container) -> bool {
+fn is_missing_name(container: &Container) -> bool {
     !container.wanted_name.is_empty() && container.name != container.wanted_name
 }
 
@@ -209,25 +209,26 @@ impl Services {
     /// Switches to another version, and returns whether the main service is replaced.
     pub(super) fn renew(&mut self, now: MonotonicTime, all: Vec<Service>, main: &str) -> bool {
         // A service whose old containers are standing by was healthy before their successors had a problem.
-        let is_unwell = |service: &&Service| self.trouble(service).is_some() && !self.has_formers(&service.name);
-        let unwell = self.all.iter().filter(is_unwell);
+        let has_problem =
+            |service: &&Service| self.problem(service).is_some() && !self.has_old_containers(&service.name);
+        let unwell = self.all.iter().filter(has_problem);
         let unwell: BTreeSet<String> = unwell.map(|service| service.name.clone()).collect_set();
         let was_renewing = self.is_renewing();
-        self.lift_stops_for_deploy();
+        self.clear_stops_for_deploy();
         self.service_records.retain(|name, _| settings_in(&self.all, name) == settings_in(&all, name));
         self.set_plan(now, all, main);
         self.phase = Phase::Replacing;
-        self.set_outdated_aside(now);
-        self.mark_unwanted();
+        self.mark_outdated_as_old(now);
+        self.mark_obsolete();
         for service in &self.all {
-            let keeps_container = self.wanted(&service.name).next().is_some();
-            let has_formers = self.has_formers(&service.name);
+            let keeps_container = self.desired(&service.name).next().is_some();
+            let has_old_containers = self.has_old_containers(&service.name);
             let Some(record) = self.service_records.get_mut(&service.name) else { continue };
             record.is_rejected = false;
             if !keeps_container && !record.progress.is_done() {
-                let is_excused = unwell.contains(&service.name);
-                *record = ServiceRecord { is_on_trial: true, is_excused, ..ServiceRecord::default() };
-            } else if !was_renewing && !has_formers {
+                let is_exempt = unwell.contains(&service.name);
+                *record = ServiceRecord { is_on_trial: true, is_exempt, ..ServiceRecord::default() };
+            } else if !was_renewing && !has_old_containers {
                 // An update that interrupts another update is also responsible for the services that the earlier update
                 // started.
                 record.is_on_trial = false;
@@ -263,7 +264,8 @@ impl Services {
 
     /// Whether an original runs, or may run again.
     pub(super) fn has_original(&self) -> bool {
-        let is_in_use = |container: &Container| may_run(container) || self.fate(container) == Fate::Wanted;
+        let is_in_use =
+            |container: &Container| may_run(container) || self.disposition(container) == Disposition::Desired;
         self.containers.iter().any(|container| self.is_original(container) && is_in_use(container))
     }
 
@@ -271,7 +273,7 @@ impl Services {
     pub(super) fn idle_originals(&self) -> Vec<String> {
         let mut idle = Vec::new();
         for container in &self.containers {
-            if self.is_original(container) && self.is_wanted(container) && !may_run(container) {
+            if self.is_original(container) && self.is_desired(container) && !may_run(container) {
                 idle.push(container.id.clone());
             }
         }
@@ -280,7 +282,7 @@ impl Services {
 
     /// The containers that make up the replica: those that are to stay, and those that have not stopped yet.
     pub(super) fn present(&self) -> Vec<Container> {
-        self.containers.iter().filter(|container| may_run(container) || self.is_wanted(container)).cloned().collect()
+        self.containers.iter().filter(|container| may_run(container) || self.is_desired(container)).cloned().collect()
     }
 
     /// How a keeper stops a container of this service.
@@ -341,31 +343,31 @@ impl Services {
         self.originals.contains(&container.id)
     }
 
-    fn life(&self, container: &Container) -> Life {
-        self.container_records.get(&container.id).map(|record| record.life).unwrap_or_default()
+    fn lifecycle(&self, container: &Container) -> Lifecycle {
+        self.container_records.get(&container.id).map(|record| record.lifecycle).unwrap_or_default()
     }
 
-    fn fate(&self, container: &Container) -> Fate {
-        self.container_records.get(&container.id).map(|record| record.fate).unwrap_or_default()
+    fn disposition(&self, container: &Container) -> Disposition {
+        self.container_records.get(&container.id).map(|record| record.disposition).unwrap_or_default()
     }
 
     /// Whether a container belongs to the current version. A container on standby does not, although it may still
     /// return.
-    fn is_wanted(&self, container: &Container) -> bool {
-        self.fate(container) == Fate::Wanted && !self.is_former(container)
+    fn is_desired(&self, container: &Container) -> bool {
+        self.disposition(container) == Disposition::Desired && !self.is_old_container(container)
     }
 
     /// Whether a container must still be stopped, removed or sealed before another can take its place.
-    fn is_in_the_way(&self, container: &Container) -> bool {
-        match self.fate(container) {
-            Fate::Wanted => false,
-            Fate::Unwanted => true,
-            Fate::Sealed => may_run(container),
+    fn has_name_conflict(&self, container: &Container) -> bool {
+        match self.disposition(container) {
+            Disposition::Desired => false,
+            Disposition::Obsolete => true,
+            Disposition::Sealed => may_run(container),
         }
     }
 
     /// The containers of a service that should stay.
-    fn wanted<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Container> {
-        self.containers.iter().filter(move |container| container.service == service && self.is_wanted(container))
+    fn desired<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Container> {
+        self.containers.iter().filter(move |container| container.service == service && self.is_desired(container))
     }
 }

@@ -35,7 +35,7 @@ pub(super) async fn choose_subject(
         let outcome = try_to_choose(host, replica, start, services).await;
         outcome.inspect_err(|error| replica.note_delay(error))
     };
-    host.insist(attempt).await
+    host.retry_until_ok(attempt).await
 }
 
 async fn try_to_choose(
@@ -49,7 +49,7 @@ async fn try_to_choose(
     let mut earlier = None;
     if is_original && let Some(view) = &start.setup.original {
         if view.order == OriginalOrder::TakeOver {
-            taken = original::disarm(host, &start.workload, &view.original).await?;
+            taken = original::disable_restart_policies(host, &start.workload, &view.original).await?;
         } else if let Some(engine) = host.engine.projects() {
             let notes = engine.read_notes(start.workload.clone()).await?;
             let is_recorded = |id: &String| view.original.containers.iter().any(|container| container.id == *id);

@@ -13,7 +13,7 @@ use postroad_runtime::handle::Handle;
 use super::jobs::JobRunner;
 use crate::{
     ports::{data::DataPurpose, sleep},
-    workload::replicas::{trouble, wanted_data},
+    workload::replicas::{describe_error, desired_data},
 };
 
 /// The time between two checks. Each reads the record and the top of each root, and asks the engine for each volume.
@@ -32,7 +32,7 @@ async fn check(runner: &JobRunner, custodian: &Handle<Custodian>) {
         set_missing(runner, None);
         return;
     };
-    match look_for_copy(runner).await {
+    match find_copy(runner).await {
         Ok(()) => {
             set_missing(runner, None);
         }
@@ -40,7 +40,7 @@ async fn check(runner: &JobRunner, custodian: &Handle<Custodian>) {
         Err(error @ Error::Lost(_)) if standby_copy(runner) == Some(generation) => {
             let is_news = set_missing(runner, Some(generation));
             if is_news {
-                let (kind, reason) = trouble(&error);
+                let (kind, reason) = describe_error(&error);
                 tracing::warn!(workload = %runner.workload, reason, "this host's copy of the data is missing");
                 let _ = custodian.send(Event::CheckFailed { kind, reason });
             }
@@ -59,10 +59,10 @@ fn standby_copy(runner: &JobRunner) -> Option<Generation> {
     Some(record.copy?.report.generation)
 }
 
-async fn look_for_copy(runner: &JobRunner) -> Result<(), Error> {
+async fn find_copy(runner: &JobRunner) -> Result<(), Error> {
     let JobRunner { workloads, workload, host, .. } = runner;
     let Some(view) = workloads.data_view(workload) else { return Ok(()) };
-    let data = host.open(wanted_data(workload, &view, DataPurpose::Look)).await?;
+    let data = host.open(desired_data(workload, &view, DataPurpose::Look)).await?;
     postroad_copier::check_copy(&data.files, &*host.threads()).await
 }
 

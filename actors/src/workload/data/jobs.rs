@@ -27,7 +27,7 @@ use crate::{
     },
     workload::{
         Workloads,
-        replicas::{Arrival, Custody, trouble, wanted_data},
+        replicas::{Arrival, Custody, describe_error, desired_data},
     },
 };
 
@@ -95,7 +95,7 @@ impl JobRunner {
         }
         let before = mem::replace(&mut self.custody.state().kept, kept.clone());
         if before.is_half_restored != kept.is_half_restored {
-            self.workloads.replicas.inform_starter(&self.workload);
+            self.workloads.replicas.notify_starter(&self.workload);
         }
         if before != kept {
             self.workloads.report_soon.notify_waiters();
@@ -123,7 +123,7 @@ impl JobRunner {
         let writers = Writers::new(&self.workloads, &self.workload, &self.custody);
         let work = Box::pin(async {
             let mut site = self.lock_site().await;
-            let result = self.carry_out(&mut site, job, view, &writers, rest_allowed, custodian).await;
+            let result = self.execute(&mut site, job, view, &writers, rest_allowed, custodian).await;
             // Sending a copy does not change any earlier copy, and the end of a move must not be delayed.
             if !matches!(job, Job::Send(_)) {
                 self.read_kept(&mut site).await;
@@ -143,14 +143,14 @@ impl JobRunner {
                 Outcome::Done { record: record.as_ref().map(to_recorded) }
             }
             Some(Err(error)) => {
-                let (kind, reason) = trouble(&error);
+                let (kind, reason) = describe_error(&error);
                 self.log_failure(job, &reason);
                 Outcome::Failed { kind, reason }
             }
         }
     }
 
-    async fn carry_out(
+    async fn execute(
         &self,
         site: &mut Site,
         job: Job,
@@ -249,7 +249,7 @@ impl JobRunner {
         }
         if let Err(error) = self.send_copy(site, view, transfer, writers, Ending::Freeze).await {
             let workload = &self.workload;
-            let (_, reason) = trouble(&error);
+            let (_, reason) = describe_error(&error);
             tracing::info!(%workload, reason, "continuing the move without a preliminary copy");
         }
     }
@@ -289,7 +289,7 @@ impl JobRunner {
     }
 
     async fn open_data(&self, view: &DataView, purpose: DataPurpose) -> Result<OpenData, Error> {
-        self.host.open(wanted_data(&self.workload, view, purpose)).await
+        self.host.open(desired_data(&self.workload, view, purpose)).await
     }
 
     /// Opens the host's record without the roots. That works even while the container engine is down.
@@ -337,7 +337,7 @@ async fn stop_for_move(
     if rest_allowed.await.is_err() {
         return Err("the move was aborted".to_owned());
     }
-    writers.shut_gate_and_wait().await.map_err(|error| error.to_string())
+    writers.close_gate_and_wait().await.map_err(|error| error.to_string())
 }
 
 async fn wait_for_one_offs(writers: &Writers, custodian: &Handle<Custodian>) -> Result<(), String> {

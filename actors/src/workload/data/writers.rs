@@ -33,7 +33,7 @@ const ALL_PURPOSES: [Purpose; 3] = [Purpose::Run, Purpose::BeforeRollout, Purpos
 
 /// How long a copy waits for the takeover of an original, and how often it polls.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(30);
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One job's handle to the writers.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ struct Shared {
     workload: Name,
     custody: Arc<Custody>,
     freeze: Mutex<Option<Freeze>>,
-    /// Whether the job keeps the gate shut.
+    /// Whether the job keeps the gate closed.
     is_holding_gate: AtomicBool,
 }
 
@@ -72,7 +72,7 @@ impl Writers {
         let node = &self.0.workloads.node;
         let deadline = node.now().saturating_add(TAKEOVER_WAIT);
         while self.0.keepers().is_err() && node.now() < deadline {
-            sleep(&*node.clock, LOOK_INTERVAL).await;
+            sleep(&*node.clock, POLL_INTERVAL).await;
         }
         self.0.keepers()?;
         Ok(())
@@ -84,12 +84,12 @@ impl Writers {
         }
     }
 
-    /// Shuts the gate, and waits until no writer is left.
+    /// Closes the gate, and waits until no writer is left.
     ///
-    /// The gate stays shut until the job has finished, even if the move is aborted earlier. Otherwise the standby could
-    /// get a copy that was read while a process was writing.
-    pub(in crate::workload) async fn shut_gate_and_wait(&self) -> Result<(), WritersError> {
-        self.0.shut_gate();
+    /// The gate stays closed until the job has finished, even if the move is aborted earlier. Otherwise the standby
+    /// could get a copy that was read while a process was writing.
+    pub(in crate::workload) async fn close_gate_and_wait(&self) -> Result<(), WritersError> {
+        self.0.close_gate();
         self.0.wait_for_starts().await;
         for keeper in self.0.keepers()? {
             keeper.ended().await;
@@ -99,7 +99,7 @@ impl Writers {
         Ok(())
     }
 
-    /// Opens the gate and thaws the writers, if a finished job left them shut or frozen.
+    /// Opens the gate and thaws the writers, if a finished job left them closed or frozen.
     pub(in crate::workload) async fn release(&self) {
         self.0.open_gate();
         let is_frozen = lock(&self.0.freeze).is_some();
@@ -246,7 +246,7 @@ impl Shared {
         }
     }
 
-    fn shut_gate(&self) {
+    fn close_gate(&self) {
         let was_holding = self.is_holding_gate.swap(true, Ordering::SeqCst);
         if !was_holding {
             self.custody.state().holds += 1;
@@ -257,7 +257,7 @@ impl Shared {
         let was_holding = self.is_holding_gate.swap(false, Ordering::SeqCst);
         if was_holding {
             self.custody.state().holds -= 1;
-            self.workloads.replicas.inform_starter(&self.workload);
+            self.workloads.replicas.notify_starter(&self.workload);
         }
     }
 }

@@ -10,7 +10,7 @@ use postroad_api::status::workload::{
 };
 use postroad_cluster::id::Name;
 
-use crate::problem::{Kind, ProblemCollector, Severity, at_once, lasting};
+use crate::problem::{Kind, ProblemCollector, Severity, immediate, persistent};
 
 /// A problem's kind, message and hint.
 type Finding = (Kind, String, String);
@@ -54,12 +54,12 @@ fn subject(workload: Option<&Name>) -> String {
 fn failed(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     let failure = backup.failure.as_ref()?;
     let message = format!("the backup of {} failed on {}: {}", subject(workload), failure.node, failure.reason);
-    Some((at_once(Severity::AtRisk, "BACKUP_FAILED").since(failure.ended), message, backup.remedy(workload)?))
+    Some((immediate(Severity::AtRisk, "BACKUP_FAILED").since(failure.ended), message, backup.remedy(workload)?))
 }
 
 fn damaged(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     let damage = backup.damage.as_ref()?;
-    let kind = at_once(Severity::AtRisk, "BACKUP_CHECK_FAILED").since(damage.since);
+    let kind = immediate(Severity::AtRisk, "BACKUP_CHECK_FAILED").since(damage.since);
     Some((kind, damage.summary(&subject(workload)), backup.remedy(workload)?))
 }
 
@@ -71,7 +71,7 @@ fn stale(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
     if backup.last.as_ref().is_some_and(|last| last.is_future_dated) {
         let message = format!("backups of {subject} are delayed, because the last one is dated in the future");
         let hint = "Correct the clocks of the control nodes, and then run: postroad node reset-time".to_owned();
-        return Some((lasting(Severity::AtRisk, "BACKUP_STALE"), message, hint));
+        return Some((persistent(Severity::AtRisk, "BACKUP_STALE"), message, hint));
     }
     let mut message = match &backup.last {
         Some(last) => format!("the last backup of {subject} is {} old", last.age()),
@@ -81,7 +81,7 @@ fn stale(backup: &BackupStatus, workload: Option<&Name>) -> Option<Finding> {
         message = format!("{message}; a new backup cannot start because {obstacle}");
     }
     let hint = "See why backups are waiting or failing: postroad backups list".to_owned();
-    Some((lasting(Severity::AtRisk, "BACKUP_STALE"), message, hint))
+    Some((persistent(Severity::AtRisk, "BACKUP_STALE"), message, hint))
 }
 
 /// Reports a copy that is held after a mass deletion. It picks the oldest, because a later copy may be missing the data
@@ -102,12 +102,12 @@ fn deleted_data(workload: &WorkloadStatus) -> Option<Finding> {
         format!("To restore that copy: postroad workload restore {name} --at {id}")
     };
     let hint = format!("{first}. When you no longer need it: postroad workload data {name} --release");
-    Some((at_once(Severity::AtRisk, "WORKLOAD_DATA_DELETED"), message, hint))
+    Some((immediate(Severity::AtRisk, "WORKLOAD_DATA_DELETED"), message, hint))
 }
 
 fn held_backup(workload: &WorkloadStatus) -> Option<Finding> {
     let held = workload.backup.as_ref()?.held.as_ref()?;
-    let kind = at_once(Severity::AtRisk, "WORKLOAD_DATA_DELETED").since(held.since);
+    let kind = immediate(Severity::AtRisk, "WORKLOAD_DATA_DELETED").since(held.since);
     Some((kind, held.summary(&workload.name), held.remedy(&workload.name)))
 }
 
@@ -121,7 +121,7 @@ fn stray_links(workload: &WorkloadStatus) -> Option<Finding> {
     let summaries: Vec<String> = links.iter().map(StrayLinkStatus::summary).collect();
     let message = format!("workload {name} may not start after a restore of its backup: {}", summaries.join("; "));
     let hint = StrayLinkStatus::next_step(name.as_str(), workload.kind.is_some());
-    Some((lasting(Severity::AtRisk, "WORKLOAD_COPY_INCOMPLETE"), message, hint))
+    Some((persistent(Severity::AtRisk, "WORKLOAD_COPY_INCOMPLETE"), message, hint))
 }
 
 /// Reports a copy that was dropped early. A lack of disk space has priority, because it leaves the workload
@@ -151,7 +151,7 @@ fn dropped_copy(workload: &WorkloadStatus) -> Option<Finding> {
             ),
         ),
     };
-    Some((at_once(Severity::AtRisk, "WORKLOAD_COPY_DROPPED"), message, hint))
+    Some((immediate(Severity::AtRisk, "WORKLOAD_COPY_DROPPED"), message, hint))
 }
 
 fn no_space_for_restore(workload: &WorkloadStatus) -> Option<Finding> {
@@ -161,7 +161,7 @@ fn no_space_for_restore(workload: &WorkloadStatus) -> Option<Finding> {
     let message =
         format!("a restore of workload {name} may fail, because {node} needs up to {missing} more disk space");
     let hint = format!("Free that much space on the disk that holds the data directory of {node}, or enlarge the disk");
-    Some((lasting(Severity::AtRisk, "WORKLOAD_RESTORE_NO_SPACE"), message, hint))
+    Some((persistent(Severity::AtRisk, "WORKLOAD_RESTORE_NO_SPACE"), message, hint))
 }
 
 fn half_restored(workload: &WorkloadStatus) -> Option<Finding> {
@@ -173,7 +173,7 @@ fn half_restored(workload: &WorkloadStatus) -> Option<Finding> {
         "{node} retries automatically, so fix what is blocking it. Alternatively, start a new restore: postroad \
          workload restore {name}"
     );
-    Some((lasting(Severity::Failing, "WORKLOAD_HALF_RESTORED"), message, hint))
+    Some((persistent(Severity::Failing, "WORKLOAD_HALF_RESTORED"), message, hint))
 }
 
 fn failed_cleanup(workload: &WorkloadStatus) -> Option<Finding> {
@@ -182,5 +182,5 @@ fn failed_cleanup(workload: &WorkloadStatus) -> Option<Finding> {
     let failure = failure.as_ref()?;
     let message = format!("{node} cannot delete released copies or scratch files of workload {name}: {failure}");
     let hint = format!("Check the disk that holds the data directory of {node}. The cleanup is retried every minute");
-    Some((lasting(Severity::AtRisk, "WORKLOAD_CLEANUP_FAILED"), message, hint))
+    Some((persistent(Severity::AtRisk, "WORKLOAD_CLEANUP_FAILED"), message, hint))
 }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use postroad_api::status::workload::{StrayLinkStatus, WorkloadStatus};
 
-use crate::problem::{Kind, Severity, lasting};
+use crate::problem::{Kind, Severity, persistent};
 
 /// How long a standby may take after a deploy to get the new images, and a copy with the new mounts.
-const CATCHES_UP_WITHIN: Duration = Duration::from_mins(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn cannot_start(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let (message, hint) = workload.unfit_standby()?;
     if !workload.is_wanted() {
         return None;
     }
-    let kind = lasting(Severity::AtRisk, "WORKLOAD_UNPREPARED").after(CATCHES_UP_WITHIN);
+    let kind = persistent(Severity::AtRisk, "WORKLOAD_UNPREPARED").after(CATCH_UP_TIMEOUT);
     Some((kind, format!("workload {}: {message}", workload.name), hint))
 }
 
@@ -27,7 +27,7 @@ pub(super) fn stray_links(workload: &WorkloadStatus) -> Option<(Kind, String, St
     let summaries: Vec<String> = links.iter().map(StrayLinkStatus::summary).collect();
     let message = format!("workload {name} may not start after a move or a promotion: {}", summaries.join("; "));
     let hint = StrayLinkStatus::next_step(name.as_str(), workload.kind.is_some());
-    Some((lasting(Severity::AtRisk, "WORKLOAD_COPY_INCOMPLETE"), message, hint))
+    Some((persistent(Severity::AtRisk, "WORKLOAD_COPY_INCOMPLETE"), message, hint))
 }
 
 #[cfg(test)]

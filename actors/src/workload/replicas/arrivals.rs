@@ -19,10 +19,10 @@ use crate::{
 };
 
 /// How long a stream waits for the custodian, which may have to store the view, apply a journal and check its copy.
-const TAKEN_WITHIN: Duration = Duration::from_secs(30);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the owner has to read the last response. Dropping the stream earlier could lose that response.
-const CLOSED_WITHIN: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Replicas {
     /// Hands a stream to the custodian, and closes it afterward. At most one stream waits, and a newer stream replaces
@@ -50,7 +50,7 @@ impl Replicas {
         let returned = tokio::select! {
             biased;
             returned = &mut returned => returned,
-            () = sleep(&*self.node.clock, TAKEN_WITHIN) => {
+            () = sleep(&*self.node.clock, ACCEPT_TIMEOUT) => {
                 // If a newer stream had replaced this one, the wait would already have ended.
                 let waiting = custody.state().arrival.take();
                 if let Some(Arrival { stream, back }) = waiting {
@@ -66,8 +66,8 @@ impl Replicas {
 
     async fn close(&self, mut stream: Box<dyn PeerStream>, refusal: Option<Error>) {
         let closing = async {
-            if let Some(why) = &refusal {
-                postroad_copier::refuse(&mut stream, why).await;
+            if let Some(reason) = &refusal {
+                postroad_copier::refuse(&mut stream, reason).await;
             }
             // The copier may have shut it down already.
             let _ = stream.shutdown().await;
@@ -75,7 +75,7 @@ impl Replicas {
         };
         tokio::select! {
             biased;
-            () = sleep(&*self.node.clock, CLOSED_WITHIN) => {}
+            () = sleep(&*self.node.clock, CLOSE_TIMEOUT) => {}
             _ = closing => {}
         }
     }
@@ -83,10 +83,10 @@ impl Replicas {
 
 fn not_ready(custody: &Custody) -> Error {
     let is_backing_up = custody.state().errand.as_ref().is_some_and(|errand| errand.state == ErrandState::Uploading);
-    let why = if is_backing_up {
+    let reason = if is_backing_up {
         "the standby is backing up its copy and will accept the next copy afterward"
     } else {
         "the other host is not ready to receive a copy"
     };
-    Error::Failed(why.to_owned())
+    Error::Failed(reason.to_owned())
 }

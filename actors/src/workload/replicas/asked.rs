@@ -18,14 +18,14 @@ const FORMER: &str = "former";
 /// The record that a node stores before it requests an epoch. It ensures that the node never requests a lower epoch,
 /// and tells it after a restart which version its replica runs.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct RequestedEpoch {
     pub(crate) epoch: Epoch,
     /// The version that the replica will run.
     pub(super) version: Version,
     pub(super) at: WallTime,
 }
 
-impl Message for Asked {
+impl Message for RequestedEpoch {
     const NAME: &'static str = "asked epoch";
 }
 
@@ -42,7 +42,7 @@ fn key(slot: &str, workload: &Name) -> Vec<u8> {
     format!("{slot}/{workload}").into_bytes()
 }
 
-impl Asked {
+impl RequestedEpoch {
     /// Loads the stored record, or the default if this node has never requested an epoch.
     pub(crate) fn load(store: &NodeStore, workload: &Name) -> Result<Self, LoadError> {
         Self::read(store, NEWEST, workload)
@@ -50,7 +50,7 @@ impl Asked {
 
     /// Loads the record of a rediscovered replica. If there is none, the replica gets version 0, and is therefore
     /// replaced.
-    pub(super) fn of_found(store: &NodeStore, workload: &Name, epoch: Epoch) -> Self {
+    pub(super) fn load_for_found(store: &NodeStore, workload: &Name, epoch: Epoch) -> Self {
         let mut stored = [NEWEST, FORMER].into_iter().filter_map(|slot| Self::read(store, slot, workload).ok());
         stored.find(|asked| asked.epoch == epoch).unwrap_or_default()
     }

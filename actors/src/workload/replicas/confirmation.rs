@@ -39,7 +39,7 @@ pub(super) struct Observation {
 
 impl Confirmation {
     /// A rollback has no trial, and is not confirmed either.
-    pub(super) const fn of_update(is_on_trial: bool) -> Self {
+    pub(super) const fn for_update(is_on_trial: bool) -> Self {
         if is_on_trial { Self::Due } else { Self::Done }
     }
 
@@ -75,7 +75,7 @@ mod tests {
             (".x.x.x", Some(4)),
             (".xxxxxxxxxxxxxx", None),
         ] {
-            let mut confirmation = Confirmation::of_update(true);
+            let mut confirmation = Confirmation::for_update(true);
             let found = (0..).zip(checks.chars()).find(|&(second, check)| {
                 let seen =
                     Observation { is_settled: check != 'o', has_passed: check != 'x', has_traffic: check == 't' };

@@ -39,8 +39,8 @@ impl Replicas {
         *lock(&self.findings) = Arc::new(findings);
         let Some(accepted) = self.node.snapshot() else { return };
         for workload in accepted.content.workloads.preparations.keys() {
-            self.inform_starter(workload);
-            self.inform_checker(workload);
+            self.notify_starter(workload);
+            self.notify_checker(workload);
         }
     }
 

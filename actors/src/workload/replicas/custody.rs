@@ -51,7 +51,7 @@ pub(crate) struct CustodyState {
     pub(crate) restore_space: Option<RestoreSpace>,
     /// The archivist's last published state.
     pub(crate) errand: Option<ErrandReport>,
-    pub(crate) archivist_trouble: Option<String>,
+    pub(crate) archivist_error: Option<String>,
     /// The symlinks that point outside the data, as found by the last copy from this host.
     pub(crate) stray_links: Vec<StrayLink>,
     /// The number of outstanding passes. While there are any, a freeze is rejected and a move waits.
@@ -111,13 +111,13 @@ impl CustodyState {
 }
 
 /// The request that opens a workload's data on this host.
-pub(crate) fn wanted_data(workload: &Name, view: &DataView, purpose: DataPurpose) -> WantedData {
+pub(crate) fn desired_data(workload: &Name, view: &DataView, purpose: DataPurpose) -> WantedData {
     WantedData { workload: workload.clone(), roots: view.roots.clone(), program: view.program.clone(), purpose }
 }
 
 /// Converts a copier error into the kind and reason that are reported. The reason is shortened, because its text may
 /// come from another host.
-pub(crate) fn trouble(error: &Error) -> (TroubleKind, String) {
+pub(crate) fn describe_error(error: &Error) -> (TroubleKind, String) {
     let kind = match error {
         Error::Lost(_) => TroubleKind::Lost,
         Error::Occupied(_) => TroubleKind::Occupied,

@@ -40,9 +40,9 @@ impl Replicas {
 /// Applies a keeper's response, or requests one. An unresponsive keeper is asked repeatedly until its deadline is near.
 fn shorten(keeper: &dyn ReplicaHandle, until: &mut MonotonicTime, now: MonotonicTime) {
     if is_distant(*until, now)
-        && let Some(answer) = keeper.shortened()
+        && let Some(response) = keeper.shortened()
     {
-        *until = answer.applied_to(*until);
+        *until = response.applied_to(*until);
     }
     if is_distant(*until, now) {
         keeper.order(Order::Shorten { below: now.saturating_add(OUTLIVES_NODE) });

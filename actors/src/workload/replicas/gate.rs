@@ -32,7 +32,7 @@ use postroad_runtime::locks::lock;
 
 use super::{
     Replicas,
-    custody::{Custody, CustodyState, RootCheck, trouble, wanted_data},
+    custody::{Custody, CustodyState, RootCheck, describe_error, desired_data},
     running::wanted,
 };
 use crate::{
@@ -153,7 +153,7 @@ impl Replicas {
         if self.is_barred(workload) {
             return;
         }
-        let checked = match host.open(wanted_data(workload, &view, DataPurpose::Look)).await {
+        let checked = match host.open(desired_data(workload, &view, DataPurpose::Look)).await {
             Ok(open) => postroad_copier::check_roots(&open.files, &*host.threads()).await,
             Err(error) => Err(error),
         };
@@ -163,7 +163,7 @@ impl Replicas {
         };
         custody.state().root_check = RootCheck::Failed;
         if let Some(custodian) = addresses::custodian(&self.node.registry, workload) {
-            let (kind, reason) = trouble(&error);
+            let (kind, reason) = describe_error(&error);
             let _ = custodian.send(Event::CheckFailed { kind, reason });
         }
     }

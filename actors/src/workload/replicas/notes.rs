@@ -51,7 +51,7 @@ struct ReplicaNotes {
 }
 
 impl ReplicaNotes {
-    fn of(replica: RunningReplica, checked: Option<&Progress>) -> Self {
+    fn from_replica(replica: RunningReplica, checked: Option<&Progress>) -> Self {
         let progress = replica.progress.or_else(|| checked.filter(|checked| checked.epoch == replica.epoch).cloned());
         Self {
             epoch: replica.epoch,
@@ -101,8 +101,11 @@ impl Replicas {
     pub(in crate::workload) fn notes(&self, workload: &Name) -> Notes {
         let checker = addresses::checker(&self.node.registry, workload).and_then(|checker| checker.published());
         let checked = checker.and_then(|(checker, _)| checker.progress());
-        let replicas =
-            self.both(workload).into_iter().map(|replica| ReplicaNotes::of(replica, checked.as_ref())).collect();
+        let replicas = self
+            .both(workload)
+            .into_iter()
+            .map(|replica| ReplicaNotes::from_replica(replica, checked.as_ref()))
+            .collect();
         // Take one lock at a time, because reports take them in a different order.
         let starts = lock(&self.usage).get(workload).map_or(0, |usage| usage.starts);
         let failure = lock(&self.failures).get(workload).cloned();

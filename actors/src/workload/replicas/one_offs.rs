@@ -47,7 +47,7 @@ pub(crate) enum Purpose {
     Found,
 }
 
-pub(crate) struct Wanted {
+pub(crate) struct OneOffSpec {
     pub(crate) purpose: Purpose,
     pub(crate) program: ProgramSpec,
     pub(crate) links: BTreeMap<Name, u16>,
@@ -57,21 +57,21 @@ pub(crate) struct Wanted {
     /// Its first deadline, unless it follows the lease of that replica.
     pub(crate) deadline: Option<Deadline>,
     /// Set when it is stopped because that replica has ended.
-    pub(crate) is_broken_off: Arc<AtomicBool>,
+    pub(crate) is_aborted: Arc<AtomicBool>,
 }
 
-pub(super) struct Kept {
+pub(super) struct TrackedOneOff {
     workload: Name,
     purpose: Purpose,
     beside: Option<Epoch>,
     /// The latest deadline that its keeper may have. A one-off that is bound to no replica has no such limit.
     pub(super) until: MonotonicTime,
-    is_broken_off: Arc<AtomicBool>,
+    is_aborted: Arc<AtomicBool>,
     pub(super) keeper: Arc<dyn ReplicaHandle>,
 }
 
 pub(super) struct OneOffs {
-    kept: Vec<Kept>,
+    kept: Vec<TrackedOneOff>,
     /// The last deadline sent to the keeper of each workload's replica.
     deadlines: BTreeMap<Name, Deadline>,
     /// The counter for one-off numbers. It starts from the current time, so that no number matches a container that an
@@ -83,21 +83,28 @@ impl OneOffs {
     pub(super) fn new(found: Vec<FoundReplica>, now: WallTime) -> Self {
         let kill = |FoundReplica { workload, handle: keeper, .. }| {
             keeper.order(Order::Kill);
-            let is_broken_off = Arc::default();
-            Kept { workload, purpose: Purpose::Found, beside: None, until: MonotonicTime::NEVER, is_broken_off, keeper }
+            let is_aborted = Arc::default();
+            TrackedOneOff {
+                workload,
+                purpose: Purpose::Found,
+                beside: None,
+                until: MonotonicTime::NEVER,
+                is_aborted,
+                keeper,
+            }
         };
         Self { kept: found.into_iter().map(kill).collect(), deadlines: BTreeMap::new(), count: now.0 }
     }
 
     /// The one-offs that are not proven to be gone.
-    fn live(&mut self) -> &[Kept] {
+    fn live(&mut self) -> &[TrackedOneOff] {
         self.kept
             .retain(|kept| kept.keeper.ended().as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         &self.kept
     }
 
     /// The one-offs that follow the deadlines of a workload's replica.
-    pub(super) fn following(&mut self, workload: &Name) -> impl Iterator<Item = &mut Kept> {
+    pub(super) fn following(&mut self, workload: &Name) -> impl Iterator<Item = &mut TrackedOneOff> {
         self.kept.iter_mut().filter(move |kept| kept.beside.is_some() && kept.workload == *workload)
     }
 
@@ -113,8 +120,12 @@ impl OneOffs {
 
 impl Replicas {
     /// Starts a keeper for a one-off. The caller starts the command, and stops the keeper afterward.
-    pub(in crate::workload) async fn open_one_off(&self, workload: &Name, wanted: Wanted) -> Result<OneOff, String> {
-        let Wanted { purpose, program, links, request, beside, deadline, is_broken_off } = wanted;
+    pub(in crate::workload) async fn open_one_off(
+        &self,
+        workload: &Name,
+        wanted: OneOffSpec,
+    ) -> Result<OneOff, String> {
+        let OneOffSpec { purpose, program, links, request, beside, deadline, is_aborted } = wanted;
         let runner =
             self.runner.as_ref().filter(|runner| runner.is_host()).ok_or("this host does not run workloads")?;
         if self.is_stopping.load(Ordering::Relaxed) {
@@ -173,7 +184,7 @@ impl Replicas {
             return Err("the workload acquired a lease while the command was starting; try again".to_owned());
         }
         let keeper = Arc::clone(&opened.keeper);
-        all.kept.push(Kept { workload: workload.clone(), purpose, beside, until, is_broken_off, keeper });
+        all.kept.push(TrackedOneOff { workload: workload.clone(), purpose, beside, until, is_aborted, keeper });
         Ok(opened)
     }
 
@@ -192,7 +203,7 @@ impl Replicas {
         }
     }
 
-    fn one_off_keepers(&self, is_meant: impl Fn(&Kept) -> bool) -> Vec<Arc<dyn ReplicaHandle>> {
+    fn one_off_keepers(&self, is_meant: impl Fn(&TrackedOneOff) -> bool) -> Vec<Arc<dyn ReplicaHandle>> {
         lock(&self.one_offs).live().iter().filter(|kept| is_meant(kept)).map(|kept| Arc::clone(&kept.keeper)).collect()
     }
 
@@ -235,11 +246,12 @@ impl Replicas {
     /// pre-rollout command is allowed to finish, because a migration may be the cause of the failure, and interrupting
     /// it would do more harm.
     pub(in crate::workload) async fn end_one_offs(&self, workload: &Name, epoch: Epoch, has_failed: bool) {
-        let is_beside =
-            |kept: &Kept| kept.workload == *workload && (kept.beside == Some(epoch) || kept.purpose == Purpose::Found);
-        let goes_on = |kept: &Kept| has_failed && kept.purpose == Purpose::BeforeRollout;
+        let is_beside = |kept: &TrackedOneOff| {
+            kept.workload == *workload && (kept.beside == Some(epoch) || kept.purpose == Purpose::Found)
+        };
+        let goes_on = |kept: &TrackedOneOff| has_failed && kept.purpose == Purpose::BeforeRollout;
         for kept in lock(&self.one_offs).kept.iter().filter(|kept| is_beside(kept) && !goes_on(kept)) {
-            kept.is_broken_off.store(true, Ordering::Relaxed);
+            kept.is_aborted.store(true, Ordering::Relaxed);
             kept.keeper.order(Order::Stop);
         }
         for keeper in self.one_off_keepers(is_beside) {

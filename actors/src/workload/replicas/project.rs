@@ -14,7 +14,7 @@ use postroad_core::level::Level;
 use postroad_runtime::locks::lock;
 
 use super::{
-    Asked, Replicas, RunningReplica,
+    Replicas, RequestedEpoch, RunningReplica,
     confirmation::{Confirmation, Observation},
     running,
 };
@@ -33,13 +33,13 @@ impl RunningReplica {
         self.handle.containers()?.project()
     }
 
-    pub(super) fn is_bridged(&self) -> bool {
-        self.project().is_some_and(ProjectHandle::is_bridged)
+    pub(super) fn is_serving_during_update(&self) -> bool {
+        self.project().is_some_and(ProjectHandle::is_serving_during_update)
     }
 
     /// Whether its main service may get connections: by the checker's verdict, or because it overlaps.
     pub(super) fn takes_work(&self) -> bool {
-        self.serves || self.is_bridged()
+        self.serves || self.is_serving_during_update()
     }
 
     /// Restarts the replica's health checks. With `keeps_work`, which means that its main service is unaffected, it
@@ -64,13 +64,13 @@ impl RunningReplica {
     /// Combines the check results with the state of the services. An update is complete only when all of them have
     /// started.
     pub(super) fn with_services(&self, health: ReplicaHealth) -> ReplicaHealth {
-        let Some(standing) = self.project().map(ProjectHandle::standing) else { return health };
+        let Some(project_status) = self.project().map(ProjectHandle::project_status) else { return health };
         ReplicaHealth {
-            healthy_since: if standing.renewal.is_none() { health.healthy_since } else { None },
-            has_proved: health.has_proved && standing.may_prove,
-            failed_check: health.failed_check.or(standing.renewal),
-            services: standing.services,
-            overlap: if self.takes_work() { standing.overlap } else { None },
+            healthy_since: if project_status.renewal.is_none() { health.healthy_since } else { None },
+            has_proved: health.has_proved && project_status.may_prove,
+            failed_check: health.failed_check.or(project_status.renewal),
+            services: project_status.services,
+            overlap: if self.takes_work() { project_status.overlap } else { None },
             ..health
         }
     }
@@ -175,7 +175,7 @@ impl Replicas {
         tracing::info!(%workload, epoch = epoch.0, "updating the replica's changed services");
         containers.set_program(&wanted.program);
         present.version = wanted.version;
-        present.confirmation = Confirmation::of_update(wanted.prove_after_seconds.is_some());
+        present.confirmation = Confirmation::for_update(wanted.prove_after_seconds.is_some());
         present.avoids_loopback = wanted.avoids_loopback;
         present.program = Arc::new(wanted.program.clone());
         true
@@ -203,9 +203,9 @@ impl Replicas {
     /// Persists a replica's version once no container of an earlier version remains. Until then, the next worker would
     /// restart the update.
     pub(in crate::workload) fn note_renewed(&self, workload: &Name, replica: &RunningReplica) {
-        if Asked::load(&self.node.store, workload).is_ok_and(|asked| asked.epoch == replica.epoch) {
-            let writes =
-                Asked { epoch: replica.epoch, version: replica.version, at: replica.since }.writes(workload, None);
+        if RequestedEpoch::load(&self.node.store, workload).is_ok_and(|asked| asked.epoch == replica.epoch) {
+            let writes = RequestedEpoch { epoch: replica.epoch, version: replica.version, at: replica.since }
+                .writes(workload, None);
             let _ = self.node.store.write_when_possible(writes, Box::new(drop));
         }
     }
@@ -227,20 +227,20 @@ impl Replicas {
             }
         });
         if is_confirmed {
-            self.inform_checker(workload);
+            self.notify_checker(workload);
         }
     }
 
     /// Restarts a replica's trial. Its checks go through the main service, and have so far reached only the old
     /// containers of a service behind it.
-    pub(in crate::workload) fn begin_trial_anew(&self, workload: &Name, epoch: Epoch) {
+    pub(in crate::workload) fn restart_trial(&self, workload: &Name, epoch: Epoch) {
         self.update(workload, epoch, |replica| replica.begin_run(replica.serves));
-        self.inform_checker(workload);
+        self.notify_checker(workload);
     }
 
     /// Stops routing to a replica whose main service has to pass its check again.
-    pub(in crate::workload) fn check_anew(&self, workload: &Name, epoch: Epoch) {
+    pub(in crate::workload) fn restart_checks(&self, workload: &Name, epoch: Epoch) {
         self.update(workload, epoch, |replica| replica.begin_run(false));
-        self.inform_checker(workload);
+        self.notify_checker(workload);
     }
 }

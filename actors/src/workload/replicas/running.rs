@@ -66,7 +66,7 @@ pub(crate) struct RunningReplica {
     pub(crate) health: Option<ReplicaHealth>,
     /// Whether a connection to its port may reach another program. If so, it gets no connections, regardless of the
     /// verdict.
-    pub(crate) is_port_doubted: bool,
+    pub(crate) is_port_suspect: bool,
     /// Why it does not serve one of the workload's addresses during its trial. This keeps its revision from being
     /// proven.
     pub(crate) unserved_address: Option<String>,
@@ -90,7 +90,7 @@ pub(super) fn wanted<'a>(view: &'a WorkloadView, workload: &Name) -> Option<&'a 
 }
 
 /// The check of a replica. Format level 1 has only the HTTP path, and the port of a replica without a lease.
-fn check_of(replica: &ReplicaView, view: &WorkloadView, workload: &Name) -> Option<CheckPlan> {
+fn check_for(replica: &ReplicaView, view: &WorkloadView, workload: &Name) -> Option<CheckPlan> {
     replica.check.clone().or_else(|| match view.checks.get(workload) {
         Some(http) => CheckPlan::of(Some(http.port), Some(&http.path), None),
         None => CheckPlan::of(view.placements.get(workload)?.port, None, None),
@@ -112,7 +112,7 @@ impl RunningReplica {
             run: 0,
             since,
             until: node.now().saturating_add(OUTLIVES_NODE),
-            check: node.snapshot().and_then(|accepted| check_of(&replica, &accepted.content.workloads, workload)),
+            check: node.snapshot().and_then(|accepted| check_for(&replica, &accepted.content.workloads, workload)),
             port: None,
             drain: replica.drain_time(),
             host_port: replica.host_port,
@@ -127,7 +127,7 @@ impl RunningReplica {
             progress: None,
             serves: false,
             health: None,
-            is_port_doubted: false,
+            is_port_suspect: false,
             unserved_address: None,
             confirmation: Confirmation::Done,
             is_redirected: false,
@@ -154,7 +154,7 @@ impl RunningReplica {
             containers.set_program(&replica.program);
         }
         let is_project = handle.containers().and_then(ContainerHandle::project).is_some();
-        let confirmation = Confirmation::of_update(is_project && replica.prove_after_seconds.is_some());
+        let confirmation = Confirmation::for_update(is_project && replica.prove_after_seconds.is_some());
         let new = Self::new(node, workload, epoch, replica, since, handle);
         Self { is_found: true, serves: true, links: None, confirmation, ..new }
     }
@@ -193,7 +193,7 @@ impl RunningReplica {
         self.drain = wanted.map_or(self.drain, ReplicaView::drain_time);
         let own = wanted.filter(|wanted| wanted.version == self.version);
         if let Some(own) = own {
-            self.check = check_of(own, view, workload);
+            self.check = check_for(own, view, workload);
             self.host_port = own.host_port;
             self.avoids_loopback = own.avoids_loopback;
             self.port = view.placements.get(workload).map_or(own.port, |placement| placement.port);

@@ -31,7 +31,7 @@ impl Slots {
 
     /// The replica that gets new connections.
     pub(super) fn serving(&self, workload: &Name) -> Option<&RunningReplica> {
-        self.both(workload).find(|replica| replica.takes_work() && !replica.is_ending && !replica.is_port_doubted)
+        self.both(workload).find(|replica| replica.takes_work() && !replica.is_ending && !replica.is_port_suspect)
     }
 
     /// The replica that users see: the serving replica, or else the newest.

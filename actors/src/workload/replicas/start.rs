@@ -3,7 +3,7 @@
 //! The *starter* of a workload is the actor that decides when a replica starts: the claimant if the workload needs a
 //! lease, and otherwise the placement.
 //!
-//! 1. [`Replicas::inform_starter`] tells the starter whether a start could succeed: the gate is not closed, and the
+//! 1. [`Replicas::notify_starter`] tells the starter whether a start could succeed: the gate is not closed, and the
 //!    preparer has what the containers need.
 //! 2. The starter chooses an epoch. [`Replicas::check_roots`] checks the data, and [`Replicas::write`] stores the
 //!    epoch.
@@ -26,13 +26,13 @@ use postroad_cluster::{
 use postroad_runtime::locks::lock;
 use postroad_store::Done;
 
-use super::{Asked, Replicas, RunningReplica, project, running::wanted, unstarted::Unstarted};
+use super::{Replicas, RequestedEpoch, RunningReplica, project, running::wanted, unstarted::Unstarted};
 use crate::{addresses, ports::replica::ReplicaStart, workload::secrets};
 
 impl Replicas {
     /// Tells a workload's starter whether it may start a replica. A running project is switched to a new version here,
     /// as soon as that version is prepared.
-    pub(in crate::workload) fn inform_starter(&self, workload: &Name) {
+    pub(in crate::workload) fn notify_starter(&self, workload: &Name) {
         // The lock keeps an older state from overtaking a newer one.
         let in_order = lock(&self.informing);
         let Some(accepted) = self.node.snapshot() else { return };
@@ -55,10 +55,10 @@ impl Replicas {
             }
             let _ = placement.send(self.preparation_event(workload, replica.version, is_prepared));
         }
-        // `inform_checker` takes the same lock.
+        // `notify_checker` takes the same lock.
         drop(in_order);
         if is_renewed {
-            self.inform_checker(workload);
+            self.notify_checker(workload);
         }
     }
 
@@ -80,8 +80,9 @@ impl Replicas {
     /// Stores the epoch and the version of the next replica, and calls `done` with the result.
     pub(in crate::workload) fn write(&self, workload: &Name, epoch: Epoch, version: Version, done: Done) {
         let former = self.former(workload);
-        let former = former.map(|former| Asked { epoch: former.epoch, version: former.version, at: former.since });
-        let next = Asked { epoch, version, at: self.node.wall() };
+        let former =
+            former.map(|former| RequestedEpoch { epoch: former.epoch, version: former.version, at: former.since });
+        let next = RequestedEpoch { epoch, version, at: self.node.wall() };
         // An error is also passed to `done`.
         let _ = self.node.store.write_when_possible(next.writes(workload, former), done);
     }
@@ -122,7 +123,7 @@ impl Replicas {
 
         let mut running = RunningReplica::new(&self.node, workload, epoch, replica, self.node.wall(), handle);
         // A strict replica may get connections before it has passed a check, and another program may have its port.
-        running.is_port_doubted = running.host_port.is_some();
+        running.is_port_suspect = running.host_port.is_some();
         running.until = deadline.until;
         lock(&self.usage).entry(workload.clone()).or_default().starts += 1;
         self.extend_one_offs(workload, deadline);

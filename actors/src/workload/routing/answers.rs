@@ -24,13 +24,13 @@ use tokio::sync::Notify;
 /// failed, the others fit.
 const TRIALS_REPORTED_MAX: usize = 16;
 
-pub(in crate::workload) struct AnswerCounts {
+pub(in crate::workload) struct ResponseCounts {
     /// Keyed by this node's link to itself.
     workloads: Mutex<BTreeMap<LinkId, (Name, Answers)>>,
     report_soon: Arc<Notify>,
 }
 
-impl AnswerCounts {
+impl ResponseCounts {
     pub(super) fn new(report_soon: Arc<Notify>) -> Arc<Self> {
         Arc::new(Self { workloads: Mutex::default(), report_soon })
     }

@@ -25,7 +25,7 @@ use crate::ports::sleep;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// How often a waiting request polls for the check result.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An address, with everything that is needed to check it.
 #[derive(Clone, Debug)]
@@ -100,7 +100,7 @@ impl Routing {
             if let Some(has_moved) = decide() {
                 return has_moved;
             }
-            sleep(&*self.node.clock, LOOK_PAUSE).await;
+            sleep(&*self.node.clock, POLL_INTERVAL).await;
         }
     }
 
@@ -108,7 +108,7 @@ impl Routing {
     #[doc(hidden)]
     pub async fn until_moved(self: &Arc<Self>, address: &CheckedAddress) {
         while !self.has_moved(address).await {
-            sleep(&*self.node.clock, LOOK_PAUSE).await;
+            sleep(&*self.node.clock, POLL_INTERVAL).await;
         }
     }
 
@@ -163,7 +163,7 @@ impl Routing {
             ReplicaProtocol::H2c => Ok(()),
             ReplicaProtocol::Auto => tokio::select! {
                 biased;
-                verdict = ask(&mut stream, address) => verdict.unwrap_or_else(|| Err("invalid response".into())),
+                verdict = send_check(&mut stream, address) => verdict.unwrap_or_else(|| Err("invalid response".into())),
                 () = sleep(clock, ANSWERED_WITHIN) => {
                     return Err(format!("it did not respond within {} s", ANSWERED_WITHIN.as_secs()));
                 }
@@ -174,11 +174,11 @@ impl Routing {
     }
 }
 
-async fn ask(stream: &mut ReplicaStream, address: &HttpAddress) -> Option<Verdict> {
+async fn send_check(stream: &mut ReplicaStream, address: &HttpAddress) -> Option<Verdict> {
     stream.write_all(online::request(address).as_bytes()).await.ok()?;
-    let mut answer = Vec::with_capacity(HEAD_BYTES_MAX);
-    while answer.len() < HEAD_BYTES_MAX && stream.read_buf(&mut answer).await.ok()? > 0 {
-        if let Some(verdict) = online::judge(&answer) {
+    let mut response = Vec::with_capacity(HEAD_BYTES_MAX);
+    while response.len() < HEAD_BYTES_MAX && stream.read_buf(&mut response).await.ok()? > 0 {
+        if let Some(verdict) = online::judge(&response) {
             return Some(verdict);
         }
     }

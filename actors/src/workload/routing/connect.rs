@@ -38,11 +38,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// A connection that a replica has accepted.
-pub(super) enum Reached {
+pub(super) enum Connected {
     /// The replica runs on this node.
-    Here(TcpStream),
+    Local(TcpStream),
     /// The replica runs on another node.
-    There(Box<dyn LinkStream>),
+    Remote(Box<dyn LinkStream>),
 }
 
 /// How a request's earlier attempts, or its session, affect the choice of replica.
@@ -93,8 +93,8 @@ pub(super) async fn carry(
     };
     let _counted = routing.loads.count(own.id, node);
     match reached {
-        Reached::Here(replica) => Ok(flow.join_here(tcp, replica).await),
-        Reached::There(stream) => {
+        Connected::Local(replica) => Ok(flow.join_here(tcp, replica).await),
+        Connected::Remote(stream) => {
             let began = routing.node.now();
             let end = stream.pump(tcp, Arc::clone(&counters)).await;
             let now = routing.node.now();
@@ -115,7 +115,7 @@ pub(super) async fn reach(
     flow: &dyn RoutedFlow,
     own: &OwnLink,
     tried: Tried<'_>,
-) -> Option<(NodeId, Reached)> {
+) -> Option<(NodeId, Connected)> {
     let waiting = routing.places.wait(own.id);
     let clock = &*routing.node.clock;
     let tries = async {
@@ -146,7 +146,7 @@ async fn reach_holder(
     flow: &dyn RoutedFlow,
     own: &OwnLink,
     waiting: &Waiting<'_>,
-) -> Option<(NodeId, Reached)> {
+) -> Option<(NodeId, Connected)> {
     let node = tokio::select! {
         biased;
         node = waiting.node(None) => node,
@@ -168,7 +168,7 @@ async fn reach_any(
     own: &OwnLink,
     replicas: &TargetsView,
     tried: Tried<'_>,
-) -> Option<(NodeId, Reached)> {
+) -> Option<(NodeId, Connected)> {
     for node in order_replicas(routing, own, replicas, tried) {
         let reached = tokio::select! {
             biased;
@@ -289,26 +289,30 @@ fn choose_if_reachable(
 }
 
 /// Makes one attempt to connect to the target of a user-defined link.
-pub(super) async fn reach_target(routing: &Routing, flow: &dyn RoutedFlow, link: LinkId) -> Option<(NodeId, Reached)> {
+pub(super) async fn reach_target(
+    routing: &Routing,
+    flow: &dyn RoutedFlow,
+    link: LinkId,
+) -> Option<(NodeId, Connected)> {
     let node = routing.node.snapshot()?.content.links.get(&link)?.target;
     if node == routing.node.me {
         let tcp = routing.links.connect_to_target(link).await?;
-        return Some((node, Reached::Here(tcp)));
+        return Some((node, Connected::Local(tcp)));
     }
     let stream = flow.open(link, Some(BackendId::MAIN)).await?;
-    Some((node, Reached::There(stream)))
+    Some((node, Connected::Remote(stream)))
 }
 
 /// Connects to the replica on a node. Returns `None` if no replica serves there, or if it does not accept the
 /// connection.
-async fn connect(routing: &Routing, flow: &dyn RoutedFlow, own: &OwnLink, node: NodeId) -> Option<Reached> {
+async fn connect(routing: &Routing, flow: &dyn RoutedFlow, own: &OwnLink, node: NodeId) -> Option<Connected> {
     if node == routing.node.me {
         let address = own.target_address.as_ref()?;
         let connecting = routing.connect_to_local(&own.name, address, own.backend)?;
         let tcp = connecting.await.ok()?;
-        return Some(Reached::Here(tcp));
+        return Some(Connected::Local(tcp));
     }
     let link = routing.links.link_to(&own.name, node)?;
     let stream = flow.open(link, own.for_requests.then_some(own.backend)).await?;
-    Some(Reached::There(stream))
+    Some(Connected::Remote(stream))
 }

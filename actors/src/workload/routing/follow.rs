@@ -20,7 +20,7 @@ use crate::{ports::sleep, routed_link::OwnLink, workload::spares};
 
 /// While no connection waits and the replica's node is unknown or lost, the voters are asked once in this many rounds.
 /// While connections wait, they are asked in every round.
-const IDLE_LOOKS: u32 = 4;
+const IDLE_POLLS: u32 = 4;
 
 /// The timeout for the voters' responses.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,29 +28,29 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the first connection after an idle period tries the known holder before the voters are asked. Most
 /// connections have reached the holder by then, and a refused connection finds the voters' response at its next
 /// attempt.
-const FIRST_LOOK_AFTER: Duration = Duration::from_millis(50);
+const FIRST_POLL_AFTER: Duration = Duration::from_millis(50);
 
 /// Checks periodically where the workload's replicas run, while connections are open or waiting, or the holder of the
 /// lease is unknown or lost. Otherwise no timer runs.
 pub(super) async fn follow(routing: Arc<Routing>, own: LinkId) {
-    let mut looks = 0_u32;
+    let mut polls = 0_u32;
     let mut absences = Absences::default();
     loop {
         if let Some(own) = followed(&routing, own) {
             match routing.replicas(&own.name) {
                 Some(replicas) => {
                     end_lost(&routing, &own, &replicas, &mut absences);
-                    if looks.is_multiple_of(IDLE_LOOKS) {
-                        follow_stand_ins(&routing, &own.name).await;
+                    if polls.is_multiple_of(IDLE_POLLS) {
+                        follow_active_spares(&routing, &own.name).await;
                     }
                 }
-                None => follow_holder(&routing, &own, looks.is_multiple_of(IDLE_LOOKS)).await,
+                None => follow_holder(&routing, &own, polls.is_multiple_of(IDLE_POLLS)).await,
             }
         }
-        looks = looks.wrapping_add(1);
+        polls = polls.wrapping_add(1);
         sleep(&*routing.node.clock, LOOK_INTERVAL).await;
         if rest(&routing, own).await {
-            looks = 0;
+            polls = 0;
             absences = Absences::default();
         }
     }
@@ -75,7 +75,7 @@ async fn rest(routing: &Routing, own: LinkId) -> bool {
         }
     }
     if !is_lost(routing, own) {
-        sleep(&*routing.node.clock, FIRST_LOOK_AFTER).await;
+        sleep(&*routing.node.clock, FIRST_POLL_AFTER).await;
     }
     true
 }
@@ -110,16 +110,16 @@ fn end_lost(routing: &Routing, own: &OwnLink, replicas: &TargetsView, absences: 
 
 /// Asks the voters which spares have been activated. While this node is in contact with a leader, its snapshot has that
 /// information.
-async fn follow_stand_ins(routing: &Routing, workload: &Name) {
+async fn follow_active_spares(routing: &Routing, workload: &Name) {
     let known = routing.places.stand_ins(workload);
     if known.is_empty() && spares::has_leader(&routing.node) {
         return;
     }
     let Some(SparesView { voters, .. }) = spares_of(routing, workload) else { return };
-    let answers = spares::ask_voters(&routing.node, &*routing.voters, workload, &voters, SpareRequest::Look).await;
+    let responses = spares::ask_voters(&routing.node, &*routing.voters, workload, &voters, SpareRequest::Look).await;
     // A new snapshot may have arrived in the meantime.
     if let Some(spares) = spares_of(routing, workload) {
-        routing.places.set_stand_ins(workload, spares.stand_ins(&known, &answers));
+        routing.places.set_active_spares(workload, spares.stand_ins(&known, &responses));
     }
 }
 
@@ -131,7 +131,7 @@ impl Routing {
     /// Forgets the activated spares that a leader has since placed or dismissed.
     pub(in crate::workload) fn follow_spares(&self, view: &WorkloadView) {
         self.places
-            .retain_stand_ins(|name, node| view.spares.get(name).is_some_and(|spares| spares.nodes.contains(node)));
+            .retain_active_spares(|name, node| view.spares.get(name).is_some_and(|spares| spares.nodes.contains(node)));
     }
 }
 
@@ -161,8 +161,8 @@ async fn holder(routing: &Routing, workload: &Name, lease: &LeasePolicy) -> Opti
     }
     let counting = async {
         let mut shown = Vec::new();
-        while let Some(answered) = asked.join_next().await {
-            let Ok(Ok(bytes)) = answered else { continue };
+        while let Some(responded) = asked.join_next().await {
+            let Ok(Ok(bytes)) = responded else { continue };
             let Ok(LeaseResponse::View(view)) = codec::decode(&bytes) else { continue };
             shown.push(view);
             let holder = lease.holder(&shown);

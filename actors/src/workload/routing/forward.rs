@@ -205,15 +205,15 @@ impl<H: Reusable> Forwarder<H> {
             progress.attempts.tries += 1;
             note_try(node, progress.attempts.tries);
             let pending = if request.is_long_poll { None } else { Some(self.routing.note_request(own, node)) };
-            let answered = send(connection, progress.body.for_try()).await;
+            let responded = send(connection, progress.body.for_try()).await;
             if let Some(pending) = pending {
-                match &answered {
+                match &responded {
                     Ok((status, _)) => pending.answered_with(*status),
                     // Dropping it records that the request ended without a response.
                     Err(_) => drop(pending),
                 }
             }
-            if let Some(answer) = self.judge_try(request.route, node, answered, is_reused, &mut progress) {
+            if let Some(answer) = self.classify_attempt(request.route, node, responded, is_reused, &mut progress) {
                 return Forwarded { answer, node: Some(node), tries: progress.attempts.tries };
             }
         }
@@ -290,17 +290,17 @@ impl<H: Reusable> Forwarder<H> {
     }
 
     /// Records the outcome of an attempt, and decides what the client gets. Returns `None` if another attempt follows.
-    fn judge_try<B, A, E>(
+    fn classify_attempt<B, A, E>(
         &self,
         route: &HttpRoute,
         node: NodeId,
-        answered: Result<(u16, A), Unanswered<B, E>>,
+        responded: Result<(u16, A), Unanswered<B, E>>,
         is_reused: bool,
         progress: &mut Progress<'_, B>,
     ) -> Option<Result<A, Failure<E>>> {
         let routing = &*self.routing;
         let own = route.own;
-        let (miss, reason) = match answered {
+        let (miss, reason) = match responded {
             Ok((status, answer)) => {
                 let failure = RequestFailure::of_status(status);
                 routing.note_answer(own, node, failure);

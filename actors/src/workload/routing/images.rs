@@ -7,7 +7,7 @@ use postroad_runtime::locks::lock;
 
 /// The maximum number of concurrent streams per peer. Each makes this host read entire images, and any peer may be
 /// compromised. An engine pulls three layers at a time, and a host may prepare several workloads at once.
-const STREAMS_OF_PEER_MAX: usize = 32;
+const STREAMS_PER_PEER_MAX: usize = 32;
 
 /// The number of open streams per peer.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl ImageStreams {
     pub(super) fn admit(&self, peer: NodeId) -> Option<Admitted<'_>> {
         let mut streams = lock(&self.0);
         let open = streams.entry(peer).or_default();
-        if *open >= STREAMS_OF_PEER_MAX {
+        if *open >= STREAMS_PER_PEER_MAX {
             return None;
         }
         *open += 1;
@@ -47,7 +47,7 @@ mod tests {
     fn image_streams_are_limited_per_peer() {
         let streams = ImageStreams::default();
         let mut open: Vec<_> = (0..100).filter_map(|_| streams.admit(NodeId(2))).collect();
-        assert_eq!(open.len(), STREAMS_OF_PEER_MAX);
+        assert_eq!(open.len(), STREAMS_PER_PEER_MAX);
         assert!(streams.admit(NodeId(3)).is_some());
         open.pop();
         assert!(streams.admit(NodeId(2)).is_some());

@@ -73,7 +73,7 @@ struct Handler {
 }
 
 /// Ignores send errors. They mean that the actor has stopped, and it starts from scratch when it restarts.
-fn tell(me: &Handle<Listeners>, event: Event) {
+fn send_event(me: &Handle<Listeners>, event: Event) {
     let _ = me.send(event);
 }
 
@@ -88,10 +88,10 @@ impl EffectHandler<Listeners> for Handler {
                 me.spawn_on(&self.routing.node.io_runtime, async move {
                     match host.open(port) {
                         Ok(accepting) => {
-                            tell(&back, Event::Opened { port });
+                            send_event(&back, Event::Opened { port });
                             match accepting.await {}
                         }
-                        Err(reason) => tell(&back, Event::NotOpened { port, reason }),
+                        Err(reason) => send_event(&back, Event::NotOpened { port, reason }),
                     }
                 });
             }
@@ -108,11 +108,11 @@ impl EffectHandler<Listeners> for Handler {
                 let back = me.clone();
                 me.spawn_in_trace(async move {
                     reading.await;
-                    tell(&back, Event::FilesRead);
+                    send_event(&back, Event::FilesRead);
                 });
             }
             Effect::ServeCertificates => {
-                tell(me, Event::CertificatesServed { served: self.host.serve_certificates() });
+                send_event(me, Event::CertificatesServed { served: self.host.serve_certificates() });
             }
             Effect::ReadAt { at } => me.set_timer(at, READ_TIMER, Event::ReadTimer),
         }
@@ -125,7 +125,7 @@ impl EffectHandler<Listeners> for Handler {
         me.spawn(async move {
             loop {
                 let next = node.next_snapshot();
-                tell(&back, Event::SnapshotChanged);
+                send_event(&back, Event::SnapshotChanged);
                 next.await;
             }
         });
@@ -136,7 +136,7 @@ impl EffectHandler<Listeners> for Handler {
             loop {
                 next.await;
                 next = host.next_reload();
-                tell(&back, Event::Reloaded);
+                send_event(&back, Event::Reloaded);
             }
         });
         Some(Event::Started)

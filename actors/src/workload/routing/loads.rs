@@ -12,7 +12,7 @@ use postroad_cluster::{
 use postroad_core::time::{Clock, MonotonicTime};
 use postroad_runtime::locks::lock;
 
-use super::answers::AnswerCounts;
+use super::answers::ResponseCounts;
 
 /// The loads, keyed by this node's link to itself and then by the replica's node.
 #[derive(Debug, Default)]
@@ -28,11 +28,11 @@ pub(super) struct Counted {
 /// A guard that counts an HTTP request as waiting for a replica's response until it is dropped.
 pub struct PendingRequest {
     loads: Arc<ReplicaLoads>,
-    answers: Arc<AnswerCounts>,
+    answers: Arc<ResponseCounts>,
     clock: Arc<dyn Clock>,
     own: LinkId,
     node: NodeId,
-    is_answered: bool,
+    has_response: bool,
 }
 
 impl ReplicaLoads {
@@ -41,8 +41,8 @@ impl ReplicaLoads {
     }
 
     /// Reads the loads of a workload's replicas without copying them.
-    pub(super) fn with<T>(&self, own: LinkId, look: impl FnOnce(&BTreeMap<NodeId, ReplicaLoad>) -> T) -> T {
-        look(lock(&self.0).get(&own).unwrap_or(&BTreeMap::new()))
+    pub(super) fn with<T>(&self, own: LinkId, read: impl FnOnce(&BTreeMap<NodeId, ReplicaLoad>) -> T) -> T {
+        read(lock(&self.0).get(&own).unwrap_or(&BTreeMap::new()))
     }
 
     pub(super) fn count(self: &Arc<Self>, own: LinkId, node: NodeId) -> Counted {
@@ -50,15 +50,15 @@ impl ReplicaLoads {
         Counted { loads: Arc::clone(self), own, node }
     }
 
-    pub(super) fn asked(
+    pub(super) fn record_request(
         self: &Arc<Self>,
         own: LinkId,
         node: NodeId,
         clock: Arc<dyn Clock>,
-        answers: Arc<AnswerCounts>,
+        answers: Arc<ResponseCounts>,
     ) -> PendingRequest {
         lock(&self.0).entry(own).or_default().entry(node).or_default().asked(clock.now());
-        PendingRequest { loads: Arc::clone(self), answers, clock, own, node, is_answered: false }
+        PendingRequest { loads: Arc::clone(self), answers, clock, own, node, has_response: false }
     }
 
     pub(super) fn refused(&self, own: LinkId, node: NodeId, now: MonotonicTime) {
@@ -90,7 +90,7 @@ impl ReplicaLoads {
 impl PendingRequest {
     /// Records that the replica has started its response.
     pub fn answered(mut self) {
-        self.is_answered = true;
+        self.has_response = true;
     }
 
     /// Like `answered`, with the response status, which is used to judge a replica on trial.
@@ -104,7 +104,7 @@ impl PendingRequest {
 impl Drop for PendingRequest {
     fn drop(&mut self) {
         if let Some(load) = lock(&self.loads.0).get_mut(&self.own).and_then(|loads| loads.get_mut(&self.node)) {
-            load.request_ended(self.clock.now(), self.is_answered);
+            load.request_ended(self.clock.now(), self.has_response);
         }
     }
 }

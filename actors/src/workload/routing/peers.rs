@@ -36,7 +36,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The delay between attempts to open a stream for a copy. The relays may learn of a new link slightly later than its
 /// endpoints.
-const OPEN_AGAIN: Duration = Duration::from_millis(250);
+const REOPEN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Creates handles that hold only weak references to the node, because a replica outlives its node.
 #[derive(Clone)]
@@ -90,7 +90,7 @@ impl Peers {
                 if let Some(stream) = Arc::clone(&carrier).open_images(LinkId::to_data(added, to)).await {
                     return stream;
                 }
-                sleep(&*node.clock, OPEN_AGAIN).await;
+                sleep(&*node.clock, REOPEN_INTERVAL).await;
             }
         };
         tokio::select! {

@@ -53,11 +53,11 @@ impl ReplicaPlaces {
         lock(&self.stand_ins).get(workload).cloned().unwrap_or_default()
     }
 
-    pub(super) fn set_stand_ins(&self, workload: &Name, nodes: BTreeSet<NodeId>) {
+    pub(super) fn set_active_spares(&self, workload: &Name, nodes: BTreeSet<NodeId>) {
         lock(&self.stand_ins).insert(workload.clone(), nodes);
     }
 
-    pub(super) fn retain_stand_ins(&self, is_spare: impl Fn(&Name, &NodeId) -> bool) {
+    pub(super) fn retain_active_spares(&self, is_spare: impl Fn(&Name, &NodeId) -> bool) {
         lock(&self.stand_ins).retain(|workload, nodes| {
             nodes.retain(|node| is_spare(workload, node));
             !nodes.is_empty()

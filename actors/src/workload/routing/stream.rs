@@ -22,7 +22,7 @@ use tokio::{
 
 use super::{
     Routing,
-    connect::{self, Reached},
+    connect::{self, Connected},
     loads::Counted,
 };
 pub use super::{connect::Tried, loads::PendingRequest};
@@ -48,7 +48,7 @@ pub struct ReplicaStream {
     pub node: NodeId,
     own: LinkId,
     backend: BackendId,
-    ends: Reached,
+    ends: Connected,
     /// The replica at the other end, if that is on this node.
     local: Option<Serving>,
     /// How often the connection was taken from a pool.
@@ -191,7 +191,7 @@ impl Routing {
     /// Records a request that is sent to a replica. Other replicas are preferred while it responds to none.
     #[must_use]
     pub fn note_request(&self, own: LinkId, node: NodeId) -> PendingRequest {
-        self.loads.asked(own, node, self.node.clock.clone(), Arc::clone(&self.answers))
+        self.loads.record_request(own, node, self.node.clock.clone(), Arc::clone(&self.answers))
     }
 
     /// Whether a replica has pending requests from this node, and has not responded to any of them recently.
@@ -231,7 +231,7 @@ impl ReplicaStream {
 
     /// Announces the expected number of bytes, so that a large body uses a lane from the start.
     pub fn expect(&mut self, bytes: u64) {
-        if let (Reached::There(stream), true) = (&mut self.ends, bytes >= self.bulk_bytes) {
+        if let (Connected::Remote(stream), true) = (&mut self.ends, bytes >= self.bulk_bytes) {
             stream.allow_lanes();
         }
     }
@@ -250,10 +250,10 @@ impl ReplicaStream {
     /// this node.
     pub(super) fn leads_to(&self, serving: Option<Serving>) -> bool {
         match &self.ends {
-            Reached::Here(_) => {
+            Connected::Local(_) => {
                 self.local.is_some_and(|local| local.allows_reuse(serving, self.reuses)) || !self.own.leads_to_replica()
             }
-            Reached::There(stream) => stream.is_guarded(),
+            Connected::Remote(stream) => stream.is_guarded(),
         }
     }
 
@@ -283,7 +283,7 @@ impl AsyncRead for ReplicaStream {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         match &mut this.ends {
-            Reached::Here(tcp) => loop {
+            Connected::Local(tcp) => loop {
                 ready!(tcp.read.poll_readable(waker))?;
                 match tcp.read.try_read(buffer.initialize_unfilled()) {
                     Ok(0) if this.was_reset => return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
@@ -292,7 +292,7 @@ impl AsyncRead for ReplicaStream {
                     Err(error) => return Poll::Ready(Err(error)),
                 }
             },
-            Reached::There(stream) => ready!(Pin::new(stream).poll_read(waker, buffer))
+            Connected::Remote(stream) => ready!(Pin::new(stream).poll_read(waker, buffer))
                 .inspect_err(|error| this.was_refused |= is_request_refused(error))?,
         }
         let count = buffer.filled().len() - before;
@@ -306,9 +306,9 @@ impl AsyncWrite for ReplicaStream {
     fn poll_write(mut self: Pin<&mut Self>, waker: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = &mut *self;
         let written = match &mut this.ends {
-            Reached::Here(tcp) => ready!(tcp.write.poll_write(waker, &[IoSlice::new(bytes)]))
+            Connected::Local(tcp) => ready!(tcp.write.poll_write(waker, &[IoSlice::new(bytes)]))
                 .inspect_err(|error| this.was_reset |= error.kind() == io::ErrorKind::ConnectionReset)?,
-            Reached::There(stream) => ready!(Pin::new(stream).poll_write(waker, bytes))
+            Connected::Remote(stream) => ready!(Pin::new(stream).poll_write(waker, bytes))
                 .inspect_err(|error| this.was_refused |= is_request_refused(error))?,
         };
         this.counters.note_sent(written);
@@ -322,8 +322,8 @@ impl AsyncWrite for ReplicaStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.ends {
-            Reached::Here(tcp) => ready!(tcp.write.poll_shutdown(waker))?,
-            Reached::There(stream) => ready!(Pin::new(stream).poll_shutdown(waker))?,
+            Connected::Local(tcp) => ready!(tcp.write.poll_shutdown(waker))?,
+            Connected::Remote(stream) => ready!(Pin::new(stream).poll_shutdown(waker))?,
         }
         self.has_ended = true;
         Poll::Ready(Ok(()))
@@ -336,7 +336,7 @@ impl Drop for ReplicaStream {
             // The shutdown completes immediately, and fails only if the connection is already closed.
             let _ = Pin::new(&mut *self).poll_shutdown(&mut Context::from_waker(Waker::noop()));
         }
-        if let (Reached::Here(tcp), false) = (&mut self.ends, self.has_ended) {
+        if let (Connected::Local(tcp), false) = (&mut self.ends, self.has_ended) {
             tcp.write.reset();
         }
     }

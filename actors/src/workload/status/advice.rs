@@ -9,7 +9,7 @@ const RELAYS_NEEDED: usize = VOTERS_MIN / 2 + 1;
 
 impl View<'_> {
     /// `setup` and `node add` make every host after the third a plain node, so the advice starts with those nodes.
-    pub(super) fn way_to_voters_off_control(&self) -> String {
+    pub(super) fn hint_to_move_voters(&self) -> String {
         if self.planner.could_vote_without_control() {
             return "its votes will move to other relays within minutes, as long as its node can reach all of them"
                 .to_owned();

@@ -104,7 +104,7 @@ impl View<'_> {
         let since = record.made.max(settings.since);
         let mut status = describe_log(self.input, log, since, settings.target.minute_of_day);
         status.host = record.backup_host().map(|host| self.input.name(host));
-        status.obstacle = obstacle(record).map(str::to_owned);
+        status.obstacle = blocker(record).map(str::to_owned);
         status.held = record.backups.held.as_ref().map(|held| describe_held(held, self.input.now));
         if let Some(baseline) = &record.backups.baseline {
             status.stray_links = baseline.contents.stray_links.iter().map(StrayLinkStatus::from).collect();
@@ -122,7 +122,7 @@ impl View<'_> {
 
     fn running_backup(&self, name: &Name, record: &WorkloadRecord, run: &BackupRun) -> RunningBackupStatus {
         let node = run.node();
-        let waits_for = self.errand_progress(name, record, node, run.id);
+        let waits_for = self.task_progress(name, record, node, run.id);
         RunningBackupStatus { node: self.input.name(node), began: run.began, waits_for }
     }
 }
@@ -158,7 +158,7 @@ fn describe_held(held: &HeldBackup, now: WallTime) -> HeldBackupStatus {
 }
 
 /// The reason that the leader cannot start a backup of this workload now.
-fn obstacle(record: &WorkloadRecord) -> Option<&'static str> {
+fn blocker(record: &WorkloadRecord) -> Option<&'static str> {
     let ownership = record.ownership.as_deref();
     if record.restores.current.is_some() {
         Some("it is being restored")

@@ -54,11 +54,11 @@ impl Data<'_> {
         let spec = &self.record.spec.data;
         let copy = self.copy();
         let without_copy = input.now.since(copy.map_or(ownership.standby_since, |copy| copy.taken));
-        let expects_copies = ownership.standby.is_some() && self.record.is_wanted() && input.knows_fleet();
+        let expects_copies = ownership.standby.is_some() && self.record.is_wanted() && input.has_fleet_view();
         let replaced = ownership.replaced.iter();
         let nodes = self.nodes();
         let silent = nodes.iter().filter(|node| !input.reports.contains_key(node));
-        let troubles: Vec<TroubleStatus> = nodes.iter().filter_map(|node| self.trouble(*node)).collect();
+        let troubles: Vec<TroubleStatus> = nodes.iter().filter_map(|node| self.problem(*node)).collect();
         // A rejected first copy is shown immediately, instead of after three intervals.
         let is_refused = copy.is_none()
             && troubles
@@ -114,8 +114,8 @@ impl Data<'_> {
         let standby = self.ownership.standby?;
         let sent = self.report(self.ownership.owner).and_then(|report| report.copy);
         let (reporter, copy) = if input.reports.contains_key(&standby) {
-            let is_spoiled = |trouble: &DataTrouble| matches!(trouble.kind, TroubleKind::Lost | TroubleKind::Occupied);
-            let report = self.report(standby).filter(|report| !report.trouble.as_ref().is_some_and(is_spoiled))?;
+            let is_unusable = |trouble: &DataTrouble| matches!(trouble.kind, TroubleKind::Lost | TroubleKind::Occupied);
+            let report = self.report(standby).filter(|report| !report.trouble.as_ref().is_some_and(is_unusable))?;
             (standby, report.copy.filter(|_| report.role == Some(DataRole::Standby))?)
         } else {
             (self.ownership.owner, sent?)
@@ -159,7 +159,7 @@ impl Data<'_> {
         })
     }
 
-    fn trouble(&self, node: NodeId) -> Option<TroubleStatus> {
+    fn problem(&self, node: NodeId) -> Option<TroubleStatus> {
         let trouble = self.report(node)?.trouble.as_ref()?;
         let kind = match trouble.kind {
             TroubleKind::Lost => DataFault::Lost,
@@ -191,7 +191,7 @@ impl Data<'_> {
         let to = input.name(change.to);
         let is_move = matches!(change.step, ChangeStep::Copying | ChangeStep::Stopping);
         let mut needed = [change.to].into_iter().chain(is_move.then_some(self.ownership.owner));
-        if !input.knows_fleet() {
+        if !input.has_fleet_view() {
             return "the leader is unreachable".to_owned();
         }
         if let Some(silent) = needed.find(|node| input.is_silent(*node)) {

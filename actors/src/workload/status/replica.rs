@@ -125,8 +125,8 @@ fn revision(record: &WorkloadRecord, node: NodeId, version: Version) -> Option<u
 
 /// Why a running replica gets no connections. The message names the check, because it may contain a typo.
 fn why_unhealthy(record: &WorkloadRecord, node: NodeId, replica: &ReplicaStatus) -> String {
-    if let Some(why) = replica.port_conflict() {
-        return why.to_owned();
+    if let Some(reason) = replica.port_conflict() {
+        return reason.to_owned();
     }
     let template = record.template_on(node);
     let command = template.check.as_ref().and_then(|check| check.command.as_ref()?.first());
@@ -134,12 +134,12 @@ fn why_unhealthy(record: &WorkloadRecord, node: NodeId, replica: &ReplicaStatus)
         (Some(program), ..) => format!("the command {program}"),
         (None, Some(check), _) => format!("GET {} on port {}", check.path, check.port),
         (None, None, _) if template.program.containers.is_some() => {
-            let why = replica.failed_check.as_deref().unwrap_or("its containers are starting");
-            return format!("it is not healthy yet: {why}");
+            let reason = replica.failed_check.as_deref().unwrap_or("its containers are starting");
+            return format!("it is not healthy yet: {reason}");
         }
         (None, None, Some(port)) => return format!("it is not accepting connections on port {port} yet"),
         (None, None, None) => return "it is about to start".to_owned(),
     };
-    let why = replica.failed_check.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    format!("it has not passed its health check, {check}{why}")
+    let reason = replica.failed_check.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    format!("it has not passed its health check, {check}{reason}")
 }

@@ -29,7 +29,7 @@ use super::View;
 
 /// An upper bound on a host's copies: two for each age, three from before routine shrinking, eight held copies, and the
 /// newest copy.
-const COPIES_OF_HOST_MAX: usize = 20;
+const COPIES_PER_HOST_MAX: usize = 20;
 
 impl View<'_> {
     /// Returns a node's report, unless it is about an earlier workload with the same name.
@@ -45,7 +45,7 @@ impl View<'_> {
                 status.silent_hosts.push(self.input.name(node));
             }
             let Some(report) = self.archivist_report(name, record, node) else { continue };
-            for copy in report.copies.iter().rev().take(COPIES_OF_HOST_MAX) {
+            for copy in report.copies.iter().rev().take(COPIES_PER_HOST_MAX) {
                 let is_released = copy.kind.is_held() && record.restores.released.contains(&(node, copy.taken));
                 if !is_released {
                     let is_dropped_by_promotion = report.dropped_by_promotion.contains(&copy.taken);
@@ -58,7 +58,7 @@ impl View<'_> {
                 (report.dropped.at_limit, DropCause::TooManyHeld),
             ] {
                 status.dropped_copies.extend(taken.map(|taken| DroppedCopy {
-                    id: id_of_copy(node, taken),
+                    id: copy_id(node, taken),
                     age_seconds: self.input.now.since(taken).as_secs(),
                     node: self.input.name(node),
                     cause,
@@ -125,7 +125,7 @@ impl View<'_> {
             KeptKind::BeforeRestore => MomentKind::BeforeRestore,
         };
         Moment {
-            id: id_of_copy(node, copy.taken),
+            id: copy_id(node, copy.taken),
             taken: copy.taken,
             age_seconds: self.input.now.since(copy.taken).as_secs(),
             kind,
@@ -162,11 +162,11 @@ impl View<'_> {
         } else if restore.is_writing && !status.replicas.is_empty() {
             format!("the replica is stopping on {node}")
         } else {
-            self.errand_progress(name, record, restore.node, restore.id)
+            self.task_progress(name, record, restore.node, restore.id)
         };
         RestoreStatus {
             id: restore.id.0,
-            moment: id_of_moment(&restore.order),
+            moment: restore_point_id(&restore.order),
             taken: restore.order.taken,
             node,
             directory: restore.order.directory.clone(),
@@ -185,7 +185,7 @@ impl View<'_> {
             && report.is_some_and(|report| report.restored == Some(restore.id));
         RestoreOutcomeStatus {
             id: restore.id.0,
-            moment: id_of_moment(&restore.order),
+            moment: restore_point_id(&restore.order),
             taken: restore.order.taken,
             node: self.input.name(restore.node),
             directory: restore.order.directory.clone(),
@@ -199,8 +199,8 @@ impl View<'_> {
     }
 
     /// Describes a node's progress on a backup or restore, as a message without a final period.
-    pub(super) fn errand_progress(&self, name: &Name, record: &WorkloadRecord, node: NodeId, id: Version) -> String {
-        if !self.input.knows_fleet() {
+    pub(super) fn task_progress(&self, name: &Name, record: &WorkloadRecord, node: NodeId, id: Version) -> String {
+        if !self.input.has_fleet_view() {
             return "the leader is unreachable".to_owned();
         }
         let errand = self.archivist_report(name, record, node).and_then(|report| report.errand.as_ref());
@@ -241,13 +241,13 @@ fn mark_set_back(data: &mut DataStatus) {
 }
 
 /// Builds a copy's id from its host and timestamp. The hyphen distinguishes it from a backup id and from an age.
-fn id_of_copy(node: NodeId, taken: WallTime) -> String {
+fn copy_id(node: NodeId, taken: WallTime) -> String {
     format!("c{}-{:x}", node.0, taken.0)
 }
 
-fn id_of_moment(order: &RestoreOrder) -> String {
+fn restore_point_id(order: &RestoreOrder) -> String {
     match &order.source {
-        RestoreSource::Copy { node } => id_of_copy(*node, order.taken),
+        RestoreSource::Copy { node } => copy_id(*node, order.taken),
         RestoreSource::Backup { snapshot } => Moment::id_of_backup(snapshot),
     }
 }

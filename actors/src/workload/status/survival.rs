@@ -37,7 +37,7 @@ impl View<'_> {
         }
         for ((record, status), mut verdict) in judged.into_iter().zip(judge(&fleet, &workloads)) {
             if verdict.control_nodes.ends_lease() {
-                verdict.advice = Some(self.way_to_voters_off_control());
+                verdict.advice = Some(self.hint_to_move_voters());
             }
             fill_host_fields(&fleet, &verdict, status);
             fill_outage_fields(record, &verdict, status);

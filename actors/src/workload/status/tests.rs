@@ -109,8 +109,11 @@ fn with_members(wanted: Wanted) -> ClusterState {
 
 fn show(state: ClusterState, reports: BTreeMap<NodeId, FleetReport>) -> WorkloadStatus {
     let seen = ProblemAges::default();
-    let input =
-        StatusInput { agreed: Some(Arc::new(state)), now: WallTime(9_000), ..StatusInput::of_reports(reports, &seen) };
+    let input = StatusInput {
+        agreed: Some(Arc::new(state)),
+        now: WallTime(9_000),
+        ..StatusInput::from_reports(reports, &seen)
+    };
     workloads(&input).remove(0)
 }
 
@@ -159,7 +162,7 @@ fn failover_needs_capacity_for_all_replicas_of_a_host() {
         let seen = ProblemAges::default();
         let found = workloads(&StatusInput {
             agreed: Some(Arc::new(state)),
-            ..StatusInput::of_reports(reports.collect(), &seen)
+            ..StatusInput::from_reports(reports.collect(), &seen)
         });
         assert!(found[0].no_room_without.is_empty());
         assert_eq!(found[1].no_room_without == ["n1"], lacks_room);
@@ -266,7 +269,7 @@ fn verdict_is_absent_for_a_stopped_workload_and_marks_a_pending_start() {
 fn status_names_a_host_whose_failure_would_lose_quorum() {
     // Node 1 runs the workload, and node 2 is a candidate. Each case lists the control nodes, the nodes that share a
     // host, and the unreachable nodes.
-    let found = |has_lease: bool, controls: &[u64], together: &[u64], silent: &[u64]| {
+    let found = |has_lease: bool, controls: &[u64], together: &[u64], unreachable: &[u64]| {
         let mut state = agreed(Wanted::Running);
         state.nodes = (1..=5).map(|node| (NodeId(node), member(node, together.contains(&node)))).collect();
         let record = state.workloads.workloads.get_mut(&api()).expect("it was added");
@@ -276,12 +279,12 @@ fn status_names_a_host_whose_failure_would_lose_quorum() {
             record.lease.voters.clear();
             record.placements.insert(NodeId(1), PlacementRecord::default());
         }
-        let present = (1..=5).filter(|node| !silent.contains(node));
+        let present = (1..=5).filter(|node| !unreachable.contains(node));
         let reports = present.map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
         let seen = ProblemAges::default();
         let control_voters = controls.iter().copied().map(NodeId).collect();
         let agreed = Some(Arc::new(state));
-        let input = StatusInput { agreed, control_voters, ..StatusInput::of_reports(reports, &seen) };
+        let input = StatusInput { agreed, control_voters, ..StatusInput::from_reports(reports, &seen) };
         let status = workloads(&input).remove(0);
         status.single_points.into_iter().map(|(node, _)| node).collect::<Vec<_>>().join(" ")
     };
@@ -304,7 +307,7 @@ fn status_lists_nodes_that_cannot_receive_changes() {
     state.nodes = (1..=4).map(|node| (NodeId(node), member(node, false))).collect();
     let reports = [1, 2].map(|node| (NodeId(node), report(None, None))).into();
     let (seen, releases) = (ProblemAges::default(), [(NodeId(1), Release::unannounced())].into());
-    let input = StatusInput { agreed: Some(Arc::new(state)), releases, ..StatusInput::of_reports(reports, &seen) };
+    let input = StatusInput { agreed: Some(Arc::new(state)), releases, ..StatusInput::from_reports(reports, &seen) };
     let found = workloads(&input).remove(0).unreached;
     assert_eq!(found.iter().map(|(node, _)| node).collect::<Vec<_>>(), ["n1", "n3"]);
     assert!(found[0].1.contains("0.1.0 is below the cluster's format level 2"), "{found:?}");
@@ -316,7 +319,7 @@ fn kill_is_shown_but_not_counted_as_a_failure() {
     let reports = (1..=3).map(|node| (NodeId(node), report(None, (node == 3).then_some("it was killed then"))));
     let found = status(Wanted::Stopped, reports.collect());
     assert_eq!(
-        found.killed.iter().map(|it| (&*it.node, &*it.reason)).collect::<Vec<_>>(),
+        found.killed.iter().map(|kill| (&*kill.node, &*kill.reason)).collect::<Vec<_>>(),
         [("n3", "it was killed then")]
     );
     let found = status(Wanted::Running, [(NodeId(1), report(None, Some("it was killed then")))].into());

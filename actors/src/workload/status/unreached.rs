@@ -11,12 +11,12 @@ impl View<'_> {
     /// The nodes that would have to apply a change to the workload, but cannot receive it.
     pub(super) fn unreached(&self, record: &WorkloadRecord) -> Vec<(String, String)> {
         let Some(state) = self.input.agreed.as_ref() else { return Vec::new() };
-        if !self.input.knows_fleet() {
+        if !self.input.has_fleet_view() {
             return Vec::new();
         }
         let voters = record.lease.voters.iter().map(|voter| voter.relay());
         let nodes: BTreeSet<NodeId> = record.targets().chain(voters).collect_set();
-        let why = |node: &NodeId| {
+        let reason = |node: &NodeId| {
             if self.input.is_silent(*node) {
                 return Some("it is not reporting to the control nodes".to_owned());
             }
@@ -29,12 +29,13 @@ impl View<'_> {
             ))
         };
         let members = nodes.iter().filter(|node| state.nodes.contains_key(node));
-        members.filter_map(|node| Some((self.input.name(*node), why(node)?))).collect()
+        members.filter_map(|node| Some((self.input.name(*node), reason(node)?))).collect()
     }
 
     /// The unreachable nodes that should have stopped a replica while other nodes run theirs (AV-53).
     pub(super) fn unfenced(&self, record: &WorkloadRecord) -> Vec<String> {
-        let may_overlap = record.is_wanted() && record.spec.policy.mode().allows_overlap() && self.input.knows_fleet();
+        let may_overlap =
+            record.is_wanted() && record.spec.policy.mode().allows_overlap() && self.input.has_fleet_view();
         if !may_overlap {
             return Vec::new();
         }

@@ -13,7 +13,7 @@ use super::{
 const SPARE_LATER_SECONDS: u64 = 5;
 
 /// The line of succession.
-pub(super) struct Line<'a> {
+pub(super) struct Successors<'a> {
     /// The first node gets the first replica.
     pub(super) nodes: Vec<&'a str>,
     pub(super) decider: Decider,
@@ -42,17 +42,17 @@ impl Decider {
     }
 }
 
-impl Line<'_> {
+impl Successors<'_> {
     const fn blocked(reasons: Vec<Reason>) -> Self {
         Self { nodes: Vec::new(), decider: Decider::Operator, reasons }
     }
 }
 
-pub(super) fn line<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>) -> Line<'a> {
+pub(super) fn line<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>) -> Successors<'a> {
     match &workload.succession {
-        Succession::Never(reason) => Line::blocked(vec![reason.clone()]),
+        Succession::Never(reason) => Successors::blocked(vec![reason.clone()]),
         Succession::ByLease(free) => by_lease(workload, free, loss),
-        Succession::ByPlacement { free, prefers_room, spares } => match lack_of_leader(fleet, loss) {
+        Succession::ByPlacement { free, prefers_room, spares } => match missing_leader_reason(fleet, loss) {
             None => by_leader(free, *prefers_room, loss),
             Some(no_leader) => without_leader(free, spares.as_ref(), no_leader, loss),
         },
@@ -61,21 +61,21 @@ pub(super) fn line<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>) -
 }
 
 /// A lease moves without the control nodes.
-fn by_lease<'a>(workload: &Workload, free: &'a FreeNodes, loss: &Loss<'_>) -> Line<'a> {
+fn by_lease<'a>(workload: &Workload, free: &'a FreeNodes, loss: &Loss<'_>) -> Successors<'a> {
     let mut reasons = Vec::new();
-    reasons.extend(lack_of_nodes(free, loss));
-    reasons.extend(lack_of_voters(workload, loss));
+    reasons.extend(missing_nodes_reason(free, loss));
+    reasons.extend(missing_voters_reason(workload, loss));
     if !reasons.is_empty() {
-        return Line::blocked(reasons);
+        return Successors::blocked(reasons);
     }
-    Line { nodes: loss.survivors(&free.ready), decider: Decider::LeaseVoters, reasons }
+    Successors { nodes: loss.survivors(&free.ready), decider: Decider::LeaseVoters, reasons }
 }
 
-fn by_leader<'a>(free: &'a FreeNodes, prefers_room: bool, loss: &Loss<'_>) -> Line<'a> {
-    if let Some(reason) = lack_of_nodes(free, loss) {
-        return Line::blocked(vec![reason]);
+fn by_leader<'a>(free: &'a FreeNodes, prefers_room: bool, loss: &Loss<'_>) -> Successors<'a> {
+    if let Some(reason) = missing_nodes_reason(free, loss) {
+        return Successors::blocked(vec![reason]);
     }
-    Line { nodes: loss.survivors(&free.ready), decider: Decider::Leader { prefers_room }, reasons: Vec::new() }
+    Successors { nodes: loss.survivors(&free.ready), decider: Decider::Leader { prefers_room }, reasons: Vec::new() }
 }
 
 /// The last reason explains why no spare is activated.
@@ -84,19 +84,19 @@ fn without_leader<'a>(
     spares: Result<&'a Spares, &Reason>,
     no_leader: Reason,
     loss: &Loss<'_>,
-) -> Line<'a> {
+) -> Successors<'a> {
     let stand_ins = match spares {
         Ok(spares) => stand_ins(spares, loss),
         Err(reason) => Err(reason.clone()),
     };
     match stand_ins {
-        Ok(nodes) => Line { nodes, decider: Decider::SpareVoters, reasons: Vec::new() },
+        Ok(nodes) => Successors { nodes, decider: Decider::SpareVoters, reasons: Vec::new() },
         Err(no_spare) => {
             let mut reasons = Vec::new();
-            reasons.extend(lack_of_nodes(free, loss));
+            reasons.extend(missing_nodes_reason(free, loss));
             reasons.push(no_leader);
             reasons.push(no_spare);
-            Line::blocked(reasons)
+            Successors::blocked(reasons)
         }
     }
 }
@@ -115,7 +115,7 @@ fn stand_ins<'a>(spares: &'a Spares, loss: &Loss<'_>) -> Result<Vec<&'a str>, Re
 
 /// A promotion needs both quorums: the voters prove that the old lease has ended, and the leader appoints the new
 /// owner.
-fn by_promotion<'a>(fleet: &Fleet, workload: &Workload, standby: &'a Standby, loss: &Loss<'_>) -> Line<'a> {
+fn by_promotion<'a>(fleet: &Fleet, workload: &Workload, standby: &'a Standby, loss: &Loss<'_>) -> Successors<'a> {
     let mut reasons = Vec::new();
     match &standby.node {
         None => reasons.push(Reason::NoCopy),
@@ -124,10 +124,10 @@ fn by_promotion<'a>(fleet: &Fleet, workload: &Workload, standby: &'a Standby, lo
         Some(_) if !standby.is_lease_confirmed => reasons.push(Reason::NotReadyYet),
         Some(_) => {}
     }
-    reasons.extend(lack_of_voters(workload, loss));
-    reasons.extend(lack_of_leader(fleet, loss));
+    reasons.extend(missing_voters_reason(workload, loss));
+    reasons.extend(missing_leader_reason(fleet, loss));
     if !reasons.is_empty() {
-        return Line::blocked(reasons);
+        return Successors::blocked(reasons);
     }
 
     match standby.max_loss_seconds {
@@ -136,10 +136,10 @@ fn by_promotion<'a>(fleet: &Fleet, workload: &Workload, standby: &'a Standby, lo
         Some(_) => {}
     }
     let decider = if reasons.is_empty() { Decider::Promotion } else { Decider::Operator };
-    Line { nodes: standby.node.iter().map(String::as_str).collect(), decider, reasons }
+    Successors { nodes: standby.node.iter().map(String::as_str).collect(), decider, reasons }
 }
 
-fn lack_of_nodes(free: &FreeNodes, loss: &Loss<'_>) -> Option<Reason> {
+fn missing_nodes_reason(free: &FreeNodes, loss: &Loss<'_>) -> Option<Reason> {
     if free.ready.iter().any(|node| !loss.takes(node)) {
         None
     } else if free.pending.iter().any(|node| !loss.takes(node)) {
@@ -149,13 +149,13 @@ fn lack_of_nodes(free: &FreeNodes, loss: &Loss<'_>) -> Option<Reason> {
     }
 }
 
-fn lack_of_voters(workload: &Workload, loss: &Loss<'_>) -> Option<Reason> {
+fn missing_voters_reason(workload: &Workload, loss: &Loss<'_>) -> Option<Reason> {
     let voters = &workload.lease.as_ref()?.voters;
     let left = loss.minority_left(voters)?;
     Some(Reason::TooFewVoters { left, all: voters.all })
 }
 
-fn lack_of_leader(fleet: &Fleet, loss: &Loss<'_>) -> Option<Reason> {
+fn missing_leader_reason(fleet: &Fleet, loss: &Loss<'_>) -> Option<Reason> {
     let left = loss.minority_left(&fleet.control_voters)?;
     Some(Reason::TooFewControlNodes { left, all: fleet.control_voters.all })
 }

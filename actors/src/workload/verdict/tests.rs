@@ -241,10 +241,10 @@ fn clients_need_a_node_that_serves_the_url_and_a_relay() {
 #[test]
 fn failover_capacity_is_shared_and_only_a_leader_tries_other_nodes() {
     let need = Amount { memory_bytes: 6, cpu_percent: 0 };
-    let room = Capacity { total: Amount { memory_bytes: 11, cpu_percent: 100 }, ..Capacity::default() };
+    let capacity = Capacity { total: Amount { memory_bytes: 11, cpu_percent: 100 }, ..Capacity::default() };
     let sized = |workload: Workload| Workload {
         need,
-        capacities: nodes("ef").into_iter().map(|node| (node, room)).collect(),
+        capacities: nodes("ef").into_iter().map(|node| (node, capacity)).collect(),
         ..workload
     };
     let workloads = [strict("d", "ef", "abc"), placed("d", "ef", "abc"), strict("d", "ef", "abc")].map(sized);

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-use super::{Services, overlap::Choice, records::Life};
+use super::{Services, overlap::Choice, records::Lifecycle};
 use crate::ports::{
     engine::Container,
     services::{Announced, Announcement, Service},
@@ -28,7 +28,7 @@ impl Services {
         }
         let moved = self.moved_services(&content);
         let mut reloaded = BTreeSet::new();
-        for container in running.iter().filter(|container| !self.is_in_the_way(container)) {
+        for container in running.iter().filter(|container| !self.has_name_conflict(container)) {
             let is_other = |service: &String| *service != container.service;
             // It started without the pins, and may have resolved a name to both versions.
             let is_new =
@@ -46,7 +46,7 @@ impl Services {
         for service in &self.all {
             let name = &service.name;
             let mut front = running.to_vec();
-            front.retain(|container| container.service == *name && self.is_chosen(Choice::Front, name, &container.id));
+            front.retain(|container| container.service == *name && self.is_chosen(Choice::Active, name, &container.id));
             if front.is_empty() {
                 continue;
             }
@@ -80,15 +80,15 @@ impl Services {
         for container in self.containers.clone() {
             let follows = |service: &Service| !service.is_one_off && service.follows.iter().any(|other| other == moved);
             let is_follower = self.service(&container.service).is_some_and(follows);
-            let is_steady = self.is_wanted(&container) && !self.overlaps.contains_key(&container.service);
+            let is_steady = self.is_desired(&container) && !self.overlaps.contains_key(&container.service);
             if is_follower && is_steady && ids.contains(&container.id) {
-                self.container_records.entry(container.id).or_default().life = Life::Healing;
+                self.container_records.entry(container.id).or_default().lifecycle = Lifecycle::Recovering;
             }
         }
     }
 
     /// Records the outcome of an announcement, which is tried only once. After a failure, a proxy may still use the
-    /// former containers, so they stay. A success contains the IDs of the containers in which nothing could be
+    /// old containers, so they stay. A success contains the IDs of the containers in which nothing could be
     /// reloaded.
     pub(in super::super) fn note_announced(
         &mut self,
@@ -99,9 +99,12 @@ impl Services {
         for service in self.moved_services(&content) {
             match outcome {
                 Ok(without_proxy) => self.restart_followers(&service, without_proxy),
-                Err(why) => {
+                Err(reason) => {
                     if self.reject(now, &service) {
-                        self.note_fault(&service, format!("its service {service} cannot get the connections: {why}"));
+                        self.note_fault(
+                            &service,
+                            format!("its service {service} cannot get the connections: {reason}"),
+                        );
                     }
                 }
             }

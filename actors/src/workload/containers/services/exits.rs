@@ -9,11 +9,11 @@ use postroad_core::time::MonotonicTime;
 
 use super::{
     Services, may_run,
-    records::{Life, Progress, ServiceRecord, Uptime},
+    records::{Lifecycle, Progress, ServiceRecord, Uptime},
 };
 use crate::ports::{
     engine::{Container, ContainerState},
-    services::{Condition, Holdup, RestartPolicy, Service},
+    services::{Condition, RestartPolicy, Service, StartBlocker},
 };
 
 /// How long a service may keep exiting while it waits for another service that started with it. The rollback of a bad
@@ -24,28 +24,28 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 const REFUSED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 impl Services {
-    /// Moves a container to the [`Life`] that its state on the engine implies.
+    /// Moves a container to the [`Lifecycle`] that its state on the engine implies.
     pub(super) fn note_state(&mut self, now: MonotonicTime, container: &Container) {
         let Some(service) = self.service(&container.service).cloned() else { return };
-        if !self.is_wanted(container) {
+        if !self.is_desired(container) {
             if container.pid().is_some() {
-                self.container_records.entry(container.id.clone()).or_default().fate.break_seal();
+                self.container_records.entry(container.id.clone()).or_default().disposition.break_seal();
             }
             return;
         }
         self.service_record(&service.name).may_get_idle_container = false;
-        let before = self.life(container);
-        let life = match (&container.state, before) {
-            (ContainerState::Created, _) => Life::Unseen,
-            (ContainerState::Running { .. }, Life::Unseen | Life::Ended { .. }) => {
+        let before = self.lifecycle(container);
+        let lifecycle = match (&container.state, before) {
+            (ContainerState::Created, _) => Lifecycle::Unobserved,
+            (ContainerState::Running { .. }, Lifecycle::Unobserved | Lifecycle::Ended { .. }) => {
                 self.note_running(now, &service, container, Uptime::new(now))
             }
-            (ContainerState::Running { .. }, Life::Running(uptime)) => {
+            (ContainerState::Running { .. }, Lifecycle::Running(uptime)) => {
                 self.note_running(now, &service, container, uptime)
             }
-            (ContainerState::Exited { .. }, Life::Healing) => Life::Ended { restarts: true },
-            (ContainerState::Exited { status, is_out_of_memory }, Life::Unseen | Life::Running(_)) => {
-                let was_steady = matches!(before, Life::Running(uptime) if now >= uptime.steady_from());
+            (ContainerState::Exited { .. }, Lifecycle::Recovering) => Lifecycle::Ended { restarts: true },
+            (ContainerState::Exited { status, is_out_of_memory }, Lifecycle::Unobserved | Lifecycle::Running(_)) => {
+                let was_steady = matches!(before, Lifecycle::Running(uptime) if now >= uptime.steady_from());
                 let restarts = self.note_exit(now, &service, *status, was_steady);
                 if let Some(fault) = self.exit_fault(&service, *status, *is_out_of_memory) {
                     if restarts && self.may_have_started_early(now, &service) {
@@ -54,7 +54,7 @@ impl Services {
                         self.note_fault(&service.name, fault);
                     }
                 }
-                Life::Ended { restarts }
+                Lifecycle::Ended { restarts }
             }
             _ => before,
         };
@@ -64,13 +64,19 @@ impl Services {
             && !self.may_start_originals()
             && !self.stopped.contains_key(&service.name);
         let record = self.container_records.entry(container.id.clone()).or_default();
-        record.life = life;
+        record.lifecycle = lifecycle;
         if needs_clone {
-            record.fate.discard();
+            record.disposition.discard();
         }
     }
 
-    fn note_running(&mut self, now: MonotonicTime, service: &Service, container: &Container, uptime: Uptime) -> Life {
+    fn note_running(
+        &mut self,
+        now: MonotonicTime,
+        service: &Service,
+        container: &Container,
+        uptime: Uptime,
+    ) -> Lifecycle {
         let is_healthy = container.health.as_ref().and_then(|health| health.is_healthy);
         self.has_run = true;
         self.note_unfinished(service);
@@ -79,7 +85,7 @@ impl Services {
         match is_healthy {
             Some(true) => {
                 record.fault = None;
-                Life::Running(Uptime { was_healthy: true, unhealthy_since: None, ..uptime })
+                Lifecycle::Running(Uptime { was_healthy: true, unhealthy_since: None, ..uptime })
             }
             Some(false) => self.note_unhealthy(now, service, uptime),
             // Without a health check result, the service counts as healthy once it has run for a while.
@@ -87,12 +93,12 @@ impl Services {
                 if now >= uptime.steady_from() {
                     record.fault = None;
                 }
-                Life::Running(Uptime { unhealthy_since: None, ..uptime })
+                Lifecycle::Running(Uptime { unhealthy_since: None, ..uptime })
             }
         }
     }
 
-    fn note_unhealthy(&mut self, now: MonotonicTime, service: &Service, uptime: Uptime) -> Life {
+    fn note_unhealthy(&mut self, now: MonotonicTime, service: &Service, uptime: Uptime) -> Lifecycle {
         let is_main = self.is_main(&service.name);
         let is_fault = if uptime.was_healthy {
             // Once the main service has been healthy, the workload's own check judges it.
@@ -105,18 +111,18 @@ impl Services {
         }
         // It may depend on the manually stopped service, so its timeout starts when that service runs again.
         let unhealthy_since =
-            if self.stopped_by_hand().is_some() { now } else { uptime.unhealthy_since.unwrap_or(now) };
+            if self.stopped_manually().is_some() { now } else { uptime.unhealthy_since.unwrap_or(now) };
         let may_restart = !service.is_one_off && service.restart != Some(RestartPolicy::No);
-        let may_heal = uptime.was_healthy && !is_main && may_restart && self.stopped_by_hand().is_none();
+        let may_heal = uptime.was_healthy && !is_main && may_restart && self.stopped_manually().is_none();
         if may_heal && now.duration_since(unhealthy_since) >= self.timing.patience {
-            return Life::Healing;
+            return Lifecycle::Recovering;
         }
-        Life::Running(Uptime { unhealthy_since: Some(unhealthy_since), ..uptime })
+        Lifecycle::Running(Uptime { unhealthy_since: Some(unhealthy_since), ..uptime })
     }
 
     /// Returns whether the container starts again.
     fn note_exit(&mut self, now: MonotonicTime, service: &Service, status: i32, was_steady: bool) -> bool {
-        let was_last = self.wanted(&service.name).all(|container| container.pid().is_none());
+        let was_last = self.desired(&service.name).all(|container| container.pid().is_none());
         if was_last && self.is_main(&service.name) {
             self.news.has_main_ended = true;
         }
@@ -178,7 +184,7 @@ impl Services {
         let is_main = self.is_main(service);
         let record = self.service_records.entry(service.to_owned()).or_default();
         let has_exited = record.failures > 0 || record.progress.is_done();
-        let is_failure = if is_main { has_exited || !record.is_excused } else { record.blames_version() };
+        let is_failure = if is_main { has_exited || !record.is_exempt } else { record.blames_version() };
         if is_failure {
             self.news.failure = Some(fault.clone());
         }
@@ -197,8 +203,8 @@ impl Services {
             if self.dependencies(&service.name).iter().any(|other| self.has_fault(other)) {
                 continue;
             }
-            if let Some(Holdup::Failed(why)) = self.holdup(now, &service) {
-                self.note_fault(&service.name, why);
+            if let Some(StartBlocker::Failed(reason)) = self.blocker(now, &service) {
+                self.note_fault(&service.name, reason);
             }
         }
     }
@@ -215,20 +221,20 @@ impl Services {
     pub(in super::super) fn note_started(&mut self, now: MonotonicTime, container: &str) {
         self.has_run = true;
         if let Some(record) = self.container_records.get_mut(container) {
-            record.life = Life::Running(Uptime::new(now));
+            record.lifecycle = Lifecycle::Running(Uptime::new(now));
         }
     }
 
     /// Records that the engine refused to create or start a service's containers.
-    pub(in super::super) fn note_refusal(&mut self, now: MonotonicTime, service: &str, why: &str) {
+    pub(in super::super) fn note_refusal(&mut self, now: MonotonicTime, service: &str, reason: &str) {
         self.pause_after_refusal(now, service);
-        self.note_fault(service, format!("its service {service} could not be started: {why}"));
+        self.note_fault(service, format!("its service {service} could not be started: {reason}"));
     }
 
     /// Records that this container can never start because the engine is missing something that it needs, so it gets
     /// replaced.
     pub(in super::super) fn note_broken(&mut self, now: MonotonicTime, container: &Container) {
-        self.container_records.entry(container.id.clone()).or_default().fate.discard();
+        self.container_records.entry(container.id.clone()).or_default().disposition.discard();
         self.pause_after_refusal(now, &container.service);
     }
 
@@ -240,13 +246,13 @@ impl Services {
     }
 
     /// Restarts the main service's running containers after the workload's health check has failed.
-    pub(in super::super) fn heal(&mut self, now: MonotonicTime) {
-        if self.stopped_by_hand().is_some() || self.fall_back(now) {
+    pub(in super::super) fn recover(&mut self, now: MonotonicTime) {
+        if self.stopped_manually().is_some() || self.fall_back(now) {
             return;
         }
         for container in &self.containers {
-            if self.is_main(&container.service) && container.pid().is_some() && self.is_wanted(container) {
-                self.container_records.entry(container.id.clone()).or_default().life = Life::Healing;
+            if self.is_main(&container.service) && container.pid().is_some() && self.is_desired(container) {
+                self.container_records.entry(container.id.clone()).or_default().lifecycle = Lifecycle::Recovering;
             }
         }
     }

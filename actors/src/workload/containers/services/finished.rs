@@ -109,7 +109,7 @@ impl Services {
     pub(super) fn retry_failed_one_offs(&mut self) {
         for service in self.failed_one_offs() {
             let runs: Vec<_> =
-                self.wanted(&service.name).map(|container| (container.id.clone(), container.run.clone())).collect();
+                self.desired(&service.name).map(|container| (container.id.clone(), container.run.clone())).collect();
             self.interrupted.extend(runs);
             *self.service_record(&service.name) = ServiceRecord { is_on_trial: true, ..ServiceRecord::default() };
         }

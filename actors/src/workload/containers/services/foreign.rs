@@ -116,7 +116,7 @@ impl Services {
                 let needs = self.dependencies(&name);
                 let mut created = listed.iter().filter(|container| !container.is_adopted);
                 if created.any(|container| container.service == name || needs.contains(&container.service)) {
-                    self.lift_stop(&name);
+                    self.clear_stop(&name);
                 }
             }
         }
@@ -160,9 +160,9 @@ impl Services {
             let was_removed = self.foreign.removed.get(&name).is_some_and(|(_, at)| now.duration_since(*at) <= window);
             // Compose may also prefer a sealed original to its clone.
             let has_sealed =
-                self.containers.iter().any(|own| own.service == name && self.is_original(own) && !self.is_wanted(own));
+                self.containers.iter().any(|own| own.service == name && self.is_original(own) && !self.is_desired(own));
             if was_removed || has_sealed || self.foreign.of(&name).next().is_some() {
-                self.lift_stop(&name);
+                self.clear_stop(&name);
             }
         }
     }

@@ -18,7 +18,7 @@ use postroad_cluster::workload::{
 };
 use postroad_core::collect::Collect;
 
-use super::{Phase, Services, records::Fate, stops::has_exited};
+use super::{Phase, Services, records::Disposition, stops::has_exited};
 use crate::ports::{
     engine::Container,
     services::{Finished, ProjectNotes},
@@ -26,7 +26,7 @@ use crate::ports::{
 
 /// The progress of loading the state left by earlier replicas and workers.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Recall {
+pub(super) struct RestoredState {
     /// Whether the notes have been read, but the record in the data has not.
     awaits_data: bool,
     /// Whether the notes were written by this replica.
@@ -54,7 +54,7 @@ pub(in super::super) fn data_directories(mounts: &[Mount]) -> BTreeSet<DataRoot>
 impl Services {
     /// Loads the overlaps from the host's notes. This happens first, so that no connection goes to a container that is
     /// not ready.
-    pub(in super::super) fn recall_overlaps(&mut self, notes: &ProjectNotes, epoch: Epoch) {
+    pub(in super::super) fn restore_overlaps(&mut self, notes: &ProjectNotes, epoch: Epoch) {
         if notes.epoch == epoch {
             self.overlaps.clone_from(&notes.overlaps);
             self.announced.clone_from(&notes.announced);
@@ -62,11 +62,11 @@ impl Services {
     }
 
     /// Loads the host's notes, together with the first container list in which the keeper holds all running containers.
-    pub(in super::super) fn recall_notes(&mut self, notes: ProjectNotes, epoch: Epoch, containers: &[Container]) {
+    pub(in super::super) fn restore_notes(&mut self, notes: ProjectNotes, epoch: Epoch, containers: &[Container]) {
         let has_own_notes = notes.epoch == epoch;
         let has_same_gate = self.is_lasting() && notes.lasting_gate == self.lasting_gate;
         let is_after_shutdown = !has_own_notes && has_same_gate && !notes.was_told_to_stop;
-        self.recall = Recall { awaits_data: true, has_own_notes, is_after_shutdown };
+        self.restored = RestoredState { awaits_data: true, has_own_notes, is_after_shutdown };
         if has_own_notes || is_after_shutdown {
             self.stopped = notes.stopped;
         }
@@ -94,20 +94,20 @@ impl Services {
     }
 
     /// Loads the record from each of the [`data_directories`], once the plan is known.
-    pub(in super::super) fn recall_data(
+    pub(in super::super) fn restore_data(
         &mut self,
         mounts: &[Mount],
         records: &BTreeMap<DataRoot, Finished>,
         containers: &[Container],
     ) {
-        self.recall.awaits_data = false;
-        if !self.recall.has_own_notes {
+        self.restored.awaits_data = false;
+        if !self.restored.has_own_notes {
             for service in self.all.clone() {
-                self.recall_finished(&service.name, mounts, records);
+                self.restore_finished(&service.name, mounts, records);
             }
         }
         self.skip_finished();
-        if !self.recall.is_after_shutdown {
+        if !self.restored.is_after_shutdown {
             return;
         }
         self.note_shutdown();
@@ -126,7 +126,7 @@ impl Services {
 
     /// A service runs again only if all the data that it may have written is new, because a second run may destroy
     /// data.
-    fn recall_finished(&mut self, service: &str, mounts: &[Mount], records: &BTreeMap<DataRoot, Finished>) {
+    fn restore_finished(&mut self, service: &str, mounts: &[Mount], records: &BTreeMap<DataRoot, Finished>) {
         let dependencies = self.dependencies(service);
         let is_reached = |mount: &Mount| mount.service == service || dependencies.contains(&mount.service);
         if mounts.iter().any(|mount| mount.kind == MountKind::Scratch && is_reached(mount)) {
@@ -152,15 +152,15 @@ impl Services {
     }
 
     pub(super) const fn may_decide(&self) -> bool {
-        self.has_plan() && !self.recall.awaits_data
+        self.has_plan() && !self.restored.awaits_data
     }
 
     pub(in super::super) const fn awaits_data(&self) -> bool {
-        self.recall.awaits_data
+        self.restored.awaits_data
     }
 
-    pub(super) const fn lacked_notes(&self) -> bool {
-        !self.recall.has_own_notes
+    pub(super) const fn missing_notes(&self) -> bool {
+        !self.restored.has_own_notes
     }
 
     /// The notes to store now. `None` while the services' view of their containers may still be wrong.
@@ -184,7 +184,7 @@ impl Services {
         notes.finished.retain(|_, history| !history.is_empty());
         for container in &self.containers {
             let Some(record) = self.container_records.get(&container.id) else { continue };
-            if self.is_original(container) && record.fate == Fate::Wanted {
+            if self.is_original(container) && record.disposition == Disposition::Desired {
                 notes.replaced.remove(&container.id);
                 notes.adopted.insert(container.service.clone(), record.settings.clone());
             }

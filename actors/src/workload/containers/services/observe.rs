@@ -6,7 +6,7 @@ use postroad_core::time::MonotonicTime;
 
 use super::{
     Phase, Services,
-    records::{ContainerRecord, Fate, Life},
+    records::{ContainerRecord, Disposition, Lifecycle},
 };
 use crate::ports::{
     engine::{Container, ContainerState},
@@ -35,19 +35,19 @@ impl Services {
         if self.phase == Phase::Resuming {
             self.accept_found_containers();
         }
-        self.set_outdated_aside(now);
+        self.mark_outdated_as_old(now);
         // This comes first, so that the exit of an outdated container is not a failure.
-        self.mark_unwanted();
+        self.mark_obsolete();
         self.note_exit_causes(now, causes);
         self.note_removals(now, &removed, causes);
         self.resume_replaced(now);
         self.drop_ended_from_overlaps();
-        self.lift_ended_stops();
+        self.clear_ended_stops();
         for container in self.containers.clone() {
             self.note_state(now, &container);
         }
         // Run this again, because other containers may have to be replaced along with an original that just exited.
-        self.mark_unwanted();
+        self.mark_obsolete();
         if self.phase == Phase::Replacing {
             self.finish_replacing();
         }
@@ -63,7 +63,7 @@ impl Services {
     /// Records that the fence sealed this original.
     pub(in super::super) fn note_sealed(&mut self, container: &str) {
         if let Some(record) = self.container_records.get_mut(container) {
-            record.fate.seal();
+            record.disposition.seal();
         }
         self.interrupted.remove(container);
     }
@@ -83,12 +83,12 @@ impl Services {
             let grace = self.service(&container.service).and_then(|service| service.grace);
             let mut new = self.first_record(container, &containers);
             if self.is_draining(container) {
-                new.fate.discard();
+                new.disposition.discard();
             }
             let record = self.container_records.entry(container.id.clone()).or_insert(new);
             record.grace = record.grace.or(grace);
-            if matches!(record.life, Life::Ended { .. }) && record.run != container.run {
-                record.life = Life::Unseen;
+            if matches!(record.lifecycle, Lifecycle::Ended { .. }) && record.run != container.run {
+                record.lifecycle = Lifecycle::Unobserved;
             }
             record.run.clone_from(&container.run);
             if !container.wanted_name.is_empty() {
@@ -105,8 +105,8 @@ impl Services {
         let had_ended = matches!(container.state, ContainerState::Exited { .. });
         let has_clone = all.iter().any(|other| other.service == container.service && !self.is_original(other));
         let is_replaced = self.replaced.contains(&container.id) || (had_ended && has_clone);
-        let fate = if is_replaced { Fate::Unwanted } else { Fate::Wanted };
-        ContainerRecord { settings, fate, had_ended, ..ContainerRecord::default() }
+        let disposition = if is_replaced { Disposition::Obsolete } else { Disposition::Desired };
+        ContainerRecord { settings, disposition, had_ended, ..ContainerRecord::default() }
     }
 
     /// Treats the containers of a rediscovered replica as up to date. Their digests prove nothing, because the release
@@ -116,7 +116,7 @@ impl Services {
         for container in &self.containers {
             let Some(service) = self.all.iter().find(|service| service.name == container.service) else { continue };
             // A container that is waiting to start may be left over from a replica of another version.
-            if self.is_former(container) || (self.is_lasting() && container.state == ContainerState::Created) {
+            if self.is_old_container(container) || (self.is_lasting() && container.state == ContainerState::Created) {
                 continue;
             }
             if let Some(record) = self.container_records.get_mut(&container.id) {
@@ -126,7 +126,7 @@ impl Services {
         // A replica from an earlier release has no notes, and creates all containers before it starts any. Once any
         // container has started, a one-off service without a container must therefore have finished earlier.
         let has_started = self.containers.iter().any(|container| container.state != ContainerState::Created);
-        if !has_started || !self.lacked_notes() {
+        if !has_started || !self.missing_notes() {
             return;
         }
         for service in &self.all {
@@ -141,7 +141,7 @@ impl Services {
 
     /// Leaves `Replacing` if no outdated container remains and no new container is missing.
     fn finish_replacing(&mut self) {
-        let is_any_left = self.containers.iter().any(|container| self.is_in_the_way(container));
+        let is_any_left = self.containers.iter().any(|container| self.has_name_conflict(container));
         // A container that is waiting for its backoff to end also counts as missing.
         let is_any_lacking = self.due_creation(MonotonicTime::NEVER).is_some();
         if !is_any_left && !is_any_lacking {
@@ -159,21 +159,21 @@ impl Services {
 
     /// Discards the containers that must be removed. It handles one at a time, because each affects the decision for
     /// the others.
-    pub(super) fn mark_unwanted(&mut self) {
+    pub(super) fn mark_obsolete(&mut self) {
         while let Some(id) = self.next_to_discard() {
-            self.container_records.entry(id).or_default().fate.discard();
+            self.container_records.entry(id).or_default().disposition.discard();
         }
     }
 
     fn next_to_discard(&self) -> Option<String> {
         let container =
-            self.containers.iter().find(|container| self.is_wanted(container) && self.must_go(container))?;
+            self.containers.iter().find(|container| self.is_desired(container) && self.must_be_removed(container))?;
         Some(container.id.clone())
     }
 
-    fn must_go(&self, container: &Container) -> bool {
+    fn must_be_removed(&self, container: &Container) -> bool {
         let Some(service) = self.service(&container.service) else { return true };
-        let is_surplus = self.wanted(&service.name).skip(service.scale).any(|other| other.id == container.id);
+        let is_surplus = self.desired(&service.name).skip(service.scale).any(|other| other.id == container.id);
         let has_other_gate = !self.is_original(container) && container.lasting_gate != self.lasting_gate;
         if self.is_outdated(container, service) || is_surplus || has_other_gate {
             return true;
@@ -181,7 +181,9 @@ impl Services {
         if self.phase == Phase::Leaving {
             return !self.is_original(container);
         }
-        self.containers.iter().any(|other| self.is_being_replaced(other) && self.goes_along(service, other))
+        self.containers
+            .iter()
+            .any(|other| self.is_being_replaced(other) && self.is_replaced_with_dependency(service, other))
     }
 
     pub(super) fn is_outdated(&self, container: &Container, service: &Service) -> bool {
@@ -190,16 +192,16 @@ impl Services {
 
     /// Whether a service is replaced along with another service. That causes downtime, so it is skipped if the other
     /// service overlaps, or if the other service is a one-off and this service overlaps.
-    fn goes_along(&self, service: &Service, other: &Container) -> bool {
+    fn is_replaced_with_dependency(&self, service: &Service, other: &Container) -> bool {
         if !service.follows.contains(&other.service) || self.overlaps.contains_key(&other.service) {
             return false;
         }
-        let overlaps = self.is_to_overlap(service) || self.overlaps.contains_key(&service.name);
+        let overlaps = self.should_overlap(service) || self.overlaps.contains_key(&service.name);
         !overlaps || self.service(&other.service).is_none_or(|followed| !followed.is_one_off)
     }
 
     fn is_being_replaced(&self, container: &Container) -> bool {
         let had_ended = self.container_records.get(&container.id).is_some_and(|record| record.had_ended);
-        self.is_in_the_way(container) && !had_ended
+        self.has_name_conflict(container) && !had_ended
     }
 }

@@ -1,17 +1,17 @@
 //! Zero-downtime updates, in which a service's new containers start alongside its old containers (AV-15). Such a
-//! service has an [`Overlap`] from the update until all its containers are of one version and have their final names.
+//! service has an [`Overlap`] from the update until all its containers run the same version and have their final names.
 //!
-//! | when | what happens to its containers |
+//! | Event | Effect |
 //! |---|---|
-//! | an update outdates them | The healthy ones become its *former* containers, and keep serving. |
-//! | their successors are ready | The successors get the connections, and the former ones stand by (`switch`). |
-//! | the trial is over | The former ones drain, and are then removed like any outdated container. |
-//! | a rollback starts | The former ones are wanted again, and their successors drain. |
-//! | another update starts | The former ones serve again, and their unproven successors drain. |
-//! | a former one exits | It is removed, and the service is down until a successor is ready. |
+//! | An update starts | The healthy containers become the *old* containers (`Overlap::former`), and keep serving. |
+//! | The new containers are ready | Traffic switches to them, and the old containers stand by (`switch`). |
+//! | The trial ends | The old containers drain, and are then removed like any outdated container. |
+//! | A rollback starts | The old containers become current again, and the new containers drain. |
+//! | Another update starts | The old containers serve again, and the unproven new containers drain. |
+//! | An old container exits | It is removed, and the service is down until a new container is ready. |
 //!
 //! - `listeners`: waits for a replaced server to listen again, and recovers Unix sockets that an overlap has broken
-//! - `spread`: distributes connections over the containers that get them
+//! - `spread`: load-balances across the active containers
 
 mod listeners;
 mod spread;
@@ -22,8 +22,8 @@ use postroad_cluster::workload::report::OverlapStage;
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
 use super::{
-    Phase, Services, lacks_name, may_run,
-    records::{Life, Progress},
+    Phase, Services, is_missing_name, may_run,
+    records::{Lifecycle, Progress},
     stops::has_exited,
 };
 use crate::ports::{
@@ -35,9 +35,9 @@ use crate::ports::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Choice {
     /// The containers that get the connections.
-    Front,
-    /// The containers that get a connection if the front containers refuse it.
-    StandingBy,
+    Active,
+    /// The containers that get a connection if the active containers refuse it.
+    Standby,
     /// The containers of the current version, which health checks target.
     Newest,
 }
@@ -49,12 +49,12 @@ fn old_serves(overlap: &Overlap) -> bool {
 impl Services {
     /// Whether the container with this service and ID matches `choice`.
     pub(in super::super) fn is_chosen(&self, choice: Choice, service: &str, id: &str) -> bool {
-        let Some(overlap) = self.overlaps.get(service) else { return choice != Choice::StandingBy };
-        let is_former = overlap.former.contains(id);
+        let Some(overlap) = self.overlaps.get(service) else { return choice != Choice::Standby };
+        let is_old_container = overlap.former.contains(id);
         match choice {
-            Choice::Front if old_serves(overlap) => is_former,
-            Choice::Front | Choice::Newest => !is_former && !overlap.draining.contains(id),
-            Choice::StandingBy => is_former && overlap.is_switched,
+            Choice::Active if old_serves(overlap) => is_old_container,
+            Choice::Active | Choice::Newest => !is_old_container && !overlap.draining.contains(id),
+            Choice::Standby => is_old_container && overlap.is_switched,
         }
     }
 
@@ -62,16 +62,16 @@ impl Services {
         !self.overlaps.is_empty()
     }
 
-    /// Whether the former containers of a service get its connections.
-    pub(in super::super) fn is_served_by_formers(&self, service: &str) -> bool {
+    /// Whether the old containers of a service get its connections.
+    pub(in super::super) fn is_served_by_old_containers(&self, service: &str) -> bool {
         self.overlaps.get(service).is_some_and(old_serves)
     }
 
     /// Whether the main service overlaps and has containers that are serving. `named` is its name while there is no
     /// plan.
-    pub(in super::super) fn is_bridged(&self, named: &str) -> bool {
+    pub(in super::super) fn is_serving_during_update(&self, named: &str) -> bool {
         let main = self.main.as_deref().unwrap_or(named);
-        self.is_switched(main) || (self.has_formers(main) && !self.are_formers_stopped(main))
+        self.is_switched(main) || (self.has_old_containers(main) && !self.are_old_containers_stopped(main))
     }
 
     pub(in super::super) const fn generation(&self) -> Option<u64> {
@@ -89,7 +89,7 @@ impl Services {
     pub(super) fn overlap_clause(&self, service: &str) -> &'static str {
         match self.overlaps.get(service) {
             None => "",
-            Some(_) if self.are_formers_stopped(service) => "",
+            Some(_) if self.are_old_containers_stopped(service) => "",
             Some(overlap) if old_serves(overlap) => "; its old container is serving",
             Some(overlap) if !overlap.former.is_empty() => "; its old container is the fallback",
             Some(_) => "; its other container is being stopped",
@@ -97,7 +97,7 @@ impl Services {
     }
 
     /// Whether the current version starts this service alongside its old containers.
-    pub(super) fn is_to_overlap(&self, service: &Service) -> bool {
+    pub(super) fn should_overlap(&self, service: &Service) -> bool {
         let available = &self.rules.available;
         let is_available = available.contains(&service.name) || (self.is_main(&service.name) && available.contains(""));
         self.rules.is_allowed && service.scale > 0 && (service.starts_first || (service.may_overlap && is_available))
@@ -107,26 +107,27 @@ impl Services {
         self.overlaps.get(service).is_some_and(|overlap| overlap.is_switched)
     }
 
-    pub(super) fn has_formers(&self, service: &str) -> bool {
+    pub(super) fn has_old_containers(&self, service: &str) -> bool {
         self.overlaps.get(service).is_some_and(|overlap| !overlap.former.is_empty())
     }
 
-    /// Whether a service has former or draining containers, which may hold the names that the wanted containers need.
+    /// Whether a service has old or draining containers, which may hold the names that the desired containers need.
     pub(super) fn has_other_version(&self, service: &str) -> bool {
-        self.has_formers(service) || self.overlaps.get(service).is_some_and(|overlap| !overlap.draining.is_empty())
+        self.has_old_containers(service)
+            || self.overlaps.get(service).is_some_and(|overlap| !overlap.draining.is_empty())
     }
 
-    pub(super) fn is_former(&self, container: &Container) -> bool {
+    pub(super) fn is_old_container(&self, container: &Container) -> bool {
         self.overlaps.get(&container.service).is_some_and(|overlap| overlap.former.contains(&container.id))
     }
 
-    pub(super) fn formers<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Container> {
-        self.containers.iter().filter(move |container| container.service == service && self.is_former(container))
+    pub(super) fn old_containers<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Container> {
+        self.containers.iter().filter(move |container| container.service == service && self.is_old_container(container))
     }
 
-    /// Whether someone stopped all former containers of a service. Any other exit removes a container from the overlap.
-    pub(super) fn are_formers_stopped(&self, service: &str) -> bool {
-        self.formers(service).next().is_some() && !self.formers(service).any(may_run)
+    /// Whether someone stopped all old containers of a service. Any other exit removes a container from the overlap.
+    pub(super) fn are_old_containers_stopped(&self, service: &str) -> bool {
+        self.old_containers(service).next().is_some() && !self.old_containers(service).any(may_run)
     }
 
     pub(super) fn is_draining(&self, container: &Container) -> bool {
@@ -135,7 +136,7 @@ impl Services {
 
     /// Whether a container's drain period is over. It is not cut short when the node's own connections have closed,
     /// because the node cannot see connections from other services. A container that has taken a Unix socket from the
-    /// wanted containers would keep getting new connections, so it does not drain.
+    /// desired containers would keep getting new connections, so it does not drain.
     pub(super) fn has_drained(&self, now: MonotonicTime, container: &Container) -> bool {
         let Some(overlap) = self.overlaps.get(&container.service) else { return true };
         !self.is_draining(container)
@@ -143,7 +144,7 @@ impl Services {
             || !self.cut_off_containers(&container.service).is_empty()
     }
 
-    /// Switches a service's connections to its wanted containers, or back to its former containers.
+    /// Switches a service's connections to its desired containers, or back to its old containers.
     pub(super) fn switch(&mut self, now: MonotonicTime, service: &str, is_switched: bool) {
         let overlap = self.overlaps.entry(service.to_owned()).or_default();
         overlap.is_switched = is_switched;
@@ -151,41 +152,41 @@ impl Services {
         self.generation += 1;
     }
 
-    /// Decides which outdated containers keep running for now. The others are left to `mark_unwanted`.
-    pub(super) fn set_outdated_aside(&mut self, now: MonotonicTime) {
+    /// Decides which outdated containers keep running for now. The others are left to `mark_obsolete`.
+    pub(super) fn mark_outdated_as_old(&mut self, now: MonotonicTime) {
         if self.phase == Phase::Leaving {
             return;
         }
         let all = self.all.clone();
         self.overlaps.retain(|name, _| all.iter().any(|service| service.name == *name));
         for service in &all {
-            self.set_service_aside(now, service);
+            self.mark_service_as_old(now, service);
         }
     }
 
-    fn set_service_aside(&mut self, now: MonotonicTime, service: &Service) {
+    fn mark_service_as_old(&mut self, now: MonotonicTime, service: &Service) {
         let name = &service.name;
         let mut outdated = BTreeSet::new();
         let mut well = BTreeSet::new();
-        for container in self.wanted(name).filter(|container| self.is_outdated(container, service)) {
+        for container in self.desired(name).filter(|container| self.is_outdated(container, service)) {
             outdated.insert(container.id.clone());
-            if self.may_go_on(container) {
+            if self.can_keep_running(container) {
                 well.insert(container.id.clone());
             }
         }
-        let has_formers = self.has_formers(name);
-        let is_rolled_back = self.formers(name).any(|container| !self.is_outdated(container, service));
+        let has_old_containers = self.has_old_containers(name);
+        let is_rolled_back = self.old_containers(name).any(|container| !self.is_outdated(container, service));
 
         if is_rolled_back {
             self.overlaps.entry(name.clone()).or_default().former.clear();
             self.drain(name, outdated);
             self.switch(now, name, true);
             self.service_record(name).progress = Progress::Started;
-        } else if !self.is_to_overlap(service) {
-            if has_formers || !outdated.is_empty() {
+        } else if !self.should_overlap(service) {
+            if has_old_containers || !outdated.is_empty() {
                 self.overlaps.remove(name);
             }
-        } else if has_formers && !outdated.is_empty() {
+        } else if has_old_containers && !outdated.is_empty() {
             self.drain(name, outdated);
             self.switch(now, name, false);
         } else if !well.is_empty() {
@@ -195,37 +196,39 @@ impl Services {
     }
 
     /// Whether an outdated container is still useful while its successor starts.
-    fn may_go_on(&self, container: &Container) -> bool {
+    fn can_keep_running(&self, container: &Container) -> bool {
         let is_unhealthy = container.health.as_ref().is_some_and(|health| health.is_healthy == Some(false));
-        let runs = container.pid().is_some() && self.life(container) != Life::Healing;
+        let runs = container.pid().is_some() && self.lifecycle(container) != Lifecycle::Recovering;
         runs && !is_unhealthy && (self.rules.may_keep_main || !self.is_main(&container.service))
     }
 
     fn drain(&mut self, service: &str, ids: BTreeSet<String>) {
         let overlap = self.overlaps.entry(service.to_owned()).or_default();
         for id in ids {
-            self.container_records.entry(id.clone()).or_default().fate.discard();
+            self.container_records.entry(id.clone()).or_default().disposition.discard();
             overlap.former.remove(&id);
             overlap.draining.insert(id);
         }
     }
 
-    /// Starts draining the former containers of all services.
-    pub(super) fn retire_formers(&mut self) {
+    /// Starts draining the old containers of all services.
+    pub(super) fn retire_old_containers(&mut self) {
         for (name, overlap) in self.overlaps.clone() {
             self.drain(&name, overlap.former);
         }
     }
 
-    /// Discards the former containers that have exited, and forgets those that are gone or sealed.
+    /// Discards the old containers that have exited, and forgets those that are gone or sealed.
     pub(super) fn drop_ended_from_overlaps(&mut self) {
         for name in self.overlaps.keys().cloned().collect::<Vec<_>>() {
-            let exited = self.formers(&name).filter(|container| has_exited(container));
+            let exited = self.old_containers(&name).filter(|container| has_exited(container));
             let exited = exited.map(|container| container.id.clone()).collect_set();
             self.drain(&name, exited);
         }
-        let left =
-            self.containers.iter().filter(|container| self.is_former(container) || self.is_in_the_way(container));
+        let left = self
+            .containers
+            .iter()
+            .filter(|container| self.is_old_container(container) || self.has_name_conflict(container));
         let left = left.map(|container| container.id.clone()).collect_set();
         for overlap in self.overlaps.values_mut() {
             overlap.former.retain(|id| left.contains(id));
@@ -233,13 +236,13 @@ impl Services {
         }
     }
 
-    /// Ends the overlap of each service whose containers are all of one version, are listening, and have attempted their
-    /// renames.
+    /// Ends the overlap of each service whose containers are all of one version, are listening, and have attempted
+    /// their renames.
     pub(super) fn end_overlaps(&mut self) {
         let mut overlaps = take(&mut self.overlaps);
         overlaps.retain(|name, overlap| {
             let awaits_name =
-                self.wanted(name).any(|container| lacks_name(container) && self.rename_at(container).is_none());
+                self.desired(name).any(|container| is_missing_name(container) && self.rename_at(container).is_none());
             awaits_name || self.awaits_listener(name) || !overlap.former.is_empty() || !overlap.draining.is_empty()
         });
         self.overlaps = overlaps;

@@ -1,24 +1,24 @@
 //! The state that is tracked for each container and each service of a project.
 //!
-//! The [`Life`] of a container is its observed run state. `exits` makes these transitions:
+//! The [`Lifecycle`] of a container is its observed run state. `exits` makes these transitions:
 //!
 //! | from | when | to |
 //! |---|---|---|
-//! | `Unseen`, `Ended` | it is started, or is seen running | `Running` |
-//! | `Unseen`, `Running` | it is seen to have exited | `Ended`, which restarts if its policy says so |
-//! | `Running` | it stays unhealthy, or the workload's check fails | `Healing` |
-//! | `Healing` | it is seen to have exited | `Ended`, which restarts |
-//! | `Ended` | someone started it, and it exited before it was seen running | `Unseen` |
-//! | any | it did not exit on its own, and so counts as never started (`stops`) | `Unseen` |
+//! | `Unobserved`, `Ended` | it is started, or is seen running | `Running` |
+//! | `Unobserved`, `Running` | it is seen to have exited | `Ended`, which restarts if its policy says so |
+//! | `Running` | it stays unhealthy, or the workload's check fails | `Recovering` |
+//! | `Recovering` | it is seen to have exited | `Ended`, which restarts |
+//! | `Ended` | someone started it, and it exited before it was seen running | `Unobserved` |
+//! | any | it did not exit on its own, and so counts as never started (`stops`) | `Unobserved` |
 //!
-//! Its [`Fate`] is its desired state. A container never becomes `Wanted` again, so an outdated container stays `Wanted`
-//! for as long as a rollback may return to it (`overlap`):
+//! Its [`Disposition`] is its desired state. A container never becomes `Desired` again, so an outdated container stays
+//! `Desired` for as long as a rollback may return to it (`overlap`):
 //!
 //! | from | transition | to |
 //! |---|---|---|
-//! | `Wanted` | `discard`: it is outdated or surplus, or is an original that must not restart | `Unwanted` |
-//! | `Unwanted` | `seal`: the fence has sealed this original, while a clone is removed instead | `Sealed` |
-//! | `Sealed` | `break_seal`: it is seen running again | `Unwanted` |
+//! | `Desired` | `discard`: it is outdated or surplus, or is an original that must not restart | `Obsolete` |
+//! | `Obsolete` | `seal`: the fence has sealed this original, while a clone is removed instead | `Sealed` |
+//! | `Sealed` | `break_seal`: it is seen running again | `Obsolete` |
 //!
 //! The [`Progress`] of a service tracks its runs with its current settings:
 //!
@@ -41,8 +41,8 @@ const STEADY_AFTER: Duration = Duration::from_secs(10);
 pub(super) struct ContainerRecord {
     /// The digest of the settings that it runs with.
     pub(super) settings: String,
-    pub(super) life: Life,
-    pub(super) fate: Fate,
+    pub(super) lifecycle: Lifecycle,
+    pub(super) disposition: Disposition,
     /// Whether it is an original that had already exited when this worker first saw it. The containers that are
     /// replaced along with it were replaced back then, and must not be replaced again.
     pub(super) had_ended: bool,
@@ -72,13 +72,13 @@ pub(super) struct SocketFile {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Life {
+pub(super) enum Lifecycle {
     /// It has not been seen to run or to exit.
     #[default]
-    Unseen,
+    Unobserved,
     Running(Uptime),
     /// It must be stopped and then started again.
-    Healing,
+    Recovering,
     Ended {
         restarts: bool,
     },
@@ -105,31 +105,31 @@ impl Uptime {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Disposition {
     #[default]
-    Wanted,
+    Desired,
     /// It must stop permanently. A clone is then removed, and an original is sealed.
-    Unwanted,
+    Obsolete,
     /// It is an original that has ended, and that the engine cannot start.
     Sealed,
 }
 
-impl Fate {
+impl Disposition {
     pub(super) fn discard(&mut self) {
-        if *self == Self::Wanted {
-            *self = Self::Unwanted;
+        if *self == Self::Desired {
+            *self = Self::Obsolete;
         }
     }
 
     pub(super) fn seal(&mut self) {
-        if *self == Self::Unwanted {
+        if *self == Self::Obsolete {
             *self = Self::Sealed;
         }
     }
 
     pub(super) fn break_seal(&mut self) {
         if *self == Self::Sealed {
-            *self = Self::Unwanted;
+            *self = Self::Obsolete;
         }
     }
 }
@@ -141,7 +141,7 @@ pub(super) struct ServiceRecord {
     /// Whether the replica's current version started it. That version is not proven until the service works.
     pub(super) is_on_trial: bool,
     /// Whether it was already unhealthy before the version that started it.
-    pub(super) is_excused: bool,
+    pub(super) is_exempt: bool,
     /// Whether it gets a container even if it has finished, so that `docker start` can run it again. This applies once
     /// in a new replica, whose images are known to be present.
     pub(super) may_get_idle_container: bool,
@@ -169,7 +169,7 @@ pub(super) struct ServiceRecord {
 impl ServiceRecord {
     /// Whether a fault of this service is blamed on the replica's current version.
     pub(super) const fn blames_version(&self) -> bool {
-        self.is_on_trial && !self.is_excused
+        self.is_on_trial && !self.is_exempt
     }
 }
 
@@ -208,19 +208,19 @@ mod tests {
 
     #[test]
     fn only_unwanted_containers_are_sealed_and_none_becomes_wanted_again() {
-        use Fate::{Sealed, Unwanted, Wanted};
-        let after = |mut fate: Fate, transition: fn(&mut Fate)| {
-            transition(&mut fate);
-            fate
+        use Disposition::{Desired, Obsolete, Sealed};
+        let after = |mut disposition: Disposition, transition: fn(&mut Disposition)| {
+            transition(&mut disposition);
+            disposition
         };
         for (before, discarded, sealed, seen_running) in [
-            (Wanted, Unwanted, Wanted, Wanted),
-            (Unwanted, Unwanted, Sealed, Unwanted),
-            (Sealed, Sealed, Sealed, Unwanted),
+            (Desired, Obsolete, Desired, Desired),
+            (Obsolete, Obsolete, Sealed, Obsolete),
+            (Sealed, Sealed, Sealed, Obsolete),
         ] {
-            assert_eq!(after(before, Fate::discard), discarded, "{before:?}");
-            assert_eq!(after(before, Fate::seal), sealed, "{before:?}");
-            assert_eq!(after(before, Fate::break_seal), seen_running, "{before:?}");
+            assert_eq!(after(before, Disposition::discard), discarded, "{before:?}");
+            assert_eq!(after(before, Disposition::seal), sealed, "{before:?}");
+            assert_eq!(after(before, Disposition::break_seal), seen_running, "{before:?}");
         }
     }
 

@@ -10,11 +10,11 @@ use postroad_core::time::MonotonicTime;
 
 use super::{
     Phase, Services,
-    records::{Life, Progress, ServiceRecord},
+    records::{Lifecycle, Progress, ServiceRecord},
 };
 use crate::ports::{
     engine::{Container, ContainerHealth, ContainerState},
-    services::{Condition, Holdup, Need, Service, Standing},
+    services::{Condition, Need, ProjectStatus, Service, StartBlocker},
 };
 
 /// How long services may wait for each other. It allows for a migration, and ends before a rollout counts as stalled.
@@ -24,7 +24,8 @@ pub(super) const ORDER_MAX: Duration = Duration::from_mins(10);
 pub(super) const OUTDATED_STOP: &str = "its outdated services are being stopped";
 
 impl Services {
-    /// Whether a `depends_on` entry of `service` is met. An error describes why the other service can no longer meet it.
+    /// Whether a `depends_on` entry of `service` is met. An error describes why the other service can no longer meet
+    /// it.
     fn is_met(&self, service: &Service, need: &Need) -> Result<bool, String> {
         let Some(other) = self.service(&need.service) else { return Ok(true) };
         let Some(record) = self.service_records.get(&need.service) else { return Ok(true) };
@@ -32,11 +33,11 @@ impl Services {
             // Docker would start a server after a reboot too. A migration must not run without its database.
             return Ok(need.condition != Condition::Completed && !service.is_one_off);
         }
-        if record.progress == Progress::DoneEarlier || self.wanted(&other.name).next().is_none() {
+        if record.progress == Progress::DoneEarlier || self.desired(&other.name).next().is_none() {
             return is_met_without_container(need.condition, other, record);
         }
         let mut is_met = true;
-        for container in self.wanted(&other.name) {
+        for container in self.desired(&other.name) {
             // The waiting service has run alongside this container before, and a rollback must be able to start it
             // again.
             let has_run_before = !record.is_on_trial && container.pid().is_some();
@@ -69,7 +70,7 @@ impl Services {
     }
 
     /// What blocks a service's first start.
-    pub(super) fn holdup(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
+    pub(super) fn blocker(&self, now: MonotonicTime, service: &Service) -> Option<StartBlocker> {
         let name = &service.name;
         let mut awaited: Option<&String> = None;
         for need in self.needs_at_start(service) {
@@ -78,19 +79,19 @@ impl Services {
                 Err(why) if need.is_required => {
                     let reason =
                         format!("the service {} {why}, so {name} {}", need.service, ServiceReport::CANNOT_START);
-                    return Some(Holdup::Failed(reason));
+                    return Some(StartBlocker::Failed(reason));
                 }
                 Ok(true) | Err(_) => {}
             }
         }
-        let Some(awaited) = awaited else { return self.awaits_command(name).then_some(Holdup::Command) };
+        let Some(awaited) = awaited else { return self.awaits_command(name).then_some(StartBlocker::Command) };
         let waits = format!("the service {name} is waiting for {awaited}");
         // The command has its own timeout.
         let is_behind_command = self.dependencies(name).iter().any(|other| self.awaits_command(other));
         if is_behind_command || now.duration_since(self.began) < ORDER_MAX {
-            return Some(Holdup::Waiting(waits));
+            return Some(StartBlocker::Waiting(waits));
         }
-        Some(Holdup::Failed(format!("{waits} after more than {} minutes", ORDER_MAX.as_secs() / 60)))
+        Some(StartBlocker::Failed(format!("{waits} after more than {} minutes", ORDER_MAX.as_secs() / 60)))
     }
 
     /// Whether a service starts only after the pre-rollout command.
@@ -99,28 +100,28 @@ impl Services {
     }
 
     /// Why a service that should run has no container yet that could be checked.
-    fn delay(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
+    fn delay(&self, now: MonotonicTime, service: &Service) -> Option<StartBlocker> {
         let name = &service.name;
         let record = self.service_records.get(name)?;
         if let Some(why) = self.why_stopped(name) {
             // A project without a main service is checked by the others meanwhile.
-            return self.is_main(name).then_some(Holdup::Waiting(why));
+            return self.is_main(name).then_some(StartBlocker::Waiting(why));
         }
-        if self.wanted(name).any(|container| self.life(container) == Life::Healing) {
-            return Some(Holdup::Waiting(format!("the service {name} {}", ServiceReport::IS_RESTARTED)));
+        if self.desired(name).any(|container| self.lifecycle(container) == Lifecycle::Recovering) {
+            return Some(StartBlocker::Waiting(format!("the service {name} {}", ServiceReport::IS_RESTARTED)));
         }
         if self.awaits_pins(name) {
-            return Some(Holdup::Waiting(format!("the service {name} is being started")));
+            return Some(StartBlocker::Waiting(format!("the service {name} is being started")));
         }
         if record.progress != Progress::Unstarted || service.scale == 0 {
             return None;
         }
-        if let Some(holdup) = self.failed_dependency(now, service).or_else(|| self.holdup(now, service)) {
-            return Some(holdup);
+        if let Some(blocker) = self.failed_dependency(now, service).or_else(|| self.blocker(now, service)) {
+            return Some(blocker);
         }
         match &record.fault {
-            Some(fault) => Some(Holdup::Failed(fault.clone())),
-            None => Some(Holdup::Waiting(format!("the service {name} is being started"))),
+            Some(fault) => Some(StartBlocker::Failed(fault.clone())),
+            None => Some(StartBlocker::Waiting(format!("the service {name} is being started"))),
         }
     }
 
@@ -129,11 +130,13 @@ impl Services {
         let is_unpinned = |container: &Container| {
             container.pid().is_some() && self.announced.runs.get(&container.id) != Some(&container.run)
         };
-        self.is_served_by_formers(service) && !self.announced.pinned.is_empty() && self.wanted(service).any(is_unpinned)
+        self.is_served_by_old_containers(service)
+            && !self.announced.pinned.is_empty()
+            && self.desired(service).any(is_unpinned)
     }
 
-    /// The holdup of the first dependency whose own wait has failed.
-    fn failed_dependency(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
+    /// The blocker of the first dependency whose own wait has failed.
+    fn failed_dependency(&self, now: MonotonicTime, service: &Service) -> Option<StartBlocker> {
         let dependencies = self.dependencies(&service.name);
         for other in &self.all {
             let record = self.service_records.get(&other.name);
@@ -141,8 +144,8 @@ impl Services {
             if !is_unstarted || !dependencies.contains(&other.name) {
                 continue;
             }
-            if let Some(Holdup::Failed(why)) = self.holdup(now, other) {
-                return Some(Holdup::Failed(why));
+            if let Some(StartBlocker::Failed(why)) = self.blocker(now, other) {
+                return Some(StartBlocker::Failed(why));
             }
         }
         None
@@ -150,10 +153,10 @@ impl Services {
 
     /// Describes a service on trial that has not shown yet whether it works.
     pub(super) fn unsettled(&self, now: MonotonicTime) -> Option<String> {
-        self.all.iter().find_map(|service| self.why_unsettled(now, service))
+        self.all.iter().find_map(|service| self.unsettled_reason(now, service))
     }
 
-    fn why_unsettled(&self, now: MonotonicTime, service: &Service) -> Option<String> {
+    fn unsettled_reason(&self, now: MonotonicTime, service: &Service) -> Option<String> {
         let name = &service.name;
         let record = self.service_records.get(name)?;
         let is_at_rest = record.progress.is_done() || self.stopped.contains_key(name);
@@ -162,32 +165,33 @@ impl Services {
         }
         let awaits_verdict = self.health_checks(name).any(|health| health.is_healthy.is_none());
         match self.delay(now, service) {
-            Some(Holdup::Waiting(why)) => Some(why),
-            Some(Holdup::Command) => Some(format!("the service {name} {}", Holdup::Command.into_reason())),
+            Some(StartBlocker::Waiting(why)) => Some(why),
+            Some(StartBlocker::Command) => Some(format!("the service {name} {}", StartBlocker::Command.into_reason())),
             None if service.is_one_off && service.scale > 0 => Some(format!("the service {name} has not finished")),
-            None if self.is_renewing() && !record.is_excused && awaits_verdict => {
+            None if self.is_renewing() && !record.is_exempt && awaits_verdict => {
                 Some(format!("the service {name} has not passed its own health check yet"))
             }
             None if record.awaits_listener => Some(format!("the service {name} is not listening yet")),
-            Some(Holdup::Failed(_)) | None => None,
+            Some(StartBlocker::Failed(_)) | None => None,
         }
     }
 
     /// The states of the container health checks of a service.
     pub(super) fn health_checks<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a ContainerHealth> {
-        self.wanted(service).filter_map(|container| container.health.as_ref())
+        self.desired(service).filter_map(|container| container.health.as_ref())
     }
 
     /// Whether a container may get a request, according to its own state and health check.
     pub(in super::super) fn takes_requests(&self, container: &Container) -> bool {
         let is_healthy = container.health.as_ref().is_none_or(|health| health.is_healthy == Some(true));
-        let stays = self.is_former(container) || (self.is_wanted(container) && self.life(container) != Life::Healing);
+        let stays = self.is_old_container(container)
+            || (self.is_desired(container) && self.lifecycle(container) != Lifecycle::Recovering);
         container.pid().is_some() && is_healthy && stays && !self.timing.awaits_command
     }
 
     /// Whether a container of a service is still to be stopped or removed.
     pub(in super::super) fn is_outgoing(&self, service: &str) -> bool {
-        self.containers.iter().any(|container| container.service == service && self.is_in_the_way(container))
+        self.containers.iter().any(|container| container.service == service && self.has_name_conflict(container))
     }
 
     pub(in super::super) fn blames_version(&self, service: &str) -> bool {
@@ -200,9 +204,9 @@ impl Services {
     }
 
     /// The current problem of a service, if any.
-    pub(super) fn trouble(&self, service: &Service) -> Option<String> {
+    pub(super) fn problem(&self, service: &Service) -> Option<String> {
         let fault = self.service_records.get(&service.name).and_then(|record| record.fault.clone());
-        self.why_stopped(&service.name).or(fault).or_else(|| self.wanted(&service.name).find_map(container_trouble))
+        self.why_stopped(&service.name).or(fault).or_else(|| self.desired(&service.name).find_map(container_problem))
     }
 
     /// How long each service may have to wait for the health checks of others, in the order of `all`.
@@ -236,18 +240,18 @@ impl Services {
     fn report(&self, now: MonotonicTime, service: &Service, bound: Duration) -> Option<ServiceReport> {
         let name = &service.name;
         let record = self.service_records.get(name)?;
-        let trouble = self.trouble(service);
+        let trouble = self.problem(service);
         let has_trouble = trouble.is_some() || record.foreign_warning.is_some();
-        let running = self.wanted(name).find(|container| container.pid().is_some());
+        let running = self.desired(name).find(|container| container.pid().is_some());
         let mut state = if let Some(why) = trouble {
             why
-        } else if let Some(holdup) = self.delay(now, service) {
-            holdup.into_reason()
+        } else if let Some(blocker) = self.delay(now, service) {
+            blocker.into_reason()
         } else {
-            untroubled_state(service, record, running).to_owned()
+            normal_state(service, record, running).to_owned()
         };
         state.push_str(self.overlap_clause(name));
-        if let Some(container) = self.wanted(name).find(|container| self.rename_at(container).is_some()) {
+        if let Some(container) = self.desired(name).find(|container| self.rename_at(container).is_some()) {
             state = format!("{state}{}{}", ServiceReport::NAME_IS_TAKEN, container.wanted_name);
         }
         // The report has a separate field for the name.
@@ -277,19 +281,19 @@ impl Services {
         self.timing.start_period.is_none() && is_first_try && awaits_verdict
     }
 
-    pub(in super::super) fn standing(&self, now: MonotonicTime) -> Standing {
+    pub(in super::super) fn project_status(&self, now: MonotonicTime) -> ProjectStatus {
         // The containers of a rediscovered replica may be healthy, even though nothing is known about them yet.
         if self.phase == Phase::Resuming || !self.has_plan() {
-            return Standing {
+            return ProjectStatus {
                 main: self.main.clone(),
-                stopped_by_hand: self.stopped_by_hand(),
+                stopped_manually: self.stopped_manually(),
                 overlap: self.overlap_stage(),
-                ..Standing::default()
+                ..ProjectStatus::default()
             };
         }
         // Without a main service, the workload's check waits for all of them.
         let mut checked = self.all.iter().filter(|service| self.main.is_none() || self.is_main(&service.name));
-        let holdup = checked.find_map(|service| self.delay(now, service));
+        let blocker = checked.find_map(|service| self.delay(now, service));
         let unsettled = self.unsettled(now);
         // A version is proven only after all overlaps end, so that the new containers have their names when the rollout
         // ends.
@@ -300,14 +304,14 @@ impl Services {
             renewal = Some(unsettled.or(overlap_wait).unwrap_or_else(|| OUTDATED_STOP.to_owned()));
         }
         let with_bounds = self.all.iter().zip(self.start_bounds());
-        Standing {
+        ProjectStatus {
             main: self.main.clone(),
-            holdup,
+            blocker,
             is_main_starting: self.is_main_starting(),
             renewal,
             may_prove,
             replaced_server: self.replaced_server(now),
-            stopped_by_hand: self.stopped_by_hand(),
+            stopped_manually: self.stopped_manually(),
             overlap: self.overlap_stage(),
             services: with_bounds.filter_map(|(service, bound)| self.report(now, service, bound)).collect(),
         }
@@ -329,7 +333,7 @@ fn is_met_without_container(condition: Condition, service: &Service, record: &Se
     Ok(record.progress.is_done())
 }
 
-fn container_trouble(container: &Container) -> Option<String> {
+fn container_problem(container: &Container) -> Option<String> {
     let is_unhealthy = container.health.as_ref().is_some_and(|health| health.is_healthy == Some(false));
     match &container.state {
         ContainerState::Other(state) => Some(format!("its service {} is {state}", container.service)),
@@ -341,7 +345,7 @@ fn container_trouble(container: &Container) -> Option<String> {
 }
 
 /// The state of a service that has no problem and is not waiting. `running` is one of its running containers.
-fn untroubled_state(service: &Service, record: &ServiceRecord, running: Option<&Container>) -> &'static str {
+fn normal_state(service: &Service, record: &ServiceRecord, running: Option<&Container>) -> &'static str {
     match running.map(|container| &container.health) {
         None if record.progress.is_done() || service.scale == 0 => ServiceReport::HAS_FINISHED,
         None => ServiceReport::IS_RESTARTED,

@@ -1,8 +1,8 @@
 //! Chooses the next step for the containers of a project. The first applicable step wins:
 //!
 //! 1. Announce the services' addresses to the containers, if an overlap changed them.
-//! 2. Stop the containers that are unwanted and drained, or that must restart.
-//! 3. Remove the unwanted clones, and then seal each unwanted original.
+//! 2. Stop the containers that are obsolete and drained, or that must restart.
+//! 3. Remove the obsolete clones, and then seal each obsolete original.
 //! 4. Create the missing containers.
 //! 5. Give the clones their names.
 //! 6. Start the containers whose dependencies are met, and whose services have no foreign container that may run.
@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-use super::{GRACE_DEFAULT, Phase, Services, Step, lacks_name, may_run, records::Life, standing::ORDER_MAX};
+use super::{GRACE_DEFAULT, Phase, Services, Step, is_missing_name, may_run, records::Lifecycle, standing::ORDER_MAX};
 use crate::ports::{
     engine::{Container, ContainerState},
     services::Part,
@@ -76,14 +76,15 @@ impl Services {
         if !may_run(container) {
             return false;
         }
-        if self.is_wanted(container) {
-            return self.life(container) == Life::Healing || self.are_formers_stopped(&container.service);
+        if self.is_desired(container) {
+            return self.lifecycle(container) == Lifecycle::Recovering
+                || self.are_old_containers_stopped(&container.service);
         }
-        self.is_in_the_way(container) && self.has_drained(now, container)
+        self.has_name_conflict(container) && self.has_drained(now, container)
     }
 
     fn due_removal(&self) -> Option<Step> {
-        let due = self.containers.iter().filter(|container| self.is_in_the_way(container) && !may_run(container));
+        let due = self.containers.iter().filter(|container| self.has_name_conflict(container) && !may_run(container));
         let ids = due.map(|container| container.id.clone());
         let (originals, clones): (Vec<String>, Vec<String>) = ids.partition(|id| self.originals.contains(id));
         if !clones.is_empty() {
@@ -99,14 +100,14 @@ impl Services {
             let is_due = self.service_records.get(name).is_some_and(|record| {
                 (!record.progress.is_done() || record.may_get_idle_container) && now >= record.not_before
             });
-            let lacking = service.scale.saturating_sub(self.wanted(name).count());
+            let lacking = service.scale.saturating_sub(self.desired(name).count());
             // A service never has containers of three versions.
             if is_due && lacking > 0 && !self.is_outgoing(name) && !self.stays_removed(now, name) {
-                let originals = self.wanted(name).filter(|container| self.is_original(container)).count();
+                let originals = self.desired(name).filter(|container| self.is_original(container)).count();
                 part.counts.insert(name.clone(), service.scale - originals);
-                let is_free = |number: &u32| self.wanted(name).all(|container| container.number != *number);
+                let is_free = |number: &u32| self.desired(name).all(|container| container.number != *number);
                 part.numbers.insert(name.clone(), (1..=u32::MAX).filter(is_free).take(lacking).collect());
-            } else if let Some(container) = self.wanted(name).chain(self.formers(name)).next() {
+            } else if let Some(container) = self.desired(name).chain(self.old_containers(name)).next() {
                 part.others.insert(name.clone(), container.id.clone());
             }
         }
@@ -116,8 +117,8 @@ impl Services {
     fn due_rename(&self, now: MonotonicTime) -> Option<Step> {
         let mut due = Vec::new();
         for container in &self.containers {
-            let is_due = lacks_name(container) && self.rename_at(container).is_none_or(|at| now >= at);
-            if is_due && self.is_wanted(container) && !self.has_other_version(&container.service) {
+            let is_due = is_missing_name(container) && self.rename_at(container).is_none_or(|at| now >= at);
+            if is_due && self.is_desired(container) && !self.has_other_version(&container.service) {
                 due.push(container.clone());
             }
         }
@@ -141,13 +142,13 @@ impl Services {
     fn may_start(&self, now: MonotonicTime, container: &Container) -> bool {
         let Some(service) = self.service(&container.service) else { return false };
         let Some(record) = self.service_records.get(&container.service) else { return false };
-        if !self.is_wanted(container) || now < record.not_before || self.foreign.may_run(&service.name) {
+        if !self.is_desired(container) || now < record.not_before || self.foreign.may_run(&service.name) {
             return false;
         }
         match container.state {
             ContainerState::Created if record.progress.is_done() || self.stopped.contains_key(&service.name) => false,
-            ContainerState::Created => record.progress.has_started() || self.holdup(now, service).is_none(),
-            ContainerState::Exited { .. } => self.life(container) == Life::Ended { restarts: true },
+            ContainerState::Created => record.progress.has_started() || self.blocker(now, service).is_none(),
+            ContainerState::Exited { .. } => self.lifecycle(container) == Lifecycle::Ended { restarts: true },
             ContainerState::Running { .. } | ContainerState::Other(_) => false,
         }
     }
@@ -156,19 +157,20 @@ impl Services {
     pub(super) fn wake_at(&self, now: MonotonicTime) -> MonotonicTime {
         let limits = self.containers.iter().filter_map(|container| self.time_limit(container));
         let limits = limits.chain(self.foreign_deadlines(now)).chain(self.recreate_at());
-        let pauses = self.service_records.values().map(|record| record.not_before);
+        let backoff = self.service_records.values().map(|record| record.not_before);
         let renames = self.containers.iter().filter_map(|container| self.rename_at(container));
-        let earliest = limits.chain(pauses).chain(renames).filter(|at| *at > now).min().unwrap_or(MonotonicTime::NEVER);
+        let earliest =
+            limits.chain(backoff).chain(renames).filter(|at| *at > now).min().unwrap_or(MonotonicTime::NEVER);
         let is_polling = self.has_overlaps() || self.phase == Phase::Settling;
         if is_polling { earliest.min(now.saturating_add(POLL_INTERVAL)) } else { earliest }
     }
 
     /// When a container's current state times out.
     fn time_limit(&self, container: &Container) -> Option<MonotonicTime> {
-        match self.life(container) {
+        match self.lifecycle(container) {
             // It has waited too long for the services that it needs.
-            Life::Unseen => Some(self.began.saturating_add(ORDER_MAX)),
-            Life::Running(uptime) => {
+            Lifecycle::Unobserved => Some(self.began.saturating_add(ORDER_MAX)),
+            Lifecycle::Running(uptime) => {
                 if let Some(since) = uptime.unhealthy_since {
                     // It must be restarted then.
                     return Some(since.saturating_add(self.timing.patience));
@@ -177,7 +179,7 @@ impl Services {
                 let record = self.service_records.get(&container.service)?;
                 record.fault.is_some().then_some(uptime.steady_from())
             }
-            Life::Healing | Life::Ended { .. } => None,
+            Lifecycle::Recovering | Lifecycle::Ended { .. } => None,
         }
     }
 }

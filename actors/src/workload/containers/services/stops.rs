@@ -24,7 +24,7 @@ use postroad_core::time::MonotonicTime;
 
 use super::{
     Services, Step, may_run,
-    records::{Fate, Life},
+    records::{Disposition, Lifecycle},
 };
 use crate::ports::{
     engine::{Container, ContainerState},
@@ -47,16 +47,18 @@ impl Services {
         }
         let is_new = |container: &&Container| {
             let record = self.container_records.get(&container.id);
-            let is_known =
-                record.is_some_and(|record| matches!(record.life, Life::Ended { .. }) && record.run == container.run);
+            let is_known = record.is_some_and(|record| {
+                matches!(record.lifecycle, Lifecycle::Ended { .. }) && record.run == container.run
+            });
             has_exited(container)
-                && self.fate(container) == Fate::Wanted
+                && self.disposition(container) == Disposition::Desired
                 && !is_known
                 && !self.is_interrupted(container)
         };
         let mut exits: Vec<Container> = containers.iter().filter(is_new).cloned().collect();
-        let was_running =
-            |container: &Container| matches!(self.life(container), Life::Running(_)) && !self.is_interrupted(container);
+        let was_running = |container: &Container| {
+            matches!(self.lifecycle(container), Lifecycle::Running(_)) && !self.is_interrupted(container)
+        };
         exits.extend(self.removed_from(containers).into_iter().filter(was_running));
         exits
     }
@@ -64,7 +66,8 @@ impl Services {
     /// The containers that were to stay, and are missing from a fresh list.
     pub(super) fn removed_from(&self, containers: &[Container]) -> Vec<Container> {
         let is_removed = |known: &&Container| {
-            self.fate(known) == Fate::Wanted && containers.iter().all(|container| container.id != known.id)
+            self.disposition(known) == Disposition::Desired
+                && containers.iter().all(|container| container.id != known.id)
         };
         self.containers.iter().filter(is_removed).cloned().collect()
     }
@@ -78,7 +81,7 @@ impl Services {
     ) {
         for Container { id, service, .. } in removed {
             if causes.get(id) == Some(&ExitCause::Hand) {
-                self.news.has_main_ended |= self.is_main(service) && !self.wanted(service).any(may_run);
+                self.news.has_main_ended |= self.is_main(service) && !self.desired(service).any(may_run);
                 self.keep_stopped(service, true);
                 self.note_manual_stop(now, service);
             }
@@ -93,7 +96,7 @@ impl Services {
     /// project that was taken down stays without containers, because creating one may write to an empty volume.
     pub(super) fn stays_removed(&self, now: MonotonicTime, service: &str) -> bool {
         let is_removed = self.stopped.get(service).is_some_and(|stopped| stopped.is_by_hand)
-            && self.wanted(service).chain(self.formers(service)).next().is_none();
+            && self.desired(service).chain(self.old_containers(service)).next().is_none();
         is_removed && (self.recreate_at().is_some_and(|at| now < at) || !self.containers.iter().any(may_run))
     }
 
@@ -114,13 +117,13 @@ impl Services {
     }
 
     /// Allows a stopped service to start again.
-    pub(in super::super) fn lift_stop(&mut self, service: &str) {
+    pub(in super::super) fn clear_stop(&mut self, service: &str) {
         self.stopped.remove(service);
     }
 
-    /// A deploy starts a project that was taken down, as `docker compose up` would. Otherwise, only the changed services
-    /// would run.
-    pub(super) fn lift_stops_for_deploy(&mut self) {
+    /// A deploy starts a project that was taken down, as `docker compose up` would. Otherwise, only the changed
+    /// services would run.
+    pub(super) fn clear_stops_for_deploy(&mut self) {
         if self.timing.is_deploying && !self.containers.iter().any(may_run) {
             self.stopped.retain(|_, stopped| !stopped.is_by_hand);
         }
@@ -146,15 +149,15 @@ impl Services {
     pub(super) fn note_exit_causes(&mut self, now: MonotonicTime, causes: &BTreeMap<String, ExitCause>) {
         for container in self.containers.clone() {
             let cause = causes.get(&container.id).copied().unwrap_or_default();
-            if cause == ExitCause::Hand && self.is_former(&container) {
-                self.keep_former_stopped(&container);
+            if cause == ExitCause::Hand && self.is_old_container(&container) {
+                self.keep_old_stopped(&container);
                 self.note_manual_stop(now, &container.service);
             }
-            if cause == ExitCause::Own || !self.is_wanted(&container) {
+            if cause == ExitCause::Own || !self.is_desired(&container) {
                 continue;
             }
             self.interrupted.insert(container.id.clone(), container.run.clone());
-            if self.is_main(&container.service) && self.wanted(&container.service).all(|other| other.pid().is_none()) {
+            if self.is_main(&container.service) && self.desired(&container.service).all(|other| other.pid().is_none()) {
                 self.news.has_main_ended = true;
             }
             if cause == ExitCause::Hand {
@@ -195,7 +198,7 @@ impl Services {
     }
 
     /// The stop is recorded with the old settings, so it ends when the container starts, and survives a rollback.
-    fn keep_former_stopped(&mut self, container: &Container) {
+    fn keep_old_stopped(&mut self, container: &Container) {
         self.interrupted.insert(container.id.clone(), container.run.clone());
         let Some(record) = self.container_records.get(&container.id) else { return };
         let stopped = Stopped { settings: record.settings.clone(), is_by_hand: true };
@@ -203,33 +206,33 @@ impl Services {
     }
 
     /// Clears the stops of services that have changed, or whose containers have all been started since.
-    pub(super) fn lift_ended_stops(&mut self) {
+    pub(super) fn clear_ended_stops(&mut self) {
         for (name, stopped) in self.stopped.clone() {
-            let started = self.wanted(&name).filter(|container| container.state != ContainerState::Created).count();
+            let started = self.desired(&name).filter(|container| container.state != ContainerState::Created).count();
             let holds = self
                 .service(&name)
                 .is_some_and(|service| service.settings == stopped.settings && started < service.scale);
-            if !holds && !self.are_formers_stopped(&name) {
+            if !holds && !self.are_old_containers_stopped(&name) {
                 self.stopped.remove(&name);
             }
         }
     }
 
     /// The first manually stopped service.
-    pub(super) fn stopped_by_hand(&self) -> Option<String> {
+    pub(super) fn stopped_manually(&self) -> Option<String> {
         self.stopped.iter().find(|(_, stopped)| stopped.is_by_hand).map(|(name, _)| name.clone())
     }
 
     /// Why a service stays stopped, and how to start it.
     pub(super) fn why_stopped(&self, name: &str) -> Option<String> {
-        let why = if self.stopped.get(name)?.is_by_hand {
+        let reason = if self.stopped.get(name)?.is_by_hand {
             ServiceReport::WAS_STOPPED
         } else {
             "stays stopped after a shutdown (restart policy: no)"
         };
-        Some(match self.formers(name).chain(self.wanted(name)).find(|container| container.pid().is_none()) {
-            Some(container) => format!("the service {name} {why}; to start it: docker start {}", container.name),
-            None => format!("the service {name} {why}; to start it: postroad workload restart {}", self.workload),
+        Some(match self.old_containers(name).chain(self.desired(name)).find(|container| container.pid().is_none()) {
+            Some(container) => format!("the service {name} {reason}; to start it: docker start {}", container.name),
+            None => format!("the service {name} {reason}; to start it: postroad workload restart {}", self.workload),
         })
     }
 }

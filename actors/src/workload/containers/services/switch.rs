@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, time::Duration};
 use postroad_cluster::workload::check_plan::START_PERIOD_SECONDS;
 use postroad_core::time::MonotonicTime;
 
-use super::{Services, records::Life, standing::OUTDATED_STOP};
+use super::{Services, records::Lifecycle, standing::OUTDATED_STOP};
 use crate::ports::{
     engine::Container,
     services::{Overlap, Service},
@@ -27,31 +27,31 @@ impl Services {
             return;
         }
         for service in self.all.clone() {
-            self.choose_front(now, &service);
+            self.choose_active(now, &service);
         }
         if self.is_trial_over(now) {
-            self.retire_formers();
+            self.retire_old_containers();
         }
         self.end_overlaps();
     }
 
-    fn choose_front(&mut self, now: MonotonicTime, service: &Service) {
+    fn choose_active(&mut self, now: MonotonicTime, service: &Service) {
         let name = &service.name;
-        if self.has_formers(name) {
+        if self.has_old_containers(name) {
             // The previous worker may have started the trial.
             self.service_record(name).is_on_trial = true;
         }
-        if self.why_unwell(service).is_some() {
+        if self.unhealthy_reason(service).is_some() {
             self.service_record(name).has_passed = false;
             if self.is_switched(name) {
                 self.switch(now, name, false);
             }
         }
-        if !self.is_served_by_formers(name) {
+        if !self.is_served_by_old_containers(name) {
             return;
         }
-        if let Some(why) = self.why_unready(service) {
-            self.note_unready(now, name, &why);
+        if let Some(reason) = self.not_ready_reason(service) {
+            self.note_unready(now, name, &reason);
         } else {
             self.service_record(name).unready_since = None;
             self.switch(now, name, true);
@@ -59,27 +59,28 @@ impl Services {
         }
     }
 
-    /// Why the wanted containers of a service could not keep its connections.
-    fn why_unwell(&self, service: &Service) -> Option<String> {
+    /// Why the desired containers of a service could not keep its connections.
+    fn unhealthy_reason(&self, service: &Service) -> Option<String> {
         let name = &service.name;
-        if let Some(why) = self.trouble(service) {
-            return Some(why);
+        if let Some(reason) = self.problem(service) {
+            return Some(reason);
         }
         if self.service_records.get(name).is_some_and(|record| record.is_rejected) {
             return Some(format!("the service {name} has failed its trial"));
         }
-        let is_up = |container: &&Container| container.pid().is_some() && self.life(container) != Life::Healing;
-        if self.wanted(name).filter(is_up).count() < service.scale {
+        let is_up =
+            |container: &&Container| container.pid().is_some() && self.lifecycle(container) != Lifecycle::Recovering;
+        if self.desired(name).filter(is_up).count() < service.scale {
             return Some(format!("the service {name} is not running yet"));
         }
         None
     }
 
-    /// Why the wanted containers cannot get the connections yet.
-    fn why_unready(&self, service: &Service) -> Option<String> {
+    /// Why the desired containers cannot get the connections yet.
+    fn not_ready_reason(&self, service: &Service) -> Option<String> {
         let name = &service.name;
-        if let Some(why) = self.why_unwell(service) {
-            return Some(why);
+        if let Some(reason) = self.unhealthy_reason(service) {
+            return Some(reason);
         }
         if self.awaits_own_check(name) {
             return Some(format!("the service {name} has not passed its own health check yet"));
@@ -90,7 +91,7 @@ impl Services {
         if self.health_checks(name).next().is_some() || (self.is_main(name) && self.rules.has_port) {
             return None;
         }
-        let port = self.find_silent_port(name)?;
+        let port = self.find_unresponsive_port(name)?;
         Some(format!("the service {name} is not listening on port {port}, unlike its old container"))
     }
 
@@ -102,12 +103,12 @@ impl Services {
         self.is_main(service) && self.service_records.get(service).is_some_and(|record| !record.has_passed)
     }
 
-    /// A port on which a former container of a service listens, and a wanted one does not.
-    fn find_silent_port(&self, service: &str) -> Option<u16> {
+    /// A port on which an old container of a service listens, and a desired one does not.
+    fn find_unresponsive_port(&self, service: &str) -> Option<u16> {
         let none = BTreeSet::new();
-        for former in self.formers(service) {
+        for former in self.old_containers(service) {
             let expected = self.listening.get(&former.id).unwrap_or(&none);
-            for container in self.wanted(service) {
+            for container in self.desired(service) {
                 let found = self.listening.get(&container.id).unwrap_or(&none);
                 if let Some(port) = expected.difference(found).next() {
                     return Some(*port);
@@ -118,12 +119,12 @@ impl Services {
     }
 
     /// Records a fault for a service once the start period of its new containers is over.
-    fn note_unready(&mut self, now: MonotonicTime, service: &str, why: &str) {
+    fn note_unready(&mut self, now: MonotonicTime, service: &str, reason: &str) {
         let chosen = self.timing.start_period;
         let period = chosen.unwrap_or_else(|| Duration::from_secs(START_PERIOD_SECONDS.into()));
         // Both checks have their own timeouts.
         let is_checked = self.awaits_workload_check(service) || (self.awaits_own_check(service) && chosen.is_none());
-        let has_time = is_checked || self.stopped_by_hand().is_some();
+        let has_time = is_checked || self.stopped_manually().is_some();
         let record = self.service_record(service);
         if record.progress.is_done() && record.fault.is_none() {
             self.note_fault(service, format!("its service {service} has exited"));
@@ -131,11 +132,11 @@ impl Services {
             record.unready_since = None;
         } else if now.duration_since(*record.unready_since.get_or_insert(now)) >= period {
             record.unready_since = None;
-            self.note_fault(service, format!("its start period of {} s is over, and {why}", period.as_secs()));
+            self.note_fault(service, format!("its start period of {} s is over, and {reason}", period.as_secs()));
         }
     }
 
-    /// Whether the former containers are no longer needed. They are retired together, because a rollback would return
+    /// Whether the old containers are no longer needed. They are retired together, because a rollback would return
     /// to all of them.
     fn is_trial_over(&self, now: MonotonicTime) -> bool {
         let trial = self.rules.trial;
@@ -152,16 +153,18 @@ impl Services {
     /// What the overlap of a service waits for, unless that is only the end of its trial.
     pub(super) fn overlap_wait(&self, service: &Service) -> Option<String> {
         let overlap = self.overlaps.get(&service.name)?;
-        if self.is_served_by_formers(&service.name) {
-            let why = self.why_unready(service);
-            return Some(why.unwrap_or_else(|| format!("the service {} is about to receive traffic", service.name)));
+        if self.is_served_by_old_containers(&service.name) {
+            let reason = self.not_ready_reason(service);
+            return Some(reason.unwrap_or_else(|| format!("the service {} is about to receive traffic", service.name)));
         }
         if overlap.former.is_empty() || self.rules.trial.is_zero() { Some(OUTDATED_STOP.to_owned()) } else { None }
     }
 
     /// Whether the main service would get the connections if it passed the workload's check.
     pub(in super::super) fn awaits_pass(&self) -> bool {
-        self.main.as_deref().is_some_and(|main| self.is_served_by_formers(main) && self.awaits_workload_check(main))
+        self.main
+            .as_deref()
+            .is_some_and(|main| self.is_served_by_old_containers(main) && self.awaits_workload_check(main))
     }
 
     pub(in super::super) fn note_passed(&mut self) {
@@ -170,13 +173,13 @@ impl Services {
         }
     }
 
-    /// Switches all services on trial back to their former containers after the workload's check has failed. Returns
+    /// Switches all services on trial back to their old containers after the workload's check has failed. Returns
     /// whether no further action is needed, because the main service may only have been passing on their errors.
     pub(super) fn fall_back(&mut self, now: MonotonicTime) -> bool {
         let mut has_rejected = false;
         let mut has_new_main = false;
         for name in self.overlaps.keys().cloned().collect::<Vec<_>>() {
-            if self.is_main(&name) && self.has_formers(&name) {
+            if self.is_main(&name) && self.has_old_containers(&name) {
                 has_new_main = true;
                 self.service_record(&name).has_passed = false;
                 self.switch(now, &name, false);
@@ -188,9 +191,9 @@ impl Services {
     }
 
     /// Takes the connections away from a service's new containers for the rest of this version. Returns false unless
-    /// they had the connections and former containers are standing by.
+    /// they had the connections and old containers are standing by.
     pub(super) fn reject(&mut self, now: MonotonicTime, service: &str) -> bool {
-        if !self.is_switched(service) || !self.has_formers(service) {
+        if !self.is_switched(service) || !self.has_old_containers(service) {
             return false;
         }
         self.service_record(service).is_rejected = true;

@@ -13,7 +13,7 @@ use super::records::Uptime;
 use super::*;
 use crate::ports::{
     engine::ContainerHealth,
-    services::{Condition, Endpoint, ExitCause, Holdup, Need, RestartPolicy},
+    services::{Condition, Endpoint, ExitCause, Need, RestartPolicy, StartBlocker},
 };
 
 /// A container's id is its service and a number.
@@ -96,9 +96,9 @@ impl Bench {
 
     fn adopted() -> Self {
         let mut bench = Self::running();
-        bench.containers.retain(|it| it.pid().is_some());
-        bench.containers.iter_mut().for_each(|it| it.settings.clear());
-        let ids: Vec<String> = bench.containers.iter().map(|it| it.id.clone()).collect();
+        bench.containers.retain(|container| container.pid().is_some());
+        bench.containers.iter_mut().for_each(|container| container.settings.clear());
+        let ids: Vec<String> = bench.containers.iter().map(|container| container.id.clone()).collect();
         let adopted = shop().into_iter().map(|service| (service.name, service.settings)).collect_map();
         let held = HeldProject { originals: ids.clone(), running: ids, adopted, ..HeldProject::default() };
         bench.services = Services::new(&held, String::new());
@@ -117,7 +117,7 @@ impl Bench {
     }
 
     fn newest(&mut self, service: &str) -> &mut Container {
-        self.containers.iter_mut().rfind(|it| it.service == service).unwrap()
+        self.containers.iter_mut().rfind(|container| container.service == service).unwrap()
     }
 
     fn exit(&mut self, service: &str, status: i32) -> &mut Self {
@@ -138,12 +138,12 @@ impl Bench {
         self.services.news.failure.take().unwrap_or_default()
     }
 
-    fn holdup(&self) -> Option<Holdup> {
-        self.services.standing(self.now()).holdup
+    fn blocker(&self) -> Option<StartBlocker> {
+        self.services.project_status(self.now()).blocker
     }
 
     fn set(&mut self, ids: &[String], state: &ContainerState) -> String {
-        let own = self.containers.iter_mut().filter(|it| ids.contains(&it.id));
+        let own = self.containers.iter_mut().filter(|container| ids.contains(&container.id));
         let set = |container: &mut Container| {
             container.state = state.clone();
             if container.pid().is_some() {
@@ -182,7 +182,7 @@ impl Bench {
                 }
                 Step::Remove(ids) => {
                     let names = self.set(&ids, &stopped);
-                    self.containers.retain(|it| !ids.contains(&it.id));
+                    self.containers.retain(|container| !ids.contains(&container.id));
                     format!("remove {names}")
                 }
                 Step::Create(Part { counts, .. }) => {
@@ -222,12 +222,12 @@ fn services_start_in_dependency_order_and_wait_for_slow_dependencies() {
     assert_eq!(bench.steps(), "create db+migrate+web+worker, start db, start worker");
     assert_eq!(bench.check("db", true).steps(), "start migrate");
     assert_eq!(bench.wait(135).steps(), "");
-    assert_eq!(bench.holdup(), Some(Holdup::Waiting("the service web is waiting for migrate".to_owned())));
-    assert!(!bench.services.standing(bench.now()).may_prove);
+    assert_eq!(bench.blocker(), Some(StartBlocker::Waiting("the service web is waiting for migrate".to_owned())));
+    assert!(!bench.services.project_status(bench.now()).may_prove);
     assert_eq!(bench.exit("migrate", 0).steps(), "start web");
-    assert_eq!((bench.holdup(), bench.failure()), (None, String::new()));
-    assert!(bench.services.standing(bench.now()).may_prove);
-    bench.containers.retain(|it| it.service != "migrate");
+    assert_eq!((bench.blocker(), bench.failure()), (None, String::new()));
+    assert!(bench.services.project_status(bench.now()).may_prove);
+    bench.containers.retain(|container| container.service != "migrate");
     assert_eq!(bench.steps(), "", "a migration whose container was pruned does not run again");
 }
 
@@ -236,11 +236,11 @@ fn unhealthy_or_timed_out_dependency_is_a_failure() {
     let mut bench = Bench::new(shop());
     bench.steps();
     assert_eq!(bench.check("db", false).steps(), "");
-    let why = "the service db is unhealthy, so migrate cannot start";
-    assert_eq!((bench.failure(), bench.holdup()), (why.to_owned(), Some(Holdup::Failed(why.to_owned()))));
+    let reason = "the service db is unhealthy, so migrate cannot start";
+    assert_eq!((bench.failure(), bench.blocker()), (reason.to_owned(), Some(StartBlocker::Failed(reason.to_owned()))));
     assert_eq!(bench.check("db", true).steps(), "start migrate");
     bench.wait(600).steps();
-    assert!(matches!(bench.holdup(), Some(Holdup::Failed(why)) if why.contains("more than 10 minutes")));
+    assert!(matches!(bench.blocker(), Some(StartBlocker::Failed(reason)) if reason.contains("more than 10 minutes")));
 }
 
 #[test]
@@ -278,7 +278,7 @@ fn early_exit_is_tolerated_while_services_started_together_come_up() {
         (String::new(), bench.wait(4).now())
     );
     assert_eq!((bench.steps(), bench.failure()), ("start web".to_owned(), String::new()));
-    assert!(!bench.services.standing(bench.now()).may_prove);
+    assert!(!bench.services.project_status(bench.now()).may_prove);
     bench.wait(60).steps();
     bench.renew(changed(all(), &["web"]));
     bench.steps();
@@ -291,7 +291,7 @@ fn an_update_replaces_only_what_has_changed() {
     let mut bench = Bench::running();
     assert!(!bench.renew(changed(shop(), &["worker"])));
     assert_eq!(bench.steps(), "stop worker, remove worker, create worker, start worker");
-    assert!(bench.services.news.is_renewed && bench.services.standing(bench.now()).renewal.is_none());
+    assert!(bench.services.news.is_renewed && bench.services.project_status(bench.now()).renewal.is_none());
 
     assert!(bench.renew(changed(shop(), &["worker", "db", "migrate", "web"])));
     assert_eq!(bench.steps(), "stop web, stop db, remove db+migrate+web, create db+migrate+web, start db");
@@ -352,22 +352,22 @@ fn original_runs_until_it_exits_or_changes_and_is_sealed_before_its_clone_starts
 fn a_service_that_turns_unhealthy_is_restarted_alone() {
     let mut bench = Bench::running();
     assert_eq!(bench.check("db", false).steps(), "");
-    assert!(bench.services.standing(bench.now()).services[0].has_trouble);
+    assert!(bench.services.project_status(bench.now()).services[0].has_trouble);
     assert_eq!(bench.wait(60).steps(), "stop db, start db");
-    bench.services.heal(bench.now());
-    assert!(matches!(bench.holdup(), Some(Holdup::Waiting(_))));
+    bench.services.recover(bench.now());
+    assert!(matches!(bench.blocker(), Some(StartBlocker::Waiting(_))));
     assert_eq!(bench.steps(), "stop web, start web");
 }
 
 #[test]
 fn unhealthy_service_fails_a_version_only_if_replaced_and_previously_healthy() {
-    for (was_well, names, counts) in [(true, ["db"], true), (false, ["db"], false), (true, ["web"], false)] {
+    for (was_healthy, names, counts) in [(true, ["db"], true), (false, ["db"], false), (true, ["web"], false)] {
         let mut bench = Bench::running();
-        bench.check("db", was_well).steps();
+        bench.check("db", was_healthy).steps();
         bench.renew(changed(shop(), &names));
         bench.steps();
         bench.check("db", false).steps();
-        assert_eq!(bench.failure().contains("db is unhealthy"), counts, "{was_well} {names:?}");
+        assert_eq!(bench.failure().contains("db is unhealthy"), counts, "{was_healthy} {names:?}");
     }
 }
 
@@ -394,7 +394,7 @@ fn reload_after_replacing_an_original_restarts_nothing_and_skips_the_migration()
     bench.renew(all(&["migrate", "web"]));
     bench.steps();
     bench.exit("migrate", 0).steps();
-    bench.containers.retain(|it| it.service != "migrate");
+    bench.containers.retain(|container| container.service != "migrate");
     let originals = bench.services.originals.iter().cloned().collect();
     let held = HeldProject { originals, adopted: bench.services.adopted.clone(), ..HeldProject::default() };
     bench.services = Services::new(&held, String::new());
@@ -410,9 +410,9 @@ fn main_service_and_its_dependents_wait_for_the_before_rollout_command() {
     let usual = bench.services.timing;
     bench.services.set_timing(bench.now(), Timing { awaits_command: true, ..usual });
     assert_eq!(bench.steps(), "create db+proxy+web, start db");
-    assert!(matches!(bench.holdup(), Some(Holdup::Waiting(_))), "the command needs the database too");
+    assert!(matches!(bench.blocker(), Some(StartBlocker::Waiting(_))), "the command needs the database too");
     assert_eq!(bench.check("db", true).wait(3_000).steps(), "");
-    assert_eq!(bench.holdup(), Some(Holdup::Command));
+    assert_eq!(bench.blocker(), Some(StartBlocker::Command));
     bench.services.set_timing(bench.now(), usual);
     assert_eq!([bench.steps(), bench.failure()], ["start web, start proxy", ""]);
 }
@@ -466,25 +466,25 @@ fn container_lifecycle_follows_the_engine_state() {
     let exited = ContainerState::Exited { status: 1, is_out_of_memory: false };
     let paused = ContainerState::Other("paused".to_owned());
     let now = MonotonicTime::ZERO.saturating_add(Duration::from_secs(5));
-    let since_earlier = Life::Running(Uptime::new(MonotonicTime::ZERO));
-    let since_now = Life::Running(Uptime::new(now));
+    let since_earlier = Lifecycle::Running(Uptime::new(MonotonicTime::ZERO));
+    let since_now = Lifecycle::Running(Uptime::new(now));
     for (before, state, expected) in [
-        (Life::Unseen, &ContainerState::Created, Life::Unseen),
-        (Life::Unseen, &running, since_now),
-        (Life::Unseen, &exited, Life::Ended { restarts: false }),
+        (Lifecycle::Unobserved, &ContainerState::Created, Lifecycle::Unobserved),
+        (Lifecycle::Unobserved, &running, since_now),
+        (Lifecycle::Unobserved, &exited, Lifecycle::Ended { restarts: false }),
         (since_earlier, &running, since_earlier),
         (since_earlier, &paused, since_earlier),
-        (since_earlier, &exited, Life::Ended { restarts: false }),
-        (Life::Healing, &running, Life::Healing),
-        (Life::Healing, &exited, Life::Ended { restarts: true }),
-        (Life::Ended { restarts: true }, &exited, Life::Ended { restarts: true }),
-        (Life::Ended { restarts: false }, &running, since_now),
+        (since_earlier, &exited, Lifecycle::Ended { restarts: false }),
+        (Lifecycle::Recovering, &running, Lifecycle::Recovering),
+        (Lifecycle::Recovering, &exited, Lifecycle::Ended { restarts: true }),
+        (Lifecycle::Ended { restarts: true }, &exited, Lifecycle::Ended { restarts: true }),
+        (Lifecycle::Ended { restarts: false }, &running, since_now),
     ] {
         let mut bench = Bench::new(vec![Service { restart: Some(RestartPolicy::No), ..service("web", &[]) }]);
         bench.steps();
         let container = Container { state: state.clone(), ..bench.newest("web").clone() };
-        bench.services.container_records.get_mut(&container.id).unwrap().life = before;
+        bench.services.container_records.get_mut(&container.id).unwrap().lifecycle = before;
         bench.services.observe(now, vec![container.clone()], &BTreeMap::new());
-        assert_eq!(bench.services.life(&container), expected, "{before:?} and {state:?}");
+        assert_eq!(bench.services.lifecycle(&container), expected, "{before:?} and {state:?}");
     }
 }

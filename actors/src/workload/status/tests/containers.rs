@@ -107,7 +107,10 @@ fn give_back_shows_what_blocks_the_originals_node() {
         let others = (1..=3).map(|node| (NodeId(node), host(None, &[Prepared::Ready], None)));
         let reports = others.chain(home.map(|home| (NodeId(4), home))).collect();
         let found = show(containers(|record| record.adoption = Some(adoption.clone())), reports);
-        assert_eq!(found.reason.as_deref().and_then(|it| it.strip_prefix("n4 is giving shop back; ")), obstacle);
+        assert_eq!(
+            found.reason.as_deref().and_then(|reason| reason.strip_prefix("n4 is giving shop back; ")),
+            obstacle
+        );
         assert_eq!(found.original.and_then(|original| original.obstacle).as_deref(), obstacle);
     }
 }

@@ -50,9 +50,9 @@ fn keeping(copies: &[(u64, KeptKind)]) -> ArchivistReport {
 }
 
 /// The workload's status, and the problems that are shown once they have lasted.
-fn look(state: ClusterState, reports: BTreeMap<NodeId, FleetReport>) -> (WorkloadStatus, Vec<Problem>) {
+fn status_and_problems(state: ClusterState, reports: BTreeMap<NodeId, FleetReport>) -> (WorkloadStatus, Vec<Problem>) {
     let seen = ProblemAges::default();
-    let input = StatusInput { agreed: Some(Arc::new(state)), now: NOW, ..StatusInput::of_reports(reports, &seen) };
+    let input = StatusInput { agreed: Some(Arc::new(state)), now: NOW, ..StatusInput::from_reports(reports, &seen) };
     let mut statuses = workloads(&input);
     let mut found = Vec::new();
     for now in [NOW, NOW.after(Duration::from_secs(10))] {
@@ -86,24 +86,24 @@ fn only_copies_that_can_be_restored_are_listed() {
         (2, keeping(&[(0x10, KeptKind::Earlier), (0x30, KeptKind::Newest)])),
         (3, keeping(&[(0x40, KeptKind::Newest)])),
     ]);
-    let (status, _) = look(with_standby(), all.clone());
+    let (status, _) = status_and_problems(with_standby(), all.clone());
     assert_eq!(ids(&status), ["c2-30", "c1-20", "c2-10"], "node 3 has no part in the data");
     assert_eq!(status.earlier_bytes, 10);
 
     let mut released = with_standby();
     record_in(&mut released).restores.released = [(NodeId(1), WallTime(0x20))].into();
-    assert_eq!(ids(&look(released, all.clone()).0), ["c2-30", "c2-10"]);
+    assert_eq!(ids(&status_and_problems(released, all.clone()).0), ["c2-30", "c2-10"]);
 
     let mut without_standby = all;
     without_standby.remove(&NodeId(2));
-    let (status, _) = look(with_standby(), without_standby);
+    let (status, _) = status_and_problems(with_standby(), without_standby);
     assert_eq!(ids(&status), ["c1-20"]);
     assert_eq!(status.silent_hosts, ["n2"]);
 
     let of_predecessor = ArchivistReport { added: Version(0), ..keeping(&[(1, KeptKind::Newest)]) };
-    assert!(look(with_standby(), reports(vec![(2, of_predecessor)])).0.kept_copies.is_empty());
+    assert!(status_and_problems(with_standby(), reports(vec![(2, of_predecessor)])).0.kept_copies.is_empty());
     let flood = keeping(&[(1, KeptKind::Earlier); 500]);
-    assert_eq!(look(with_standby(), reports(vec![(2, flood)])).0.kept_copies.len(), 20);
+    assert_eq!(status_and_problems(with_standby(), reports(vec![(2, flood)])).0.kept_copies.len(), 20);
 }
 
 #[test]
@@ -112,11 +112,11 @@ fn pre_deletion_copy_raises_a_problem_with_restore_and_release_hints() {
     let mut restored = with_standby();
     let outcome = RestoreOutcome { restore: writing(), ended: NOW, result: Ok(Restored::default()) };
     record_in(&mut restored).restores.outcome = Some(outcome);
-    let (_, problems) = look(restored, reports(vec![(2, held.clone())]));
+    let (_, problems) = status_and_problems(restored, reports(vec![(2, held.clone())]));
     let hint = &with_code(&problems, "WORKLOAD_DATA_DELETED").expect("a copy is held").hint;
     assert!(!hint.contains("workload restore"), "{hint}");
 
-    let (_, problems) = look(with_standby(), reports(vec![(2, held)]));
+    let (_, problems) = status_and_problems(with_standby(), reports(vec![(2, held)]));
     let hint = &with_code(&problems, "WORKLOAD_DATA_DELETED").expect("a copy is held").hint;
     assert!(hint.contains("postroad workload restore api --at c2-a."), "{hint}");
     assert!(hint.ends_with("postroad workload data api --release"), "{hint}");
@@ -131,7 +131,7 @@ fn dropped_copy_raises_a_problem_and_low_disk_space_takes_precedence() {
     ] {
         let archivist =
             ArchivistReport { dropped: DroppedCopies { for_space, at_limit, incomplete: None }, ..keeping(&[]) };
-        let (status, problems) = look(with_standby(), reports(vec![(2, archivist)]));
+        let (status, problems) = status_and_problems(with_standby(), reports(vec![(2, archivist)]));
         let hint = with_code(&problems, "WORKLOAD_COPY_DROPPED").map(|problem| problem.hint.as_str());
         assert_eq!(hint.is_some(), expected.is_some(), "{hint:?}");
         assert!(hint.unwrap_or_default().ends_with(expected.unwrap_or_default()), "{hint:?}");
@@ -150,7 +150,7 @@ fn restore_can_use_two_disks_but_each_part_must_fit_on_one() {
 fn outdated_data_is_reported_only_for_the_current_owner() {
     for (node, since, expected) in [(2, 1, true), (2, 0, false), (3, 1, false)] {
         let archivist = ArchivistReport { set_back_since: Some(since), ..keeping(&[]) };
-        let (status, problems) = look(with_standby(), reports(vec![(node, archivist)]));
+        let (status, problems) = status_and_problems(with_standby(), reports(vec![(node, archivist)]));
         let data = status.data.expect("it has a standby");
         assert_eq!(data.loss().is_some_and(|trouble| trouble.reason == SET_BACK), expected, "{node} {since}");
         assert_eq!(with_code(&problems, "WORKLOAD_DATA_LOST").is_some(), expected, "{node} {since}");
@@ -163,14 +163,14 @@ fn interrupted_restore_is_a_problem_but_a_running_restore_is_not() {
         let trouble = Some("the disk\nis full".to_owned());
         reports(vec![(1, ArchivistReport { is_half_restored: true, trouble, ..keeping(&[]) })])
     };
-    let (status, problems) = look(with_standby(), half());
+    let (status, problems) = status_and_problems(with_standby(), half());
     assert_eq!(status.state, WorkloadState::Down);
     let message = &with_code(&problems, "WORKLOAD_HALF_RESTORED").expect("it cannot start").message;
     assert!(message.ends_with("until n1 has rolled back an interrupted restore: the disk·is full"), "{message}");
 
     let mut state = with_standby();
     record_in(&mut state).restores.current = Some(writing());
-    let (status, problems) = look(state, half());
+    let (status, problems) = status_and_problems(state, half());
     assert_eq!(status.state, WorkloadState::Degraded);
     assert!(status.reason.expect("it is stopped").starts_with("its data is being restored to restore point c2-a: "));
     for code in ["WORKLOAD_DOWN", "WORKLOAD_FEW_COPIES", "WORKLOAD_HALF_RESTORED"] {
@@ -184,7 +184,7 @@ fn a_restore_that_was_cancelled_after_its_last_write_counts_as_done() {
         let mut state = with_standby();
         let result = Err("it was cancelled".to_owned());
         record_in(&mut state).restores.outcome = Some(RestoreOutcome { restore: writing(), ended: NOW, result });
-        let (status, _) = look(state, reports(vec![(1, ArchivistReport { restored, ..keeping(&[]) })]));
+        let (status, _) = status_and_problems(state, reports(vec![(1, ArchivistReport { restored, ..keeping(&[]) })]));
         assert_eq!(status.last_restore.expect("one has ended").failure.is_some(), has_failed, "{restored:?}");
     }
 }
@@ -207,7 +207,7 @@ fn with_backups(hours: u64) -> ClusterState {
 
 #[test]
 fn a_backup_is_stale_after_36_hours() {
-    assert_eq!(look(with_standby(), reports(Vec::new())).0.backup, None);
+    assert_eq!(status_and_problems(with_standby(), reports(Vec::new())).0.backup, None);
     for (on_for_hours, age_hours, expected) in [
         (35, None, &[][..]),
         (37, None, &["cluster", "workload api"]),
@@ -220,7 +220,7 @@ fn a_backup_is_stale_after_36_hours() {
             let made = MadeBackup { taken, ..MadeBackup::default() };
             LastBackup { began: taken, ended: taken, node: NodeId(2), made }
         });
-        let (_, problems) = look(state, reports(Vec::new()));
+        let (_, problems) = status_and_problems(state, reports(Vec::new()));
         let stale = problems.iter().filter(|problem| problem.code == "BACKUP_STALE");
         let subjects: Vec<&str> = stale.map(|problem| problem.subject.as_str()).collect();
         assert_eq!(subjects, expected, "{on_for_hours} {age_hours:?}");
@@ -232,7 +232,7 @@ fn failed_backup_shows_its_cause_and_a_hint() {
     let mut state = with_backups(1);
     let error = BackupError::new(BackupCause::NoRestic, "restic is missing");
     record_in(&mut state).backups.log.failure = Some(FailedBackup { ended: NOW, node: NodeId(2), count: 1, error });
-    let (status, problems) = look(state, reports(Vec::new()));
+    let (status, problems) = status_and_problems(state, reports(Vec::new()));
     let backup = status.backup.expect("backups are on");
     assert_eq!(backup.failure.as_ref().map(|failure| failure.cause), Some(BackupFault::NoRestic));
     let problem = with_code(&problems, "BACKUP_FAILED").expect("it has failed");

@@ -3,9 +3,9 @@
 //! A server behind the main service is down from the stop of its old container until its new container listens. The
 //! errors in that time say nothing about the new version, so the update is judged only afterward.
 //!
-//! Overlapping containers may bind a Unix socket to the same path in a shared volume. Each replaces the other's file when
-//! it starts, and may delete the file when it stops. Only a new `bind` restores the file, so the container that stays is
-//! restarted.
+//! Overlapping containers may bind a Unix socket to the same path in a shared volume. Each replaces the other's file
+//! when it starts, and may delete the file when it stops. Only a new `bind` restores the file, so the container that
+//! stays is restarted.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +13,7 @@ use postroad_core::time::MonotonicTime;
 
 use super::super::{
     Services, may_run,
-    records::{Life, SocketFile},
+    records::{Lifecycle, SocketFile},
 };
 use crate::ports::{
     engine::Container,
@@ -22,7 +22,7 @@ use crate::ports::{
 
 /// How long a replaced server has to start listening, unless the operator has set a start period. It is not a fault if
 /// the server never does, because its new version may have no listener.
-const LISTENS_WITHIN: Duration = Duration::from_secs(30);
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Services {
     /// Whether [`Self::note_listeners`] must be called for the containers of a service.
@@ -67,9 +67,10 @@ impl Services {
         self.container_records.get(&container.id).is_some_and(|record| record.is_listening)
     }
 
-    /// The IDs of a service's wanted containers that listen on a path which no longer leads to any of them.
+    /// The IDs of a service's desired containers that listen on a path which no longer leads to any of them.
     pub(super) fn cut_off_containers(&self, service: &str) -> Vec<String> {
-        let running = || self.wanted(service).filter(|container| matches!(self.life(container), Life::Running(_)));
+        let running =
+            || self.desired(service).filter(|container| matches!(self.lifecycle(container), Lifecycle::Running(_)));
         let is_reachable = |path: &str| {
             running().flat_map(|container| self.sockets(container)).any(|socket| socket.path == path && !socket.is_lost)
         };
@@ -87,21 +88,21 @@ impl Services {
             let name = &service.name;
             let loses_server = is_updating && self.outgoing_servers(&service).next().is_some();
             let is_down = self.restart_cut_off(name) || self.awaits_listener(name) || loses_server;
-            self.service_record(name).awaits_listener = is_down && self.may_still_come_up(now, &service);
+            self.service_record(name).awaits_listener = is_down && self.may_still_start(now, &service);
         }
     }
 
-    /// Restarts the containers that have lost a socket file, once the other version can no longer delete the file again.
-    /// Returns whether there were any.
+    /// Restarts the containers that have lost a socket file, once the other version can no longer delete the file
+    /// again. Returns whether there were any.
     fn restart_cut_off(&mut self, service: &str) -> bool {
         let is_other_version =
-            |container: &Container| container.service == service && may_run(container) && !self.is_wanted(container);
+            |container: &Container| container.service == service && may_run(container) && !self.is_desired(container);
         if !self.overlaps.contains_key(service) || self.containers.iter().any(is_other_version) {
             return false;
         }
         let cut_off = self.cut_off_containers(service);
         for id in &cut_off {
-            self.container_records.entry(id.clone()).or_default().life = Life::Healing;
+            self.container_records.entry(id.clone()).or_default().lifecycle = Lifecycle::Recovering;
             self.news.has_main_ended |= self.is_main(service);
         }
         !cut_off.is_empty()
@@ -110,22 +111,26 @@ impl Services {
     /// The containers of a server behind the main service that must stop, unless older containers serve in their place.
     fn outgoing_servers<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Container> {
         let name = &service.name;
-        let is_backend = self.main.is_some() && !self.is_main(name) && !service.is_one_off && !self.has_formers(name);
+        let is_backend =
+            self.main.is_some() && !self.is_main(name) && !service.is_one_off && !self.has_old_containers(name);
         self.containers.iter().filter(move |container| {
-            is_backend && container.service == *name && self.is_in_the_way(container) && self.is_listening(container)
+            is_backend
+                && container.service == *name
+                && self.has_name_conflict(container)
+                && self.is_listening(container)
         })
     }
 
     /// Whether a service is not listening yet, and has neither failed nor run out of time.
-    fn may_still_come_up(&self, now: MonotonicTime, service: &Service) -> bool {
+    fn may_still_start(&self, now: MonotonicTime, service: &Service) -> bool {
         let name = &service.name;
-        let limit = self.timing.start_period.unwrap_or(LISTENS_WITHIN);
+        let limit = self.timing.start_period.unwrap_or(LISTEN_TIMEOUT);
         let is_over = |container: &Container| {
-            let Life::Running(uptime) = self.life(container) else { return false };
+            let Lifecycle::Running(uptime) = self.lifecycle(container) else { return false };
             (self.is_listening(container) && !self.awaits_own_check(name)) || now.duration_since(uptime.since) >= limit
         };
         let is_done = self.service_records.get(name).is_some_and(|record| record.progress.is_done());
-        service.scale > 0 && !is_done && self.trouble(service).is_none() && !self.wanted(name).any(is_over)
+        service.scale > 0 && !is_done && self.problem(service).is_none() && !self.desired(name).any(is_over)
     }
 
     /// A service whose old server is being stopped, or whose new server is not listening yet.

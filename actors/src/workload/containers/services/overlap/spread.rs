@@ -37,7 +37,7 @@ impl Services {
 
     /// The IDs of the healthy containers of a scaled service, in the order in which the next connection tries them.
     pub(in super::super::super) fn next_targets(&mut self, service: &str) -> Vec<String> {
-        let mut healthy = self.scaled_containers(service, Choice::Front);
+        let mut healthy = self.scaled_containers(service, Choice::Active);
         let are_checked = healthy.iter().any(|container| self.has_passed(container).is_some());
         healthy
             .retain(|container| self.takes_requests(container) && self.has_passed(container).unwrap_or(!are_checked));

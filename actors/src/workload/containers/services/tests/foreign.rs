@@ -21,15 +21,15 @@ impl Bench {
     /// Removes a service's container before its exit has been seen.
     fn remove(&mut self, service: &str, cause: ExitCause) -> &mut Self {
         let id = self.newest(service).id.clone();
-        self.containers.retain(|it| it.id != id);
-        if self.services.new_exits(&self.containers).iter().any(|it| it.id == id) {
+        self.containers.retain(|container| container.id != id);
+        if self.services.new_exits(&self.containers).iter().any(|container| container.id == id) {
             self.causes.insert(id, cause);
         }
         self
     }
 
     fn runs(&self, service: &str) -> bool {
-        self.containers.iter().any(|it| it.service == service && it.pid().is_some())
+        self.containers.iter().any(|container| container.service == service && container.pid().is_some())
     }
 }
 
@@ -111,7 +111,7 @@ fn a_migration_waits_for_a_database_that_was_stopped_manually() {
     bench.services.timing.is_deploying = true;
     bench.renew(changed(shop(), &["migrate"]));
     assert_eq!(bench.steps(), "remove migrate, create migrate");
-    bench.services.lift_stop("db");
+    bench.services.clear_stop("db");
     assert_eq!(bench.steps(), "start db");
     assert_eq!(bench.check("db", true).steps(), "start migrate");
 }

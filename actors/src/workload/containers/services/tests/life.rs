@@ -54,7 +54,7 @@ impl Bench {
     }
 
     pub(super) fn state(&self, service: &str) -> String {
-        let reports = self.services.standing(self.now()).services;
+        let reports = self.services.project_status(self.now()).services;
         reports.into_iter().find(|report| report.name == service).unwrap().state
     }
 
@@ -69,17 +69,17 @@ impl Bench {
         self.services.timing = last.timing;
         if end == End::Reload {
             self.services.rules = last.rules;
-            self.services.recall_overlaps(&notes, Epoch(1));
+            self.services.restore_overlaps(&notes, Epoch(1));
             self.services.resume(self.now(), last.all, "web");
-            self.services.recall_notes(notes, Epoch(1), &self.containers);
+            self.services.restore_notes(notes, Epoch(1), &self.containers);
         } else {
             for container in &mut self.containers {
                 container.state = ContainerState::Exited { status: 0, is_out_of_memory: false };
             }
             self.services.begin(self.now(), last.all, "web");
-            self.services.recall_notes(notes, Epoch(2), &self.containers);
+            self.services.restore_notes(notes, Epoch(2), &self.containers);
         }
-        self.services.recall_data(&[], &BTreeMap::new(), &self.containers);
+        self.services.restore_data(&[], &BTreeMap::new(), &self.containers);
         self
     }
 }
@@ -134,9 +134,9 @@ fn finished_service_reruns_on_another_host_only_if_its_data_is_new() {
     ] {
         let finished = Finished::from([("seed".to_owned(), vec!["1".to_owned()])]);
         let mut bench = Bench::new(blog("seed", None));
-        bench.services.recall_notes(ProjectNotes::default(), Epoch(1), &[]);
+        bench.services.restore_notes(ProjectNotes::default(), Epoch(1), &[]);
         assert_eq!(bench.steps(), "", "the record in the data has not been read");
-        bench.services.recall_data(&mounts, &BTreeMap::from([(with_record, finished)]), &[]);
+        bench.services.restore_data(&mounts, &BTreeMap::from([(with_record, finished)]), &[]);
         let seeding = if runs_again { ", start seed" } else { "" };
         assert_eq!(bench.steps(), format!("create db+seed+web, start db+web{seeding}"), "{mounts:?}");
     }
@@ -154,7 +154,7 @@ fn manually_stopped_service_stays_stopped_as_in_docker() {
         let mut bench = Bench::lasting(blog("db", restart));
         bench.exit("seed", 0).steps();
         assert_eq!(bench.interrupt("db", ExitCause::Hand).steps(), "");
-        bench.services.heal(bench.now());
+        bench.services.recover(bench.now());
         assert_eq!([bench.wait(3_600).steps(), bench.failure()], ["", ""]);
         assert!(bench.state("db").starts_with(ServiceReport::WAS_STOPPED));
         assert_eq!(bench.after(end).steps(), expected, "{restart:?} after {end:?}");

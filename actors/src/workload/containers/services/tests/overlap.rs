@@ -98,20 +98,20 @@ fn old_container_serves_then_stands_by_and_is_removed_before_the_update_is_prove
     let mut bench = Bench::overlapping();
     bench.newest("app").wanted_name = "shop-app-1".to_owned();
     assert_eq!(bench.listen("app3", 9_090).wait(15).steps(), "");
-    assert_eq!([bench.chosen(Choice::Front, "app"), bench.chosen(Choice::Newest, "app")], ["app1", "app3"]);
-    let standing = bench.services.standing(bench.now());
-    assert_eq!(standing.overlap, Some(OverlapStage::OldServes));
-    assert!(standing.renewal.unwrap().contains("is not listening on port 80"));
+    assert_eq!([bench.chosen(Choice::Active, "app"), bench.chosen(Choice::Newest, "app")], ["app1", "app3"]);
+    let project_status = bench.services.project_status(bench.now());
+    assert_eq!(project_status.overlap, Some(OverlapStage::OldServes));
+    assert!(project_status.renewal.unwrap().contains("is not listening on port 80"));
 
     assert_eq!(bench.listen("app3", 80).steps(), "pin app3 and reload");
-    assert_eq!([bench.chosen(Choice::Front, "app"), bench.chosen(Choice::StandingBy, "app")], ["app3", "app1"]);
+    assert_eq!([bench.chosen(Choice::Active, "app"), bench.chosen(Choice::Standby, "app")], ["app3", "app1"]);
     assert_eq!(bench.state("app"), "runs; its old container is the fallback");
     assert_eq!(bench.wait(TRIAL - 1).steps(), "");
-    let standing = bench.services.standing(bench.now());
-    assert!(standing.renewal.is_none() && !standing.may_prove);
+    let project_status = bench.services.project_status(bench.now());
+    assert!(project_status.renewal.is_none() && !project_status.may_prove);
 
     assert_eq!(bench.wait(1).steps(), "stop app, remove app, rename app, unpin");
-    assert!(bench.services.standing(bench.now()).may_prove);
+    assert!(bench.services.project_status(bench.now()).may_prove);
     assert_eq!(bench.newest("web").id, "web2", "an overlap restarts no other service");
 }
 
@@ -139,7 +139,7 @@ fn service_overlaps_only_if_requested_and_its_old_container_is_healthy() {
         let mut next = site("web", 2);
         change(&mut bench, &mut next[1]);
         assert!(bench.renew(next));
-        assert_eq!(bench.services.is_bridged("web"), overlaps, "{case}");
+        assert_eq!(bench.services.is_serving_during_update("web"), overlaps, "{case}");
         assert_eq!(bench.steps().starts_with("stop web"), !overlaps, "{case}");
     }
 }
@@ -154,8 +154,8 @@ fn main_service_must_pass_both_the_workload_check_and_its_own() {
     bench.services.note_passed();
     assert_eq!(bench.steps(), "");
     assert_eq!(bench.check("web", true).steps(), "pin web3 and reload");
-    bench.services.heal(bench.now());
-    assert_eq!(bench.chosen(Choice::Front, "web"), "web2");
+    bench.services.recover(bench.now());
+    assert_eq!(bench.chosen(Choice::Active, "web"), "web2");
     assert_eq!(bench.steps(), "pin web2 and reload, stop web, start web");
     assert_eq!(bench.containers[1].run, "+", "the old container has run on");
 }
@@ -174,7 +174,7 @@ fn traffic_leaves_a_failed_new_container_and_rollback_starts_nothing() {
             "is unhealthy",
         ),
         // The checker reports this failure itself.
-        (|bench| bench.services.heal(bench.now()), ""),
+        (|bench| bench.services.recover(bench.now()), ""),
     ];
     for (defect, failure) in cases {
         let mut bench = Bench::switched();
@@ -220,18 +220,18 @@ fn a_second_update_replaces_the_unproven_container_after_its_drain() {
     bench.renew(site("app", 3));
     assert_eq!(bench.steps(), "pin app1 and reload");
     assert_eq!(bench.wait(DRAIN).steps(), "stop app, remove app, create app, start app");
-    assert_eq!([bench.chosen(Choice::Front, "app"), bench.chosen(Choice::Newest, "app")], ["app1", "app4"]);
+    assert_eq!([bench.chosen(Choice::Active, "app"), bench.chosen(Choice::Newest, "app")], ["app1", "app4"]);
 }
 
 #[test]
 fn overlap_resumes_after_a_node_reload() {
     for (mut bench, front) in [(Bench::overlapping(), "app1"), (Bench::switched(), "app3")] {
-        assert_eq!(bench.after(End::Reload).chosen(Choice::Front, "app"), front);
+        assert_eq!(bench.after(End::Reload).chosen(Choice::Active, "app"), front);
         assert_eq!(bench.listen("app1", 80).steps(), "");
-        assert_eq!(bench.chosen(Choice::Front, "app"), front);
+        assert_eq!(bench.chosen(Choice::Active, "app"), front);
         bench.renew(site("app", 1));
         assert!(bench.wait(DRAIN).steps().ends_with("stop app, remove app, unpin"));
-        assert_eq!(bench.chosen(Choice::Front, "app"), "app1");
+        assert_eq!(bench.chosen(Choice::Active, "app"), "app1");
     }
 }
 
@@ -246,7 +246,7 @@ fn stopping_the_old_container_pauses_the_overlap_and_a_crash_ends_it() {
     assert_eq!(bench.set_old(&ContainerState::Running { pid: 7 }).steps(), "pin app1, start app");
 
     assert_eq!(bench.interrupt("app", ExitCause::Hand).steps(), "");
-    assert_eq!(bench.chosen(Choice::Front, "app"), "app1");
+    assert_eq!(bench.chosen(Choice::Active, "app"), "app1");
 
     let mut bench = Bench::overlapping();
     assert_eq!(bench.set_old(&exited).steps(), "pin app3 and reload, remove app, unpin");
@@ -260,7 +260,7 @@ fn a_rollback_restarts_the_old_container_only_if_the_new_one_took_its_socket_fil
         bench.renew(site("app", 1));
         let steps = bench.steps();
         assert_eq!(steps.contains("start app"), is_restarted, "{steps}");
-        assert_eq!(bench.chosen(Choice::Front, "app"), "app1");
+        assert_eq!(bench.chosen(Choice::Active, "app"), "app1");
     }
 }
 
@@ -275,13 +275,13 @@ fn stop_first_server_is_checked_once_it_listens_or_times_out() {
         bench.renew(services);
         assert_eq!(bench.bind("app1", 1, Some(10)).steps(), "stop app, remove app, create app, start app");
         bench.wait(29).steps();
-        let standing = bench.services.standing(bench.now());
-        assert_eq!(standing.replaced_server.as_deref(), Some("app"));
-        assert_eq!(standing.renewal.as_deref(), Some("the service app is not listening yet"));
+        let project_status = bench.services.project_status(bench.now());
+        assert_eq!(project_status.replaced_server.as_deref(), Some("app"));
+        assert_eq!(project_status.renewal.as_deref(), Some("the service app is not listening yet"));
 
         if listens { bench.bind("app3", 2, Some(20)) } else { bench.wait(1) }.steps();
-        let standing = bench.services.standing(bench.now());
-        assert!(standing.replaced_server.is_none() && standing.may_prove, "{standing:?}");
+        let project_status = bench.services.project_status(bench.now());
+        assert!(project_status.replaced_server.is_none() && project_status.may_prove, "{project_status:?}");
         assert_eq!(bench.failure(), "");
     }
 }
