@@ -201,8 +201,11 @@ async fn healthy(number: usize, balancer: &BalancerHandle, primaries: &[usize], 
     };
     let [primary] = primaries else { return check.found(format!("the world has primaries {primaries:?} at its end")) };
     if status.primary != Some(name(*primary)) {
-        let why = status.no_primary.unwrap_or_default();
-        check.found(format!("balancer {number} routes writes to {:?} ({why}) and not to db-{primary}", status.primary));
+        let reason = status.no_primary.unwrap_or_default();
+        check.found(format!(
+            "balancer {number} routes writes to {:?} ({reason}) and not to db-{primary}",
+            status.primary
+        ));
     }
     let readers = status.nodes.iter().filter(|node| node.report.reads).count();
     if readers != NODES - 1 {

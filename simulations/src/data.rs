@@ -101,7 +101,7 @@ impl SimData {
         let (machine, rng) = truth.parts(host);
         program::install(&mut machine.disk, &roots, rng).expect("the disk is empty");
         (truth.workload, truth.roots) = (Some(workload.clone()), roots);
-        truth.note_moment(host);
+        truth.record_state(host);
         let image = truth.image(host);
         truth.kept.insert(host, image.clone());
         truth.last = Some((host, vec![image]));
@@ -237,7 +237,7 @@ impl SimData {
         for offset in (0..bytes as u64).step_by(content::PAGE as usize) {
             content.write(offset, &(first ^ offset).to_le_bytes());
         }
-        truth.note_moment(host);
+        truth.record_state(host);
     }
 
     /// The record of finished services, which is an attribute of a root.
@@ -256,7 +256,7 @@ impl SimData {
         let Ok(top) = machine.disk.find(&root, b"") else { return };
         machine.disk.change(top).attributes = vec![(FINISHED.to_vec(), record)];
         machine.disk.sync(&root);
-        truth.note_moment(host);
+        truth.record_state(host);
     }
 
     /// Records that the operator asked to delete this host's data.

@@ -29,7 +29,7 @@ const PROVE_AFTER_SECONDS: u32 = 8;
 
 /// How long a process takes to stop. It has no connections to drain, and the checks would miss a replica that is down
 /// for only an instant.
-const STOP_TAKES: Duration = Duration::from_millis(1_800);
+const STOP_DURATION: Duration = Duration::from_millis(1_800);
 
 /// After this long without quorum, spares have replaced every replica that they can. By then, other faults have ended,
 /// nodes have reconnected to their relays, and `--replace-after` has passed.
@@ -107,7 +107,7 @@ impl Kind {
     }
 
     pub(crate) async fn add_with(self, consumers: BTreeMap<NodeId, String>, world: &World) -> Result<(), Refusal> {
-        world.replicas.set_ends_after(STOP_TAKES);
+        world.replicas.set_ends_after(STOP_DURATION);
         let (name, spec) = (self.name(), self.spec(&SimProgram::good("first", Some(self.port()))));
         let spec = WorkloadSpec { consumers, ..spec };
         let owner = world.hosts.last().and_then(|host| Some((host.host, host.id?))).filter(|_| self == Self::Adopted);

@@ -222,7 +222,7 @@ impl Fault {
 
     /// A random wrong clock at startup. A clock that is more than an hour ahead would need an operator.
     #[must_use]
-    pub(crate) fn draw_of_clock(rng: &mut StdRng) -> Self {
+    pub(crate) fn draw_clock_fault(rng: &mut StdRng) -> Self {
         const AHEAD_MINUTES: [i64; 5] = [-180, -180, -90, -20, 20];
         let ahead_ms = AHEAD_MINUTES[rng.random_range(0..AHEAD_MINUTES.len())] * 60_000;
         Self::ClockSet { host: rng.random_range(0..HOSTS), ahead_ms }

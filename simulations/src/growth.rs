@@ -35,7 +35,7 @@ pub(crate) const NAMES: [&str; 8] = ["ams", "fra", "par", "nyc", "lon", "ber", "
 const GROWTH_EVERY: u64 = 10;
 
 /// The timeout for every wait. Changing the voters takes up to six steps of 41 s, and a fault delays them.
-const PATIENCE: Duration = Duration::from_mins(8);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(8);
 
 /// After this time, a lost lease has expired and another node has taken it, if any node can.
 const TAKEOVER: Duration = Duration::from_secs(15);
@@ -94,7 +94,7 @@ impl Growth {
             self.await_voters(&world).await?;
         }
         sleep(TAKEOVER).await;
-        let is_promised = is_said_to_outlive(&world)?;
+        let is_promised = is_predicted_to_survive(&world)?;
         let name = Kind::Strict.name();
         let before = world.replicas.running(&name).ok_or("the workload does not run")?;
         for index in 0..CONTROLS {
@@ -207,7 +207,7 @@ async fn add_workload(world: &World) -> Result<(), String> {
 }
 
 /// Whether `workload check` would predict that the workload survives the loss of all control nodes.
-fn is_said_to_outlive(world: &World) -> Result<bool, String> {
+fn is_predicted_to_survive(world: &World) -> Result<bool, String> {
     let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("no node leads")?;
     let seen = ProblemAges::default();
     let shown = status(leader.components(), leader_facts(leader.control(), &seen), &[], &seen);
@@ -229,10 +229,10 @@ pub(crate) async fn propose(world: &World, action: Action) -> Result<(), String>
 
 /// Waits for a condition. It polls often, so that a partition can start before a change has reached every node.
 async fn until(what: &str, is_there: impl Fn() -> bool) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !is_there() {
         if Instant::now() >= deadline {
-            return Err(format!("{what} did not come within {} s", PATIENCE.as_secs()));
+            return Err(format!("{what} did not come within {} s", WAIT_TIMEOUT.as_secs()));
         }
         sleep(Duration::from_millis(20)).await;
     }

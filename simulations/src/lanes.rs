@@ -27,7 +27,7 @@ const GREETING_BYTES: usize = FOR_LANE.len() + 8;
 const FINGERPRINT_BYTES: usize = 96;
 
 /// A host outside the cluster.
-const STRANGER: Host = Host(60_000);
+const ATTACKER: Host = Host(60_000);
 
 /// How a lane's connection is attacked, starting at a random byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,14 +88,14 @@ impl LaneTap {
         let (rng, seen) = (StdRng::seed_from_u64(seed), Seen::default());
         let state = State { rng, tampering: BTreeMap::new(), key_streams: [0].into(), last: Vec::new(), seen };
         let tap = Self(Arc::new(Mutex::new(state)));
-        let (own, incarnation) = (tap.clone(), fabric.boot(STRANGER).incarnation);
+        let (own, incarnation) = (tap.clone(), fabric.boot(ATTACKER).incarnation);
         fabric.lock().tap = Some(Box::new(move |fabric, relay, read| {
             if relay.port() != port {
                 return read;
             }
-            let stranger = SimNetwork { fabric: fabric.clone(), host: STRANGER, incarnation, worker: None };
+            let attacker = SimNetwork { fabric: fabric.clone(), host: ATTACKER, incarnation, worker: None };
             let (greeting, unparsed) = (Vec::new(), Some(Vec::new()));
-            Box::new(Tapped { read, tap: own.clone(), relay, stranger, greeting, unparsed, suffered: None })
+            Box::new(Tapped { read, tap: own.clone(), relay, attacker, greeting, unparsed, suffered: None })
         }));
         tap
     }
@@ -117,7 +117,7 @@ struct Tapped {
     read: Box<dyn TcpRead>,
     tap: LaneTap,
     relay: SocketAddr,
-    stranger: SimNetwork,
+    attacker: SimNetwork,
     greeting: Vec<u8>,
     /// The received part of the next record. `None` in the direction that carries acknowledgments.
     unparsed: Option<Vec<u8>>,
@@ -158,15 +158,15 @@ impl Tapped {
             Tampering::Alter => bytes[at] ^= 1,
             Tampering::Mix => bytes.iter_mut().zip(before).for_each(|(byte, other)| *byte = other),
             Tampering::Replay => {
-                tokio::spawn(replay(self.tap.clone(), self.stranger.clone(), self.relay, self.greeting.clone()));
+                tokio::spawn(replay(self.tap.clone(), self.attacker.clone(), self.relay, self.greeting.clone()));
             }
         }
         bytes.len()
     }
 }
 
-async fn replay(tap: LaneTap, stranger: SimNetwork, relay: SocketAddr, greeting: Vec<u8>) -> io::Result<()> {
-    let mut tcp = stranger.tcp_connect(relay).await?;
+async fn replay(tap: LaneTap, attacker: SimNetwork, relay: SocketAddr, greeting: Vec<u8>) -> io::Result<()> {
+    let mut tcp = attacker.tcp_connect(relay).await?;
     poll_fn(|context| tcp.write.poll_write(context, &[IoSlice::new(&greeting)])).await?;
     poll_fn(|context| tcp.read.poll_readable(context)).await?;
     let bytes = tcp.read.try_read(&mut [0])?;

@@ -32,7 +32,7 @@ use self::world::World;
 pub enum Defect {
     /// The holder counts a promise from when the answer came.
     CountedFromAnswer,
-    /// It counts the newest answer, and not that of a majority.
+    /// It counts the newest response instead of a majority's.
     NewestAnswer,
     /// A voter's restart ends its promise.
     PromiseForgotten,
@@ -50,7 +50,7 @@ pub enum Defect {
     ClockSleeps,
     /// A candidate asks for an epoch that it has given back.
     EpochTwice,
-    /// A voter takes the end of an old replica for that of the present one.
+    /// A voter mistakes an old replica's exit for the current replica's exit.
     EndedUnchecked,
     /// `stop` is done once the holder says that its replica is gone.
     StopByWord,
@@ -89,7 +89,7 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, broken, faults, starts, lasted } = self;
         write!(f, "seed {seed}: {faults} faults and {starts} starts in {} s", lasted.as_secs())?;
-        broken.iter().try_for_each(|(at, why)| write!(f, "; after {:.3} s {why}", at.as_secs_f64()))
+        broken.iter().try_for_each(|(at, reason)| write!(f, "; after {:.3} s {reason}", at.as_secs_f64()))
     }
 }
 

@@ -147,14 +147,14 @@ fn main() -> ExitCode {
     let logs = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "off".into());
     tracing_subscriber::fmt().with_env_filter(logs).with_writer(io::stderr).with_timer(VirtualTime).init();
     let done = match Arguments::parse().verb {
-        Verb::Run { seed, options } => scenario(seed, options).map(|it| show(&run(&it, false))),
+        Verb::Run { seed, options } => scenario(seed, options).map(|scenario| show(&run(&scenario, false))),
         Verb::Replay { what, options } => match recording_in(&what) {
             Some(file) => play(&file),
-            None => read(&what, options).and_then(|it| replayed(&it)),
+            None => read(&what, options).and_then(|scenario| replay_and_compare(&scenario)),
         },
-        Verb::Sweep { count, first, options } => many(first, count, options),
+        Verb::Sweep { count, first, options } => run_seeds(first, count, options),
         Verb::Meta { seed } => compare(seed),
-        Verb::Mesh(options) => Ok(judge_mesh(&options)),
+        Verb::Mesh(options) => Ok(run_mesh_scenarios(&options)),
         Verb::Scale { nodes, relays } => compare_sizes(usize::from(nodes), relays.map(usize::from)),
         Verb::Lease { count, first, defects: true, .. } => Ok(find_defects(first, count)),
         Verb::Lease { count, first, defect, .. } => Ok(search_leases(first, count, defect)),
@@ -218,7 +218,7 @@ fn show(report: &Report) -> bool {
 }
 
 /// The event log goes to standard output, everything else to standard error, so that two logs can be compared.
-fn replayed(scenario: &Scenario) -> Result<bool, String> {
+fn replay_and_compare(scenario: &Scenario) -> Result<bool, String> {
     let report = run(scenario, true);
     let mut out = io::BufWriter::new(io::stdout().lock());
     for line in &report.event_log.text {
@@ -229,7 +229,7 @@ fn replayed(scenario: &Scenario) -> Result<bool, String> {
     Ok(report.is_good())
 }
 
-fn many(first: u64, count: u64, options: Options) -> Result<bool, String> {
+fn run_seeds(first: u64, count: u64, options: Options) -> Result<bool, String> {
     scenario(first, options)?;
     let (mut bad, mut seeds, mut lasted, mut took) = (None, 0_u64, 0.0, 0.0);
     sweep(first, count, options.mutation, |report| {
@@ -281,7 +281,7 @@ fn compare(seed: u64) -> Result<bool, String> {
     }
 }
 
-fn judge_mesh(options: &Mesh) -> bool {
+fn run_mesh_scenarios(options: &Mesh) -> bool {
     let sizes = options.servers.map_or_else(|| vec![50, 200], |servers| vec![usize::from(servers)]);
     let scenarios = options.scenario.map_or_else(|| mesh::Scenario::ALL.to_vec(), |scenario| vec![scenario]);
     let plan = |(servers, scenario)| mesh::Plan {

@@ -25,9 +25,9 @@ use self::world::Mesh;
 /// What goes wrong in a mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Scenario {
-    /// Ten servers crash at once, and are started again 20 min later.
+    /// Ten servers crash simultaneously, and restart 20 min later.
     Crashes,
-    /// Half of the servers, all of one site, lose their power at once, and have it again 20 min later.
+    /// A site with half of the servers loses power for 20 min.
     SiteDies,
     /// The probers of one zone no longer reach one server elsewhere, and the control plane gets a new leader.
     NewLeader,

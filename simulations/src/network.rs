@@ -32,7 +32,7 @@ use self::{
 const FREE_PORTS_ABOVE: u16 = 40_000;
 
 /// A batch of equal-sized datagram segments in flight, which were sent in one call.
-pub(crate) struct Parcel {
+pub(crate) struct Packet {
     from: SocketAddr,
     to: SocketAddr,
     bytes: Vec<u8>,
@@ -41,7 +41,7 @@ pub(crate) struct Parcel {
 
 /// Something that is scheduled to arrive.
 enum InFlight {
-    Datagrams(Parcel),
+    Datagrams(Packet),
     /// The ICMP error for a packet that was sent to a closed port.
     Refused {
         sender: SocketAddr,
@@ -239,8 +239,11 @@ impl VirtualNetwork {
         let incarnation = *incarnation;
         let ours = |address: &SocketAddr| Host::of(address.ip()) == Some(host);
         let ports: Vec<SocketAddr> = inner.udp.keys().filter(|address| ours(address)).copied().collect();
-        let wakers: Vec<_> =
-            ports.iter().filter_map(|address| inner.udp.remove(address)).filter_map(|it| it.socket.close()).collect();
+        let wakers: Vec<_> = ports
+            .iter()
+            .filter_map(|address| inner.udp.remove(address))
+            .filter_map(|port| port.socket.close())
+            .collect();
         let listeners: Vec<_> = inner.tcp.extract_if(.., |address, _| ours(address)).collect();
         let pipes = inner.pipes.remove(&host).unwrap_or_default();
         drop(inner);
@@ -300,7 +303,7 @@ impl VirtualNetwork {
             let held = |inner: &Inner, host| inner.paused_until.get(&host).copied().filter(|end| *end > now);
             match entry.remove() {
                 InFlight::Bytes { path, pipe } => {
-                    let again = inner.condition(path.0, path.1).cut.then(|| now + tcp::SENT_AGAIN_AFTER);
+                    let again = inner.condition(path.0, path.1).cut.then(|| now + tcp::RETRANSMIT_AFTER);
                     match again.or_else(|| held(&inner, path.1)) {
                         Some(later) => inner.put(later, InFlight::Bytes { path, pipe }),
                         None => done.extend(inner.schedule(path.1, Work::Bytes(pipe, now))),
@@ -365,7 +368,7 @@ impl Inner {
     }
 
     /// Sends an ICMP port unreachable error to the sender, if the path allows it.
-    fn refuse(&mut self, now: Instant, parcel: Parcel) {
+    fn refuse(&mut self, now: Instant, parcel: Packet) {
         let (Some(source), Some(target)) = (Host::of(parcel.from.ip()), Host::of(parcel.to.ip())) else { return };
         let back = self.condition(target, source);
         if back.icmp && !back.cut {
@@ -453,7 +456,7 @@ impl Inner {
             let jitter_us = condition.jitter.as_micros() as u64;
             let extra = if jitter_us == 0 { 0 } else { self.rng.random_range(0..=jitter_us) };
             let due = leaves + condition.delay + Duration::from_micros(extra);
-            self.put(due, InFlight::Datagrams(Parcel { from, to, bytes: bytes.to_vec(), stride }));
+            self.put(due, InFlight::Datagrams(Packet { from, to, bytes: bytes.to_vec(), stride }));
         }
     }
 

@@ -107,13 +107,15 @@ pub enum Loss {
 impl DataEvent {
     #[must_use]
     pub fn draw(rng: &mut StdRng) -> Self {
-        const UPSETS: [Upset; 4] = [Upset::Cancel, Upset::OwnerCrashes, Upset::TargetCrashes, Upset::LeaderCrashes];
+        const DISRUPTIONS: [Upset; 4] =
+            [Upset::Cancel, Upset::OwnerCrashes, Upset::TargetCrashes, Upset::LeaderCrashes];
         let place = rng.random_range(0..3);
         match rng.random_range(0..6) {
             0 => Self::Discard { place },
             1 => Self::FullDisk { place, for_ms: rng.random_range(2_000..20_000) },
             _ => {
-                let upset = UPSETS.get(rng.random_range(0..7_usize)).map(|upset| (rng.random_range(0..4_000), *upset));
+                let upset =
+                    DISRUPTIONS.get(rng.random_range(0..7_usize)).map(|upset| (rng.random_range(0..4_000), *upset));
                 Self::Move { ahead: rng.random_range(1..=2), upset }
             }
         }

@@ -51,20 +51,20 @@ impl ServerProbes for SimServerProbes {
             let failed = |step| move |error: io::Error| ProbeError { step, detail: error.to_string() };
             let began = Instant::now();
             let addresses = own.0.resolve(&target.address).await.map_err(failed(ProbeStep::Name))?;
-            let mut answered = BTreeMap::new();
+            let mut responded = BTreeMap::new();
             if let [address] = addresses[..] {
                 own.connect(address).await.map_err(failed(ProbeStep::Connect))?;
             } else {
                 let each = within / (addresses.len() as u32 + 1);
                 for address in addresses {
-                    answered.insert(address.ip(), matches!(timeout(each, own.connect(address)).await, Ok(Ok(()))));
+                    responded.insert(address.ip(), matches!(timeout(each, own.connect(address)).await, Ok(Ok(()))));
                 }
-                if !answered.values().any(|answered| *answered) {
+                if !responded.values().any(|responded| *responded) {
                     return Err(failed(ProbeStep::Connect)(io::ErrorKind::TimedOut.into()));
                 }
             }
             let steps_us = [(ProbeStep::Connect, began.elapsed().as_micros() as u64)].into();
-            Ok(ProbeSuccess { steps_us, addresses: answered, ..ProbeSuccess::default() })
+            Ok(ProbeSuccess { steps_us, addresses: responded, ..ProbeSuccess::default() })
         })
     }
 }

@@ -372,7 +372,7 @@ impl ReplicaHandle for SimReplica {
     }
 
     fn freeze(&self, at_most: Duration) -> OutcomeFuture {
-        self.check_runs().map_or_else(|why| Box::pin(ready(Err(why))) as _, |()| self.0.data.freeze(at_most))
+        self.check_runs().map_or_else(|reason| Box::pin(ready(Err(reason))) as _, |()| self.0.data.freeze(at_most))
     }
 
     fn thaw(&self) -> Pending<Result<Duration, String>> {
@@ -472,7 +472,7 @@ impl SimReplicaRunner {
             let double = format!("{workload} runs on {host:?} ({before:?}) and {:?} ({epoch:?})", self.host);
             truth.doubles.push(double);
         }
-        let beside = truth.one_offs.iter().filter(|_| has_lease).find_map(|it| it.running_on(workload));
+        let beside = truth.one_offs.iter().filter(|_| has_lease).find_map(|one_off| one_off.running_on(workload));
         truth
             .doubles
             .extend(beside.map(|host| format!("{workload} starts on {:?} beside a one-off on {host:?}", self.host)));

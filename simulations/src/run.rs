@@ -37,7 +37,7 @@ use crate::{
     report::Report,
     scenario::Scenario,
     traffic::Traffic,
-    visitors::Visitors,
+    visitors::Clients,
     world::{Departure, RELAYS, SimHost, World},
 };
 
@@ -66,9 +66,9 @@ pub(crate) const STACK_BYTES: usize = 16 << 20;
 /// Runs a scenario; with `keeps` the report has the event log's text.
 #[must_use]
 pub fn run(scenario: &Scenario, keeps: bool) -> Report {
-    let whole = scenario.clone();
+    let owned = scenario.clone();
     let builder = std::thread::Builder::new().name(format!("seed-{}", scenario.seed)).stack_size(STACK_BYTES);
-    let world = builder.spawn(move || in_thread(whole, keeps));
+    let world = builder.spawn(move || in_thread(owned, keeps));
     let ended = world.map_err(|error| error.to_string()).and_then(|world| {
         world.join().map_err(|panic| {
             let text = panic.downcast_ref::<String>().cloned();
@@ -97,7 +97,7 @@ fn in_thread(scenario: Scenario, keeps: bool) -> Report {
     };
     let mut report = runtime.block_on(async {
         BEGAN.set(Some(Instant::now()));
-        let mut life = Life::new(scenario, keeps);
+        let mut life = Simulation::new(scenario, keeps);
         let result = life.live().await;
         life.findings.expect("world", result);
         for panic in panics::take() {
@@ -133,7 +133,7 @@ enum Step {
     Command,
 }
 
-/// A reload that is under way.
+/// A reload in progress.
 struct Reload {
     /// The last worker, until it has handed over.
     departure: Option<Departure>,
@@ -143,14 +143,14 @@ struct Reload {
 }
 
 /// The run of one world.
-struct Life {
+struct Simulation {
     scenario: Scenario,
     log: EventLog,
     findings: Findings,
     world: World,
     faults: ActiveFaults,
     traffic: Traffic,
-    visitors: Visitors,
+    clients: Clients,
     raft: Arc<RaftCheck>,
     votes: mpsc::UnboundedReceiver<NodeId>,
     checks: Vec<Box<dyn Check>>,
@@ -158,8 +158,8 @@ struct Life {
     steps: u64,
     reloads: BTreeMap<usize, Reload>,
     update: updates::Update,
-    ordering: Option<orders::Ordering>,
-    owning: Option<data::Owning>,
+    ordering: Option<orders::OrderRun>,
+    data_run: Option<data::DataRun>,
     /// How long the next control node that votes goes down.
     ambush: Option<Duration>,
     faulty_until: Instant,
@@ -168,7 +168,7 @@ struct Life {
     converged_after: Option<Duration>,
 }
 
-impl Life {
+impl Simulation {
     fn new(scenario: Scenario, keeps: bool) -> Self {
         let log = EventLog::new(keeps);
         let findings = Findings::new(log.clone());
@@ -185,7 +185,7 @@ impl Life {
         let has_upgrades = scenario.faults.iter().any(|timed| matches!(timed.fault, Fault::Upgrade { .. }));
         Self {
             traffic: Traffic::new(scenario.seed, scenario.flows, log.clone()).with_slow_reader(!has_upgrades),
-            visitors: Visitors::new(scenario.seed, scenario.workloads(), log.clone()),
+            clients: Clients::new(scenario.seed, scenario.workloads(), log.clone()),
             scenario,
             log,
             findings,
@@ -199,7 +199,7 @@ impl Life {
             reloads: BTreeMap::new(),
             update: updates::Update::default(),
             ordering: None,
-            owning: None,
+            data_run: None,
             ambush: None,
             faulty_until: Instant::now(),
             datagrams,
@@ -270,10 +270,10 @@ impl Life {
             Step::Supervise => self.supervise(),
             Step::Data(step) => self.continue_data_event(step),
             Step::Check => {
-                self.findings.expect("world", self.visitors.follow(&self.world));
+                self.findings.expect("world", self.clients.follow(&self.world));
                 self.check(|check, input| check.step(input));
-                self.look_at_orders();
-                self.look_at_data().await;
+                self.check_orders();
+                self.check_data().await;
                 self.plan(Instant::now() + CHECK_INTERVAL, Step::Check);
             }
             Step::Command => {
@@ -365,7 +365,7 @@ impl Life {
         }
         self.reloads.remove(&index);
         self.traffic.break_flows(index);
-        self.visitors.leave(index, &self.world);
+        self.clients.leave(index, &self.world);
         if tokio::time::timeout(STOP_WITHIN, self.world.stop(index)).await.is_err() {
             let name = self.world.hosts[index].name.clone();
             self.findings.add("supervision", format!("{name} did not stop within {} s", STOP_WITHIN.as_secs()));
@@ -422,7 +422,7 @@ impl Life {
         loop {
             self.until(Instant::now() + CHECK_INTERVAL).await;
             match convergence::converged(&self.world, baseline, &self.traffic, since)
-                .and_then(|()| self.visitors.are_served(since))
+                .and_then(|()| self.clients.are_served(since))
                 .and_then(|()| level::has_risen(&self.world))
                 .and_then(|()| self.update_has_ended())
                 .and_then(|()| rollouts::have_settled(&self.world))

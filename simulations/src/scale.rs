@@ -34,7 +34,7 @@ use crate::world::{CONTROLS, PORT};
 
 /// How long the fleet takes to become idle, because circuits keep probing for a while after startup. This covers the
 /// first lease renewal, the first seven pings of the least active sessions, and any probes that those trigger.
-const COMES_TO_REST: Duration = Duration::from_secs(100);
+const SETTLE_TIME: Duration = Duration::from_secs(100);
 
 /// How long the relay stays down, which is long enough for every node to notice.
 const DEAD_FOR: Duration = Duration::from_secs(15);
@@ -66,7 +66,7 @@ async fn live(size: Size) -> Result<Column, String> {
     progress("started");
     fleet.open_flows().await?;
     progress("flows are open");
-    sleep(COMES_TO_REST).await;
+    sleep(SETTLE_TIME).await;
     progress("at rest");
     let meter = Meter::on(&fleet.world.fabric);
     rest(&fleet, &meter, &mut column).await?;
@@ -113,9 +113,13 @@ async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), S
     let of = |index: usize| traffic.get(&fleet.world.hosts[index].host).copied().unwrap_or_default();
     let nodes = || size.plain_nodes().map(of);
     let mean = |sum: u64| sum / size.plain_nodes().len() as u64;
-    column.add("at rest: a node sends, B/s", mean(nodes().map(|it| it.sent.bytes).sum()) / seconds, Goal::Flat);
-    column.add("  packets a minute", mean(nodes().map(|it| it.sent.packets).sum()), Goal::Flat);
-    column.add("  and receives, B/s", mean(nodes().map(|it| it.received.bytes).sum()) / seconds, Goal::Flat);
+    column.add(
+        "at rest: a node sends, B/s",
+        mean(nodes().map(|traffic| traffic.sent.bytes).sum()) / seconds,
+        Goal::Flat,
+    );
+    column.add("  packets a minute", mean(nodes().map(|traffic| traffic.sent.packets).sum()), Goal::Flat);
+    column.add("  and receives, B/s", mean(nodes().map(|traffic| traffic.received.bytes).sum()) / seconds, Goal::Flat);
     let busiest = size.plain_nodes().max_by_key(|node| of(*node).sent.bytes).ok_or("all nodes are relays")?;
     column.add("the busiest node sends, B/s", of(busiest).sent.bytes / seconds, Goal::AtMost(2_000));
     let relay = (CONTROLS..size.relays).map(|relay| of(relay).sent.bytes).max().unwrap_or_default();
@@ -149,19 +153,20 @@ async fn add_link(fleet: &Fleet, column: &mut Column) -> Result<(), String> {
         age.is_ok_and(|age| (2 * SECOND..POLICY_LEASE_RENEW_INTERVAL / 10 * 9).contains(&age))
     };
     until("the leases are renewed", POLICY_LEASE_RENEW_INTERVAL, is_between).await?;
-    let look = |index: usize| {
+    let sample = |index: usize| {
         let node = fleet.node(index);
-        let received: u64 = node.control().connections().values().map(|it| it.quinn().stats().udp_rx.bytes).sum();
-        (node.context().snapshot().map(|it| it.header.version), received)
+        let received: u64 =
+            node.control().connections().values().map(|connection| connection.quinn().stats().udp_rx.bytes).sum();
+        (node.context().snapshot().map(|snapshot| snapshot.header.version), received)
     };
     let (before, work, began): (Vec<_>, _, _) =
-        ((0..size.nodes).map(look).collect(), snapshot_work(fleet), Instant::now());
+        ((0..size.nodes).map(sample).collect(), snapshot_work(fleet), Instant::now());
     let link = size.links - 1;
     fleet.world.propose(fleet.link(link)?).await.map_err(|refusal| refusal.to_string())?;
     fleet.connect(link).await?;
     column.add("link add: until a message has crossed it, ms", began.elapsed().as_millis() as u64, Goal::AtMost(999));
     sleep_until(began + SECOND).await;
-    let after: Vec<_> = (0..size.nodes).map(look).collect();
+    let after: Vec<_> = (0..size.nodes).map(sample).collect();
     let (consumer, target) = size.ends(link);
     let others = size.plain_nodes().filter(|node| ![consumer, target].contains(node));
     let disturbed = others.filter(|node| after[*node].0 != before[*node].0).count();

@@ -208,7 +208,7 @@ impl Scenario {
         let mut clocks = StdRng::seed_from_u64(seed ^ 0x636C_6F63_6B73);
         if seed % CLOCKS_EVERY == CLOCKS_EVERY - 1 {
             let at_ms = clocks.random_range(1_000..SECONDS * 500);
-            faults.push(ScheduledFault { at_ms, fault: Fault::draw_of_clock(&mut clocks) });
+            faults.push(ScheduledFault { at_ms, fault: Fault::draw_clock_fault(&mut clocks) });
         }
         if seed % DATA_EVERY == 3 && !is_upgraded {
             let mut data = StdRng::seed_from_u64(seed ^ 0x6F77_6E65_7273);

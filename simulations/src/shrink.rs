@@ -12,8 +12,12 @@ pub fn shrink(report: &Report, mut show: impl FnMut(&Scenario)) -> Scenario {
     smallest(&report.scenario, fails, &mut show)
 }
 
-fn smallest(whole: &Scenario, mut fails: impl FnMut(&Scenario) -> bool, show: &mut impl FnMut(&Scenario)) -> Scenario {
-    let mut min = whole.clone();
+fn smallest(
+    original: &Scenario,
+    mut fails: impl FnMut(&Scenario) -> bool,
+    show: &mut impl FnMut(&Scenario),
+) -> Scenario {
+    let mut min = original.clone();
     let mut tries = 0;
     loop {
         let before = min.faults.len();
@@ -41,19 +45,19 @@ mod tests {
 
     #[test]
     fn removes_irrelevant_faults() {
-        let whole = Scenario::draw(3, None);
-        let matters = whole.faults[1].clone();
-        let min = smallest(&whole, |scenario| scenario.faults.contains(&matters), &mut |_| {});
+        let original = Scenario::draw(3, None);
+        let matters = original.faults[1].clone();
+        let min = smallest(&original, |scenario| scenario.faults.contains(&matters), &mut |_| {});
         assert_eq!(min.faults, [matters]);
     }
 
     #[test]
     fn terminates_when_every_fault_is_needed() {
-        let mut whole = Scenario::draw(3, None);
-        whole.faults = vec![whole.faults[0].clone(); 60];
+        let mut original = Scenario::draw(3, None);
+        original.faults = vec![original.faults[0].clone(); 60];
         let mut runs = 0;
         let min = smallest(
-            &whole,
+            &original,
             |_| {
                 runs += 1;
                 false

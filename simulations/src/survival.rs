@@ -38,7 +38,7 @@ use crate::{
 const RECOVERY: Duration = Duration::from_secs(REPLACE_AFTER_SECONDS as u64 + 3 * REPORT_STALE.as_secs());
 
 /// How often the replicas are checked after the failure.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of one random seed. Its display includes everything needed to understand and replay a fault.
 pub struct Report {
@@ -170,7 +170,7 @@ async fn watch(world: &World, cases: &mut [Case<'_>]) {
             let replicas = fleet::replicas(world, &case.workload.name);
             case.note(passed, replicas);
         }
-        sleep(LOOK_EVERY).await;
-        passed += LOOK_EVERY;
+        sleep(POLL_INTERVAL).await;
+        passed += POLL_INTERVAL;
     }
 }

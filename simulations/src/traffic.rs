@@ -50,7 +50,7 @@ pub const ROUTES: [Route; 5] = [
 ];
 
 /// How long an application waits before it connects again.
-const AGAIN: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// One in this many seeds has readers that pause for minutes. Those runs last twice as long.
 const LATE_READERS_EVERY: u64 = 4;
@@ -228,7 +228,7 @@ impl Shared {
 async fn use_slot(shared: Arc<Shared>, network: SimNetwork, slot: usize, route: Route) {
     while !shared.is_stopping() {
         run_flow(&shared, &network, slot, route).await;
-        shared.wait(Instant::now() + AGAIN).await;
+        shared.wait(Instant::now() + RETRY_DELAY).await;
     }
 }
 

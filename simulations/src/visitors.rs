@@ -1,4 +1,4 @@
-//! Simulated HTTP clients (visitors) for the workloads of a random run. The ingress actor, its routing and its retries
+//! Simulated HTTP clients for the workloads of a random run. The ingress actor, its routing and its retries
 //! are the production code. Only the listener and the HTTP wire format are simulated.
 
 use std::{
@@ -38,7 +38,7 @@ use tokio::{
 use crate::{
     deploys::Kind,
     event_log::EventLog,
-    replicas::visit::{END, Visit},
+    replicas::visit::{END, SimRequest},
     world::{HOSTS, World},
 };
 
@@ -49,13 +49,13 @@ const INGRESSES: usize = 3;
 const PAUSE_MS_MAX: u64 = 1_100;
 
 /// The longest time that a program spends on a request, so that faults hit requests that are in flight.
-const TAKES_MS_MAX: u64 = 300;
+const DURATION_MS_MAX: u64 = 300;
 
 /// Longer than it takes to find and kill a replica that hangs.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One client for each workload on each ingress host.
-pub(crate) struct Visitors {
+pub(crate) struct Clients {
     hosts: Vec<usize>,
     shared: Arc<Shared>,
 }
@@ -81,7 +81,7 @@ fn host_name(workload: Kind) -> String {
     format!("{}.test", workload.name())
 }
 
-impl Visitors {
+impl Clients {
     pub(crate) fn new(seed: u64, workloads: BTreeSet<Kind>, log: EventLog) -> Self {
         // Use a separate random stream, so that a seed's faults do not change.
         let (mut rng, mut hosts) =
@@ -137,9 +137,9 @@ impl IngressHost for SimIngress {
         }
         let this = self.clone();
         Ok(Box::pin(async move {
-            let (forwarder, mut visitors) = (Arc::new(Forwarder::new(&this.routing, true, false)), JoinSet::new());
+            let (forwarder, mut clients) = (Arc::new(Forwarder::new(&this.routing, true, false)), JoinSet::new());
             for workload in &this.shared.workloads {
-                visitors.spawn(this.clone().keep_visiting(*workload, Arc::clone(&forwarder)));
+                clients.spawn(this.clone().send_requests(*workload, Arc::clone(&forwarder)));
             }
             pending().await
         }))
@@ -159,7 +159,7 @@ impl IngressHost for SimIngress {
     }
 }
 
-impl Body for Visit {
+impl Body for SimRequest {
     fn is_held(&self) -> bool {
         !self.is_streamed
     }
@@ -170,7 +170,7 @@ impl Body for Visit {
 }
 
 impl SimIngress {
-    async fn keep_visiting(self, workload: Kind, forwarder: Arc<Forwarder<ReplicaStream>>) {
+    async fn send_requests(self, workload: Kind, forwarder: Arc<Forwarder<ReplicaStream>>) {
         loop {
             let (pause, mut visit) = self.draw();
             self.node.clock.sleep_until(self.node.now().saturating_add(pause)).await;
@@ -188,20 +188,20 @@ impl SimIngress {
         }
     }
 
-    fn draw(&self) -> (Duration, Visit) {
+    fn draw(&self) -> (Duration, SimRequest) {
         let mut rng = lock(&self.shared.rng);
-        let visit = Visit {
+        let visit = SimRequest {
             number: rng.random(),
             is_write: rng.random_bool(0.5),
             is_streamed: rng.random_ratio(1, 10),
-            takes_ms: rng.random_range(0..TAKES_MS_MAX),
+            takes_ms: rng.random_range(0..DURATION_MS_MAX),
             is_dropped: rng.random_ratio(1, 100),
             admitted: None,
         };
         (Duration::from_millis(rng.random_range(1..PAUSE_MS_MAX)), visit)
     }
 
-    fn route(&self, workload: Kind, visit: Visit) -> Option<HttpRoute> {
+    fn route(&self, workload: Kind, visit: SimRequest) -> Option<HttpRoute> {
         let snapshot = self.node.snapshot()?;
         let view = &snapshot.content.workloads;
         Some(HttpRoute::new(view, route::find(view, &host_name(workload), &visit.path())?))
@@ -211,9 +211,9 @@ impl SimIngress {
     async fn send(
         &self,
         connection: Connection<ReplicaStream>,
-        mut visit: Visit,
+        mut visit: SimRequest,
         forwarder: &Forwarder<ReplicaStream>,
-    ) -> Result<(u16, u16), Unanswered<Visit, Infallible>> {
+    ) -> Result<(u16, u16), Unanswered<SimRequest, Infallible>> {
         let (Connection::Stream(mut stream) | Connection::Http2(mut stream)) = connection;
         visit.admitted = (stream.node == self.node.me).then(|| self.node.now());
         let (request, mut answer) = (visit.request(), Vec::new());
@@ -232,7 +232,7 @@ impl SimIngress {
             }
             Ok(())
         };
-        timeout(ANSWER_TIMEOUT, exchange).await.unwrap_or(Err(Unanswered::Late))?;
+        timeout(RESPONSE_TIMEOUT, exchange).await.unwrap_or(Err(Unanswered::Late))?;
         let status = visit.status(&answer).expect("a connection carries only the answer to its present request");
         if let Some(pool) = &forwarder.http1 {
             pool.put(stream);

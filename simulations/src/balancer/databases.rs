@@ -27,7 +27,7 @@ pub(super) const NODES: usize = 5;
 /// The port on which each database node listens.
 pub(super) const NODE_PORT: u16 = 5432;
 /// The maximum delay of a probe response. The response reflects the state from before the delay.
-const ANSWER_DELAY_MS: u64 = 400;
+const RESPONSE_DELAY_MS: u64 = 400;
 
 /// The state of one node.
 #[derive(Clone, Copy, Debug)]
@@ -155,7 +155,7 @@ impl probe::DatabaseProbe for SimProbe {
         Box::pin(async move {
             let (outcome, delay_ms): (Option<ProbeResult>, u64) = {
                 let mut cluster = self.cluster.lock();
-                let delay_ms = cluster.rng.random_range(0..ANSWER_DELAY_MS);
+                let delay_ms = cluster.rng.random_range(0..RESPONSE_DELAY_MS);
                 let cut = cluster.cut.get(&(self.balancer, self.node)).is_some_and(|until| *until > Instant::now());
                 let outcome = match cluster.nodes[self.node].up {
                     _ if cut => None,

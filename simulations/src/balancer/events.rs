@@ -55,10 +55,10 @@ impl DatabaseEvents {
         let Some(chosen) = chosen else { return self.restore() };
         let old = self.cluster.lock().primaries();
         self.failovers += 1;
-        let fate = self.rng.random_range(0..3);
-        self.log.note(format_args!("db-{chosen} is elected, {old:?} have fate {fate}"));
+        let outcome = self.rng.random_range(0..3);
+        self.log.note(format_args!("db-{chosen} is elected, {old:?} have fate {outcome}"));
         for node in old {
-            match fate {
+            match outcome {
                 0 => self.demote(node),
                 1 => self.stop(node),
                 _ => {}

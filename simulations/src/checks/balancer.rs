@@ -12,11 +12,11 @@ const CHECK: &str = "balancer";
 
 /// The epochs that one balancer's probes have found, each with the time at which it was first seen.
 #[derive(Debug, Default)]
-struct Seen {
+struct Observed {
     epochs: Vec<(Instant, u64)>,
 }
 
-impl Seen {
+impl Observed {
     /// The newest epoch seen strictly before now. The balancer may still be handling a response from this instant.
     fn newest(&self) -> u64 {
         let now = Instant::now();
@@ -27,7 +27,7 @@ impl Seen {
 /// The check; clones share its state.
 #[derive(Clone, Debug)]
 pub struct BalancerCheck {
-    seen: Arc<Vec<Mutex<Seen>>>,
+    seen: Arc<Vec<Mutex<Observed>>>,
     findings: Findings,
 }
 
@@ -38,7 +38,7 @@ impl BalancerCheck {
         Self { seen: Arc::new((0..balancers).map(|_| Mutex::default()).collect()), findings }
     }
 
-    fn of(&self, balancer: usize) -> MutexGuard<'_, Seen> {
+    fn of(&self, balancer: usize) -> MutexGuard<'_, Observed> {
         self.seen[balancer].lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -19,7 +19,7 @@ use crate::{event_log::EventLog, world::is_control};
 const CHECK: &str = "raft";
 
 #[derive(Default)]
-struct Seen {
+struct Observed {
     /// The term and hash of every entry that any member applied.
     entries: BTreeMap<u64, (u64, u64)>,
     /// The hash of the state after every index.
@@ -34,7 +34,7 @@ struct Seen {
 pub struct RaftCheck {
     findings: Findings,
     log: EventLog,
-    seen: Mutex<Seen>,
+    seen: Mutex<Observed>,
     voted: mpsc::UnboundedSender<NodeId>,
 }
 
@@ -46,7 +46,7 @@ impl RaftCheck {
         (Arc::new(Self { findings, log, seen: Mutex::default(), voted }), votes)
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn seen(&self) -> MutexGuard<'_, Observed> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -79,7 +79,7 @@ impl Check for Arc<RaftCheck> {
         let seen = self.seen();
         let newest = seen.entries.last_key_value().map(|(index, _)| *index);
         let mut wrong = Vec::new();
-        for host in input.world.hosts.iter().enumerate().filter(|(index, _)| is_control(*index)).map(|(_, it)| it) {
+        for host in input.world.hosts.iter().enumerate().filter(|(index, _)| is_control(*index)).map(|(_, host)| host) {
             let Some(consensus) = host.node.as_ref().and_then(|node| node.control().consensus.as_ref()) else {
                 wrong.push(format!("{} does not run", host.name));
                 continue;

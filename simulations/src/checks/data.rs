@@ -51,7 +51,7 @@ pub struct DataCheck {
     started_in: Option<u64>,
     starts: usize,
     freezes: usize,
-    hosts: BTreeMap<usize, Seen>,
+    hosts: BTreeMap<usize, Observed>,
     copies: BTreeMap<Generation, Image>,
     pub listed: ListedCheck,
     accident: Option<Accident>,
@@ -74,7 +74,7 @@ struct Accident {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct Observed {
     changes: u64,
     /// What the copier's directory held when the host's copies were last restored.
     copier_files: Vec<u64>,
@@ -124,7 +124,7 @@ impl DataCheck {
         self.follow_owners(world);
         let reports = owners::reports(world);
         for index in 0..world.hosts.len() {
-            self.look_at_listed(world, index).await;
+            self.check_listed(world, index).await;
             let seen = self.hosts.entry(index).or_default();
             let before = (seen.changes, seen.reported);
             seen.changes = world.data.changes(host(index));
@@ -132,10 +132,10 @@ impl DataCheck {
                 seen.reported = seen.reported.max((report.term, report.copy.map(|copy| copy.generation)));
             }
             if before != (seen.changes, seen.reported) {
-                self.look_at_host(world, index).await;
+                self.check_host(world, index).await;
             }
         }
-        self.look_at_accident();
+        self.check_accident();
         for start in world.data.starts(self.starts) {
             self.starts += 1;
             self.judge(world, &start, known);
@@ -166,7 +166,8 @@ impl DataCheck {
             }
         }
         let snapshots = world.hosts.iter().filter_map(|host| host.node.as_ref()?.context().snapshot());
-        let views = snapshots.filter_map(|it| Some(it.content.workloads.data.get(&owners::name())?.ownership.clone()));
+        let views = snapshots
+            .filter_map(|snapshot| Some(snapshot.content.workloads.data.get(&owners::name())?.ownership.clone()));
         for Ownership { owner, since, origin, .. } in views.chain(owners::ownership(world)) {
             let (first, _) = self.owners.entry(since).or_insert((owner, origin));
             // The replacement of a lost host has the same name and term, but a higher node ID.
@@ -179,7 +180,7 @@ impl DataCheck {
         self.started_in = self.started_in.or_else(|| self.owners.keys().next().copied());
     }
 
-    async fn look_at_listed(&mut self, world: &World, index: usize) {
+    async fn check_listed(&mut self, world: &World, index: usize) {
         let copier_files = world.data.copier_files(host(index));
         let seen = self.hosts.entry(index).or_default();
         if seen.copier_files == copier_files {
@@ -192,7 +193,7 @@ impl DataCheck {
         }
     }
 
-    fn look_at_accident(&mut self) {
+    fn check_accident(&mut self) {
         let Some(Accident { at, since, standby, is_set_back }) = self.accident else { return };
         let later: Vec<Origin> = self.owners.range(since + 1..).map(|(_, (_, origin))| *origin).collect();
         // A promotion continues from an earlier restore point. A move to a third host accepts files that no standby
@@ -210,7 +211,7 @@ impl DataCheck {
         }
     }
 
-    async fn look_at_host(&mut self, world: &World, index: usize) {
+    async fn check_host(&mut self, world: &World, index: usize) {
         let (name, is_harmed) = (&world.hosts[index].name, self.harmed.contains(&index));
         let seen = self.hosts.entry(index).or_default();
         let ((term, reported), before) = (seen.reported, seen.copy.take());
@@ -230,12 +231,12 @@ impl DataCheck {
             .is_some_and(|(_, (owner, origin))| *origin == Origin::Own && world.index_of(*owner) == Some(index));
         let is_excused = is_harmed || generation.is_none() && (is_restoring || self.discarded.contains(&index));
         if role == postroad_copier::Role::Standby {
-            let generation = generation.map(|it| Generation { term: it.term, counter: it.counter });
+            let generation = generation.map(|copy| Generation { term: copy.term, counter: copy.counter });
             if (recorded < term || generation < reported) && !is_excused {
                 let what = format!("{name} has reported {reported:?} in term {term}, and would have {record:?}");
                 self.found.push(("data-standby", what));
             }
-            if generation > reported && generation.is_some_and(|it| it.term < term) && !is_harmed {
+            if generation > reported && generation.is_some_and(|copy| copy.term < term) && !is_harmed {
                 self.found.push(("data-term", format!("{name} has taken {generation:?} in term {term}")));
             }
         }
@@ -254,13 +255,18 @@ impl DataCheck {
             .any(|(_, (_, origin))| matches!(origin, Origin::Promoted(of) if self.copies.get(of) == Some(&image)));
         match world.data.moment_of(&image).map(|moment| if is_present { Instant::now() } else { moment }) {
             Ok(moment) => {
-                let (age, said) = (moment.elapsed(), world.hosts[index].clock.wall().since(taken));
-                if age > said + AGE_SLACK && !self.has_wrong_clocks {
-                    self.found.push(("data-moment", format!("{generation:?} on {name} is {age:?} old, not {said:?}")));
+                let (age, reported_age) = (moment.elapsed(), world.hosts[index].clock.wall().since(taken));
+                if age > reported_age + AGE_SLACK && !self.has_wrong_clocks {
+                    self.found.push((
+                        "data-moment",
+                        format!("{generation:?} on {name} is {age:?} old, not {reported_age:?}"),
+                    ));
                 }
                 seen.copy = Some((generation, moment));
             }
-            Err(why) => self.found.push(("data-moment", format!("{generation:?} on {name} shows no moment: {why}"))),
+            Err(reason) => {
+                self.found.push(("data-moment", format!("{generation:?} on {name} shows no moment: {reason}")));
+            }
         }
         self.copies.insert(generation, image);
     }

@@ -33,7 +33,10 @@ impl LevelCheck {
         }
         for (index, node) in running(world) {
             let name = &node.context().name;
-            let now = (node.relays().boots, node.context().snapshot().map_or(Level::FIRST, |it| it.content.level));
+            let now = (
+                node.relays().boots,
+                node.context().snapshot().map_or(Level::FIRST, |snapshot| snapshot.content.level),
+            );
             if self.known.insert(index, now).is_some_and(|before| before > now) {
                 findings.push(format!("the level of {name} fell to {}", now.1));
             }

@@ -77,7 +77,7 @@ impl Check for FlowCheck {
 
     fn end(&mut self, input: &CheckInput<'_>) {
         for flow in input.flows {
-            input.findings.expect(FLOWS, self.judge_one(flow));
+            input.findings.expect(FLOWS, self.check_flow(flow));
         }
     }
 }
@@ -91,7 +91,7 @@ impl FlowCheck {
         before.chain(still).any(|(lasted, end)| lasted >= ABSENT_MIN && end + YOUNG >= at)
     }
 
-    fn judge_one(&self, flow: &Flow) -> Result<(), String> {
+    fn check_flow(&self, flow: &Flow) -> Result<(), String> {
         let state = flow.with(|state| state.clone());
         let name = format!("flow {} of {} ({})", flow.number, flow.route.name, flow.plan.ending.as_str());
         if let Some(wrong) = state.wrong {

@@ -20,11 +20,11 @@ use crate::{
 const LAG: Duration = Duration::from_secs(30);
 
 /// If two checks are further apart than this, replicas may have started and stopped unnoticed.
-const LOOK_GAP: Duration = Duration::from_millis(1_500);
+const CHECK_GAP: Duration = Duration::from_millis(1_500);
 
 #[derive(Debug, Default)]
 pub struct RolloutCheck {
-    workloads: BTreeMap<Kind, Seen>,
+    workloads: BTreeMap<Kind, Observed>,
     /// When each host was last down.
     down: BTreeMap<usize, Instant>,
     /// When a fault was last active.
@@ -33,11 +33,11 @@ pub struct RolloutCheck {
 
 /// The observations of one workload so far.
 #[derive(Debug)]
-struct Seen {
+struct Observed {
     at: Instant,
     record: WorkloadRecord,
     /// When a node last ran a revision without a defect.
-    well: BTreeMap<(NodeId, u32), Instant>,
+    healthy_since: BTreeMap<(NodeId, u32), Instant>,
     /// The healthy replica on each node, and when it was first seen. Replicas from the first check count as
     /// established.
     steady: BTreeMap<NodeId, (Epoch, Option<Instant>)>,
@@ -57,7 +57,7 @@ pub(super) fn running(world: &World, kind: Kind) -> Vec<(NodeId, SeenReplica)> {
 impl RolloutCheck {
     /// Fails if a healthy replica was just told to stop for another revision while too few others are healthy. A
     /// replica that was recently lost to a fault still counts, because the leader may not know about the loss yet.
-    fn check_taken(&self, seen: &Seen, record: &WorkloadRecord, world: &World) -> Result<(), String> {
+    fn check_taken(&self, seen: &Observed, record: &WorkloadRecord, world: &World) -> Result<(), String> {
         let was_down = |node: NodeId| is_recent(world.index_of(node).and_then(|index| self.down.get(&index)));
         let staying = || record.placements.iter().filter(|(_, placement)| !placement.is_leaving);
         let policy = record.spec.policy;
@@ -72,8 +72,9 @@ impl RolloutCheck {
             };
             let was_steady = seen.steady.get(node).is_some_and(|(_, since)| !is_recent(since.as_ref()));
             let others = staying().filter(|(other, _)| *other != node);
-            let healthy =
-                others.filter(|(other, it)| was_down(**other) || is_recent(seen.well.get(&(**other, it.revision))));
+            let healthy = others.filter(|(other, replica)| {
+                was_down(**other) || is_recent(seen.healthy_since.get(&(**other, replica.revision)))
+            });
             let healthy = healthy.count();
             if was_steady && !was_down(*node) && healthy < needed as usize {
                 return Err(format!(
@@ -86,28 +87,28 @@ impl RolloutCheck {
 
     fn follow(&mut self, kind: Kind, record: WorkloadRecord, world: &World) -> Result<(), String> {
         let mut taken = Ok(());
-        let (now, mut well) = (Instant::now(), running(world, kind));
-        well.retain(|(_, replica)| replica.is_well);
-        let mut seen = self.workloads.remove(&kind).unwrap_or_else(|| Seen {
+        let (now, mut healthy_since) = (Instant::now(), running(world, kind));
+        healthy_since.retain(|(_, replica)| replica.is_well);
+        let mut seen = self.workloads.remove(&kind).unwrap_or_else(|| Observed {
             at: now,
             record: record.clone(),
-            well: BTreeMap::new(),
-            steady: well.iter().map(|(node, replica)| (*node, (replica.epoch, None))).collect(),
+            healthy_since: BTreeMap::new(),
+            steady: healthy_since.iter().map(|(node, replica)| (*node, (replica.epoch, None))).collect(),
         });
-        for (node, replica) in &well {
+        for (node, replica) in &healthy_since {
             let revisions = record.history.revisions.iter();
             let own =
                 revisions.filter(|revision| SimProgram::command_of(&revision.template.program) == replica.command);
-            seen.well.extend(own.map(|revision| ((*node, revision.number), now)));
+            seen.healthy_since.extend(own.map(|revision| ((*node, revision.number), now)));
         }
         // The record may be outdated while the most advanced control node is down.
         if record.lease.revision >= seen.record.lease.revision {
-            if now.duration_since(seen.at) < LOOK_GAP {
+            if now.duration_since(seen.at) < CHECK_GAP {
                 taken = self.check_taken(&seen, &record, world);
             }
             (seen.at, seen.record) = (now, record);
         }
-        let steady = well.iter().map(|(node, replica)| {
+        let steady = healthy_since.iter().map(|(node, replica)| {
             let known = seen.steady.get(node).filter(|(epoch, _)| *epoch == replica.epoch);
             (*node, known.copied().unwrap_or((replica.epoch, Some(now))))
         });
@@ -121,7 +122,8 @@ impl RolloutCheck {
 fn check_proofs(record: &WorkloadRecord) -> Result<(), String> {
     let history = &record.history;
     let mut proven = history.revisions.iter().filter(|revision| revision.proven.is_some());
-    if let Some(bad) = proven.find(|it| SimProgram::of(&SimProgram::command_of(&it.template.program)).defect.is_some())
+    if let Some(bad) =
+        proven.find(|revision| SimProgram::of(&SimProgram::command_of(&revision.template.program)).defect.is_some())
     {
         return Err(format!("revision {} has a defect and is proven", bad.number));
     }
@@ -145,13 +147,13 @@ impl RolloutCheck {
         let strict = world.replicas.places(&Kind::Strict.name());
         let beside = (strict.len() > 1).then(|| format!("the strict workload runs on {strict:?}"));
         let doubles = world.replicas.doubles().into_iter().chain(world.engines.doubles()).chain(beside);
-        let unprepared = world.engines.unprepared_starts().into_iter().map(|it| ("images-first", it));
-        let mut found: Vec<_> = doubles.map(|it| ("strict", it)).chain(unprepared).collect();
+        let unprepared = world.engines.unprepared_starts().into_iter().map(|violation| ("images-first", violation));
+        let mut found: Vec<_> = doubles.map(|violation| ("strict", violation)).chain(unprepared).collect();
         for (kind, record) in records(world) {
             let results =
                 [("rollback", check_proofs(&record)), ("rollout-availability", self.follow(kind, record, world))];
             found.extend(
-                results.into_iter().filter_map(|(check, it)| Some((check, format!("{kind:?}: {}", it.err()?)))),
+                results.into_iter().filter_map(|(check, result)| Some((check, format!("{kind:?}: {}", result.err()?)))),
             );
         }
         found

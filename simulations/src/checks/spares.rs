@@ -84,7 +84,8 @@ impl SpareCheck {
             let agrees = |voter: &SimHost, sessions: &BTreeMap<NodeId, u64>| {
                 let snapshot = voter.node.as_ref().and_then(|node| node.context().snapshot());
                 sessions.contains_key(node)
-                    && snapshot.is_some_and(|it| it.content.workloads.spares.get(&kind.name()) == Some(view))
+                    && snapshot
+                        .is_some_and(|snapshot| snapshot.content.workloads.spares.get(&kind.name()) == Some(view))
             };
             if left < view.replicas.len().min(view.wanted as usize) && most(world, view, agrees) {
                 return Err(format!("{node} has not stepped in, and {left} replicas are left"));

@@ -13,7 +13,7 @@ use super::{Check, CheckInput};
 const CHECK: &str = "store";
 
 #[derive(Clone, Debug)]
-struct Known {
+struct StoreState {
     node: NodeId,
     boots: u32,
     version: Option<Version>,
@@ -25,7 +25,7 @@ struct Known {
 /// What is known of each host's disk.
 #[derive(Debug, Default)]
 pub struct StoreCheck {
-    known: BTreeMap<usize, Known>,
+    known: BTreeMap<usize, StoreState>,
 }
 
 impl Check for StoreCheck {
@@ -53,7 +53,8 @@ impl Check for StoreCheck {
             let is_writable = context.store.failure().is_none();
             let before = before.filter(|before| before.boots == node.relays().boots);
             let stored = before.and_then(|before| if is_writable { before.version } else { before.stored });
-            self.known.insert(index, Known { node: context.me, boots: node.relays().boots, version, stored, wall });
+            self.known
+                .insert(index, StoreState { node: context.me, boots: node.relays().boots, version, stored, wall });
         }
     }
 

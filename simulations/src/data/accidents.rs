@@ -24,7 +24,7 @@ impl SimData {
         for edit in edits {
             edit.apply(disk, &roots[0], side_rng).expect("the edit fits the files");
         }
-        truth.note_moment(host);
+        truth.record_state(host);
     }
 
     /// Makes the copier's `calls`-th call from now fail. With `lasts`, all later calls fail until the disk is repaired.
@@ -86,6 +86,6 @@ impl SimData {
         let image = truth.image(host);
         truth.kept.insert(host, image.clone());
         truth.last = Some((host, vec![image]));
-        truth.note_moment(host);
+        truth.record_state(host);
     }
 }

@@ -26,10 +26,10 @@ use super::{
     truth::Truth,
 };
 
-const CALL_TAKES: Duration = Duration::from_millis(200);
+const CALL_DURATION: Duration = Duration::from_millis(200);
 
 /// Longer than the interval between copies, so that a copy becomes due during every upload or download.
-const TRANSFER_TAKES: Duration = Duration::from_secs(15);
+const TRANSFER_DURATION: Duration = Duration::from_secs(15);
 
 impl SimData {
     /// Makes the backup storage fail with this cause from now on. `None` clears the fault.
@@ -75,7 +75,7 @@ impl SimDataHost {
 
 impl BackupStore for SimDataHost {
     fn open(&self, repository: Repository, may_create: bool) -> BackupFuture<()> {
-        self.call_after(CALL_TAKES, move |truth| {
+        self.call_after(CALL_DURATION, move |truth| {
             truth.storage.open(&repository, may_create)?;
             Ok(())
         })
@@ -92,7 +92,7 @@ impl BackupStore for SimDataHost {
         let roots = places(&directory, &root_names(&data));
         let at_start = Image::of(&self.data.truth().machine(host).disk, &roots);
         let images = self.images.as_ref().map(|store| store.export(host, &data.program)).unwrap_or_default();
-        self.call_after(TRANSFER_TAKES, move |truth| {
+        self.call_after(TRANSFER_DURATION, move |truth| {
             let files = Image::of(&truth.machine(host).disk, &roots);
             let is_spoiled = files != at_start;
             if !roots.is_empty()
@@ -124,11 +124,11 @@ impl BackupStore for SimDataHost {
             run,
             cluster: repository.cluster.clone(),
         };
-        self.call_after(CALL_TAKES, move |truth| truth.storage.add(&repository, backup))
+        self.call_after(CALL_DURATION, move |truth| truth.storage.add(&repository, backup))
     }
 
     fn forget(&self, repository: Repository, snapshot: String) -> BackupFuture<()> {
-        self.call_after(CALL_TAKES, move |truth| {
+        self.call_after(CALL_DURATION, move |truth| {
             truth.storage.open(&repository, false)?.remove(&snapshot);
             Ok(())
         })
@@ -136,7 +136,7 @@ impl BackupStore for SimDataHost {
 
     /// A host calls this once it has accepted its backup.
     fn expire(&self, repository: Repository, snapshots: Vec<String>) -> BackupFuture<()> {
-        self.call_after(CALL_TAKES, move |truth| {
+        self.call_after(CALL_DURATION, move |truth| {
             truth.storage.open(&repository, false)?.retain(|id, _| !snapshots.contains(id));
             let has_spoiled = truth.storage.open(&repository, false)?.values().any(|backup| backup.is_spoiled);
             if has_spoiled {
@@ -147,7 +147,7 @@ impl BackupStore for SimDataHost {
     }
 
     fn check(&self, repository: Repository, _part: Option<DataPart>) -> BackupFuture<Option<Damage>> {
-        let takes = if repository.workload.is_some() { TRANSFER_TAKES } else { CALL_TAKES };
+        let takes = if repository.workload.is_some() { TRANSFER_DURATION } else { CALL_DURATION };
         self.call_after(takes, move |truth| {
             if let Some(cause) = truth.storage.check_fault {
                 return Err(failure(cause));
@@ -162,7 +162,7 @@ impl BackupStore for SimDataHost {
     }
 
     fn rebuild_index(&self, repository: Repository) -> BackupFuture<()> {
-        self.call_after(CALL_TAKES, move |truth| truth.storage.rebuild_index(&repository))
+        self.call_after(CALL_DURATION, move |truth| truth.storage.rebuild_index(&repository))
     }
 
     /// The simulated storage loses pack files, but does not corrupt them.
@@ -171,13 +171,13 @@ impl BackupStore for SimDataHost {
     }
 
     fn is_complete(&self, repository: Repository, snapshot: String) -> BackupFuture<bool> {
-        self.call_after(CALL_TAKES, move |truth| {
+        self.call_after(CALL_DURATION, move |truth| {
             Ok(truth.storage.open(&repository, false)?.get(&snapshot).is_some_and(|backup| !backup.is_incomplete))
         })
     }
 
     fn snapshots(&self, repository: Repository) -> BackupFuture<Vec<Snapshot>> {
-        self.call_after(CALL_TAKES, move |truth| {
+        self.call_after(CALL_DURATION, move |truth| {
             let stored = truth.storage.open(&repository, false)?.iter();
             Ok(stored
                 .map(|(id, backup)| Snapshot {
@@ -210,7 +210,7 @@ impl BackupStore for SimDataHost {
         let directory = scratch(&data.workload, "download");
         let roots = places(&directory, &root_names(&data));
         let files = self.files_of(scratch(&data.workload, "reader"), &directory, root_names(&data));
-        let download = self.call_after(TRANSFER_TAKES, move |truth| {
+        let download = self.call_after(TRANSFER_DURATION, move |truth| {
             let stored = truth.storage.open(&repository, false)?.get(&snapshot).cloned();
             let backup = stored.filter(|backup| !backup.is_incomplete).ok_or_else(|| failure(BackupCause::Other))?;
             backup.files.write(&mut truth.machine(host).disk, &roots).expect("the scratch directory is empty");

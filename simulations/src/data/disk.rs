@@ -103,7 +103,7 @@ impl Inode {
         }
     }
 
-    fn has_room_for(&self, page: u64) -> bool {
+    fn has_space_for(&self, page: u64) -> bool {
         self.allocated.contains(&page) || self.body.content.has_page(page)
     }
 
@@ -190,7 +190,7 @@ impl Disk {
     pub(super) fn fitting(&self, id: Id, offset: u64, length: usize) -> usize {
         let mut free = self.free();
         for (page, _, before, count) in pieces(offset, length) {
-            if self.inode(id).has_room_for(page) {
+            if self.inode(id).has_space_for(page) {
                 continue;
             }
             if free < count as u64 {
@@ -207,7 +207,7 @@ impl Disk {
         self.modify(id);
         let inode = self.edit(id);
         for page in offset / PAGE..(offset + length).div_ceil(PAGE) {
-            if !inode.has_room_for(page) {
+            if !inode.has_space_for(page) {
                 free = free.checked_sub(PAGE).ok_or(ErrorKind::StorageFull)?;
                 inode.allocated.insert(page);
             }
@@ -287,7 +287,8 @@ impl Disk {
     }
 
     fn free_number(&self) -> u64 {
-        let taken: BTreeSet<u64> = self.inodes.values().filter(|it| it.is_in_use()).map(|it| it.number).collect();
+        let taken: BTreeSet<u64> =
+            self.inodes.values().filter(|inode| inode.is_in_use()).map(|inode| inode.number).collect();
         (1..=taken.len() as u64).find(|number| !taken.contains(number)).unwrap_or(taken.len() as u64 + 1)
     }
 
@@ -377,7 +378,9 @@ impl Disk {
             inode.sync_data();
             inode.saved.details = inode.body.details.clone();
         }
-        let is_own = |it: &Naming| it.from.iter().chain(&it.to).any(|slot| slot.0 == TOP && slot.1 == root.as_bytes());
+        let is_own = |naming: &Naming| {
+            naming.from.iter().chain(&naming.to).any(|slot| slot.0 == TOP && slot.1 == root.as_bytes())
+        };
         let (own, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.unsynced).into_iter().partition(is_own);
         self.unsynced = others;
         for naming in own {

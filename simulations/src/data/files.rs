@@ -38,7 +38,7 @@ impl fmt::Debug for SimFiles {
     }
 }
 
-fn of_kind(disk: &Disk, root: &str, path: &[u8], kind: Kind) -> io::Result<Id> {
+fn error_of_kind(disk: &Disk, root: &str, path: &[u8], kind: Kind) -> io::Result<Id> {
     let id = disk.find(root, path)?;
     match (disk.inode(id).kind == kind, kind) {
         (true, _) => Ok(id),
@@ -47,11 +47,11 @@ fn of_kind(disk: &Disk, root: &str, path: &[u8], kind: Kind) -> io::Result<Id> {
     }
 }
 
-fn need_room(disk: &Disk, bytes: u64) -> io::Result<()> {
+fn require_space(disk: &Disk, bytes: u64) -> io::Result<()> {
     if disk.free() < bytes { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
 }
 
-fn need_inode(disk: &Disk) -> io::Result<()> {
+fn require_inode(disk: &Disk) -> io::Result<()> {
     if disk.inodes_max.is_some_and(|most| disk.inodes_in_use() >= most) {
         return Err(ErrorKind::StorageFull.into());
     }
@@ -100,7 +100,7 @@ impl Files for SimFiles {
 
     fn list(&self, place: Place<'_>) -> io::Result<Vec<(Vec<u8>, About)>> {
         self.call(place.root, |disk, root| {
-            let entries = &disk.inode(of_kind(disk, root, place.path, Kind::Directory)?).body.entries;
+            let entries = &disk.inode(error_of_kind(disk, root, place.path, Kind::Directory)?).body.entries;
             // The port allows any order, so deliberately avoid sorted order.
             Ok(entries.iter().rev().map(|(name, id)| (name.clone(), disk.inode(*id).about())).collect())
         })
@@ -108,7 +108,7 @@ impl Files for SimFiles {
 
     fn link_target(&self, place: Place<'_>) -> io::Result<Vec<u8>> {
         self.call(place.root, |disk, root| {
-            Ok(disk.inode(of_kind(disk, root, place.path, Kind::Symlink)?).body.content.bytes())
+            Ok(disk.inode(error_of_kind(disk, root, place.path, Kind::Symlink)?).body.content.bytes())
         })
     }
 
@@ -118,26 +118,26 @@ impl Files for SimFiles {
 
     fn open(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
         self.call(place.root, |disk, root| {
-            Ok(self.file(disk, place.root, of_kind(disk, root, place.path, Kind::File)?, false))
+            Ok(self.file(disk, place.root, error_of_kind(disk, root, place.path, Kind::File)?, false))
         })
     }
 
     fn open_to_write(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
         self.write(place.root, |disk, root| {
             if disk.find(root, place.path).is_err() {
-                need_room(disk, 1)?;
-                need_inode(disk)?;
+                require_space(disk, 1)?;
+                require_inode(disk)?;
                 disk.create(root, place.path, Kind::File, b"")?;
             }
-            Ok(self.file(disk, place.root, of_kind(disk, root, place.path, Kind::File)?, true))
+            Ok(self.file(disk, place.root, error_of_kind(disk, root, place.path, Kind::File)?, true))
         })
     }
 
     fn make(&self, place: Place<'_>, new: New<'_>) -> io::Result<()> {
         self.write(place.root, |disk, root| {
-            need_room(disk, 1)?;
+            require_space(disk, 1)?;
             if !matches!(new, New::HardLink { .. }) {
-                need_inode(disk)?;
+                require_inode(disk)?;
             }
             match new {
                 New::Directory => disk.create(root, place.path, Kind::Directory, b"").map(drop),
@@ -169,7 +169,7 @@ impl Files for SimFiles {
 
     fn sync_directory(&self, place: Place<'_>) -> io::Result<()> {
         self.call(place.root, |disk, root| {
-            let directory = of_kind(disk, root, place.path, Kind::Directory)?;
+            let directory = error_of_kind(disk, root, place.path, Kind::Directory)?;
             disk.sync_names([directory].into());
             Ok(())
         })

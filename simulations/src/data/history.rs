@@ -29,7 +29,7 @@ struct Entry {
 }
 
 #[derive(Debug)]
-struct Moment {
+struct RecordedState {
     image: Image,
     /// The contents that each file will have once its in-flight asynchronous write lands. A killed program cannot know
     /// which writes have landed, so a copy may include any of them.
@@ -39,7 +39,7 @@ struct Moment {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct History(Vec<Moment>);
+pub(super) struct History(Vec<RecordedState>);
 
 impl Image {
     pub(super) fn of(disk: &Disk, roots: &[String]) -> Self {
@@ -111,7 +111,7 @@ impl Image {
     }
 }
 
-impl Moment {
+impl RecordedState {
     fn shows(&self, image: &Image) -> bool {
         let is_same = |((path, entry), (own_path, own)): ((&Path, &Entry), (&Path, &Entry))| {
             let has_landed = || self.landing.get(path) == Some(&entry.content) && entry.details == own.details;
@@ -130,7 +130,7 @@ impl History {
         if let Some(last) = self.0.last_mut() {
             last.ended = Some(Instant::now());
         }
-        self.0.push(Moment { image, landing, ended: None });
+        self.0.push(RecordedState { image, landing, ended: None });
     }
 
     /// Returns when the files last matched `image`, or else how it differs from the closest state.

@@ -26,7 +26,7 @@ use crate::{clock::SimClock, network::Host};
 const OWN: &str = "own ";
 
 /// How long an order takes to reach a keeper.
-const ORDER_TAKES: Duration = Duration::from_millis(2);
+const ORDER_DURATION: Duration = Duration::from_millis(2);
 
 /// The hosts' container engines, as far as backups use them.
 pub(crate) trait ImageStore: fmt::Debug + Send + Sync {
@@ -218,7 +218,7 @@ impl SimData {
     pub(crate) fn freeze(&self, host: Host, at_most: Duration) -> Pending<Result<(), String>> {
         let data = self.clone();
         Box::pin(async move {
-            sleep(ORDER_TAKES).await;
+            sleep(ORDER_DURATION).await;
             let mut truth = data.truth();
             if truth.machine(host).is_stopping {
                 return Err("the replica is stopping".to_owned());
@@ -237,7 +237,7 @@ impl SimData {
     pub(crate) fn thaw(&self, host: Host) -> Pending<Result<Duration, String>> {
         let data = self.clone();
         Box::pin(async move {
-            sleep(ORDER_TAKES).await;
+            sleep(ORDER_DURATION).await;
             let mut truth = data.truth();
             truth.advance(host);
             let freeze = truth.machine(host).freeze.take().ok_or("the replica has thawed early")?;

@@ -175,7 +175,7 @@ impl Truth {
         Image::of(&self.machines[&host].disk, &self.roots)
     }
 
-    pub(super) fn note_moment(&mut self, host: Host) {
+    pub(super) fn record_state(&mut self, host: Host) {
         let machine = &self.machines[&host];
         let landing = machine.program.as_ref().map(|program| program.landing(&machine.disk)).unwrap_or_default();
         self.history.add(self.image(host), landing);
@@ -185,7 +185,7 @@ impl Truth {
         while let Machine { program: Some(program), disk, .. } = self.machine(host)
             && program.land(disk, &is_due)
         {
-            self.note_moment(host);
+            self.record_state(host);
         }
     }
 
@@ -203,7 +203,7 @@ impl Truth {
         if let (Machine { program: Some(program), disk, freeze: None, .. }, rng) = self.parts(host)
             && program.step(disk, rng).is_ok()
         {
-            self.note_moment(host);
+            self.record_state(host);
         }
     }
 
@@ -214,7 +214,7 @@ impl Truth {
         if let (Machine { program: Some(program), disk, freeze: None, .. }, rng) = self.parts(host)
             && program.begin_write(disk, rng)
         {
-            self.note_moment(host);
+            self.record_state(host);
         }
         if self.rng.random_ratio(1, 120) {
             for root in self.roots.clone() {
@@ -275,7 +275,7 @@ impl Truth {
         let program = Program::new(&self.roots);
         let machine = self.machine(host);
         (machine.program, machine.is_stopping) = (Some(program), false);
-        self.note_moment(host);
+        self.record_state(host);
     }
 
     /// Stops the program and completes its pending writes.
@@ -309,7 +309,7 @@ impl Truth {
         // durability.
         if let Some((_, left)) = self.last.as_mut().filter(|(last, left)| *last == host && left.contains(&before)) {
             left.push(image);
-            self.note_moment(host);
+            self.record_state(host);
         }
     }
 

@@ -24,8 +24,8 @@ const RELAYS: usize = 5;
 const NODES: usize = 3;
 
 /// The duration of the fault period, and of the quiet period that follows.
-const TROUBLE: u64 = 2_400_000 * MS;
-const CALM: u64 = 90_000 * MS;
+const FAULT_PHASE: u64 = 2_400_000 * MS;
+const CALM_PHASE: u64 = 90_000 * MS;
 
 /// A node must hold the lease this long into the quiet period. It covers the promises to a partitioned holder, a
 /// restarted voter and one failed attempt.
@@ -61,7 +61,7 @@ pub(super) struct Chaos {
     /// How far the wall clock was set back, for `Defect::WallClock`.
     pub(super) wall_error: u64,
     /// The last epoch that a node gave back, for `Defect::EpochTwice`.
-    pub(super) given_back: Option<(NodeId, Epoch)>,
+    pub(super) reverted: Option<(NodeId, Epoch)>,
     /// The replica that has been running during the quiet period.
     calm: Option<Epoch>,
 }
@@ -121,7 +121,7 @@ impl Chaos {
             is_stopped: false,
             stops_again: false,
             wall_error: 0,
-            given_back: None,
+            reverted: None,
             calm: None,
         };
         (chaos, machines, voters, nodes)
@@ -137,7 +137,7 @@ impl Chaos {
     }
 
     /// Injects a defect into the holder by modifying its state.
-    pub(super) fn spoil(
+    pub(super) fn corrupt(
         &self,
         defect: Option<Defect>,
         agent: &mut Claimant,
@@ -157,7 +157,7 @@ impl Chaos {
                 }
             }
             (Some(Defect::EpochTwice), claimant::Event::Written { epoch }) => {
-                if let Some((_, again)) = self.given_back.filter(|(node, _)| *node == agent.me)
+                if let Some((_, again)) = self.reverted.filter(|(node, _)| *node == agent.me)
                     && agent.phase == (Phase::Writing { epoch: *epoch })
                 {
                     agent.phase = Phase::Writing { epoch: again };
@@ -172,7 +172,7 @@ impl Chaos {
 impl World {
     /// Injects the next fault, and returns the delay until the one after it.
     pub(super) fn next_chaos(&mut self) -> Option<u64> {
-        if self.now >= TROUBLE {
+        if self.now >= FAULT_PHASE {
             return self.calm();
         }
         self.change_back();
@@ -192,7 +192,7 @@ impl World {
                 let node = self.rng.random_range(0..NODES);
                 // Longer promises would hide the planted defects.
                 if self.plan.defect.is_none() && self.rng.random_bool(0.3) {
-                    self.tell_agent(node, claimant::Event::Reloading { is_reloading: true });
+                    self.send_to_agent(node, claimant::Event::Reloading { is_reloading: true });
                 } else {
                     self.nodes[node].agent = None;
                 }
@@ -347,7 +347,7 @@ impl World {
                 } else {
                     claimant::Event::Withdrawn { version: policy.revision }
                 };
-                self.tell_agent(node, event);
+                self.send_to_agent(node, event);
             }
         }
     }
@@ -462,15 +462,17 @@ impl World {
 
     /// Runs the quiet period, in which a node must soon acquire the lease and then keep it.
     fn calm(&mut self) -> Option<u64> {
-        if self.now < TROUBLE + HELD_WITHIN / 2 {
+        if self.now < FAULT_PHASE + HELD_WITHIN / 2 {
             (self.chaos.cuts, self.chaos.slow, self.chaos.loss) = Default::default();
             self.chaos.overtaken = OVERTAKEN;
             (0..self.machines.len()).for_each(|machine| self.wake(machine));
             self.change_back();
             // A stop could otherwise outlast the quiet period.
             for node in 0..NODES {
-                let is_stopping = |it: &&ReplicaProcess| it.keeper.as_ref().is_some_and(|it| it.phase > Running);
-                if let Some(epoch) = self.nodes[node].replica.as_ref().filter(is_stopping).map(|it| it.epoch) {
+                let is_stopping =
+                    |replica: &&ReplicaProcess| replica.keeper.as_ref().is_some_and(|keeper| keeper.phase > Running);
+                if let Some(epoch) = self.nodes[node].replica.as_ref().filter(is_stopping).map(|replica| replica.epoch)
+                {
                     self.exit(node, epoch);
                 }
             }
@@ -478,15 +480,15 @@ impl World {
                 self.start();
             }
         }
-        if self.now > TROUBLE + HELD_WITHIN && self.plan.defect.is_none() {
+        if self.now > FAULT_PHASE + HELD_WITHIN && self.plan.defect.is_none() {
             let held = self.nodes.iter().find_map(|node| node.replica.as_ref().filter(|replica| replica.runs()));
             let (held, known) = (held.map(|replica| replica.epoch), self.chaos.calm);
             if held.is_none() || known.is_some() && known != held {
-                let why = format!("nobody holds the lease in quiet times: {held:?} after {known:?}");
-                self.outcome.broken.get_or_insert((Duration::from_nanos(self.now), why));
+                let reason = format!("nobody holds the lease in quiet times: {held:?} after {known:?}");
+                self.outcome.broken.get_or_insert((Duration::from_nanos(self.now), reason));
             }
             self.chaos.calm = held;
         }
-        (self.now < TROUBLE + CALM).then_some(500 * MS)
+        (self.now < FAULT_PHASE + CALM_PHASE).then_some(500 * MS)
     }
 }

@@ -28,7 +28,7 @@ impl World {
         let keeper = Keeper::new(now, deadline);
         if keeper.is_none() {
             self.nodes[node].replica = None;
-            return self.tell_agent(node, claimant::Event::Gone { epoch, cause: Cause::Kept });
+            return self.send_to_agent(node, claimant::Event::Gone { epoch, cause: Cause::Kept });
         }
         self.outcome.starts += 1;
         self.check_start(node, epoch);
@@ -67,7 +67,7 @@ impl World {
         for effect in effects {
             let Some(replica) = &mut self.nodes[node].replica else { return };
             match effect {
-                keeper::Effect::Terminate if replica.is_polite => {
+                keeper::Effect::Terminate if replica.stops_gracefully => {
                     let after = self.below_ms(3_000);
                     self.plan_on(machine, after, Work::Exit { node, epoch });
                 }
@@ -107,7 +107,8 @@ impl World {
     /// Checks the kill timer of a stopped keeper. Running keepers always rearm their timers in time.
     pub(super) fn kill_timer(&mut self, node: usize, epoch: Epoch) {
         let machine = self.nodes[node].machine;
-        let stopped = self.nodes[node].replica.as_ref().filter(|it| it.epoch == epoch && it.backlog.is_some());
+        let stopped =
+            self.nodes[node].replica.as_ref().filter(|replica| replica.epoch == epoch && replica.backlog.is_some());
         let Some(at) = stopped.map(|replica| replica.kill_timer) else { return };
         if self.clock(machine) < at {
             // The clock may change its speed meanwhile.
@@ -128,6 +129,6 @@ impl World {
         let Some(replica) = self.nodes[node].replica.take_if(|replica| replica.epoch == epoch) else { return };
         let was_asked = replica.keeper.is_some_and(|keeper| keeper.phase > keeper::Phase::Running);
         let cause = if was_asked || replica.backlog.is_some() { Cause::Kept } else { Cause::Exited };
-        self.tell_agent(node, claimant::Event::Gone { epoch, cause });
+        self.send_to_agent(node, claimant::Event::Gone { epoch, cause });
     }
 }

@@ -102,7 +102,7 @@ pub(super) struct ReplicaProcess {
     /// The number of the keeper's last timer.
     pub(super) timer: u64,
     /// Whether the replica stops when it is asked to.
-    pub(super) is_polite: bool,
+    pub(super) stops_gracefully: bool,
     pub(super) is_dying: bool,
     /// When the kernel kills the keeper, by the machine's clock.
     pub(super) kill_timer: MonotonicTime,
@@ -111,9 +111,9 @@ pub(super) struct ReplicaProcess {
 }
 
 impl ReplicaProcess {
-    pub(super) const fn new(epoch: Epoch, is_polite: bool) -> Self {
+    pub(super) const fn new(epoch: Epoch, stops_gracefully: bool) -> Self {
         let kill_timer = MonotonicTime::NEVER;
-        Self { epoch, keeper: None, timer: 0, is_polite, is_dying: false, kill_timer, backlog: None }
+        Self { epoch, keeper: None, timer: 0, stops_gracefully, is_dying: false, kill_timer, backlog: None }
     }
 
     /// Whether any process of the workload is running.

@@ -26,7 +26,7 @@ use super::{
 pub(super) const MS: u64 = 1_000_000;
 
 /// The sender of an event that needs no reply.
-pub(super) const NOBODY: (usize, u64) = (usize::MAX, 0);
+pub(super) const NO_NODE: (usize, u64) = (usize::MAX, 0);
 
 /// An event on a machine.
 #[derive(Clone, Debug)]
@@ -205,12 +205,12 @@ impl World {
         }
         let (mut effects, before) = (Vec::new(), voter.clone());
         voter.on(turn, event.clone(), &mut effects);
-        if self.plan.defect == Some(Defect::VoteNotedLate) && from != NOBODY && before.record != voter.record {
-            let answers = voter.waiting.drain(..).map(|(_, reply, answer)| voter::Effect::Answer { reply, answer });
-            effects = answers.collect();
+        if self.plan.defect == Some(Defect::VoteNotedLate) && from != NO_NODE && before.record != voter.record {
+            let responses = voter.waiting.drain(..).map(|(_, reply, answer)| voter::Effect::Answer { reply, answer });
+            effects = responses.collect();
             *voter = before;
             let (machine, after) = (self.voters[at].machine, self.delay(60));
-            self.plan_on(machine, after, Work::Voter { to, from: NOBODY, event });
+            self.plan_on(machine, after, Work::Voter { to, from: NO_NODE, event });
         } else {
             self.check_promise(at, &before, &event);
         }
@@ -243,7 +243,7 @@ impl World {
         let is_same = self.voters[at].running.as_ref().is_some_and(|voter| voter.start == start);
         if is_same {
             self.voters[at].disk = Some(record);
-            self.voter(to, NOBODY, voter::Event::Stored { number });
+            self.voter(to, NO_NODE, voter::Event::Stored { number });
         }
     }
 
@@ -277,7 +277,7 @@ impl World {
             }
             relay.running = Some(Voter::new(record, start, now));
         }
-        self.voter(id, NOBODY, voter::Event::PolicyChanged { policy: Box::new(policy) });
+        self.voter(id, NO_NODE, voter::Event::PolicyChanged { policy: Box::new(policy) });
     }
 
     /// Starts an agent, which first checks whether a replica is already running on its machine.
@@ -303,7 +303,7 @@ impl World {
     }
 
     /// Delivers a local event to an agent.
-    pub(super) fn tell_agent(&mut self, node: usize, event: claimant::Event) {
+    pub(super) fn send_to_agent(&mut self, node: usize, event: claimant::Event) {
         let (machine, run) = (self.nodes[node].machine, self.nodes[node].run);
         let after = self.delay(3);
         self.plan_on(machine, after, Work::Agent { node, run, event });
@@ -312,11 +312,11 @@ impl World {
     fn agent(&mut self, at: usize, mut event: claimant::Event) {
         let turn = self.turn(self.nodes[at].machine);
         let Some(agent) = &mut self.nodes[at].agent else { return };
-        self.chaos.spoil(self.plan.defect, agent, turn.now, &mut event);
+        self.chaos.corrupt(self.plan.defect, agent, turn.now, &mut event);
         let mut effects = Vec::new();
         agent.on(turn, event, &mut effects);
         if let Some(claimant::Effect::SayEnded { epoch }) = effects.first() {
-            self.chaos.given_back = Some((agent.me, *epoch));
+            self.chaos.reverted = Some((agent.me, *epoch));
         }
         self.nodes[at].policy = agent.policy.clone();
         for effect in effects {
@@ -342,8 +342,8 @@ impl World {
                 None
             }
             claimant::Effect::Start { epoch, deadline } => {
-                let (is_polite, after) = (self.rng.random_bool(0.7), self.delay(50));
-                self.nodes[at].replica = Some(ReplicaProcess::new(epoch, is_polite));
+                let (stops_gracefully, after) = (self.rng.random_bool(0.7), self.delay(50));
+                self.nodes[at].replica = Some(ReplicaProcess::new(epoch, stops_gracefully));
                 self.plan_on(machine, after, Work::Launch { node: at, epoch, deadline });
                 None
             }
@@ -351,7 +351,7 @@ impl World {
             claimant::Effect::Stop => to_keeper(keeper::Event::Stop),
             claimant::Effect::Kill => to_keeper(keeper::Event::Kill),
             claimant::Effect::SayEnded { epoch } => {
-                self.say_ended(at, Ended { node: id, epoch });
+                self.announce_end(at, Ended { node: id, epoch });
                 None
             }
             claimant::Effect::TimerAfter { number, after } => {
@@ -375,7 +375,7 @@ impl World {
         self.send(machine, voter.machine, &Work::Voter { to, from: (from, run), event });
     }
 
-    fn say_ended(&mut self, from: usize, ended: Ended) {
+    fn announce_end(&mut self, from: usize, ended: Ended) {
         for to in self.nodes[from].policy.voters.clone() {
             self.send_voter(from, to, voter::Event::Ended { ended });
         }

@@ -100,7 +100,7 @@ impl Network for SimNetwork {
 
     fn resolve(&self, host_port: &str) -> Pending<Vec<SocketAddr>> {
         let inner = self.fabric.lock();
-        let answer = match host_port.parse::<SocketAddr>() {
+        let response = match host_port.parse::<SocketAddr>() {
             Ok(address) => Ok(vec![address]),
             Err(_) if inner.without_resolver.contains(&self.host) => {
                 Err(io::Error::other(format!("look up {host_port}: the resolver does not answer")))
@@ -111,6 +111,6 @@ impl Network for SimNetwork {
                 .map(|(addresses, port)| addresses.iter().map(|ip| SocketAddr::new(*ip, port)).collect())
                 .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no host is named {host_port}"))),
         };
-        Box::pin(std::future::ready(answer))
+        Box::pin(std::future::ready(response))
     }
 }

@@ -14,7 +14,7 @@ use postroad_transport::packet::{HEADER_BYTES, Header, PacketType};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{sync::oneshot, time::Instant};
 
-use super::{FREE_PORTS_ABOVE, Host, InFlight, Inner, Parcel, VirtualNetwork, tcp::WeakPipe};
+use super::{FREE_PORTS_ABOVE, Host, InFlight, Inner, Packet, VirtualNetwork, tcp::WeakPipe};
 
 /// How often CPU time is handed out. This is the resolution of the simulation's timers.
 const TICK: Duration = Duration::from_millis(1);
@@ -48,7 +48,7 @@ pub struct Processor {
 
 /// An event that a node receives once it has spent the CPU time for it.
 pub(super) enum Work {
-    Datagrams(Parcel),
+    Datagrams(Packet),
     /// The bytes of a TCP connection that had arrived by then.
     Bytes(WeakPipe, Instant),
     /// Timers, which fire when these are dropped.

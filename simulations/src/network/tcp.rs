@@ -26,9 +26,10 @@ const PIPE_BYTES: usize = 256 << 10;
 const BACKLOG: usize = 128;
 
 /// The retransmission interval while a path is cut.
-pub(crate) const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
+pub(crate) const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
 
-/// How long a host remembers a connection that it has closed (`tcp_fin_timeout`). It resets the next keepalive after that.
+/// How long a host remembers a connection that it has closed (`tcp_fin_timeout`). It resets the next keepalive after
+/// that.
 const FORGOTTEN_AFTER: Duration = Duration::from_mins(1);
 
 /// Intercepts the accepting host's reads from a connection to an address.
@@ -37,7 +38,7 @@ pub(crate) type Tap = Box<dyn Fn(&VirtualNetwork, SocketAddr, Box<dyn TcpRead>) 
 #[derive(Default)]
 struct State {
     /// The data in flight, with arrival times. An empty part means EOF.
-    travelling: VecDeque<(Instant, Vec<u8>)>,
+    in_flight: VecDeque<(Instant, Vec<u8>)>,
     bytes: VecDeque<u8>,
     ended: bool,
     reset: bool,
@@ -47,7 +48,7 @@ struct State {
     /// happen immediately.
     refused_from: Option<Instant>,
     /// For a pipe within one host, whether the buffers have space.
-    local_room: Option<bool>,
+    local_capacity: Option<bool>,
     reader: Option<Waker>,
     writer: Option<Waker>,
     watcher: Option<Waker>,
@@ -87,7 +88,7 @@ impl WeakPipe {
     pub(crate) fn arrive(&self, now: Instant) {
         let Some(pipe) = self.upgrade() else { return };
         pipe.change(|state| {
-            while let Some((_, part)) = state.travelling.pop_front_if(|(due, _)| *due <= now) {
+            while let Some((_, part)) = state.in_flight.pop_front_if(|(due, _)| *due <= now) {
                 state.ended |= part.is_empty();
                 state.bytes.extend(part);
             }
@@ -96,8 +97,8 @@ impl WeakPipe {
 
     /// Sets whether a pipe within one host is full and accepts no bytes.
     pub(super) fn set_full(&self, is_full: bool) {
-        if let Some(pipe) = self.upgrade().filter(|pipe| pipe.lock().local_room == Some(is_full)) {
-            pipe.change(|state| state.local_room = Some(!is_full));
+        if let Some(pipe) = self.upgrade().filter(|pipe| pipe.lock().local_capacity == Some(is_full)) {
+            pipe.change(|state| state.local_capacity = Some(!is_full));
         }
     }
 
@@ -116,8 +117,8 @@ impl Pipe {
         let due = route.fabric.arrival(route.from, route.to, part.len());
         let due = {
             let mut state = self.lock();
-            let due = state.travelling.back().map_or(due, |(last, _)| due.max(*last));
-            state.travelling.push_back((due, part));
+            let due = state.in_flight.back().map_or(due, |(last, _)| due.max(*last));
+            state.in_flight.push_back((due, part));
             due
         };
         route.fabric.wake_reader(due, (route.from, route.to), WeakPipe(Arc::downgrade(&self.state)));
@@ -192,9 +193,9 @@ impl TcpRead for ReadHalf {
         }
         let count = buffer.len().min(state.bytes.len());
         let (first, second) = state.bytes.as_slices();
-        let whole = count.min(first.len());
-        buffer[..whole].copy_from_slice(&first[..whole]);
-        buffer[whole..count].copy_from_slice(&second[..count - whole]);
+        let first_len = count.min(first.len());
+        buffer[..first_len].copy_from_slice(&first[..first_len]);
+        buffer[first_len..count].copy_from_slice(&second[..count - first_len]);
         state.bytes.drain(..count);
         let writer = state.writer.take();
         drop(state);
@@ -210,7 +211,7 @@ impl Drop for ReadHalf {
         // As with a real socket, closing with bytes unread, or while more come, resets the connection.
         let (incoming, is_shut) = (&self.0.incoming, self.0.outgoing.lock().is_shut);
         let state = incoming.lock();
-        let (has_ended, is_empty) = (state.ended, state.bytes.is_empty() && state.travelling.is_empty());
+        let (has_ended, is_empty) = (state.ended, state.bytes.is_empty() && state.in_flight.is_empty());
         let has_unread = !state.bytes.is_empty();
         drop(state);
         if !has_ended && is_shut && is_empty {
@@ -237,9 +238,9 @@ impl TcpWrite for WriteHalf {
             let offered = slices.iter().map(|slice| slice.len()).sum();
             return Poll::Ready(if from <= now { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(offered) });
         }
-        let travelling: usize = state.travelling.iter().map(|(_, part)| part.len()).sum();
-        let room = PIPE_BYTES.saturating_sub(state.bytes.len() + travelling);
-        if room == 0 || state.local_room == Some(false) {
+        let in_flight: usize = state.in_flight.iter().map(|(_, part)| part.len()).sum();
+        let capacity = PIPE_BYTES.saturating_sub(state.bytes.len() + in_flight);
+        if capacity == 0 || state.local_capacity == Some(false) {
             state.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
@@ -247,7 +248,7 @@ impl TcpWrite for WriteHalf {
             drop(state);
             let mut part = Vec::new();
             for slice in slices {
-                part.extend_from_slice(&slice[..slice.len().min(room - part.len())]);
+                part.extend_from_slice(&slice[..slice.len().min(capacity - part.len())]);
             }
             let taken = part.len();
             if taken > 0 {
@@ -257,7 +258,7 @@ impl TcpWrite for WriteHalf {
         }
         let mut taken = 0;
         for slice in slices {
-            let count = slice.len().min(room - taken);
+            let count = slice.len().min(capacity - taken);
             state.bytes.extend(&slice[..count]);
             taken += count;
         }
@@ -398,7 +399,7 @@ pub(crate) async fn connect(network: SimNetwork, address: SocketAddr) -> io::Res
     let other = Host::of(address.ip()).filter(|to| *to != from);
     if let Some(to) = other {
         while fabric.condition(from, to).cut || fabric.condition(to, from).cut {
-            tokio::time::sleep(SENT_AGAIN_AFTER).await;
+            tokio::time::sleep(RETRANSMIT_AFTER).await;
         }
         tokio::time::sleep_until(fabric.arrival(from, to, 0)).await;
         tokio::time::sleep_until(fabric.arrival(to, from, 0)).await;
@@ -418,7 +419,7 @@ fn open(network: &SimNetwork, address: SocketAddr, other: Option<Host>) -> io::R
     let there = Pipe { route: other.map(|other| route(network.host, other)), ..Pipe::default() };
     let back = Pipe { route: other.map(|other| route(other, network.host)), ..Pipe::default() };
     for pipe in [&there, &back] {
-        pipe.lock().local_room = other.is_none().then_some(true);
+        pipe.lock().local_capacity = other.is_none().then_some(true);
     }
     let hosts = [Some(network.host), Host::of(target.ip())];
     for host in hosts.into_iter().flatten() {

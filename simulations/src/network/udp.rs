@@ -12,7 +12,7 @@ use std::{
 use postroad_transport::network::{OnRefused, Pending, UdpSocket};
 use quinn::udp::{RecvMeta, Transmit};
 
-use super::{Host, Parcel, SimNetwork, bound};
+use super::{Host, Packet, SimNetwork, bound};
 
 /// How many batches can be queued at one port. A real socket's 4 MiB hold about this many full batches.
 const WAITING_MAX: usize = 512;
@@ -20,22 +20,22 @@ const WAITING_MAX: usize = 512;
 /// The receive queue of a bound address.
 #[derive(Default)]
 pub(crate) struct Port {
-    waiting: VecDeque<Parcel>,
+    waiting: VecDeque<Packet>,
     reader: Option<Waker>,
     /// The packets that ICMP errors have quoted. They are collected only if a task is watching for them.
     refused: Vec<Vec<u8>>,
     error_reader: Option<Waker>,
     /// Whether it closes with the node's worker.
-    pub(super) is_of_worker: bool,
+    pub(super) is_worker_owned: bool,
 }
 
 impl Port {
-    pub(super) fn new(is_of_worker: bool) -> Self {
-        Self { is_of_worker, ..Self::default() }
+    pub(super) fn new(is_worker_owned: bool) -> Self {
+        Self { is_worker_owned, ..Self::default() }
     }
 
     /// Queues a buffer, or drops it when the port is full.
-    pub(crate) fn receive(&mut self, parcel: Parcel) -> Option<Waker> {
+    pub(crate) fn receive(&mut self, parcel: Packet) -> Option<Waker> {
         if self.waiting.len() < WAITING_MAX {
             self.waiting.push_back(parcel);
         }
@@ -116,7 +116,7 @@ impl UdpSocket for SimUdpSocket {
         };
         let mut count = 0;
         while count < buffers.len().min(meta.len()) {
-            let Some(Parcel { from, to, bytes, stride }) = port.waiting.pop_front() else { break };
+            let Some(Packet { from, to, bytes, stride }) = port.waiting.pop_front() else { break };
             let length = bytes.len().min(buffers[count].len());
             buffers[count][..length].copy_from_slice(&bytes[..length]);
             let received = &mut meta[count];

@@ -35,7 +35,7 @@ impl VirtualNetwork {
         *inner.workers_ended.entry(host).or_default() += 1;
         let closed = inner
             .udp
-            .extract_if(.., |address, bound| Host::of(address.ip()) == Some(host) && bound.socket.is_of_worker);
+            .extract_if(.., |address, bound| Host::of(address.ip()) == Some(host) && bound.socket.is_worker_owned);
         let wakers: Vec<_> = closed.filter_map(|(_, bound)| bound.socket.close()).collect();
         drop(inner);
         wakers.into_iter().for_each(std::task::Waker::wake);

@@ -42,7 +42,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Long enough that a check that runs once per second sees every validation.
-const VALIDATION_TAKES: Duration = Duration::from_millis(1_200);
+const VALIDATION_DURATION: Duration = Duration::from_millis(1_200);
 
 /// A temporary fault at the CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -236,19 +236,20 @@ impl AcmeClient for Client {
     fn open(&self, _authority: Authority, host: String) -> Pending<'_, Box<dyn AcmeOrder>> {
         let newest = &mut lock(&self.authority.0).newest;
         *newest = (newest.0 + 1, host.clone());
-        let order = SimOrder { client: self.clone(), known: Known { number: newest.0, host, ..Known::default() } };
+        let order =
+            SimOrder { client: self.clone(), known: OrderState { number: newest.0, host, ..OrderState::default() } };
         Box::pin(ready(Ok(Box::new(order) as Box<dyn AcmeOrder>)))
     }
 }
 
 struct SimOrder {
     client: Client,
-    known: Known,
+    known: OrderState,
 }
 
 /// The state of one order, shared by the CA and its client.
 #[derive(Default)]
-struct Known {
+struct OrderState {
     number: u64,
     host: String,
     thumbprint: String,
@@ -260,7 +261,7 @@ struct Known {
     retry_after: Duration,
 }
 
-type Request = fn(&mut State, &mut Known) -> Result<(), Setback>;
+type Request = fn(&mut State, &mut OrderState) -> Result<(), Setback>;
 
 impl SimOrder {
     async fn sleep(&self, duration: Duration) {
@@ -341,7 +342,7 @@ impl AcmeOrder for SimOrder {
     fn respond(&mut self) -> Pending<'_, ()> {
         Box::pin(self.send(|state, known| {
             let challenge = known.challenge.as_ref().ok_or_else(|| refused("malformed", 400))?;
-            known.proof = Some((state.validate(&known.host, challenge), Instant::now() + VALIDATION_TAKES));
+            known.proof = Some((state.validate(&known.host, challenge), Instant::now() + VALIDATION_DURATION));
             Ok(())
         }))
     }

@@ -34,7 +34,7 @@ use self::fence::SimKeeper;
 pub use self::service::SimService;
 use super::{
     Defect, SeenReplica, SimProgram, lock,
-    visit::{Arrival, Visit},
+    visit::{Arrival, SimRequest},
 };
 use crate::{
     clock::SimClock,
@@ -56,7 +56,7 @@ const SERVICES: [&str; 2] = ["web", "worker"];
 
 /// An optional service of a project, which exits with status 0 after a while.
 const SEED: &str = "seed";
-const SEED_TAKES: Duration = Duration::from_secs(2);
+const SEED_DURATION: Duration = Duration::from_secs(2);
 
 /// A fault of a container engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -232,8 +232,10 @@ impl Truth {
     }
 
     fn running(&self) -> impl Iterator<Item = (Host, &SimContainer)> {
-        let all =
-            self.machines.iter().flat_map(|(host, it)| it.containers.values().map(|container| (*host, container)));
+        let all = self
+            .machines
+            .iter()
+            .flat_map(|(host, machine)| machine.containers.values().map(|container| (*host, container)));
         all.filter(|(_, container)| container.runs())
     }
 
@@ -241,10 +243,12 @@ impl Truth {
     /// keeper holds it.
     fn epoch_of(&self, host: Host, container: &SimContainer) -> Option<Epoch> {
         let mut keepers = self.machines.get(&host).into_iter().flat_map(|machine| &machine.keepers);
-        container.epoch.or_else(|| keepers.find(|(_, it)| it.has_service(&container.seen.id)).map(|(id, _)| id.epoch))
+        container
+            .epoch
+            .or_else(|| keepers.find(|(_, keeper)| keeper.has_service(&container.seen.id)).map(|(id, _)| id.epoch))
     }
 
-    fn note_visit(&mut self, host: Host, id: &str, visit: Visit, admitted: MonotonicTime) {
+    fn record_request(&mut self, host: Host, id: &str, visit: SimRequest, admitted: MonotonicTime) {
         let machine = self.machine(host);
         let Some(container) = machine.containers.get(id) else { return };
         let (workload, lease_ends) = (container.workload.clone(), machine.lease_end(container));
@@ -291,7 +295,7 @@ impl Truth {
         let workload = container.workload.clone();
         machine.output.entry(workload.clone()).or_default().push(line);
         machine.events += 1;
-        if !machine.containers.values().any(|it| it.workload == workload && it.runs()) {
+        if !machine.containers.values().any(|container| container.workload == workload && container.runs()) {
             self.data.stop(host, &workload);
         }
         true
@@ -317,10 +321,10 @@ impl SimEngines {
         done
     }
 
-    async fn until<T>(&self, host: Host, look: impl Fn(&Machine) -> Option<T> + Send) -> T {
+    async fn until<T>(&self, host: Host, check: impl Fn(&Machine) -> Option<T> + Send) -> T {
         loop {
             let changed = self.0.changed.notified();
-            let seen = look(self.truth().machine(host));
+            let seen = check(self.truth().machine(host));
             if let Some(seen) = seen {
                 return seen;
             }
@@ -357,7 +361,7 @@ impl SimEngines {
         truth.doubles.extend(other.map(|other| format!("{workload} runs as {other:?} and {:?}", (host, epoch))));
         if service == SEED {
             truth.seedings += 1;
-            self.end_later(host, id, pid, SEED_TAKES, 0);
+            self.end_later(host, id, pid, SEED_DURATION, 0);
         } else if program.defect_on(host) == Some(Defect::Crash) {
             self.end_later(host, id, pid, program.after, 1);
         }
@@ -388,7 +392,7 @@ impl SimEngines {
     pub(crate) fn on(&self, host: Host, clock: SimClock, network: SimNetwork) -> ContainerRunner {
         self.change(|truth| {
             let machine = truth.machine(host);
-            let armed = machine.containers.iter().filter(|(_, it)| it.seen.restart_policy != NO_RESTART);
+            let armed = machine.containers.iter().filter(|(_, container)| container.seen.restart_policy != NO_RESTART);
             let armed: Vec<String> = armed.map(|(id, _)| id.clone()).collect();
             for id in armed {
                 self.begin(truth, host, &id);
@@ -440,8 +444,9 @@ impl SimEngines {
     #[must_use]
     pub fn all(&self, workload: &Name) -> Vec<SeenReplica> {
         let truth = self.truth();
-        let seen = truth.running().filter(|(_, it)| it.workload == *workload).map(|(host, container)| {
-            let has_clone = |epoch: &Epoch| truth.running().any(|(on, it)| (on, it.epoch) == (host, Some(*epoch)));
+        let seen = truth.running().filter(|(_, container)| container.workload == *workload).map(|(host, container)| {
+            let has_clone =
+                |epoch: &Epoch| truth.running().any(|(on, other)| (on, other.epoch) == (host, Some(*epoch)));
             let epoch = truth.epoch_of(host, container).filter(has_clone).unwrap_or_default();
             let command = container.command.clone();
             let is_well = container.defect(host).is_none();
@@ -454,7 +459,7 @@ impl SimEngines {
     #[must_use]
     pub fn containers(&self, workload: &Name, host: Host) -> Vec<Container> {
         let mut truth = self.truth();
-        let own = truth.machine(host).containers.values().filter(|it| it.workload == *workload);
+        let own = truth.machine(host).containers.values().filter(|container| container.workload == *workload);
         own.map(|container| container.seen.clone()).collect()
     }
 

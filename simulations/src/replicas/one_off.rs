@@ -110,10 +110,10 @@ impl SimReplicas {
     #[doc(hidden)]
     #[must_use]
     pub fn one_offs(&self, workload: &Name) -> Vec<SeenOneOff> {
-        let seen = |SimOneOff(it): &SimOneOff| {
-            let state = lock(&it.state);
-            let seen = SeenOneOff { host: it.host, version: it.version.clone(), status: state.status };
-            (it.workload == *workload && state.is_started).then_some(seen)
+        let seen = |SimOneOff(one_off): &SimOneOff| {
+            let state = lock(&one_off.state);
+            let seen = SeenOneOff { host: one_off.host, version: one_off.version.clone(), status: state.status };
+            (one_off.workload == *workload && state.is_started).then_some(seen)
         };
         self.truth().one_offs.iter().filter_map(seen).collect()
     }
@@ -125,10 +125,10 @@ impl SimOneOff {
         self.0.changed.notify_waiters();
     }
 
-    async fn until<T>(self, look: impl Fn(&State) -> Option<T> + Send) -> T {
+    async fn until<T>(self, check: impl Fn(&State) -> Option<T> + Send) -> T {
         loop {
             let changed = self.0.changed.notified();
-            let seen = look(&lock(&self.0.state));
+            let seen = check(&lock(&self.0.state));
             if let Some(seen) = seen {
                 return seen;
             }

@@ -10,7 +10,7 @@ use postroad_core::time::{Clock as _, MonotonicTime};
 use postroad_transport::network::TcpStream;
 use serde::{Deserialize, Serialize};
 
-use super::visit::Visit;
+use super::visit::SimRequest;
 use crate::{clock::SimClock, network::Host};
 
 const PATH: &str = "/srv/simulated";
@@ -88,18 +88,18 @@ pub(super) async fn answer(
     body: String,
     clock: SimClock,
     defect: impl Fn() -> Option<Defect> + Send,
-    note: impl Fn(Visit, MonotonicTime) + Send,
+    note: impl Fn(SimRequest, MonotonicTime) + Send,
 ) {
     // A node admits the first request when it makes the connection (AV-41).
     let mut connected = Some(clock.now());
     loop {
         let mut request = Vec::new();
-        while Visit::is_partial(&request) {
+        while SimRequest::is_partial(&request) {
             if !read(&mut tcp, &mut request).await {
                 return;
             }
         }
-        let visit = Visit::of(&request);
+        let visit = SimRequest::parse(&request);
         if let Some(visit) = visit {
             note(visit, connected.take().or(visit.admitted).unwrap_or_else(|| clock.now()));
             tokio::time::sleep(Duration::from_millis(visit.takes_ms)).await;

@@ -14,7 +14,7 @@ const BEGINNINGS: [&[u8]; 2] = [b"GET /visit/", b"POST /visit/"];
 
 /// A request whose path encodes all of its properties.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Visit {
+pub(crate) struct SimRequest {
     pub(crate) number: u64,
     pub(crate) is_write: bool,
     /// Whether the body is too large for the ingress to buffer.
@@ -30,7 +30,7 @@ pub(crate) struct Visit {
 /// A visit that has reached a replica.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
-    pub(crate) visit: Visit,
+    pub(crate) visit: SimRequest,
     pub(crate) workload: Name,
     pub(crate) host: Host,
     /// When the replica's node admitted the request, by the host's clock.
@@ -39,7 +39,7 @@ pub(crate) struct Arrival {
     pub(crate) lease_ends: MonotonicTime,
 }
 
-impl Visit {
+impl SimRequest {
     pub(crate) const fn method(self) -> &'static str {
         if self.is_write { "POST" } else { "GET" }
     }
@@ -57,7 +57,7 @@ impl Visit {
         BEGINNINGS.iter().any(|start| bytes.starts_with(start) || start.starts_with(bytes)) && !bytes.ends_with(END)
     }
 
-    pub(super) fn of(request: &[u8]) -> Option<Self> {
+    pub(super) fn parse(request: &[u8]) -> Option<Self> {
         let rest = BEGINNINGS.iter().find_map(|start| request.strip_prefix(*start))?;
         serde_json::from_slice(rest.split(|byte| *byte == b' ').next()?).ok()
     }

@@ -6,7 +6,7 @@ use postroad_cluster::{id::Role, limits::REPORT_INTERVAL};
 use postroad_core::level::Level;
 use tokio::time::Instant;
 
-use super::{CHECK_INTERVAL, Life};
+use super::{CHECK_INTERVAL, Simulation};
 use crate::{
     checks::{convergence, rollouts, room},
     faults::Fault,
@@ -20,7 +20,7 @@ const READY_WITHIN: Duration = Duration::from_mins(1);
 /// The length of the power outage. It exceeds the amount by which any clock in a scenario is behind.
 const POWER_CUT: Duration = Duration::from_hours(4);
 
-impl Life {
+impl Simulation {
     /// Creates the cluster on the first control node. The other hosts join through seed addresses, and the control
     /// nodes among them are promoted.
     pub(super) async fn create_cluster(&mut self) -> Result<(), String> {
@@ -69,7 +69,7 @@ impl Life {
             tokio::time::sleep(REPORT_INTERVAL).await;
         }
         for workload in workloads {
-            let consumers = self.visitors.addresses(workload, &self.world);
+            let consumers = self.clients.addresses(workload, &self.world);
             workload.add_with(consumers, &self.world).await.map_err(|refusal| refusal.to_string())?;
         }
         self.add_data().await?;

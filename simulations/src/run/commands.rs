@@ -11,13 +11,13 @@ use postroad_trust::JoinSecret;
 use rand::RngExt;
 use tokio::time::Instant;
 
-use super::{CHECK_INTERVAL, Life, Step};
+use super::{CHECK_INTERVAL, Simulation, Step};
 use crate::clock::SimEntropy;
 
 /// How long the run waits for a proposal. Steps that are scheduled in the meantime are delayed by up to this much.
 const PROPOSE_WITHIN: Duration = Duration::from_millis(200);
 
-impl Life {
+impl Simulation {
     /// Creates a token at a random control node.
     pub(super) fn command(&mut self) {
         let (seed, start) = (self.world.rng.random::<u64>(), self.world.rng.random_range(0..self.world.hosts.len()));

@@ -8,7 +8,7 @@ use postroad_cluster::{
 };
 use tokio::time::Instant;
 
-use super::{Life, Step};
+use super::{Simulation, Step};
 use crate::{
     checks::data::DataCheck,
     data::{Edit, Harm, SimData},
@@ -28,10 +28,10 @@ const TRY_EVERY: Duration = Duration::from_secs(1);
 
 /// A disk is rolled back once the standby's copy is this much newer than the snapshot. That covers two copies, so the
 /// standby notices the rollback even if the owner's first copy is lost in transit.
-const SET_BACK_BY: Duration = Duration::from_secs(13);
+const ROLLBACK_AGE: Duration = Duration::from_secs(13);
 
 #[derive(Debug)]
-pub(super) struct Owning {
+pub(super) struct DataRun {
     check: DataCheck,
     /// The owner that is gone, and until when the operator tries to replace it.
     lost: Option<(usize, Instant)>,
@@ -40,7 +40,7 @@ pub(super) struct Owning {
     /// The term in which the snapshotted host became the owner, and the time of the snapshot.
     snapshot: Option<(u64, Instant)>,
     /// After an owner was rolled back, whether the operator accepts its files.
-    accepts_set_back: Option<bool>,
+    accepts_rollback: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,10 +48,10 @@ pub(super) enum DataStep {
     Upset { upset: Upset, owner: usize, target: usize },
     Room(usize),
     Accident(Accident),
-    Mend(usize),
+    Repair(usize),
 }
 
-impl Life {
+impl Simulation {
     pub(super) async fn add_data(&mut self) -> Result<(), String> {
         let Some(has_containers) = self.scenario.data_in_containers() else { return Ok(()) };
         let spec = owners::spec(&self.world, &owners::hosts(self.scenario.seed), has_containers);
@@ -59,14 +59,14 @@ impl Life {
         self.world.data.thaw_early(EARLY_THAWS);
         let mut check = DataCheck::default();
         check.has_wrong_clocks = self.scenario.faults.iter().any(|timed| matches!(timed.fault, Fault::ClockSet { .. }));
-        self.owning = Some(Owning { check, lost: None, is_quiet: false, snapshot: None, accepts_set_back: None });
+        self.data_run = Some(DataRun { check, lost: None, is_quiet: false, snapshot: None, accepts_rollback: None });
         Ok(())
     }
 
     pub(super) fn begin_data_event(&mut self, number: usize, event: DataEvent) {
         let (hosts, now) = (owners::hosts(self.scenario.seed), Instant::now());
         let owner = owners::ownership(&self.world).and_then(|ownership| self.world.index_of(ownership.owner));
-        let (Some(owner), Some(owning)) = (owner, &mut self.owning) else { return };
+        let (Some(owner), Some(data_run)) = (owner, &mut self.data_run) else { return };
         match event {
             DataEvent::Move { ahead, upset } => {
                 let target = hosts[(hosts.iter().position(|index| *index == owner).unwrap_or(0) + ahead % 3) % 3];
@@ -82,7 +82,7 @@ impl Life {
                 let index = hosts[place % 3];
                 // The cluster must reject a discard on the owner, so the check does not allow one there.
                 if index != owner {
-                    owning.check.allow_discard(&self.world, index);
+                    data_run.check.allow_discard(&self.world, index);
                 }
                 let node = self.world.hosts[index].id.expect("it has joined");
                 owners::propose(&self.world, owners::ordering(DataOrder::Discard(node)));
@@ -94,7 +94,7 @@ impl Life {
             DataEvent::Accident(accident) => self.plan(now, Step::Data(DataStep::Accident(accident))),
             DataEvent::Loss { how, for_ms } => {
                 let lasts = Duration::from_millis(for_ms);
-                owning.lost = Some((owner, now + lasts));
+                data_run.lost = Some((owner, now + lasts));
                 self.faulty_until = self.faulty_until.max(now + lasts);
                 if how == Loss::Cut {
                     self.faults.begin(number, Fault::Partition { hosts: vec![owner], for_ms }, &self.world);
@@ -102,7 +102,7 @@ impl Life {
                 }
                 let is_emptied = how == Loss::EmptyDisk && self.world.hosts[owner].node.is_some();
                 if is_emptied {
-                    owning.check.excuse(owner);
+                    data_run.check.excuse(owner);
                 }
                 self.down(owner, lasts, World::crash);
                 if is_emptied {
@@ -115,9 +115,9 @@ impl Life {
     pub(super) fn continue_data_event(&mut self, step: DataStep) {
         let crashed = match step {
             DataStep::Room(index) => return self.world.data.leave_free(host(index), None),
-            DataStep::Mend(index) => return self.world.data.mend(host(index)),
+            DataStep::Repair(index) => return self.world.data.mend(host(index)),
             DataStep::Accident(accident) => {
-                if !self.try_accident(accident) {
+                if !self.try_inject_accident(accident) {
                     self.plan(Instant::now() + TRY_EVERY, Step::Data(step));
                 }
                 return;
@@ -140,13 +140,13 @@ impl Life {
     }
 
     /// Triggers the accident if its preconditions are met, and returns whether it did.
-    fn try_accident(&mut self, accident: Accident) -> bool {
+    fn try_inject_accident(&mut self, accident: Accident) -> bool {
         let world = &self.world;
-        let Some(owning) = &mut self.owning else { return false };
+        let Some(data_run) = &mut self.data_run else { return false };
         let Some(ownership) = owners::ownership(world) else { return false };
         let Some(owner) = world.index_of(ownership.owner) else { return false };
         let Some(standby) = ownership.standby.and_then(|node| world.index_of(node)) else { return false };
-        let Some(copied) = owning.check.copy_of(standby) else { return false };
+        let Some(copied) = data_run.check.copy_of(standby) else { return false };
         let is_running = world.data.place() == Some(host(owner)) && world.hosts[owner].node.is_some();
         // A copy relies on nothing writing during its freeze.
         if ownership.change.is_some() || !is_running || world.data.is_frozen(host(owner)) {
@@ -154,76 +154,77 @@ impl Life {
         }
         match accident {
             Accident::Emptied => {
-                owning.check.note_accident(world, false);
+                data_run.check.note_accident(world, false);
                 world.data.edit(host(owner), &[Edit::RemoveAll]);
             }
             Accident::OwnerPruned => {
-                owning.check.note_accident(world, false);
-                owning.check.excuse(owner);
+                data_run.check.note_accident(world, false);
+                data_run.check.excuse(owner);
                 self.crash_briefly(owner);
                 self.world.data.harm(host(owner), Harm::RootReplaced);
             }
             Accident::StandbyPruned => {
-                owning.check.excuse(standby);
+                data_run.check.excuse(standby);
                 world.data.harm(host(standby), Harm::RootRemoved);
             }
             Accident::SetBack { is_accepted } => {
-                let Some((_, taken)) = owning.snapshot.filter(|(since, _)| *since == ownership.since) else {
+                let Some((_, taken)) = data_run.snapshot.filter(|(since, _)| *since == ownership.since) else {
                     world.data.take_snapshot(host(owner));
-                    owning.snapshot = Some((ownership.since, Instant::now()));
+                    data_run.snapshot = Some((ownership.since, Instant::now()));
                     return false;
                 };
-                if copied < taken + SET_BACK_BY {
+                if copied < taken + ROLLBACK_AGE {
                     return false;
                 }
-                owning.check.note_accident(world, true);
-                owning.accepts_set_back = Some(is_accepted);
+                data_run.check.note_accident(world, true);
+                data_run.accepts_rollback = Some(is_accepted);
                 self.crash_briefly(owner);
                 self.world.data.set_back(host(owner));
             }
             Accident::FailingCalls { error, after_calls, for_ms } => {
                 let kind = SimData::ERRORS[error % SimData::ERRORS.len()];
                 world.data.fail_at(host(standby), after_calls, kind, true);
-                self.plan(Instant::now() + Duration::from_millis(for_ms), Step::Data(DataStep::Mend(standby)));
+                self.plan(Instant::now() + Duration::from_millis(for_ms), Step::Data(DataStep::Repair(standby)));
             }
         }
         true
     }
 
-    pub(super) async fn look_at_data(&mut self) {
-        let (Some(owning), world) = (&mut self.owning, &self.world) else { return };
-        for (check, what) in owning.check.look(world).await {
+    pub(super) async fn check_data(&mut self) {
+        let (Some(data_run), world) = (&mut self.data_run, &self.world) else { return };
+        for (check, what) in data_run.check.look(world).await {
             self.findings.add(check, what);
         }
         let Some(ownership) = owners::ownership(world).filter(|ownership| ownership.change.is_none()) else { return };
         let (Some(owner), reports) = (world.index_of(ownership.owner), owners::reports(world)) else { return };
         let trouble = reports.get(&owner).and_then(|report| report.trouble.as_ref());
         let has_no_data = trouble.is_some_and(|trouble| trouble.kind == TroubleKind::Lost);
-        let is_gone = owning.lost.is_some_and(|(lost, until)| lost == owner && Instant::now() < until);
-        let has_copy = |node: &NodeId| world.index_of(*node).is_some_and(|index| owning.check.copy_of(index).is_some());
+        let is_gone = data_run.lost.is_some_and(|(lost, until)| lost == owner && Instant::now() < until);
+        let has_copy =
+            |node: &NodeId| world.index_of(*node).is_some_and(|index| data_run.check.copy_of(index).is_some());
         let promotable = ownership.standby.filter(has_copy);
         // Any other owner that is reported as lost or rolled back is a bug, and the run will not converge.
-        if let Some(is_accepted) = owning.accepts_set_back
-            && is_reported_set_back(world, &ownership)
+        if let Some(is_accepted) = data_run.accepts_rollback
+            && is_reported_rolled_back(world, &ownership)
         {
             let node = if is_accepted { ownership.owner } else { promotable.unwrap_or(ownership.owner) };
             owners::propose(world, owners::ordering(DataOrder::Promote(node)));
-        } else if is_gone || has_no_data && owning.check.is_excused(owner) {
-            let accepted = Some(ownership.owner).filter(|_| has_no_data && owning.is_quiet);
+        } else if is_gone || has_no_data && data_run.check.is_excused(owner) {
+            let accepted = Some(ownership.owner).filter(|_| has_no_data && data_run.is_quiet);
             if let Some(node) = promotable.or(accepted) {
                 owners::propose(world, owners::ordering(DataOrder::Promote(node)));
             }
-        } else if owning.is_quiet {
+        } else if data_run.is_quiet {
             for node in ownership.replaced.keys().filter(|node| !ownership.discarding.contains(node)) {
-                owning.check.allow_discard(world, world.index_of(*node).expect("it is a host of the world"));
+                data_run.check.allow_discard(world, world.index_of(*node).expect("it is a host of the world"));
                 owners::propose(world, owners::ordering(DataOrder::Discard(*node)));
             }
         }
     }
 
     pub(super) fn end_data_faults(&mut self) {
-        let Some(owning) = &mut self.owning else { return };
-        (owning.lost, owning.is_quiet) = (None, true);
+        let Some(data_run) = &mut self.data_run else { return };
+        (data_run.lost, data_run.is_quiet) = (None, true);
         self.world.data.thaw_early(0.0);
         for machine in &self.world.hosts {
             self.world.data.leave_free(machine.host, None);
@@ -232,11 +233,11 @@ impl Life {
     }
 
     pub(super) fn data_has_settled(&self, since: Instant) -> Result<(), String> {
-        self.owning.as_ref().map_or(Ok(()), |owning| owning.check.has_settled(&self.world, since))
+        self.data_run.as_ref().map_or(Ok(()), |data_run| data_run.check.has_settled(&self.world, since))
     }
 }
 
-fn is_reported_set_back(world: &World, ownership: &Ownership) -> bool {
+fn is_reported_rolled_back(world: &World, ownership: &Ownership) -> bool {
     let reports = owners::archivist_reports(world);
     let mut of_receivers = ownership.receivers().filter_map(|node| reports.get(&world.index_of(node)?));
     of_receivers.any(|report| report.set_back_since == Some(ownership.since))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{CHECK_INTERVAL, Life, Step};
+use super::{CHECK_INTERVAL, Simulation, Step};
 use crate::{
     checks::certificates::CertificateCheck,
     faults::Fault,
@@ -13,22 +13,22 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(super) struct Ordering {
+pub(super) struct OrderRun {
     site: Site,
     check: CertificateCheck,
     /// The faults that have not started yet.
-    troubles: Vec<Trouble>,
+    faults: Vec<Trouble>,
     /// When the faults began.
     began: Option<Instant>,
 }
 
-impl Life {
+impl Simulation {
     /// Gives the hosts their CA. Must be called before any of them starts.
     pub(super) fn prepare_orders(&mut self) {
-        self.ordering = self.scenario.orders.as_ref().map(|orders| Ordering {
+        self.ordering = self.scenario.orders.as_ref().map(|orders| OrderRun {
             site: Site::new(&mut self.world, Duration::from_secs(orders.lifetime_seconds)),
             check: CertificateCheck::default(),
-            troubles: orders.troubles.clone(),
+            faults: orders.troubles.clone(),
             began: None,
         });
     }
@@ -38,12 +38,14 @@ impl Life {
         if self.ordering.is_some() { Site::open(&self.world).await } else { Ok(()) }
     }
 
-    pub(super) fn look_at_orders(&mut self) {
+    pub(super) fn check_orders(&mut self) {
         let Some(mut ordering) = self.ordering.take() else { return };
         let age = ordering.began.get_or_insert_with(Instant::now).elapsed();
         if age + CHECK_INTERVAL < Duration::from_secs(self.scenario.seconds) {
             let site = &ordering.site;
-            ordering.troubles.retain(|it| age < Duration::from_millis(it.at_ms) || !self.begin_trouble(*it, site));
+            ordering
+                .faults
+                .retain(|fault| age < Duration::from_millis(fault.at_ms) || !self.begin_order_fault(*fault, site));
         }
         ordering.site.serve(&self.world);
         for (check, what) in ordering.check.look(&ordering.site, self.converged_after.is_none()) {
@@ -53,7 +55,7 @@ impl Life {
     }
 
     /// Starts the fault if its preconditions are met, and returns whether it did.
-    fn begin_trouble(&mut self, Trouble { for_ms, kind, .. }: Trouble, site: &Site) -> bool {
+    fn begin_order_fault(&mut self, Trouble { for_ms, kind, .. }: Trouble, site: &Site) -> bool {
         let (lasts, leader) = (Duration::from_millis(for_ms), self.world.leader());
         let end = Instant::now() + lasts;
         match (kind, leader.filter(|_| site.authority.is_validating())) {
@@ -82,7 +84,7 @@ impl Life {
         let mut is_settled = ordering.check.is_settled(&ordering.site);
         while !is_settled && self.findings.all().is_empty() {
             self.until(Instant::now() + CHECK_INTERVAL).await;
-            is_settled = self.ordering.as_ref().is_some_and(|it| it.check.is_settled(&it.site));
+            is_settled = self.ordering.as_ref().is_some_and(|orders| orders.check.is_settled(&orders.site));
         }
         // The members' states are compared at the end, so the log must stop growing.
         self.ordering = None;

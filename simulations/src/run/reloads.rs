@@ -6,26 +6,26 @@ use postroad_actors::ports::handover::Stragglers;
 use postroad_core::level::Level;
 use tokio::time::Instant;
 
-use super::{CHECK_INTERVAL, Life, Reload, Step};
+use super::{CHECK_INTERVAL, Reload, Simulation, Step};
 use crate::faults::Mishap;
 
 /// How often the run checks whether a worker has handed over.
-const LOOK_INTERVAL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-impl Life {
+impl Simulation {
     pub(super) fn begin_reload(&mut self, index: usize, gap: Duration, mishap: Option<Mishap>) {
         if self.reloads.contains_key(&index) {
             return;
         }
         let stragglers = if mishap == Some(Mishap::Forced) { Stragglers::Reset } else { Stragglers::Defer };
-        self.visitors.leave(index, &self.world);
+        self.clients.leave(index, &self.world);
         let Some(departure) = self.world.begin_handover(index, stragglers) else { return };
         // A peer at format level 1 cannot detach flows.
         if stragglers == Stragglers::Reset || self.world.common_level() < Level(2) {
             self.excuse_flows(index);
         }
         self.reloads.insert(index, Reload { departure: Some(departure), gap, mishap });
-        self.plan(Instant::now() + LOOK_INTERVAL, Step::Reload(index));
+        self.plan(Instant::now() + POLL_INTERVAL, Step::Reload(index));
     }
 
     pub(super) async fn continue_reload(&mut self, index: usize) {
@@ -33,7 +33,7 @@ impl Life {
         let next = match reload.departure.take() {
             Some(departure) if !departure.is_over() => {
                 reload.departure = Some(departure);
-                Some(LOOK_INTERVAL)
+                Some(POLL_INTERVAL)
             }
             Some(departure) => {
                 let outcome = self.world.finish_handover(departure).await;

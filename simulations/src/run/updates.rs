@@ -17,11 +17,11 @@ use postroad_cluster::{
 use postroad_raft::Consensus;
 use tokio::time::Instant;
 
-use super::{Life, Reload, Step};
+use super::{Reload, Simulation, Step};
 use crate::update::SimReleases;
 
 /// How often the supervisors check their workers.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The release that the update installs.
 const RELEASE: &str = "9.0.0";
@@ -42,7 +42,7 @@ pub(super) struct Update {
     reached: BTreeSet<usize>,
 }
 
-impl Life {
+impl Simulation {
     /// Proposes the update. Without a leader the proposal may be lost, in which case the run has no update.
     pub(super) fn begin_update(&mut self, crashes_after_ms: Option<u64>) {
         self.update.lifetime = crashes_after_ms.map(Duration::from_millis);
@@ -67,7 +67,7 @@ impl Life {
                 self.run_bad_release(index, lifetime);
             }
         }
-        self.plan(Instant::now() + LOOK_INTERVAL, Step::Supervise);
+        self.plan(Instant::now() + POLL_INTERVAL, Step::Supervise);
     }
 
     fn run_bad_release(&mut self, index: usize, lifetime: Duration) {

@@ -40,10 +40,10 @@ const LISTEN_PORT: u16 = 5_000;
 const TARGET_PORT: u16 = 7;
 
 /// How many links are proposed concurrently. They reach a relay in just a few snapshots, which keeps startup cheap.
-const LINKS_AT_ONCE: usize = 500;
+const LINK_BATCH_SIZE: usize = 500;
 
 /// The timeout for steps that have no goal.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How large a fleet is.
 #[derive(Clone, Copy, Debug)]
@@ -129,7 +129,7 @@ impl Fleet {
             fleet.world.start(relay).await?;
         }
         let is_ready = || fleet.state().is_ok_and(|state| state.relays().values().all(|relay| relay.ready));
-        until("every relay is ready", PATIENCE, is_ready).await?;
+        until("every relay is ready", WAIT_TIMEOUT, is_ready).await?;
         for node in size.plain_nodes() {
             fleet.world.start(node).await?;
             let host = &fleet.world.hosts[node];
@@ -159,9 +159,9 @@ impl Fleet {
 
     async fn add_links(&self) -> Result<(), String> {
         let leader = self.world.leader().and_then(|leader| self.node(leader).service()).ok_or("nobody leads")?;
-        for first in (0..self.size.links - 1).step_by(LINKS_AT_ONCE) {
+        for first in (0..self.size.links - 1).step_by(LINK_BATCH_SIZE) {
             let mut adding = JoinSet::new();
-            for link in (first..self.size.links - 1).take(LINKS_AT_ONCE) {
+            for link in (first..self.size.links - 1).take(LINK_BATCH_SIZE) {
                 let (leader, action) = (Arc::clone(leader), self.link(link)?);
                 adding.spawn(async move { leader.propose(action, None).await });
             }
@@ -226,7 +226,7 @@ impl Fleet {
             }
         };
         async move {
-            let flow = timeout(PATIENCE, attempts).await.unwrap_or_else(|_| Err("it does not work".to_owned()));
+            let flow = timeout(WAIT_TIMEOUT, attempts).await.unwrap_or_else(|_| Err("it does not work".to_owned()));
             flow.map_err(|error| format!("link {link}: {error}"))
         }
     }
@@ -235,7 +235,7 @@ impl Fleet {
     pub(super) async fn open_flows(&mut self) -> Result<(), String> {
         let size = self.size;
         let has_sessions = || size.plain_nodes().all(|node| self.node(node).relays().sessions().len() == size.relays);
-        until("every node has a session with every relay", PATIENCE, has_sessions).await?;
+        until("every node has a session with every relay", WAIT_TIMEOUT, has_sessions).await?;
         let opening: JoinSet<_> = (0..size.flows()).map(|flow| self.connect(flow % (size.links - 1))).collect();
         self.flows = opening.join_all().await.into_iter().collect::<Result<_, _>>()?;
         Ok(())
@@ -265,7 +265,7 @@ async fn serve(listener: Arc<dyn TcpListener>) {
 async fn echo(mut flow: TcpStream) -> Result<TcpStream, String> {
     const MESSAGE: u8 = b'?';
     write(&mut flow, MESSAGE).await.map_err(|error| format!("a flow takes nothing: {error}"))?;
-    match timeout(PATIENCE, read(&mut flow)).await {
+    match timeout(WAIT_TIMEOUT, read(&mut flow)).await {
         Ok(Ok(MESSAGE)) => Ok(flow),
         other => Err(format!("a flow has answered {other:?}")),
     }

@@ -74,7 +74,7 @@ impl<'a> Case<'a> {
         if self.forecast.outcome == Outcome::Stops {
             self.compare_promotion(world).await
         } else {
-            self.compare_answers(world).await
+            self.compare_responses(world).await
         }
     }
 
@@ -133,11 +133,11 @@ impl<'a> Case<'a> {
     }
 
     /// Each surviving consumer must get a response, unless the verdict says that clients cannot reach the workload.
-    async fn compare_answers(&self, world: &World) -> Result<(), Mismatch> {
+    async fn compare_responses(&self, world: &World) -> Result<(), Mismatch> {
         let mut unanswered = Vec::new();
         for &index in &self.workload.consumers {
             let is_left = world.hosts[index].node.is_some();
-            if is_left && !fleet::is_answered(world, index, self.workload.consumer_port()).await {
+            if is_left && !fleet::gets_response(world, index, self.workload.consumer_port()).await {
                 unanswered.push(NAMES[index]);
             }
         }

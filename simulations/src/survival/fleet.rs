@@ -45,7 +45,7 @@ const VOTER_CHANGE_WITHIN: Duration = Duration::from_secs(70);
 const VOTER_CHANGES_MAX: usize = 10;
 
 /// How long a client waits for a response. It may first try a replica that is lost.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The epoch of the replica on each node that runs one.
 pub(super) type Replicas = BTreeMap<&'static str, Epoch>;
@@ -161,7 +161,7 @@ pub(super) fn replicas(world: &World, workload: &Name) -> Replicas {
 }
 
 /// Whether a program on this node gets a response through the node's port.
-pub(super) async fn is_answered(world: &World, index: usize, port: u16) -> bool {
+pub(super) async fn gets_response(world: &World, index: usize, port: u16) -> bool {
     let request = async {
         let address = SocketAddr::new(host(index).ip(), port);
         let mut tcp = world.hosts[index].applications.tcp_connect(address).await.ok()?;
@@ -174,5 +174,5 @@ pub(super) async fn is_answered(world: &World, index: usize, port: u16) -> bool 
             }
         }
     };
-    matches!(timeout(ANSWER_WITHIN, request).await, Ok(Some(1)))
+    matches!(timeout(RESPONSE_TIMEOUT, request).await, Ok(Some(1)))
 }

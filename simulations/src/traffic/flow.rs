@@ -235,21 +235,21 @@ mod tests {
         let plan = Plan::draw(1, &mut StdRng::seed_from_u64(1));
         let (one, two) =
             (Flow::new(1, 0, super::super::ROUTES[0], plan), Flow::new(2, 0, super::super::ROUTES[0], plan));
-        let mut whole = [0; 100];
-        one.fill(Direction::Up, 0, &mut whole);
+        let mut in_one_piece = [0; 100];
+        one.fill(Direction::Up, 0, &mut in_one_piece);
         for cut in 1..100 {
             let mut pieces = [0; 100];
             let (left, right) = pieces.split_at_mut(cut);
             one.fill(Direction::Up, 0, left);
             one.fill(Direction::Up, cut as u64, right);
-            assert_eq!(pieces, whole);
+            assert_eq!(pieces, in_one_piece);
         }
         let mut other = [0; 100];
         for (flow, direction, position) in
             [(&two, Direction::Up, 0), (&one, Direction::Down, 0), (&one, Direction::Up, 8), (&one, Direction::Up, 1)]
         {
             flow.fill(direction, position, &mut other);
-            assert_ne!(other, whole);
+            assert_ne!(other, in_one_piece);
         }
     }
 }

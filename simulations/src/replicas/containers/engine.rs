@@ -33,21 +33,21 @@ use tokio::{
 use super::{Access, EngineFault, Machine, SimContainer, SimEngines, Truth, digests};
 use crate::replicas::{SimProgram, lock, program};
 
-const CALL_TAKES: Duration = Duration::from_millis(20);
+const CALL_DURATION: Duration = Duration::from_millis(20);
 
 /// The client's timeout. It is short, so that retries overlap with the faults of a random run.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
-const START_TAKES: Duration = Duration::from_millis(300);
+const START_DURATION: Duration = Duration::from_millis(300);
 
 /// Longer than a fast lease lasts.
-const LATE_START_TAKES: Duration = Duration::from_secs(11);
+const LATE_START_DURATION: Duration = Duration::from_secs(11);
 
-const RELOAD_TAKES: Duration = Duration::from_millis(400);
+const RELOAD_DURATION: Duration = Duration::from_millis(400);
 
-const PULL_TAKES: Duration = Duration::from_secs(1);
+const PULL_DURATION: Duration = Duration::from_secs(1);
 
-const SLOW_PULL_TAKES: Duration = Duration::from_secs(20);
+const SLOW_PULL_DURATION: Duration = Duration::from_secs(20);
 
 /// The lowest of the host's ports that stand in for the ports inside containers.
 const PRIVATE_PORTS: u16 = 20_000;
@@ -93,13 +93,15 @@ impl Access {
             let (fault, crashes) = (this.fault(), this.engines.truth().machine(this.host).crashes);
             let work = tokio::spawn(async move {
                 sleep(match (request, fault) {
-                    (Request::Start, Some(EngineFault::LateStarts)) => LATE_START_TAKES,
-                    (Request::Start, _) => START_TAKES,
-                    _ => CALL_TAKES,
+                    (Request::Start, Some(EngineFault::LateStarts)) => LATE_START_DURATION,
+                    (Request::Start, _) => START_DURATION,
+                    _ => CALL_DURATION,
                 })
                 .await;
                 let Self { engines, host, .. } = &this;
-                let is_due = |it: &Machine| (it.fault != Some(EngineFault::Hang)).then_some(it.crashes == crashes);
+                let is_due = |machine: &Machine| {
+                    (machine.fault != Some(EngineFault::Hang)).then_some(machine.crashes == crashes)
+                };
                 if !engines.until(*host, is_due).await {
                     return None;
                 }
@@ -130,7 +132,7 @@ impl Access {
 
     /// Gets an image from the registry, or else from another host.
     async fn pull(&self, digest: String, peers: &dyn ImagePeers) -> Result<(), EngineError> {
-        sleep(if self.fault() == Some(EngineFault::SlowPulls) { SLOW_PULL_TAKES } else { PULL_TAKES }).await;
+        sleep(if self.fault() == Some(EngineFault::SlowPulls) { SLOW_PULL_DURATION } else { PULL_DURATION }).await;
         let (is_down, is_withdrawn) = {
             let truth = self.engines.truth();
             (truth.is_registry_down, truth.withdrawn.contains(&digest))
@@ -138,13 +140,13 @@ impl Access {
         let (mut is_there, mut may_come) = (!is_down && !is_withdrawn, is_down);
         for (source, _) in peers.sources() {
             if !is_there {
-                let asking = async {
+                let pending_request = async {
                     let mut stream = peers.open(source).await?;
                     stream.write_all(digest.as_bytes()).await?;
                     stream.shutdown().await?;
                     stream.read_u8().await
                 };
-                let answer = timeout(CALL_TIMEOUT, asking).await.ok().and_then(Result::ok);
+                let answer = timeout(CALL_TIMEOUT, pending_request).await.ok().and_then(Result::ok);
                 (is_there, may_come) = (answer == Some(1), may_come || answer.is_none());
             }
         }
@@ -229,7 +231,11 @@ impl Engine for Access {
                 return Err(missing("image"));
             }
             for service in plan.program.containers.iter().flat_map(|spec| spec.images.keys()) {
-                if !truth.machine(host).containers.values().any(|it| it.is_of(&replica) && it.seen.service == *service)
+                if !truth
+                    .machine(host)
+                    .containers
+                    .values()
+                    .any(|container| container.is_of(&replica) && container.seen.service == *service)
                 {
                     truth.create(host, &plan.workload, Some(epoch), &plan.program, service);
                 }
@@ -242,7 +248,9 @@ impl Engine for Access {
         let (host, replica) = (self.host, ReplicaId { workload: plan.workload.clone(), epoch });
         self.call(Request::Start, move |engines, truth| {
             let machine = truth.machine(host);
-            let Some(is_leased) = machine.keepers.get(&replica).filter(|it| it.is_open).map(|it| it.is_leased) else {
+            let Some(is_leased) =
+                machine.keepers.get(&replica).filter(|keeper| keeper.is_open).map(|keeper| keeper.is_leased)
+            else {
                 truth.gated += 1;
                 return Err(EngineError::refused("the source of a mount does not exist"));
             };
@@ -283,7 +291,8 @@ impl Engine for Access {
     fn changed(&self) -> WakeFuture {
         let (engines, host) = (self.engines.clone(), self.host);
         let seen = engines.truth().machine(host).events;
-        let has_changed = move |it: &Machine| (it.events != seen && it.fault != Some(EngineFault::Hang)).then_some(());
+        let has_changed =
+            move |machine: &Machine| (machine.events != seen && machine.fault != Some(EngineFault::Hang)).then_some(());
         Box::pin(async move { engines.until(host, has_changed).await })
     }
 
@@ -313,7 +322,7 @@ impl Engine for Access {
 
     fn set_restart_policy(&self, id: String, policy: String) -> EngineFuture<()> {
         self.on_machine(Request::Change, move |machine| {
-            container(machine, &id).map(|it| it.seen.restart_policy = policy)
+            container(machine, &id).map(|container| container.seen.restart_policy = policy)
         })
     }
 
@@ -370,7 +379,8 @@ impl Engine for Access {
 
 impl Access {
     async fn until_stopped(&self, id: &str) {
-        let has_stopped = |it: &Machine| (!it.containers.get(id).is_some_and(SimContainer::runs)).then_some(());
+        let has_stopped =
+            |machine: &Machine| (!machine.containers.get(id).is_some_and(SimContainer::runs)).then_some(());
         self.engines.until(self.host, has_stopped).await;
     }
 }
@@ -408,20 +418,20 @@ impl ReplicaNetwork for Namespaces {
         });
         Box::pin(async move {
             let host = this.host;
-            let (answering, number) = {
+            let (responding, number) = {
                 let mut truth = this.engines.truth();
                 let number = truth.next_number();
                 let machine: &Machine = truth.machine(host);
-                let found = entered.iter().find_map(|container| machine.answering(&container.id, port));
+                let found = entered.iter().find_map(|container| machine.responding(&container.id, port));
                 (found.map(|container| (container.seen.id.clone(), SimProgram::of(&container.command))), number)
             };
-            let (id, program) = answering.ok_or(io::ErrorKind::ConnectionRefused)?;
+            let (id, program) = responding.ok_or(io::ErrorKind::ConnectionRefused)?;
             let address = SocketAddr::new(host.ip(), PRIVATE_PORTS + (number % 10_000) as u16);
             let listener = this.network.tcp_listen(address)?;
             let (near, far) = (this.network.tcp_connect(address).await?, listener.accept().await?);
             tokio::spawn(async move {
                 let defect = || this.engines.truth().machine(host).containers.get(&id)?.defect(host);
-                let note = |visit, admitted| this.engines.truth().note_visit(host, &id, visit, admitted);
+                let note = |visit, admitted| this.engines.truth().record_request(host, &id, visit, admitted);
                 let body = format!("{} {}", program.version, host.0);
                 tokio::select! {
                     biased;
@@ -444,7 +454,7 @@ impl ReplicaNetwork for Namespaces {
         Box::pin(async move {
             let Announcement { content, reloaded, .. } = announcement;
             if !reloaded.is_empty() {
-                sleep(RELOAD_TAKES).await;
+                sleep(RELOAD_DURATION).await;
             }
             if this.network.is_current() {
                 for id in &reloaded {

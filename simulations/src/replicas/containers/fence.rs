@@ -194,7 +194,11 @@ impl Fence for Access {
     fn seal(&self, workload: &Name) -> OutcomeFuture {
         let mut truth = self.engines.truth();
         let machine = truth.machine(self.host);
-        if machine.containers.values().any(|it| it.workload == *workload && it.epoch.is_none() && it.runs()) {
+        if machine
+            .containers
+            .values()
+            .any(|container| container.workload == *workload && container.epoch.is_none() && container.runs())
+        {
             return outcome(Err("its cgroup is still there"));
         }
         machine.originals.entry(workload.clone()).and_modify(|is_sealed| *is_sealed = true);
@@ -233,7 +237,7 @@ impl Handle {
             .machine(self.access.host)
             .keepers
             .get_mut(&self.replica)
-            .filter(|it| is_current && it.end.is_none())
+            .filter(|keeper| is_current && keeper.end.is_none())
             .map(ask)
     }
 
@@ -245,7 +249,8 @@ impl Handle {
         let Machine { keepers, containers, .. } = truth.machine(host);
         let Some(keeper) = keepers.get_mut(&self.replica) else { return now };
         (keeper.is_open, keeper.is_stopping) = (false, true);
-        let hangs = |id: &String| containers.get(id).is_some_and(|it| it.defect(host) == Some(Defect::Hang));
+        let hangs =
+            |id: &String| containers.get(id).is_some_and(|container| container.defect(host) == Some(Defect::Hang));
         match (keeper.held.is_empty(), keeper.held.iter().any(hangs)) {
             (true, _) => now,
             (false, true) => MonotonicTime::NEVER,
@@ -259,8 +264,10 @@ impl Handle {
         engines.change(|truth| {
             let Machine { keepers, containers, .. } = truth.machine(*host);
             let Some(keeper) = keepers.get_mut(&self.replica) else { return };
-            let own = containers.iter().filter(|(id, it)| it.is_of(&self.replica) || keeper.held.contains(id));
-            let own: Vec<String> = own.filter(|(_, it)| !it.has_escaped).map(|(id, _)| id.clone()).collect();
+            let own =
+                containers.iter().filter(|(id, container)| container.is_of(&self.replica) || keeper.held.contains(id));
+            let own: Vec<String> =
+                own.filter(|(_, container)| !container.has_escaped).map(|(id, _)| id.clone()).collect();
             (keeper.is_open, keeper.end) = (false, Some(end));
             for id in own {
                 engines.end(truth, *host, &id, 0);
@@ -282,11 +289,11 @@ impl Handle {
     async fn keep(self, mut keeper: Keeper, mut heard: mpsc::UnboundedReceiver<Order>) {
         let Access { engines, host, clock, .. } = &self.access;
         let (mut due, mut ends, mut effects, mut kill) = (clock.now(), MonotonicTime::NEVER, Vec::new(), None);
-        let exited = |it: &Machine| {
-            let keeper = it.keepers.get(&self.replica).filter(|keeper| keeper.project.is_none())?;
+        let exited = |machine: &Machine| {
+            let keeper = machine.keepers.get(&self.replica).filter(|keeper| keeper.project.is_none())?;
             // The keeper of a one-off outlives its process.
             let keeper = Some(keeper).filter(|_| !is_one_off(self.replica.epoch))?;
-            keeper.held.iter().find(|id| !it.runs(id)).cloned()
+            keeper.held.iter().find(|id| !machine.runs(id)).cloned()
         };
         while clock.now() < ends {
             let event = tokio::select! {
@@ -352,7 +359,7 @@ impl FenceHandle for Handle {
 
     fn changed(&self) -> WakeFuture {
         let (Self { access, replica }, seen) = (self.clone(), self.project());
-        let has_changed = move |it: &Machine| (it.project(&replica) != seen).then_some(());
+        let has_changed = move |machine: &Machine| (machine.project(&replica) != seen).then_some(());
         Box::pin(async move { access.engines.until(access.host, has_changed).await })
     }
 
@@ -377,7 +384,7 @@ impl FenceHandle for Handle {
         if self.ask(|keeper| keeper.is_original && !keeper.is_stopping) != Some(true) {
             return outcome(Err("a stop has begun"));
         }
-        let is_clone = |it: &SimContainer| it.is_of(&self.replica) && it.runs();
+        let is_clone = |container: &SimContainer| container.is_of(&self.replica) && container.runs();
         if self.access.engines.truth().machine(self.access.host).containers.values().any(is_clone) {
             return outcome(Err("a clone still runs"));
         }
@@ -411,6 +418,8 @@ impl FenceHandle for Handle {
 
     fn ended(&self) -> EndFuture {
         let Self { access, replica } = self.clone();
-        Box::pin(async move { access.engines.until(access.host, |it| it.keepers.get(&replica)?.end.clone()).await })
+        Box::pin(async move {
+            access.engines.until(access.host, |machine| machine.keepers.get(&replica)?.end.clone()).await
+        })
     }
 }

@@ -30,13 +30,14 @@ pub(super) fn start(
         truth.unprepared.push(format!("the one-off {replica:?} was to start on {host:?} without its image"));
         return Err(EngineError::refused("the engine has no such image"));
     }
-    let is_leased = machine.keepers.get(&replica).filter(|it| it.is_open).map(|it| it.is_leased);
+    let is_leased = machine.keepers.get(&replica).filter(|keeper| keeper.is_open).map(|keeper| keeper.is_leased);
     let is_leased = is_leased.ok_or_else(|| EngineError::refused("the source of a mount does not exist"))?;
     let service = plan.program.containers.as_ref().map_or("", |spec| spec.service.as_str());
     let id = truth.create(host, &plan.workload, Some(epoch), &plan.program, service);
     let version = SimProgram::of(&SimProgram::command_of(&plan.program)).version;
-    truth.machine(host).containers.entry(id.clone()).and_modify(|it| {
-        (it.is_leased, it.command) = (is_leased, SimProgram::good(&format!("{version} once"), None).command());
+    truth.machine(host).containers.entry(id.clone()).and_modify(|container| {
+        (container.is_leased, container.command) =
+            (is_leased, SimProgram::good(&format!("{version} once"), None).command());
     });
     engines.begin(truth, host, &id);
 
@@ -48,11 +49,12 @@ pub(super) fn start(
     let (engines, container) = (engines.clone(), id.clone());
     let ended = move || -> CommandFuture<i32> {
         let (engines, container) = (engines.clone(), container.clone());
-        let status = move |machine: &Machine| match machine.containers.get(&container).map(|it| &it.seen.state) {
-            Some(ContainerState::Exited { status, .. }) => Some(Ok(*status)),
-            Some(_) => None,
-            None => Some(Err("its container is removed".to_owned())),
-        };
+        let status =
+            move |machine: &Machine| match machine.containers.get(&container).map(|container| &container.seen.state) {
+                Some(ContainerState::Exited { status, .. }) => Some(Ok(*status)),
+                Some(_) => None,
+                None => Some(Err("its container is removed".to_owned())),
+            };
         Box::pin(async move { engines.until(host, status).await })
     };
     Ok((id, started(&version, Arc::new(Awaited(ended)))))

@@ -79,7 +79,7 @@ impl Machine {
 
     /// Returns the container that serves a connection to this container. A proxy refuses the connection if its upstream
     /// does.
-    pub(super) fn answering(&self, id: &str, port: u16) -> Option<&SimContainer> {
+    pub(super) fn responding(&self, id: &str, port: u16) -> Option<&SimContainer> {
         let reached = self.containers.get(id).filter(|container| container.listening_port() == Some(port))?;
         if reached.service.upstream.is_none() {
             return Some(reached);
