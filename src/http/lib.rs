@@ -48,19 +48,19 @@ pub async fn exchange(
     bytes_max: usize,
 ) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let answer = async {
+    let reply = async {
         let response = sender.send_request(request).await?;
         read_whole(response, bytes_max).await
     };
-    tokio::pin!(answer);
+    tokio::pin!(reply);
     tokio::select! {
         biased;
-        answer = &mut answer => return answer,
+        reply = &mut reply => return reply,
         // If the connection ends first, the response future still gets the data that was read, or the connection's
         // error.
         _ = connection => {}
     }
-    answer.await
+    reply.await
 }
 
 /// Reads the body of a response. A body of more than `bytes_max` is an error.
@@ -143,22 +143,22 @@ mod tests {
     async fn a_body_is_read_only_up_to_its_limit() {
         assert_eq!(ask(WHOLE).0.await.unwrap().read(10).await.unwrap().body(), "0123456789");
         assert!(ask(WHOLE).0.await.unwrap().read(9).await.is_err());
-        let mut answer = ask(UNFINISHED).0.await.unwrap();
-        assert_eq!(answer.chunk().await.unwrap().unwrap(), "abc");
+        let mut reply = ask(UNFINISHED).0.await.unwrap();
+        assert_eq!(reply.chunk().await.unwrap().unwrap(), "abc");
     }
 
     #[tokio::test(start_paused = true)]
     async fn connection_closes_when_caller_aborts_at_any_stage() {
-        let (answer, server) = ask("");
-        assert!(timeout(LIMIT, answer).await.is_err());
+        let (reply, server) = ask("");
+        assert!(timeout(LIMIT, reply).await.is_err());
         timeout(LIMIT, server).await.expect("it closes before the head").unwrap();
 
-        let (answer, server) = ask(UNFINISHED);
-        assert_eq!(answer.await.unwrap().status(), StatusCode::SERVICE_UNAVAILABLE);
+        let (reply, server) = ask(UNFINISHED);
+        assert_eq!(reply.await.unwrap().status(), StatusCode::SERVICE_UNAVAILABLE);
         timeout(LIMIT, server).await.expect("it closes after the head").unwrap();
 
-        let (answer, server) = ask(UNFINISHED);
-        assert!(timeout(LIMIT, answer.await.unwrap().read(99)).await.is_err());
+        let (reply, server) = ask(UNFINISHED);
+        assert!(timeout(LIMIT, reply.await.unwrap().read(99)).await.is_err());
         timeout(LIMIT, server).await.expect("it closes within the body").unwrap();
     }
 
@@ -171,8 +171,8 @@ mod tests {
             }
         });
         for _ in 0..2 {
-            let answer = exchange(&mut client, Request::new(Full::default()), 10).await.unwrap();
-            assert_eq!(answer.body(), "0123456789");
+            let reply = exchange(&mut client, Request::new(Full::default()), 10).await.unwrap();
+            assert_eq!(reply.body(), "0123456789");
         }
         assert!(exchange(&mut client, Request::new(Full::default()), 9).await.is_err());
     }

@@ -33,7 +33,7 @@ const SHOWN_CHARS_MAX: usize = 200;
 const ABANDONED: u16 = 499;
 
 /// The logged reason for a truncated response when neither the replica nor the request body failed.
-const NOT_TAKEN: &str = "the client disconnected, or stopped reading for http.client_timeout_seconds";
+const CLIENT_GONE: &str = "the client disconnected, or stopped reading for http.client_timeout_seconds";
 
 /// The log entry for one request. It is written when this value is dropped.
 #[derive(Debug)]
@@ -50,13 +50,13 @@ pub(super) struct AccessEntry {
     pub(super) tries: u32,
     /// Why no replica responded, or why the response was truncated.
     pub(super) reason: Option<String>,
-    began: Instant,
+    started: Instant,
     bytes: u64,
-    is_whole: bool,
+    is_complete: bool,
 }
 
 impl AccessEntry {
-    pub(super) fn new(origin: &Origin, head: &Parts, route: Option<&HttpRoute>, began: Instant) -> Box<Self> {
+    pub(super) fn new(origin: &Origin, head: &Parts, route: Option<&HttpRoute>, started: Instant) -> Box<Self> {
         Box::new(Self {
             origin: origin.clone(),
             method: head.method.clone(),
@@ -66,36 +66,36 @@ impl AccessEntry {
             node: None,
             tries: 0,
             reason: None,
-            began,
+            started,
             bytes: 0,
-            is_whole: false,
+            is_complete: false,
         })
     }
 }
 
-fn shown(text: &str) -> Cow<'_, str> {
+fn truncate_for_log(text: &str) -> Cow<'_, str> {
     if text.len() <= SHOWN_CHARS_MAX { printable(text) } else { cleaned(text, SHOWN_CHARS_MAX).into() }
 }
 
 impl Drop for AccessEntry {
     fn drop(&mut self) {
-        let is_cut_off = self.status.is_some() && !self.is_whole;
+        let is_cut_off = self.status.is_some() && !self.is_complete;
         tracing::info!(
             // Log collectors select these lines by this field.
             target: "postroad_services::ingress::access",
             client = %self.origin.client,
             method = %self.method,
-            host = &*shown(self.origin.host()),
-            path = &*shown(self.target.path()),
+            host = &*truncate_for_log(self.origin.host()),
+            path = &*truncate_for_log(self.target.path()),
             workload = self.workload.as_ref().map(Name::as_str),
             status = self.status.map_or(ABANDONED, |status| status.as_u16()),
             bytes = self.bytes,
-            ms = self.began.elapsed().as_millis() as u64,
+            ms = self.started.elapsed().as_millis() as u64,
             node = self.node,
             tries = self.tries,
             cut_off = is_cut_off.then_some(true),
-            id = &*shown(self.origin.id_text()),
-            reason = self.reason.as_deref().or(is_cut_off.then_some(NOT_TAKEN)),
+            id = &*truncate_for_log(self.origin.id_text()),
+            reason = self.reason.as_deref().or(is_cut_off.then_some(CLIENT_GONE)),
             "HTTP request"
         );
     }
@@ -122,7 +122,7 @@ impl LoggedBody {
         is_call: bool,
     ) -> Self {
         if let Some(entry) = &mut entry {
-            entry.is_whole = content.is_end_stream();
+            entry.is_complete = content.is_end_stream();
         }
         Self { content, entry, _permit: permit, end: None, is_call }
     }
@@ -165,7 +165,7 @@ impl Body for LoggedBody {
             let data = frame.as_ref().and_then(Frame::data_ref);
             entry.bytes += data.map_or(0, |data| data.len() as u64);
             // A body of known length is not polled again after its last byte.
-            entry.is_whole = frame.is_none() || content.is_end_stream();
+            entry.is_complete = frame.is_none() || content.is_end_stream();
         }
         Poll::Ready(frame.map(Ok))
     }

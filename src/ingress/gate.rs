@@ -63,11 +63,11 @@ impl Reply {
 
 /// Routes and admits a request. `head` is modified only if the request is admitted.
 pub(super) fn admit(client: &Client, node: &NodeHandle, head: &mut Parts, body: &RequestBody) -> Decision {
-    let (host, checked) = match Host::of(head) {
+    let (host, checked) = match Host::from_request(head) {
         Ok(host) => (host, check(client, head)),
         Err(reason) => (None, Err(Reply::bad_request(reason))),
     };
-    let origin = Origin::of(client, &head.headers, host);
+    let origin = Origin::from_request(client, &head.headers, host);
     let mut route = None;
     let verdict = checked.and_then(|()| decide(client, node, head, body, &origin, &mut route));
     Decision { origin, route, verdict }
@@ -132,7 +132,7 @@ fn decide(
     if let Some(to) = address.redirect.as_ref()
         && !target.routed.starts_with(CHALLENGE_PATH)
     {
-        let path = target.for_program(address);
+        let path = target.upstream_path(address);
         let rest = path.strip_prefix(&address.path).unwrap_or(&path);
         let location = route::location(view, to, client.policy.tls_port, rest, head.uri.query());
         return Err(redirect(location, "this address is a redirect"));
@@ -141,9 +141,9 @@ fn decide(
         return Err(Reply::new(BodyError::TooLarge.status(), BodyError::TooLarge.reason()));
     }
     let permit = client.admit(origin.client).map_err(Reply::overloaded)?;
-    let uri = origin_form(&head.uri, &target.for_program(address))?;
+    let uri = origin_form(&head.uri, &target.upstream_path(address))?;
     head.uri = uri;
-    headers::pass_on(head, client, origin);
+    headers::rewrite_request(head, client, origin);
     if snapshot.is_some_and(|accepted| accepted.content.level < Level(3))
         && let Some(spelling) = head.extensions.remove::<Spelling>().and_then(|spelling| spelling.without_framing())
     {

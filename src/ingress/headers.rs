@@ -21,11 +21,11 @@ pub(super) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// Headers that only this host may set.
-const OURS: [&str; 6] =
+const RESERVED_HEADERS: [&str; 6] =
     ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip", "x-request-id"];
 
 /// Headers from which frameworks build their own URLs, so that only a trusted proxy may set them.
-const OF_PROXIES: [&str; 6] = [
+const PROXY_ONLY_HEADERS: [&str; 6] = [
     "x-forwarded-port",
     "x-forwarded-prefix",
     "x-forwarded-protocol",
@@ -50,7 +50,7 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    pub(super) fn of(client: &Client, headers: &HeaderMap, host: Option<Host>) -> Self {
+    pub(super) fn from_request(client: &Client, headers: &HeaderMap, host: Option<Host>) -> Self {
         let mut address = client.address;
         let mut is_secure = client.has_tls;
         let mut id = None;
@@ -143,7 +143,7 @@ pub(super) fn is_allowed_switch(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the allowed protocols among those that the client wants to upgrade to.
-pub(super) fn wanted_upgrade(head: &Parts) -> Option<HeaderValue> {
+pub(super) fn requested_upgrade(head: &Parts) -> Option<HeaderValue> {
     let headers = &head.headers;
     let is_wanted = headers.contains_key(header::UPGRADE)
         && head.version != Version::HTTP_2
@@ -164,7 +164,7 @@ pub(super) fn awaits_continue(headers: &HeaderMap) -> bool {
 }
 
 /// Removes hop-by-hop headers (RFC 9110, 7.6.1).
-pub(super) fn remove_hops(headers: &mut HeaderMap) {
+pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let options = elements(headers, header::CONNECTION).filter(|option| !is_one_of(option, &["close", "keep-alive"]));
     let named: Vec<HeaderName> = options.filter_map(|name| HeaderName::from_bytes(name).ok()).collect();
     for name in named {
@@ -185,31 +185,32 @@ pub(super) fn remove_hops(headers: &mut HeaderMap) {
 }
 
 /// Most heads have nothing to remove, and one pass over their names is cheaper than a lookup per unwanted name.
-fn remove_where(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
-    while let Some(name) = headers.keys().find(|name| is_unwanted(name.as_str())).cloned() {
+fn remove_where(headers: &mut HeaderMap, should_remove: impl Fn(&str) -> bool) {
+    while let Some(name) = headers.keys().find(|name| should_remove(name.as_str())).cloned() {
         headers.remove(name);
     }
 }
 
 /// Whether the sender is not allowed to set this header. Many applications treat `X_Real_IP` as `X-Real-IP`.
-fn is_claim(name: &str, is_from_proxy: bool) -> bool {
+fn is_spoofable(name: &str, is_from_proxy: bool) -> bool {
     let spells = |known: &&str| {
         let plain = name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
         known.len() == name.len() && plain.eq(known.bytes())
     };
     name.starts_with(['f', 'x'])
-        && (OURS.iter().any(spells) || OF_PROXIES.iter().any(spells) && (!is_from_proxy || name.contains('_')))
+        && (RESERVED_HEADERS.iter().any(spells)
+            || PROXY_ONLY_HEADERS.iter().any(spells) && (!is_from_proxy || name.contains('_')))
 }
 
 /// Removes forbidden fields from request trailers, because some applications merge trailers into the headers.
 pub(super) fn clean_trailers(trailers: &mut HeaderMap) {
-    remove_where(trailers, |name| name == "host" || is_claim(name, false));
+    remove_where(trailers, |name| name == "host" || is_spoofable(name, false));
 }
 
 /// Rewrites a request's headers for the replica. `Via` is not added, because nginx does not compress responses to
 /// requests that have it.
-pub(super) fn pass_on(head: &mut Parts, client: &Client, origin: &Origin) {
-    let upgrade = wanted_upgrade(head);
+pub(super) fn rewrite_request(head: &mut Parts, client: &Client, origin: &Origin) {
+    let upgrade = requested_upgrade(head);
     let headers = &mut head.headers;
     let takes_trailers = elements(headers, header::TE).any(|coding| is_one_of(coding, &["trailers"]));
     let (address, chain) = if origin.client == client.address {
@@ -219,11 +220,11 @@ pub(super) fn pass_on(head: &mut Parts, client: &Client, origin: &Origin) {
         let chain: Vec<&[u8]> = before.chain([client.address_text.as_bytes()]).collect();
         (address_text(origin.client), concatenated(&chain))
     };
-    remove_hops(headers);
-    remove_where(headers, |name| name == "expect" || is_claim(name, client.is_proxy));
+    remove_hop_by_hop(headers);
+    remove_where(headers, |name| name == "expect" || is_spoofable(name, client.is_proxy));
     join_cookies(headers);
     // Otherwise the map would grow and rehash twice below.
-    headers.reserve(OURS.len() + 2);
+    headers.reserve(RESERVED_HEADERS.len() + 2);
     if let Some(protocols) = upgrade {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, protocols);
@@ -275,8 +276,8 @@ mod tests {
 
     fn passed(peer: &str, headers: &[(&str, &str)]) -> (Origin, HeaderMap) {
         let (mut head, client) = (head(headers), client(peer));
-        let origin = Origin::of(&client, &head.headers, Host::of(&head).unwrap());
-        pass_on(&mut head, &client, &origin);
+        let origin = Origin::from_request(&client, &head.headers, Host::from_request(&head).unwrap());
+        rewrite_request(&mut head, &client, &origin);
         (origin, head.headers)
     }
 
@@ -348,7 +349,7 @@ mod tests {
         assert!(!headers.contains_key("x-secret") && !headers.contains_key("connection"));
         assert!(headers["te"] == "trailers" && headers["trailer"] == "x-sum" && headers["host"] == "example.org:8080");
         assert!(!passed(STRANGER, &[("te", "gzip")]).1.contains_key("te"));
-        for (wanted, expected) in [
+        for (requested, expected) in [
             ("WebSocket", Some("WebSocket")),
             ("tailscale-control-protocol", Some("tailscale-control-protocol")),
             ("h2c, SPDY/3.1,tcp", Some("SPDY/3.1, tcp")),
@@ -356,7 +357,7 @@ mod tests {
             ("h2c\u{a0}, \"h2c\", -h2c, tcp h2c", None),
             ("H2C-14, HTTP/2.0, TLS/1.2", None),
         ] {
-            let (_, headers) = passed(STRANGER, &[("connection", "keep-alive, Upgrade"), ("upgrade", wanted)]);
+            let (_, headers) = passed(STRANGER, &[("connection", "keep-alive, Upgrade"), ("upgrade", requested)]);
             assert_eq!(headers.get("upgrade").map(|value| value.to_str().unwrap()), expected);
             assert_eq!(headers.contains_key("connection"), expected.is_some());
         }

@@ -21,7 +21,7 @@ impl Host {
     /// Returns the host of a request. Only HTTP/1.0 may omit it (RFC 9112, 3.2).
     ///
     /// # Errors Fails if the host is missing, repeated or invalid, because the next hop could interpret it differently.
-    pub(super) fn of(head: &Parts) -> Result<Option<Self>, &'static str> {
+    pub(super) fn from_request(head: &Parts) -> Result<Option<Self>, &'static str> {
         let mut lines = head.headers.get_all(header::HOST).iter();
         let line = lines.next();
         if lines.next().is_some() {
@@ -78,7 +78,7 @@ mod tests {
     fn host(version: Version, target: &str, lines: &[&str]) -> Result<Option<Host>, &'static str> {
         let request = Request::get(target).version(version);
         let request = lines.iter().fold(request, |request, line| request.header("host", *line));
-        Host::of(&request.body(()).unwrap().into_parts().0)
+        Host::from_request(&request.body(()).unwrap().into_parts().0)
     }
 
     #[test]

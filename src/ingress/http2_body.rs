@@ -66,7 +66,7 @@ impl Body for Received {
 
 /// Keeps fields out of the connection's HPACK table (RFC 7541, 6.2.3). A replica's fields share a buffer with
 /// everything that was read with them, so the table would pin up to 64 KiB per field while the client is idle.
-pub(super) fn keep_out_of_table(fields: &mut HeaderMap) {
+pub(super) fn mark_never_indexed(fields: &mut HeaderMap) {
     for value in fields.values_mut() {
         value.set_sensitive(true);
     }
@@ -91,7 +91,7 @@ async fn copy<B: Body<Data: Default> + Unpin>(stream: &mut SendStream<B::Data>, 
             Some(Ok(data)) => (data, body.is_end_stream()),
             Some(Err(frame)) => {
                 let mut trailers = frame.into_trailers().ok()?;
-                keep_out_of_table(&mut trailers);
+                mark_never_indexed(&mut trailers);
                 return stream.send_trailers(trailers).ok();
             }
             None => (B::Data::default(), true),
@@ -121,24 +121,24 @@ mod tests {
     async fn holds_memory(prepare: fn(&mut HeaderMap)) -> bool {
         let (near, far) = tokio::io::duplex(1 << 16);
         let read = Bytes::from(vec![b'x'; 1 << 16]);
-        let mut answer = Response::new(());
-        answer.headers_mut().insert("x-version", HeaderValue::from_maybe_shared(read.slice(..8)).unwrap());
-        prepare(answer.headers_mut());
+        let mut response = Response::new(());
+        response.headers_mut().insert("x-version", HeaderValue::from_maybe_shared(read.slice(..8)).unwrap());
+        prepare(response.headers_mut());
         tokio::spawn(async move {
             let mut server = h2::server::handshake(far).await.unwrap();
-            server.accept().await.unwrap().unwrap().1.send_response(answer, true).unwrap();
+            server.accept().await.unwrap().unwrap().1.send_response(response, true).unwrap();
             server.accept().await;
         });
         let (mut client, running) = h2::client::handshake(near).await.unwrap();
         tokio::spawn(running);
-        let (answer, _) = client.send_request(Request::get("http://a/").body(()).unwrap(), true).unwrap();
-        assert_eq!(answer.await.unwrap().headers()["x-version"], "xxxxxxxx");
+        let (response, _) = client.send_request(Request::get("http://a/").body(()).unwrap(), true).unwrap();
+        assert_eq!(response.await.unwrap().headers()["x-version"], "xxxxxxxx");
         !read.is_unique()
     }
 
     #[tokio::test]
     async fn idle_connection_retains_no_replica_read_buffers() {
         assert!(holds_memory(|_| ()).await, "the crate copies fields now, so they may get into its table");
-        assert!(!holds_memory(keep_out_of_table).await);
+        assert!(!holds_memory(mark_never_indexed).await);
     }
 }

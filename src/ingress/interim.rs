@@ -16,10 +16,10 @@ const FIELD_BYTES: usize = 32;
 
 /// The queue of a request's interim responses. Each attempt on a replica adds to it, and the client's connection
 /// empties it after each poll of the request.
-pub(super) struct Interims(Mutex<Waiting>);
+pub(super) struct Interims(Mutex<Queue>);
 
-struct Waiting {
-    answers: Vec<Response<()>>,
+struct Queue {
+    responses: Vec<Response<()>>,
     /// The remaining byte budget for interim responses, or `None` if the client gets none. Responses over the budget
     /// are dropped, because flow control does not hold them back when a client stops reading.
     bytes_left: Option<usize>,
@@ -34,49 +34,49 @@ pub(super) struct InterimCount<'a> {
 impl Interims {
     /// `version` is the client's HTTP version. HTTP/1.0 has no interim responses.
     pub(super) fn new(setting: InterimAnswers, version: Version) -> Self {
-        let are_wanted = match setting {
+        let are_enabled = match setting {
             InterimAnswers::On => version >= Version::HTTP_11,
             InterimAnswers::Http2 => version >= Version::HTTP_2,
             InterimAnswers::Off => false,
         };
-        Self(Mutex::new(Waiting { answers: Vec::new(), bytes_left: are_wanted.then_some(BUFFER_BYTES_MAX) }))
+        Self(Mutex::new(Queue { responses: Vec::new(), bytes_left: are_enabled.then_some(BUFFER_BYTES_MAX) }))
     }
 
-    pub(super) const fn of_try(&self) -> InterimCount<'_> {
+    pub(super) const fn for_attempt(&self) -> InterimCount<'_> {
         InterimCount { interims: self, count: 0 }
     }
 
     /// Queues `100 Continue` for a client that expects it (RFC 9110, 10.1.1).
-    pub(super) fn ask_for_body(&self) {
-        let mut answer = Response::new(());
-        *answer.status_mut() = StatusCode::CONTINUE;
-        lock(&self.0).answers.push(answer);
+    pub(super) fn send_continue(&self) {
+        let mut response = Response::new(());
+        *response.status_mut() = StatusCode::CONTINUE;
+        lock(&self.0).responses.push(response);
     }
 
     pub(super) fn take(&self) -> Vec<Response<()>> {
-        mem::take(&mut lock(&self.0).answers)
+        mem::take(&mut lock(&self.0).responses)
     }
 }
 
 impl InterimCount<'_> {
     /// Queues a response for the client. An error means that the attempt has failed, and gives the reason.
-    pub(super) fn add(&mut self, mut answer: Response<()>) -> Result<(), &'static str> {
+    pub(super) fn add(&mut self, mut response: Response<()>) -> Result<(), &'static str> {
         self.count += 1;
         if self.count > INTERIM_MAX {
             return Err("more than 16 interim responses");
         }
         // The ingress handles `Expect` itself, and a protocol switch is not an interim response.
-        if matches!(answer.status(), StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS) {
+        if matches!(response.status(), StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS) {
             return Ok(());
         }
-        headers::remove_hops(answer.headers_mut());
-        answer.headers_mut().remove(header::CONTENT_LENGTH);
-        let fields = answer.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + FIELD_BYTES);
+        headers::remove_hop_by_hop(response.headers_mut());
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+        let fields = response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + FIELD_BYTES);
         let bytes = fields.sum::<usize>() + FIELD_BYTES;
         let mut waiting = lock(&self.interims.0);
         if let Some(left) = waiting.bytes_left.and_then(|left| left.checked_sub(bytes)) {
             waiting.bytes_left = Some(left);
-            waiting.answers.push(answer);
+            waiting.responses.push(response);
         }
         Ok(())
     }
@@ -86,9 +86,9 @@ impl InterimCount<'_> {
 mod tests {
     use super::*;
 
-    fn answer(status: u16, link_bytes: usize) -> Response<()> {
-        let answer = Response::builder().status(status).header("link", "x".repeat(link_bytes));
-        answer.header("connection", "x-own").header("x-own", "1").header("content-length", "0").body(()).unwrap()
+    fn response(status: u16, link_bytes: usize) -> Response<()> {
+        let response = Response::builder().status(status).header("link", "x".repeat(link_bytes));
+        response.header("connection", "x-own").header("x-own", "1").header("content-length", "0").body(()).unwrap()
     }
 
     #[test]
@@ -98,7 +98,7 @@ mod tests {
         {
             let passed = [Version::HTTP_10, Version::HTTP_11, Version::HTTP_2].map(|version| {
                 let interims = Interims::new(setting, version);
-                interims.of_try().add(answer(103, 1)).unwrap();
+                interims.for_attempt().add(response(103, 1)).unwrap();
                 interims.take().len()
             });
             assert_eq!(passed, expected, "{setting:?}");
@@ -109,7 +109,7 @@ mod tests {
     fn forwards_only_interim_responses_and_headers_meant_for_the_client() {
         let interims = Interims::new(InterimAnswers::On, Version::HTTP_2);
         for status in [100, 101, 102, 103] {
-            interims.of_try().add(answer(status, 1)).unwrap();
+            interims.for_attempt().add(response(status, 1)).unwrap();
         }
         let passed = interims.take();
         assert_eq!(passed.iter().map(Response::status).collect::<Vec<_>>(), [102, 103]);
@@ -120,9 +120,9 @@ mod tests {
     fn limits_interim_response_count_per_attempt_and_size_per_request() {
         let interims = Interims::new(InterimAnswers::On, Version::HTTP_2);
         for expected in [3, 0] {
-            let mut count = interims.of_try();
-            assert!((0..INTERIM_MAX).all(|_| count.add(answer(103, 20_000)).is_ok()));
-            assert!(count.add(answer(103, 1)).unwrap_err().contains(&INTERIM_MAX.to_string()));
+            let mut count = interims.for_attempt();
+            assert!((0..INTERIM_MAX).all(|_| count.add(response(103, 20_000)).is_ok()));
+            assert!(count.add(response(103, 1)).unwrap_err().contains(&INTERIM_MAX.to_string()));
             assert_eq!(interims.take().len(), expected);
         }
     }

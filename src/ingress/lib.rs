@@ -50,7 +50,7 @@ use self::{
         ports::HttpPorts,
     },
     proxy::Proxy,
-    tls::certificates::{self, Follower},
+    tls::certificates::{self, CertificateWatcher},
 };
 
 /// The grace period for connections that are open when a reload starts. New clients are served in the meantime, so only
@@ -111,12 +111,12 @@ impl HttpServer {
     /// Starts the ingress. Each configured port is opened in the background, as soon as it can be.
     pub fn start(config: &Http, node: &Arc<NodeHandle>) -> Self {
         let routing = &node.components().workload.routing;
-        let wanted = configured_ports(config);
+        let desired = configured_ports(config);
         let has_tls = config.listen_tls.is_some();
         let needs_acme = has_tls && config.certificates.is_none() && config.certificate.is_none();
-        let addresses = wanted.iter().map(|port| port.address).collect();
+        let addresses = desired.iter().map(|port| port.address).collect();
         routing.ingress_setup.get_or_init(|| IngressSetup { listeners: addresses, needs_acme });
-        let certificates = Follower::new(config, node);
+        let certificates = CertificateWatcher::new(config, node);
         // A TLS port reports problems with its certificates itself. Without such a port, they are checked here.
         let mistake = if has_tls { None } else { certificates::check(config).err() };
         if let Some(failure) = &mistake {
@@ -128,11 +128,11 @@ impl HttpServer {
         let open = Arc::new(OpenConnections::new());
         let balancers = &config.proxy_protocol_from;
         let mut listeners = Vec::new();
-        for port in &wanted {
+        for port in &desired {
             listeners.push(HttpListener::new(*port, balancers, &certificates.served, &proxy, &policy, &open));
         }
         let ports = Arc::new(HttpPorts { listeners, certificates });
-        let behavior = Listeners::new(&wanted, mistake.map(|failure| failure.message));
+        let behavior = Listeners::new(&desired, mistake.map(|failure| failure.message));
         if let Err(reason) = routing.start_ingress(behavior, ports.clone()) {
             tracing::error!(reason, "the ingress failed to start");
         }

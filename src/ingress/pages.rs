@@ -16,7 +16,7 @@ pub(super) struct ErrorPages(BTreeMap<String, Bytes>);
 impl ErrorPages {
     pub(super) fn read(directory: Option<&Path>) -> Result<Self, Failure> {
         let mut pages = Self::default();
-        let mut room = BYTES_MAX;
+        let mut capacity = BYTES_MAX;
         let Some(directory) = directory else { return Ok(pages) };
         for entry in fs::read_dir(directory).map_err(|error| unusable(directory, error))? {
             let entry = entry.map_err(|error| unusable(directory, error))?;
@@ -24,23 +24,23 @@ impl ErrorPages {
             let path = entry.path();
             let Some(name) = file.to_str().and_then(|file| file.strip_suffix(".html")) else { continue };
             name.parse::<Name>().map_err(|error| unusable(&path, error))?;
-            let page = read_bytes(&path, room).map_err(|error| unusable(&path, error))?;
-            room -= page.len() as u64;
+            let page = read_bytes(&path, capacity).map_err(|error| unusable(&path, error))?;
+            capacity -= page.len() as u64;
             pages.0.insert(name.to_owned(), page.into());
         }
         if pages.0.is_empty() { Err(unusable(directory, "it contains no error pages")) } else { Ok(pages) }
     }
 
-    pub(super) fn of(&self, name: &Name) -> Option<&Bytes> {
+    pub(super) fn get(&self, name: &Name) -> Option<&Bytes> {
         self.0.get(name.as_str()).or_else(|| self.0.get("default"))
     }
 }
 
-fn unusable(path: &Path, why: impl Display) -> Failure {
+fn unusable(path: &Path, reason: impl Display) -> Failure {
     Failure::failed(
         "CONFIG_INVALID",
         format!(
-            "could not use {} for http.error_pages: {why}",
+            "could not use {} for http.error_pages: {reason}",
             path.display()
         ),
     )
@@ -64,9 +64,9 @@ mod tests {
         };
         let [shop, wiki] = ["shop", "wiki"].map(|name| name.parse().unwrap());
         assert!(with("notes.txt").unwrap_err().message.ends_with("it contains no error pages"));
-        assert_eq!(with("shop.html").unwrap().of(&wiki), None);
+        assert_eq!(with("shop.html").unwrap().get(&wiki), None);
         let pages = with("default.html").unwrap();
-        assert_eq!([&shop, &wiki].map(|name| pages.of(name).unwrap()), ["shop.html", "default.html"]);
+        assert_eq!([&shop, &wiki].map(|name| pages.get(name).unwrap()), ["shop.html", "default.html"]);
         assert!(with("example.org.html").unwrap_err().message.contains("not a valid name"));
     }
 }

@@ -12,7 +12,7 @@ use std::{borrow::Cow, iter};
 use percent_encoding::percent_decode_str;
 use postroad_cluster::workload::ingress::HttpAddress;
 
-const LEAVES: &str = "the request path escapes its directory";
+const ESCAPES_DIRECTORY: &str = "the request path escapes its directory";
 
 /// A path without `..` segments.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl<'a> RequestPath<'a> {
         if is_plain(path) {
             return Ok(Self { routed: path.into(), written: path.into() });
         }
-        let written: Cow<'a, str> = if climbs(path) { resolve(path)?.into() } else { path.into() };
+        let written: Cow<'a, str> = if has_parent_segment(path) { resolve(path)?.into() } else { path.into() };
         let mut routed = String::with_capacity(written.len());
         for (segment, _) in segments(&written) {
             routed.push('/');
@@ -46,7 +46,7 @@ impl<'a> RequestPath<'a> {
     }
 
     /// Returns the path to forward to the workload at `address`, which must match this path.
-    pub(super) fn for_program(&self, address: &HttpAddress) -> Cow<'_, str> {
+    pub(super) fn upstream_path(&self, address: &HttpAddress) -> Cow<'_, str> {
         if matches!(self.routed, Cow::Borrowed(_)) && self.written.starts_with(&address.path) {
             return Cow::Borrowed(&self.written);
         }
@@ -93,7 +93,7 @@ fn segments(path: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Whether any application could find a `..` in the path. Servlet containers ignore everything after a `;` in a
 /// segment.
-fn climbs(path: &str) -> bool {
+fn has_parent_segment(path: &str) -> bool {
     segments(path).any(|(segment, _)| decode(segment).split(';').next() == Some(".."))
 }
 
@@ -105,14 +105,14 @@ fn resolve(path: &str) -> Result<String, &'static str> {
         let decoded = decode(segment);
         ends_with_dots = matches!(&*decoded, "." | "..");
         if decoded == ".." {
-            kept.pop().ok_or(LEAVES)?;
+            kept.pop().ok_or(ESCAPES_DIRECTORY)?;
         } else if !ends_with_dots {
             kept.push(segment);
         }
     }
     kept.extend(ends_with_dots.then_some(""));
     let resolved = format!("/{}", kept.join("/"));
-    if climbs(&resolved) { Err(LEAVES) } else { Ok(resolved) }
+    if has_parent_segment(&resolved) { Err(ESCAPES_DIRECTORY) } else { Ok(resolved) }
 }
 
 #[cfg(test)]
@@ -159,7 +159,7 @@ mod tests {
         ] {
             let parsed = RequestPath::parse(path).unwrap();
             let found = best(&addresses, &parsed.routed);
-            assert_eq!((found.path.as_str(), &*parsed.for_program(found)), (address, passed), "{path}");
+            assert_eq!((found.path.as_str(), &*parsed.upstream_path(found)), (address, passed), "{path}");
         }
         for path in ["", "shop", "/..", "/a/../..", "/a/..%2fb", "/a%2F../b", "/a/..\\b", "/a/..;x/b", "/a/.%2e%5Cb"] {
             assert!(RequestPath::parse(path).is_err(), "{path}");
@@ -199,7 +199,7 @@ mod tests {
                 continue;
             };
             let address = best(&addresses, &parsed.routed);
-            let passed = parsed.for_program(address);
+            let passed = parsed.upstream_path(address);
             below_root += usize::from(!address.path.is_empty());
             for habits in 0..16 {
                 let read = read(&passed, habits);
@@ -210,7 +210,7 @@ mod tests {
                 );
             }
             let again = RequestPath::parse(&passed).unwrap();
-            assert_eq!(again.for_program(address), passed, "seed {seed}: a second ingress changes {path} again");
+            assert_eq!(again.upstream_path(address), passed, "seed {seed}: a second ingress changes {path} again");
         }
         assert!(below_root > 1_000, "{below_root}");
     }

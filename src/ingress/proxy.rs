@@ -33,7 +33,7 @@ use super::{
 };
 
 /// The response that is sent to a client.
-pub(super) type Answer = Response<LoggedBody>;
+pub(super) type ProxyResponse = Response<LoggedBody>;
 
 /// Passes the requests of all clients on to replicas.
 pub(super) struct Proxy {
@@ -75,13 +75,13 @@ impl Proxy {
 
     /// Handles a request. After each poll of this future, the caller must send the contents of `interims` to the
     /// client.
-    pub(super) async fn answer(
+    pub(super) async fn handle_request(
         &self,
         client: &Arc<Client>,
         request: Request<RequestBody>,
         interims: &Interims,
-    ) -> Answer {
-        let began = Instant::now();
+    ) -> ProxyResponse {
+        let started = Instant::now();
         let (mut head, body) = request.into_parts();
         let mut upgrade = take_upgrade(&mut head);
         // Only HTTP/2 clients need a `100 Continue` from here. Over HTTP/1.1, hyper sends it when the body is first
@@ -91,7 +91,7 @@ impl Proxy {
         let Decision { origin, mut route, verdict } = gate::admit(client, &self.node, &mut head, &body);
         // The entry is logged on drop. Create it before the first await, so that the request is logged even if the
         // client disconnects.
-        let mut entry = if self.logs { Some(AccessEntry::new(&origin, &head, route.as_ref(), began)) } else { None };
+        let mut entry = if self.logs { Some(AccessEntry::new(&origin, &head, route.as_ref(), started)) } else { None };
 
         let (permit, outcome) = match verdict {
             Ok(permit) => {
@@ -103,27 +103,27 @@ impl Proxy {
                         entry.workload = Some(route.workload.clone());
                     }
                 }
-                let note_try = |node, tries| self.note_try(entry.as_deref_mut(), node, tries);
+                let record_attempt = |node, tries| self.record_attempt(entry.as_deref_mut(), node, tries);
                 if awaits_continue {
-                    interims.ask_for_body();
+                    interims.send_continue();
                 }
-                let forwarded = self.forwarder.pass(route, &head, body, interims, note_try).await;
+                let forwarded = self.forwarder.forward(route, &head, body, interims, record_attempt).await;
                 let outcome = Outcome::forwarded(forwarded, upgrade.is_some(), || self.forwarder.page(route));
                 (Some(permit), outcome)
             }
-            Err(reply) => (None, Outcome::replied(reply)),
+            Err(reply) => (None, Outcome::from_reply(reply)),
         };
         let Outcome { mut response, node, tries, reason } = outcome;
         let status = response.status();
 
         let is_call = grpc::is_call(&head);
-        let is_own_answer = reason.is_some();
-        if is_call && is_own_answer {
+        let is_local_response = reason.is_some();
+        if is_call && is_local_response {
             response = grpc::failure(status);
         }
         // An event stream never ends on its own, so a drain has to end it.
         let stream_end = if is_event_stream(&head.method, &response) {
-            Some(client.member.reaches(Stage::ClosingStreams))
+            Some(client.member.wait_for_stage(Stage::ClosingStreams))
         } else {
             None
         };
@@ -132,7 +132,7 @@ impl Proxy {
         }
         match upgrade {
             Some(upgrade) => spawn_tunnel(Arc::clone(client), upgrade, &head, &mut response),
-            None => headers::remove_hops(response.headers_mut()),
+            None => headers::remove_hop_by_hop(response.headers_mut()),
         }
         adapt_to_client(&mut response, &head.method, &origin, route.as_ref());
         response.headers_mut().insert(headers::REQUEST_ID, origin.id);
@@ -140,7 +140,7 @@ impl Proxy {
         self.with_node_name(node, |name| {
             if let Some(route) = &route {
                 let requests = &self.node.components().workload.routing.requests;
-                requests.count(&route.workload, name.unwrap_or_default(), status.as_u16(), began.elapsed());
+                requests.count(&route.workload, name.unwrap_or_default(), status.as_u16(), started.elapsed());
             }
             if let Some(entry) = &mut entry {
                 entry.status = Some(status);
@@ -149,19 +149,19 @@ impl Proxy {
                 entry.reason = reason;
             }
         });
-        let mut answer = response.map(|content| LoggedBody::new(content, entry, permit, is_call));
+        let mut result = response.map(|content| LoggedBody::new(content, entry, permit, is_call));
         if let Some(end) = stream_end {
-            answer.body_mut().end_at(end);
+            result.body_mut().end_at(end);
         }
         // Yield so that other ready connections also reach this point and their responses are written in a batch. Fewer
         // writes then have to wake a local reader, which is the largest single cost of a small request.
         tokio::task::yield_now().await;
-        answer
+        result
     }
 
     /// Records in the log entry, if there is one, which node is handling the request and how many attempts have
     /// started.
-    fn note_try(&self, entry: Option<&mut AccessEntry>, node: NodeId, tries: u32) {
+    fn record_attempt(&self, entry: Option<&mut AccessEntry>, node: NodeId, tries: u32) {
         let Some(entry) = entry else { return };
         self.with_node_name(Some(node), |name| entry.node = name.map(str::to_owned));
         entry.tries = tries;
@@ -189,7 +189,7 @@ impl Proxy {
 
 /// Removes hyper's upgrade handle from a request and returns it, if the client asks for an allowed upgrade.
 fn take_upgrade(head: &mut Parts) -> Option<OnUpgrade> {
-    let wants_upgrade = headers::wanted_upgrade(head).is_some();
+    let wants_upgrade = headers::requested_upgrade(head).is_some();
     if wants_upgrade { head.extensions.remove::<OnUpgrade>() } else { None }
 }
 
@@ -241,14 +241,14 @@ fn spawn_tunnel(client: Arc<Client>, upgrade: OnUpgrade, request: &Parts, respon
             let (from_replica, to_replica) = split(replica);
             let from_replica = Cursor::new(first_bytes).chain(from_replica);
             let replica = tokio::io::join(from_replica, to_replica);
-            tunnel::carry(TokioIo::new(upgraded), replica, is_websocket, &client.member).await;
+            tunnel::relay(TokioIo::new(upgraded), replica, is_websocket, &client.member).await;
         }
     });
 }
 
 /// Whether a replica's response may be forwarded. A protocol switch must have been requested and must be allowed.
 /// Otherwise the client would treat the 101 as an interim response and wait forever for the final one.
-fn may_pass_on(response: &Response<Content>, wants_upgrade: bool) -> bool {
+fn may_forward(response: &Response<Content>, wants_upgrade: bool) -> bool {
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return true;
     }
@@ -258,21 +258,21 @@ fn may_pass_on(response: &Response<Content>, wants_upgrade: bool) -> bool {
 impl Outcome {
     /// The outcome of a request that was admitted. `error_page` looks up the operator's page for a server error.
     fn forwarded(forwarded: Forwarded, wants_upgrade: bool, error_page: impl FnOnce() -> Option<Bytes>) -> Self {
-        let Forwarded { answer, node, tries } = forwarded;
-        let (status, reason) = match answer {
-            Ok(response) if may_pass_on(&response, wants_upgrade) => {
+        let Forwarded { answer: reply, node, tries } = forwarded;
+        let (status, reason) = match reply {
+            Ok(response) if may_forward(&response, wants_upgrade) => {
                 return Self { response, node, tries, reason: None };
             }
             Ok(_) => (StatusCode::BAD_GATEWAY, "the replica switched to a protocol that was not requested".to_owned()),
             Err(failure) => failure,
         };
-        let mut response = own_answer(status, None);
+        let mut response = local_response(status, None);
         if !status.is_server_error() {
             // The client is at fault, so the error is not counted against the replica's node.
             return Self { response, node: None, tries, reason: Some(reason) };
         }
         if let Some(page) = error_page() {
-            *response.body_mut() = Content::Whole(page);
+            *response.body_mut() = Content::Complete(page);
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
             response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         }
@@ -280,9 +280,9 @@ impl Outcome {
     }
 
     /// The outcome of a request that the ingress handles without a replica, such as a rejection or a redirect.
-    fn replied(reply: Reply) -> Self {
+    fn from_reply(reply: Reply) -> Self {
         let Reply { status, reason, location, content } = reply;
-        let mut response = own_answer(status, content);
+        let mut response = local_response(status, content);
         if let Some(location) = location {
             response.headers_mut().insert(header::LOCATION, location);
         }
@@ -291,9 +291,9 @@ impl Outcome {
 }
 
 /// Builds a response from the ingress itself. Without `text`, the body is the status text.
-fn own_answer(status: StatusCode, text: Option<Bytes>) -> Response<Content> {
+fn local_response(status: StatusCode, text: Option<Bytes>) -> Response<Content> {
     let text = text.unwrap_or_else(|| format!("{status}\n").into());
-    let mut response = Response::new(Content::Whole(text));
+    let mut response = Response::new(Content::Complete(text));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {

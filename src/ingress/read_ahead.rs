@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 /// The ingress counts as crowded while this many bytes wait for clients. It equals one large read for each of 64
 /// clients.
-const CROWDED_BYTES: usize = 4 << 20;
+const CONGESTED_BYTES: usize = 4 << 20;
 
 /// The read size for a slow client while the ingress is crowded. It equals one TLS record.
 pub(crate) const SMALL_READ_BYTES: usize = 16 << 10;
@@ -25,8 +25,8 @@ pub(crate) const SMALL_READ_BYTES: usize = 16 << 10;
 /// The total number of response bytes that are waiting for clients.
 static WAITING_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-pub(crate) fn is_crowded() -> bool {
-    WAITING_BYTES.load(Ordering::Relaxed) >= CROWDED_BYTES
+pub(crate) fn is_congested() -> bool {
+    WAITING_BYTES.load(Ordering::Relaxed) >= CONGESTED_BYTES
 }
 
 /// The number of bytes of one response that are waiting for the client.
@@ -37,22 +37,22 @@ pub(crate) struct Unwritten {
 }
 
 /// Counts a response chunk as unwritten until this value is dropped.
-pub(crate) struct Counted {
-    answer: Arc<Unwritten>,
+pub(crate) struct UnwrittenGuard {
+    response: Arc<Unwritten>,
     bytes: usize,
 }
 
 impl Unwritten {
-    pub(crate) fn count(self: &Arc<Self>, bytes: usize) -> Counted {
+    pub(crate) fn count(self: &Arc<Self>, bytes: usize) -> UnwrittenGuard {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         WAITING_BYTES.fetch_add(bytes, Ordering::Relaxed);
-        Counted { answer: Arc::clone(self), bytes }
+        UnwrittenGuard { response: Arc::clone(self), bytes }
     }
 
     /// Returns `Ready` when the next chunk of the response may be read.
-    pub(crate) fn poll_room(&self, waker: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_capacity(&self, waker: &Context<'_>) -> Poll<()> {
         let has_room = || self.bytes.load(Ordering::Relaxed) < SMALL_READ_BYTES / 2;
-        if has_room() || !is_crowded() {
+        if has_room() || !is_congested() {
             return Poll::Ready(());
         }
         self.body.register(waker.waker());
@@ -60,30 +60,30 @@ impl Unwritten {
     }
 }
 
-impl Drop for Counted {
+impl Drop for UnwrittenGuard {
     fn drop(&mut self) {
         WAITING_BYTES.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.answer.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.answer.body.wake();
+        self.response.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.response.body.wake();
     }
 }
 
 /// Measures how much a client has read since it last kept a response waiting.
 #[derive(Default)]
-pub(crate) struct Streak {
+pub(crate) struct ReadRate {
     bytes: u64,
     /// When the client received the last chunk. It is cleared when the client is ready for the next chunk.
-    given_at: Option<Instant>,
+    delivered_at: Option<Instant>,
 }
 
-impl Streak {
-    pub(crate) fn note_given(&mut self, bytes: usize) {
+impl ReadRate {
+    pub(crate) fn record_delivery(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
-        self.given_at = Some(Instant::now());
+        self.delivered_at = Some(Instant::now());
     }
 
-    pub(crate) fn note_wanted(&mut self) {
-        if self.given_at.take().is_some_and(|given_at| given_at.elapsed() > CREDIT_DURATION) {
+    pub(crate) fn record_demand(&mut self) {
+        if self.delivered_at.take().is_some_and(|delivered_at| delivered_at.elapsed() > CREDIT_DURATION) {
             self.bytes = 0;
         }
     }

@@ -33,7 +33,7 @@ const NAMES_BYTES: usize = 256;
 const FRAMING: [&[u8]; 3] = [b"content-length", b"transfer-encoding", b"upgrade"];
 
 /// The prefixes of the other headers that the node sets itself and that applications therefore trust.
-const OF_THE_NODE: [&[u8]; 4] = [b"connection", b"forwarded", b"x-forwarded-", b"x-real-ip"];
+const NODE_HEADER_PREFIXES: [&[u8]; 4] = [b"connection", b"forwarded", b"x-forwarded-", b"x-real-ip"];
 
 thread_local! {
     static REMEMBERED: RefCell<BTreeMap<Spelling, Extensions>> = const { RefCell::new(BTreeMap::new()) };
@@ -45,7 +45,7 @@ pub(crate) struct Spelling(Vec<u8>);
 
 impl Spelling {
     /// Returns `None` if all names are lowercase.
-    fn of<'a>(names: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
+    fn from_names<'a>(names: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
         let mut listed = Vec::with_capacity(NAMES_BYTES);
         let mut has_capital = false;
         for (name, length) in names.filter_map(|name| Some((name, u8::try_from(name.len()).ok()?))) {
@@ -57,12 +57,12 @@ impl Spelling {
     }
 
     /// Consumes a head from the start of `rest`, and returns the spelling of its names.
-    pub(crate) fn of_head(rest: &mut &[u8]) -> Option<Self> {
+    pub(crate) fn from_head(rest: &mut &[u8]) -> Option<Self> {
         let lines = std::iter::from_fn(|| {
             let line = rest.split_off(..=memchr::memchr(b'\n', rest)?)?;
             (!line.trim_ascii_start().is_empty()).then_some(line)
         });
-        Self::of(
+        Self::from_names(
             lines.skip(1).filter_map(|line| line.split(|byte| *byte == b':').next()).filter(|name| !is_evasive(name)),
         )
     }
@@ -79,7 +79,7 @@ impl Spelling {
 
     /// Omits the names that a node below format level 3 recognizes only in lowercase.
     pub(crate) fn without_framing(&self) -> Option<Self> {
-        Self::of(self.names().filter(|name| !FRAMING.iter().any(|known| name.eq_ignore_ascii_case(known))))
+        Self::from_names(self.names().filter(|name| !FRAMING.iter().any(|known| name.eq_ignore_ascii_case(known))))
     }
 
     /// Returns a name as the sender wrote it, or in lowercase if the sender did not send it.
@@ -140,7 +140,7 @@ fn is_evasive(name: &[u8]) -> bool {
     let is_title = |word: &[u8]| word.iter().enumerate().all(|(at, letter)| letter.is_ascii_uppercase() == (at == 0));
     // The first letter rules out most names.
     name.first().is_some_and(|first| b"cftux".contains(&first.to_ascii_lowercase()))
-        && FRAMING.iter().chain(&OF_THE_NODE).any(begins)
+        && FRAMING.iter().chain(&NODE_HEADER_PREFIXES).any(begins)
         && !name.split(|byte| *byte == b'-').all(is_title)
 }
 
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn preserves_case_of_safe_header_names() {
-        let read = |mut head: &[u8]| Spelling::of_head(&mut head);
+        let read = |mut head: &[u8]| Spelling::from_head(&mut head);
         assert_eq!(
             names(read(b"POST / HTTP/1.1\r\nHOST: a:1\r\nContent-Length: 5\r\n\r\nA: b\n")),
             "HOST Content-Length"
@@ -169,10 +169,11 @@ mod tests {
     fn builds_hyper_case_extension_even_for_special_header_names() {
         let written = ["Content-Length", "Transfer-Encoding", "Upgrade", "Connection", "Expect", "Set-Cookie", "ETag"];
         for count in [1, 2, 7, 200] {
-            let spelling = Spelling::of(written.iter().cycle().take(count).map(|name| name.as_bytes())).unwrap();
+            let spelling =
+                Spelling::from_names(written.iter().cycle().take(count).map(|name| name.as_bytes())).unwrap();
             assert_eq!(spelling.for_hyper().len(), 1, "{count} names");
         }
-        let spelling = Spelling::of(written.iter().map(|name| name.as_bytes())).unwrap();
+        let spelling = Spelling::from_names(written.iter().map(|name| name.as_bytes())).unwrap();
         assert_eq!(names(spelling.without_framing()), "Connection Expect Set-Cookie ETag");
     }
 }

@@ -17,7 +17,7 @@ const GOING_AWAY: [u8; 4] = [0x88, 2, 0x03, 0xe9];
 const CLOSE: u8 = 8;
 
 /// How long the current frame and the closing handshake may take.
-const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The buffer size for each direction.
 const BUFFER_BYTES: usize = 8 << 10;
@@ -27,7 +27,7 @@ const BUFFER_BYTES: usize = 8 << 10;
 const DISCARDED_BYTES_MAX: u64 = 1 << 20;
 
 /// Passes bytes both ways until both sides have ended.
-pub(super) async fn carry(
+pub(super) async fn relay(
     client: impl AsyncRead + AsyncWrite,
     replica: impl AsyncRead + AsyncWrite,
     is_websocket: bool,
@@ -56,8 +56,8 @@ pub(super) async fn carry(
         to_client.shutdown().await
     };
     let overdue = async {
-        member.reaches(Stage::ClosingStreams).await;
-        sleep(CLOSE_WITHIN).await;
+        member.wait_for_stage(Stage::ClosingStreams).await;
+        sleep(CLOSE_TIMEOUT).await;
     };
     tokio::select! {
         biased;
@@ -76,7 +76,7 @@ async fn pass_frames(
 ) -> io::Result<()> {
     let mut frames = Frames::default();
     let mut buffer = vec![0; BUFFER_BYTES];
-    let mut closing = pin!(member.reaches(Stage::ClosingStreams));
+    let mut closing = pin!(member.wait_for_stage(Stage::ClosingStreams));
     let mut is_closing = false;
     while !(is_closing && frames.is_between()) {
         let count = tokio::select! {
@@ -169,8 +169,8 @@ mod tests {
     async fn closed_between(before: &[u8], after: &[u8]) -> (Vec<u8>, Vec<u8>) {
         let ((mut client, near), (mut replica, far)) = (duplex(1 << 20), duplex(1 << 20));
         let cohort = watch::Sender::new(Stage::Serving);
-        let member = Member::of(&cohort);
-        tokio::spawn(async move { carry(near, far, true, &member).await });
+        let member = Member::new(&cohort);
+        tokio::spawn(async move { relay(near, far, true, &member).await });
         replica.write_all(before).await.unwrap();
         sleep(Duration::from_millis(1)).await;
         cohort.send_replace(Stage::ClosingStreams);
@@ -202,8 +202,8 @@ mod tests {
     async fn client_writing_to_closed_replica_still_gets_its_last_frames() {
         let ((mut client, near), (mut replica, far)) = (duplex(64), duplex(1 << 20));
         let cohort = watch::Sender::new(Stage::Serving);
-        let member = Member::of(&cohort);
-        tokio::spawn(async move { carry(near, far, true, &member).await });
+        let member = Member::new(&cohort);
+        tokio::spawn(async move { relay(near, far, true, &member).await });
         replica.write_all(&frames().concat()).await.unwrap();
         drop(replica);
         client.write_all(b"a ping").await.unwrap();

@@ -70,8 +70,8 @@ impl ResourceMeter for SystemResources {
 
 impl Measurements {
     fn cpu_percent(&mut self, now: MonotonicTime, cpu_time: Duration, processors: f64) -> u8 {
-        let (began, before) = *self.window.get_or_insert((now, cpu_time));
-        let took = now.duration_since(began);
+        let (started, before) = *self.window.get_or_insert((now, cpu_time));
+        let took = now.duration_since(started);
         if took >= SHORTAGE_CPU_WINDOW {
             let share = cpu_time.saturating_sub(before).div_duration_f64(took) / processors;
             self.cpu_percent = if took > CPU_WINDOW_MAX { 0 } else { (share * 100.0).round().min(100.0) as u8 };

@@ -12,17 +12,17 @@ use postroad_host::config::http::HttpLimits;
 use tokio::time::{Instant, sleep};
 
 /// How often a busy connection is checked. A client that has sent no new request by then counts as paused.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A quiet connection is checked less and less often, but at least this many times per timeout.
-const LOOKS_PER_TIMEOUT: u32 = 8;
+const POLLS_PER_TIMEOUT: u32 = 8;
 
 /// How long a slow client gets to read the data that the kernel still buffers for it.
-const CATCH_UP: Duration = Duration::from_secs(4);
+const CATCH_UP_TIME: Duration = Duration::from_secs(4);
 
 /// Why a connection needs attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Quiet {
+pub(crate) enum Inactivity {
     /// The connection is between requests, and everything has been sent.
     Paused,
     /// It has had no request for the idle timeout.
@@ -38,7 +38,7 @@ pub(crate) struct Activity {
     /// The number of requests whose response has not ended.
     requests: AtomicUsize,
     /// The number of requests with response data that the client has not accepted yet.
-    untaken: AtomicUsize,
+    backpressured: AtomicUsize,
     /// The number of response chunks that the connection has received but not written. Over HTTP/2, they may outlive
     /// their request.
     unsent: AtomicUsize,
@@ -46,7 +46,7 @@ pub(crate) struct Activity {
     uploads: AtomicUsize,
     has_unread_body: AtomicBool,
     is_write_blocked: AtomicBool,
-    was_blocked_lately: AtomicBool,
+    was_recently_blocked: AtomicBool,
 }
 
 impl Activity {
@@ -73,20 +73,20 @@ impl Activity {
     }
 
     /// Records that a response started or stopped waiting for the client.
-    pub(crate) fn note_untaken(&self, is_untaken: bool) {
-        if is_untaken {
-            self.untaken.fetch_add(1, SeqCst);
+    pub(crate) fn record_backpressure(&self, is_backpressured: bool) {
+        if is_backpressured {
+            self.backpressured.fetch_add(1, SeqCst);
         } else {
-            self.untaken.fetch_sub(1, SeqCst);
+            self.backpressured.fetch_sub(1, SeqCst);
         }
     }
 
-    pub(crate) fn begin_piece(&self) {
+    pub(crate) fn begin_chunk(&self) {
         self.step();
         self.unsent.fetch_add(1, SeqCst);
     }
 
-    pub(crate) fn end_piece(&self) {
+    pub(crate) fn end_chunk(&self) {
         self.unsent.fetch_sub(1, SeqCst);
     }
 
@@ -110,12 +110,12 @@ impl Activity {
     }
 
     /// Records whether a write is blocked on the client. Returns whether that state changed.
-    pub(crate) fn note_write(&self, is_blocked: bool) -> bool {
+    pub(crate) fn record_write(&self, is_blocked: bool) -> bool {
         let has_changed = self.is_write_blocked() != is_blocked;
         if has_changed {
             self.step();
             self.is_write_blocked.store(is_blocked, SeqCst);
-            self.was_blocked_lately.store(true, SeqCst);
+            self.was_recently_blocked.store(true, SeqCst);
         }
         has_changed
     }
@@ -126,41 +126,45 @@ impl Activity {
 
     /// Whether writes were recently blocked on the client, in which case the kernel may still buffer a lot of data for
     /// it.
-    pub(crate) fn was_blocked_lately(&self) -> bool {
-        self.was_blocked_lately.load(SeqCst)
+    pub(crate) fn was_recently_blocked(&self) -> bool {
+        self.was_recently_blocked.load(SeqCst)
     }
 
     /// Whether some bytes have not reached the client yet.
-    pub(crate) fn is_answering(&self) -> bool {
+    pub(crate) fn is_responding(&self) -> bool {
         self.requests.load(SeqCst) > 0 || self.is_write_blocked()
     }
 
     /// Waits until the connection needs attention. A timeout never fires early, and is late by at most 25% or 2 s.
-    pub(crate) async fn quiet(&self, limits: &HttpLimits, reports_pause: impl Fn(&Self) -> bool) -> Quiet {
-        let longest = (limits.idle_timeout.min(limits.client_timeout) / LOOKS_PER_TIMEOUT).max(LOOK_INTERVAL);
+    pub(crate) async fn wait_for_inactivity(
+        &self,
+        limits: &HttpLimits,
+        reports_pause: impl Fn(&Self) -> bool,
+    ) -> Inactivity {
+        let longest = (limits.idle_timeout.min(limits.client_timeout) / POLLS_PER_TIMEOUT).max(POLL_INTERVAL);
         let mut seen = self.steps();
         let mut since = Instant::now();
         loop {
-            sleep(since.elapsed().clamp(LOOK_INTERVAL, longest)).await;
-            let untaken = self.untaken.load(SeqCst);
+            sleep(since.elapsed().clamp(POLL_INTERVAL, longest)).await;
+            let backpressured = self.backpressured.load(SeqCst);
             let has_unsent = self.unsent.load(SeqCst) > 0;
-            let is_idle = !self.is_answering() && !self.is_uploading() && !has_unsent;
-            let is_stalled = (untaken > 0 || has_unsent) && untaken == self.requests.load(SeqCst);
+            let is_idle = !self.is_responding() && !self.is_uploading() && !has_unsent;
+            let is_stalled = (backpressured > 0 || has_unsent) && backpressured == self.requests.load(SeqCst);
             let steps = self.steps();
             if steps != seen {
                 seen = steps;
                 since = Instant::now();
                 continue;
             }
-            if is_idle && since.elapsed() >= CATCH_UP {
-                self.was_blocked_lately.store(false, SeqCst);
+            if is_idle && since.elapsed() >= CATCH_UP_TIME {
+                self.was_recently_blocked.store(false, SeqCst);
             }
             if is_idle && reports_pause(self) {
-                return Quiet::Paused;
+                return Inactivity::Paused;
             } else if is_idle && since.elapsed() >= limits.idle_timeout {
-                return Quiet::Idle;
+                return Inactivity::Idle;
             } else if is_stalled && since.elapsed() >= limits.client_timeout {
-                return Quiet::Stalled;
+                return Inactivity::Stalled;
             }
         }
     }
@@ -174,26 +178,27 @@ mod tests {
     use crate::downstream::client::tests::LIMITS;
 
     /// Returns what a connection in this state reports within an hour, and after how many seconds.
-    async fn outcome(reports_pause: bool, prepare: impl FnOnce(&Activity)) -> Option<(Quiet, u64)> {
-        let (activity, began) = (Activity::default(), Instant::now());
+    async fn outcome(reports_pause: bool, prepare: impl FnOnce(&Activity)) -> Option<(Inactivity, u64)> {
+        let (activity, started) = (Activity::default(), Instant::now());
         prepare(&activity);
-        let quiet = timeout(Duration::from_hours(1), activity.quiet(&LIMITS, |_| reports_pause)).await.ok()?;
-        Some((quiet, began.elapsed().as_secs()))
+        let quiet =
+            timeout(Duration::from_hours(1), activity.wait_for_inactivity(&LIMITS, |_| reports_pause)).await.ok()?;
+        Some((quiet, started.elapsed().as_secs()))
     }
 
     #[tokio::test(start_paused = true)]
     async fn connection_times_out_only_while_waiting_for_the_client() {
         let stall = |activity: &Activity| {
             activity.begin_request();
-            activity.note_untaken(true);
+            activity.record_backpressure(true);
         };
-        assert_eq!(outcome(true, |_| ()).await, Some((Quiet::Paused, 1)));
-        assert!(matches!(outcome(false, |_| ()).await, Some((Quiet::Idle, 80..=100))));
-        assert!(matches!(outcome(true, Activity::begin_piece).await, Some((Quiet::Stalled, 40..=50))));
-        assert!(matches!(outcome(false, stall).await, Some((Quiet::Stalled, 40..=50))));
+        assert_eq!(outcome(true, |_| ()).await, Some((Inactivity::Paused, 1)));
+        assert!(matches!(outcome(false, |_| ()).await, Some((Inactivity::Idle, 80..=100))));
+        assert!(matches!(outcome(true, Activity::begin_chunk).await, Some((Inactivity::Stalled, 40..=50))));
+        assert!(matches!(outcome(false, stall).await, Some((Inactivity::Stalled, 40..=50))));
         assert_eq!(outcome(true, Activity::begin_request).await, None);
         assert_eq!(outcome(true, Activity::begin_upload).await, None);
-        assert_eq!(outcome(true, |activity| _ = activity.note_write(true)).await, None);
+        assert_eq!(outcome(true, |activity| _ = activity.record_write(true)).await, None);
         let beside_a_long_poll = |activity: &Activity| {
             stall(activity);
             activity.begin_request();
@@ -203,10 +208,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn previously_slow_reader_delays_drain_only_briefly() {
-        let (activity, began) = (Activity::default(), Instant::now());
-        activity.note_write(true);
-        activity.note_write(false);
-        assert_eq!(activity.quiet(&LIMITS, |now| !now.was_blocked_lately()).await, Quiet::Paused);
-        assert_eq!(began.elapsed().as_secs(), CATCH_UP.as_secs());
+        let (activity, started) = (Activity::default(), Instant::now());
+        activity.record_write(true);
+        activity.record_write(false);
+        assert_eq!(activity.wait_for_inactivity(&LIMITS, |now| !now.was_recently_blocked()).await, Inactivity::Paused);
+        assert_eq!(started.elapsed().as_secs(), CATCH_UP_TIME.as_secs());
     }
 }

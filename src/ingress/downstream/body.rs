@@ -24,7 +24,7 @@ use super::client::Client;
 use crate::{
     grpc, headers,
     http2_body::Received,
-    read_ahead::{Counted, Unwritten},
+    read_ahead::{Unwritten, UnwrittenGuard},
 };
 
 /// How long the rest of a rejected request is read and discarded. Without this, the connection or stream is reset and
@@ -36,27 +36,27 @@ pub(crate) const LINGER: Duration = Duration::from_secs(5);
 #[error("{}", self.reason())]
 pub(crate) enum BodyError {
     TooLarge,
-    Silent,
+    Stalled,
     Incomplete,
-    Lost,
+    SpoolUnreadable,
 }
 
 impl BodyError {
     pub(crate) const fn status(self) -> StatusCode {
         match self {
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::Silent => StatusCode::REQUEST_TIMEOUT,
+            Self::Stalled => StatusCode::REQUEST_TIMEOUT,
             Self::Incomplete => StatusCode::BAD_REQUEST,
-            Self::Lost => StatusCode::SERVICE_UNAVAILABLE,
+            Self::SpoolUnreadable => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
 
     pub(crate) const fn reason(self) -> &'static str {
         match self {
             Self::TooLarge => "the request body exceeds http.body_bytes_max",
-            Self::Silent => "the request body stalled for longer than http.client_timeout_seconds",
+            Self::Stalled => "the request body stalled for longer than http.client_timeout_seconds",
             Self::Incomplete => "the client sent an incomplete request",
-            Self::Lost => "could not read the buffered request body from this node's disk",
+            Self::SpoolUnreadable => "could not read the buffered request body from this node's disk",
         }
     }
 }
@@ -68,12 +68,12 @@ pub(crate) type Source = Either<Incoming, Received>;
 #[derive(Debug)]
 pub(crate) enum RequestBody {
     Ended,
-    Arriving(Box<Arriving>),
+    Streaming(Box<Streaming>),
     Failed(BodyError),
 }
 
 #[derive(Debug)]
-pub(crate) struct Arriving {
+pub(crate) struct Streaming {
     /// `None` only during `drop`.
     body: Option<Source>,
     client: Arc<Client>,
@@ -92,7 +92,7 @@ impl RequestBody {
             return Self::Ended;
         }
         client.activity.begin_upload();
-        Self::Arriving(Box::new(Arriving {
+        Self::Streaming(Box::new(Streaming {
             body: Some(body),
             client: Arc::clone(client),
             bytes_left: client.policy.limits.body_bytes.unwrap_or(u64::MAX),
@@ -105,15 +105,15 @@ impl RequestBody {
 
     /// Whether the declared length exceeds the limit.
     pub(crate) fn is_too_large(&self) -> bool {
-        matches!(self, Self::Arriving(arriving) if self.size_hint().lower() > arriving.bytes_left)
+        matches!(self, Self::Streaming(arriving) if self.size_hint().lower() > arriving.bytes_left)
     }
 }
 
-impl Arriving {
+impl Streaming {
     fn poll_next(&mut self, waker: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, BodyError>> {
         let Some(body) = &mut self.body else { return Poll::Ready(Err(BodyError::Incomplete)) };
         let Poll::Ready(next) = Pin::new(&mut *body).poll_frame(waker) else {
-            return self.poll_silence(waker).map(|()| Err(BodyError::Silent));
+            return self.poll_stall(waker).map(|()| Err(BodyError::Stalled));
         };
         self.is_waiting = false;
         let Some(mut frame) = next.transpose().map_err(|_| BodyError::Incomplete)? else {
@@ -129,7 +129,7 @@ impl Arriving {
         Poll::Ready(Ok(Some(frame)))
     }
 
-    fn poll_silence(&mut self, waker: &mut Context<'_>) -> Poll<()> {
+    fn poll_stall(&mut self, waker: &mut Context<'_>) -> Poll<()> {
         if !self.is_waiting && !self.may_pause {
             self.is_waiting = true;
             let deadline = Instant::now() + self.client.policy.limits.client_timeout;
@@ -142,7 +142,7 @@ impl Arriving {
     }
 }
 
-impl Drop for Arriving {
+impl Drop for Streaming {
     fn drop(&mut self) {
         self.client.activity.end_upload(self.is_complete);
         // Over HTTP/1.1 the connection lingers instead.
@@ -165,7 +165,7 @@ impl Body for RequestBody {
         let arriving = match &mut *self {
             Self::Ended => return Poll::Ready(None),
             Self::Failed(error) => return Poll::Ready(Some(Err(*error))),
-            Self::Arriving(arriving) => arriving,
+            Self::Streaming(arriving) => arriving,
         };
         let next = ready!(arriving.poll_next(waker));
         match &next {
@@ -183,7 +183,7 @@ impl Body for RequestBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Ended => SizeHint::with_exact(0),
-            Self::Arriving(arriving) => arriving.body.as_ref().map(Source::size_hint).unwrap_or_default(),
+            Self::Streaming(arriving) => arriving.body.as_ref().map(Source::size_hint).unwrap_or_default(),
             Self::Failed(_) => SizeHint::default(),
         }
     }
@@ -192,32 +192,32 @@ impl Body for RequestBody {
 /// Counts a request on its connection until it is dropped.
 pub(crate) struct OpenRequest {
     pub(crate) client: Arc<Client>,
-    is_untaken: bool,
+    is_backpressured: bool,
 }
 
 impl OpenRequest {
     pub(crate) fn begin(client: &Arc<Client>) -> Self {
         client.activity.begin_request();
-        Self { client: Arc::clone(client), is_untaken: false }
+        Self { client: Arc::clone(client), is_backpressured: false }
     }
 
-    fn set_untaken(&mut self, is_untaken: bool) {
-        if self.is_untaken != is_untaken {
-            self.is_untaken = is_untaken;
-            self.client.activity.note_untaken(is_untaken);
+    fn set_backpressured(&mut self, is_backpressured: bool) {
+        if self.is_backpressured != is_backpressured {
+            self.is_backpressured = is_backpressured;
+            self.client.activity.record_backpressure(is_backpressured);
         }
     }
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.set_untaken(false);
+        self.set_backpressured(false);
         self.client.activity.end_request();
     }
 }
 
 /// A response body. The connection polls for a frame only after the client has accepted the previous frames.
-pub(crate) struct AnswerBody<B: Body> {
+pub(crate) struct ResponseBody<B: Body> {
     body: B,
     request: OpenRequest,
     /// Created lazily, because most responses are a single small chunk and do not need it.
@@ -226,7 +226,7 @@ pub(crate) struct AnswerBody<B: Body> {
     error: Option<B::Error>,
 }
 
-impl<B: Body> AnswerBody<B> {
+impl<B: Body> ResponseBody<B> {
     pub(crate) const fn new(body: B, request: OpenRequest) -> Self {
         Self { body, request, unwritten: None, error: None }
     }
@@ -234,14 +234,14 @@ impl<B: Body> AnswerBody<B> {
 
 /// A chunk of response data. It counts as unsent on its connection until it is written.
 #[derive(Default)]
-pub(crate) struct Piece {
+pub(crate) struct Chunk {
     bytes: Bytes,
-    /// `None` for the empty piece that ends a stream.
+    /// `None` for the empty chunk that ends a stream.
     client: Option<Arc<Client>>,
-    _counted: Option<Counted>,
+    _counted: Option<UnwrittenGuard>,
 }
 
-impl Buf for Piece {
+impl Buf for Chunk {
     fn remaining(&self) -> usize {
         self.bytes.len()
     }
@@ -255,26 +255,26 @@ impl Buf for Piece {
     }
 }
 
-impl Drop for Piece {
+impl Drop for Chunk {
     fn drop(&mut self) {
         if let Some(client) = &self.client {
-            client.activity.end_piece();
+            client.activity.end_chunk();
         }
     }
 }
 
-impl<B: Body<Data = Bytes, Error: Unpin> + Unpin> Body for AnswerBody<B> {
-    type Data = Piece;
+impl<B: Body<Data = Bytes, Error: Unpin> + Unpin> Body for ResponseBody<B> {
+    type Data = Chunk;
     type Error = B::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<Option<Result<Frame<Piece>, B::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<Option<Result<Frame<Chunk>, B::Error>>> {
         if let Some(error) = self.error.take() {
             return Poll::Ready(Some(Err(error)));
         }
         if let Some(unwritten) = &self.unwritten {
-            ready!(unwritten.poll_room(waker));
+            ready!(unwritten.poll_capacity(waker));
         }
-        self.request.set_untaken(false);
+        self.request.set_backpressured(false);
         let next = Pin::new(&mut self.body).poll_frame(waker);
         // On an error, the connection discards its unwritten data, which may be the entire response including the head.
         // Return `Pending` once, so that it flushes first.
@@ -283,14 +283,14 @@ impl<B: Body<Data = Bytes, Error: Unpin> + Unpin> Body for AnswerBody<B> {
             waker.waker().wake_by_ref();
             return Poll::Pending;
         }
-        self.request.set_untaken(next.is_ready());
-        let piece = |bytes: Bytes| {
+        self.request.set_backpressured(next.is_ready());
+        let chunk = |bytes: Bytes| {
             let has_more = !self.body.is_end_stream();
             let counted = has_more.then(|| self.unwritten.get_or_insert_default().count(bytes.len()));
-            self.request.client.activity.begin_piece();
-            Piece { bytes, client: Some(Arc::clone(&self.request.client)), _counted: counted }
+            self.request.client.activity.begin_chunk();
+            Chunk { bytes, client: Some(Arc::clone(&self.request.client)), _counted: counted }
         };
-        next.map_ok(|frame| frame.map_data(piece))
+        next.map_ok(|frame| frame.map_data(chunk))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -51,7 +51,7 @@ impl ClientPolicy {
 
 /// A connection's slot in its port's connection limit.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct ConnectionSlot {
     pub(crate) _permit: Permit,
     /// The limit that the connection exceeds, if it was accepted only to receive an error response.
     pub(crate) overload: Option<Overload>,
@@ -70,7 +70,7 @@ pub(crate) struct Client {
     pub(crate) server_name: OnceLock<Box<str>>,
     /// Makes a drain wait until the connection and its requests have ended.
     pub(crate) member: Member,
-    pub(crate) place: Place,
+    pub(crate) place: ConnectionSlot,
     pub(crate) activity: Activity,
     /// Encoded HTTP/1.1 interim responses that wait for the stream to write them. hyper cannot write them itself.
     pub(crate) interim_bytes: Mutex<Vec<u8>>,
@@ -86,7 +86,7 @@ impl Client {
         address: IpAddr,
         has_tls: bool,
         member: Member,
-        place: Place,
+        place: ConnectionSlot,
         policy: &Arc<ClientPolicy>,
     ) -> Self {
         let address = address.to_canonical();
@@ -142,8 +142,8 @@ pub(crate) mod tests {
     pub(crate) fn client(address: &str) -> Client {
         let policy = Arc::new(ClientPolicy::new(LIMITS, TrustedSources::parse(["10.0.0.0/8"]).unwrap(), 443, false));
         let address = address.parse().unwrap();
-        let place = Place { _permit: Limiter::new(1, 1).acquire(address, false).unwrap(), overload: None };
-        Client::new(address, false, Member::of(&tokio::sync::watch::Sender::default()), place, &policy)
+        let place = ConnectionSlot { _permit: Limiter::new(1, 1).acquire(address, false).unwrap(), overload: None };
+        Client::new(address, false, Member::new(&tokio::sync::watch::Sender::default()), place, &policy)
     }
 
     #[test]

@@ -91,7 +91,7 @@ impl ClientStream {
     fn poll_interim(&mut self, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.interim.is_empty() {
             let result = self.socket.as_mut().poll_write(waker, &self.interim);
-            match ready!(self.note(waker, result, true))? {
+            match ready!(self.record_io(waker, result, true))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written if written == self.interim.len() => self.interim = Bytes::new(),
                 written => self.interim.advance(written),
@@ -103,15 +103,15 @@ impl ClientStream {
     /// Returns `Ready` when more data may be written. Without this check, TLS would buffer 64 KiB for each of many slow
     /// clients.
     fn poll_turn(&mut self, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.client.has_tls && read_ahead::is_crowded() && self.socket.as_mut().poll_flush(waker)?.is_pending() {
-            return self.note(waker, Poll::Pending, false);
+        if self.client.has_tls && read_ahead::is_congested() && self.socket.as_mut().poll_flush(waker)?.is_pending() {
+            return self.record_io(waker, Poll::Pending, false);
         }
         self.poll_interim(waker)
     }
 
     /// Records the result of a write, or of a flush if `is_write` is false.
-    fn note<T>(&mut self, waker: &Context<'_>, result: Poll<T>, is_write: bool) -> Poll<T> {
-        let has_changed = self.client.activity.note_write(result.is_pending());
+    fn record_io<T>(&mut self, waker: &Context<'_>, result: Poll<T>, is_write: bool) -> Poll<T> {
+        let has_changed = self.client.activity.record_write(result.is_pending());
         if let Some(wait) = &mut self.half_closed
             && result.is_ready()
             && (is_write || has_changed)
@@ -139,16 +139,16 @@ impl AsyncRead for ClientStream {
             return Poll::Ready(Ok(()));
         }
         if this.half_closed.is_none() {
-            let room = buffer.remaining();
+            let capacity = buffer.remaining();
             let had = buffer.filled().len();
             ready!(this.socket.as_mut().poll_read(waker, buffer))?;
             lock(&this.client.heads).scan(&mut buffer.filled_mut()[had..]);
-            if buffer.remaining() < room || room == 0 {
+            if buffer.remaining() < capacity || capacity == 0 {
                 return Poll::Ready(Ok(()));
             }
         }
         // hyper drops the request at EOF, although the client may still want the response (RFC 9112, 9.6).
-        if this.client.activity.is_answering() {
+        if this.client.activity.is_responding() {
             ready!(this.half_closed.get_or_insert_with(|| Box::pin(sleep(HALF_CLOSED_WAIT))).as_mut().poll(waker));
             if this.client.activity.is_write_blocked() {
                 return Poll::Pending;
@@ -189,7 +189,7 @@ impl AsyncWrite for ClientStream {
     fn poll_write(mut self: Pin<&mut Self>, waker: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_turn(waker))?;
         let result = self.socket.as_mut().poll_write(waker, bytes);
-        self.note(waker, result, true)
+        self.record_io(waker, result, true)
     }
 
     fn poll_write_vectored(
@@ -199,7 +199,7 @@ impl AsyncWrite for ClientStream {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_turn(waker))?;
         let result = self.socket.as_mut().poll_write_vectored(waker, slices);
-        self.note(waker, result, true)
+        self.record_io(waker, result, true)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -216,11 +216,11 @@ impl AsyncWrite for ClientStream {
             ready!(self.poll_interim(waker))?;
         }
         let result = self.socket.as_mut().poll_flush(waker);
-        self.note(waker, result, false)
+        self.record_io(waker, result, false)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
         let result = self.socket.as_mut().poll_shutdown(waker);
-        self.note(waker, result, false)
+        self.record_io(waker, result, false)
     }
 }

@@ -15,7 +15,7 @@ use postroad_runtime::locks::lock;
 use tokio::{sync::watch, task::coop::unconstrained, time::timeout};
 
 /// How long aborted connections may take to drop their flows.
-const CUT_WITHIN: Duration = Duration::from_millis(500);
+const FORCE_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The stage of a cohort's drain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +45,7 @@ pub(crate) struct Member(watch::Receiver<Stage>);
 
 impl Member {
     #[cfg(test)]
-    pub(crate) fn of(cohort: &Cohort) -> Self {
+    pub(crate) fn new(cohort: &Cohort) -> Self {
         Self(cohort.subscribe())
     }
 
@@ -59,7 +59,7 @@ impl Member {
     }
 
     /// Completes once the cohort is at this stage or a later one.
-    pub(crate) fn reaches(&self, stage: Stage) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn wait_for_stage(&self, stage: Stage) -> impl Future<Output = ()> + Send + use<> {
         let member = self.clone();
         let mut cohort = self.0.clone();
         async move {
@@ -132,7 +132,9 @@ impl OpenConnections {
             ending.clone()
         };
         let rest = requests.saturating_sub(streams);
-        for (stage, lasts) in [(Stage::Draining, streams), (Stage::ClosingStreams, rest), (Stage::Cut, CUT_WITHIN)] {
+        for (stage, lasts) in
+            [(Stage::Draining, streams), (Stage::ClosingStreams, rest), (Stage::Cut, FORCE_CLOSE_TIMEOUT)]
+        {
             if stage == Stage::Cut {
                 tracing::warn!("aborting HTTP requests that did not finish within {} s", requests.as_secs());
             }
@@ -161,17 +163,17 @@ mod tests {
 
     /// A connection that ends at this stage.
     async fn connection(open: &OpenConnections, ends_at: Stage) {
-        tokio::spawn(open.admit().await.reaches(ends_at));
+        tokio::spawn(open.admit().await.wait_for_stage(ends_at));
     }
 
     #[tokio::test(start_paused = true)]
     async fn drain_waits_for_the_slowest_connection() {
         for (ends_at, seconds) in [(Stage::Draining, 0), (Stage::ClosingStreams, 2), (Stage::Cut, 7)] {
-            let (open, began) = (OpenConnections::new(), Instant::now());
+            let (open, started) = (OpenConnections::new(), Instant::now());
             connection(&open, Stage::Draining).await;
             connection(&open, ends_at).await;
             open.renew(GRACE).await;
-            assert_eq!(began.elapsed().as_secs(), seconds, "{ends_at:?}");
+            assert_eq!(started.elapsed().as_secs(), seconds, "{ends_at:?}");
             assert!(!open.admit().await.is_draining(), "new clients are served");
         }
     }
@@ -181,9 +183,9 @@ mod tests {
         let open = OpenConnections::new();
         connection(&open, Stage::Cut).await;
         assert!(timeout(Duration::from_secs(1), open.renew(GRACE)).await.is_err());
-        let began = Instant::now();
+        let started = Instant::now();
         open.close(GRACE).await;
-        assert_eq!(began.elapsed().as_secs(), 7);
+        assert_eq!(started.elapsed().as_secs(), 7);
         assert!(timeout(Duration::from_mins(1), open.admit()).await.is_err(), "new clients wait");
         open.reopen();
         assert!(!open.admit().await.is_draining());

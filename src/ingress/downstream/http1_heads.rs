@@ -64,7 +64,7 @@ pub(crate) struct Http1Heads {
     /// The number of upgrade requests that have no response yet. The bytes after them may belong to the new protocol
     /// and must not be modified.
     upgrades: usize,
-    is_answering_upgrade: bool,
+    is_responding_to_upgrade: bool,
 }
 
 impl Http1Heads {
@@ -103,11 +103,11 @@ impl Http1Heads {
                 self.arriving.has_unusual_target = true;
             }
         }
-        let room = match self.part {
+        let capacity = match self.part {
             Part::ChunkSize | Part::Trailer => CHUNK_LINE_BYTES_MAX,
             _ => WAITING_BYTES_MAX - self.waiting_bytes,
         };
-        if self.arriving.bytes.len() > room {
+        if self.arriving.bytes.len() > capacity {
             self.part = Part::Ended;
         } else if end.is_some() {
             self.part = self.finish_part().unwrap_or(Part::Ended);
@@ -161,7 +161,7 @@ impl Http1Heads {
     pub(crate) fn restore(&mut self, parsed: &mut Parts, body_bytes: Option<u64>) -> Result<(), InvalidTarget> {
         let head = self.waiting.pop_front().ok_or(InvalidTarget)?;
         self.waiting_bytes -= head.bytes.len();
-        self.is_answering_upgrade = head.has_upgrade;
+        self.is_responding_to_upgrade = head.has_upgrade;
         let mut words = head.bytes.split(|byte| *byte == b' ');
         let announced = if head.is_chunked { None } else { Some(head.length) };
         if words.next() != Some(parsed.method.as_str().as_bytes()) || announced != body_bytes {
@@ -170,15 +170,15 @@ impl Http1Heads {
         if head.has_unusual_target {
             target::restore(parsed, words.next().ok_or(InvalidTarget)?)?;
         }
-        if let Some(spelling) = Spelling::of_head(&mut &head.bytes[..]) {
+        if let Some(spelling) = Spelling::from_head(&mut &head.bytes[..]) {
             parsed.extensions.insert(spelling);
         }
         Ok(())
     }
 
     /// Records that the last restored request has a response.
-    pub(crate) fn note_answer(&mut self) {
-        if mem::take(&mut self.is_answering_upgrade) {
+    pub(crate) fn record_response(&mut self) {
+        if mem::take(&mut self.is_responding_to_upgrade) {
             self.upgrades -= 1;
         }
     }

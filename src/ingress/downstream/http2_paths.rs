@@ -12,7 +12,7 @@ use tokio::io::ReadBuf;
 
 use crate::path::target::{self, InvalidTarget};
 
-const CARRIER: &str = "postroad-path";
+const PATH_HEADER: &str = "postroad-path";
 
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEAD_BYTES: usize = 9;
@@ -126,7 +126,7 @@ impl Http2Paths {
 
     fn move_path(&mut self, block: &Block) -> Option<Vec<u8>> {
         let mut rest = &block.payload[..];
-        let mut rewritten = Vec::with_capacity(rest.len() + 2 * CARRIER.len());
+        let mut rewritten = Vec::with_capacity(rest.len() + 2 * PATH_HEADER.len());
         if block.head[4] & PRIORITY != 0 {
             rewritten.extend_from_slice(rest.split_off(..PRIORITY_BYTES)?);
         }
@@ -150,8 +150,8 @@ impl Http2Paths {
             }
         }
         if !path.is_empty() {
-            rewritten.extend([0, CARRIER.len() as u8]);
-            rewritten.extend_from_slice(CARRIER.as_bytes());
+            rewritten.extend([0, PATH_HEADER.len() as u8]);
+            rewritten.extend_from_slice(PATH_HEADER.as_bytes());
             rewritten.extend_from_slice(&path);
         }
         Some(rewritten)
@@ -201,7 +201,7 @@ pub(super) fn restore(head: &mut Parts) -> Result<(), InvalidTarget> {
     if head.uri.path() != "/" {
         return Ok(());
     }
-    let carrier = const { HeaderName::from_static(CARRIER) };
+    let carrier = const { HeaderName::from_static(PATH_HEADER) };
     // Only the last value was added here. Any others came from the client.
     let written = head.headers.get_all(&carrier).iter().next_back().cloned().ok_or(InvalidTarget)?;
     head.headers.remove(carrier);

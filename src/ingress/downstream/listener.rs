@@ -24,9 +24,9 @@ use tokio::{
 
 use super::{
     admission::Overload,
-    client::{Client, ClientPolicy, Place},
+    client::{Client, ClientPolicy, ConnectionSlot},
     drain::{Member, OpenConnections, Stage},
-    proxy_protocol::read_visitor,
+    proxy_protocol::read_client_address,
     serve::{HANDSHAKE_TIMEOUT, serve},
 };
 use crate::{proxy::Proxy, tls::certificates::Certificates};
@@ -37,8 +37,8 @@ const CONNECTIONS_PER_REQUEST: usize = 2;
 /// The limits on surplus connections, in total and per client. A surplus connection exceeds a regular limit and is
 /// accepted only to receive an error response. Each costs a file descriptor and possibly a handshake, so further
 /// connections are closed immediately.
-const SURPLUS_MAX: usize = 500;
-const SURPLUS_PER_CLIENT_MAX: usize = 100;
+const OVERFLOW_MAX: usize = 500;
+const OVERFLOW_PER_CLIENT_MAX: usize = 100;
 
 /// The ALPN protocols. The TLS handshake fails if the client offers none of them, and `curl --http1.0` offers only the
 /// last.
@@ -93,7 +93,7 @@ impl HttpListener {
             policy: Arc::clone(policy),
             open: Arc::clone(open),
             served: Limiter::new(limits.connections, limits.client_requests * CONNECTIONS_PER_REQUEST),
-            surplus: Limiter::new(SURPLUS_MAX, SURPLUS_PER_CLIENT_MAX),
+            surplus: Limiter::new(OVERFLOW_MAX, OVERFLOW_PER_CLIENT_MAX),
             state: Mutex::new(State::Unopened),
         })
     }
@@ -135,7 +135,7 @@ impl HttpListener {
             let accepted = tokio::select! {
                 biased;
                 // That cohort has started to drain, so the connection has to join the next one.
-                () = member.reaches(Stage::Draining) => continue,
+                () = member.wait_for_stage(Stage::Draining) => continue,
                 accepted = listener.accept() => accepted,
             };
             match accepted {
@@ -161,16 +161,16 @@ impl HttpListener {
         tls: Option<TlsAcceptor>,
         member: Member,
     ) {
-        let Some(place) = self.find_place(peer.ip(), true) else {
+        let Some(place) = self.acquire_slot(peer.ip(), true) else {
             tracing::debug!(%peer, "too many HTTP clients: connection closed");
             return;
         };
         let listener = Arc::clone(self);
         tokio::spawn(async move {
-            let visitor = read_visitor(&mut tcp, peer).await;
+            let client_address = read_client_address(&mut tcp, peer).await;
             drop(place);
-            match visitor {
-                Ok(visitor) => listener.spawn_client(tcp, visitor, tls, member),
+            match client_address {
+                Ok(client_address) => listener.spawn_client(tcp, client_address, tls, member),
                 // Health checks just connect and disconnect.
                 Err(error) if error == ProxyHeaderError::Ended || !listener.policy.logs => {}
                 Err(error) => tracing::info!(%peer, "closed a connection from http.proxy_protocol_from: {error}"),
@@ -181,7 +181,7 @@ impl HttpListener {
     /// Serves a client in a task of its own. A surplus connection gets only as much time as a handshake may take.
     fn spawn_client(&self, tcp: TcpStream, peer: IpAddr, tls: Option<TlsAcceptor>, member: Member) {
         let is_proxy = self.policy.trusted.contains(peer);
-        let Some(place) = self.find_place(peer, is_proxy) else {
+        let Some(place) = self.acquire_slot(peer, is_proxy) else {
             tracing::debug!(%peer, "too many HTTP clients: connection closed");
             return;
         };
@@ -196,13 +196,13 @@ impl HttpListener {
     }
 
     /// Counts a connection as served or, failing that, as surplus. Returns `None` if both limits are reached.
-    fn find_place(&self, peer: IpAddr, is_proxy: bool) -> Option<Place> {
+    fn acquire_slot(&self, peer: IpAddr, is_proxy: bool) -> Option<ConnectionSlot> {
         if let Some(permit) = self.served.acquire(peer, is_proxy) {
-            return Some(Place { _permit: permit, overload: None });
+            return Some(ConnectionSlot { _permit: permit, overload: None });
         }
         // A proxy has no limit of its own, so only the node's limit can have stopped it.
         let overload = if is_proxy || self.served.is_full() { Overload::Node } else { Overload::Client };
         let permit = self.surplus.acquire(peer, is_proxy)?;
-        Some(Place { _permit: permit, overload: Some(overload) })
+        Some(ConnectionSlot { _permit: permit, overload: Some(overload) })
     }
 }

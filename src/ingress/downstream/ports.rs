@@ -7,12 +7,12 @@ use postroad_cluster::workload::listeners::{Port, Served};
 use postroad_host::system::signals;
 
 use super::listener::HttpListener;
-use crate::tls::certificates::Follower;
+use crate::tls::certificates::CertificateWatcher;
 
 /// The listeners and certificates, which survive restarts of the actor.
 pub(crate) struct HttpPorts {
     pub(crate) listeners: Vec<Arc<HttpListener>>,
-    pub(crate) certificates: Arc<Follower>,
+    pub(crate) certificates: Arc<CertificateWatcher>,
 }
 
 impl IngressHost for HttpPorts {

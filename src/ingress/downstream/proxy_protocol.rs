@@ -40,7 +40,7 @@ impl Peek for TcpStream {
 }
 
 /// Returns the client's address, or the address of `peer` if the load balancer opened the connection for itself.
-pub(super) async fn read_visitor(tcp: &mut impl Peek, peer: SocketAddr) -> Result<IpAddr, ProxyHeaderError> {
+pub(super) async fn read_client_address(tcp: &mut impl Peek, peer: SocketAddr) -> Result<IpAddr, ProxyHeaderError> {
     timeout(PROXY_HEADER_TIMEOUT, read_header(tcp, peer)).await.map_err(|_| ProxyHeaderError::Late)?
 }
 
@@ -66,12 +66,12 @@ async fn read_line(tcp: &mut impl Peek) -> Result<Vec<u8>, ProxyHeaderError> {
     let mut line = Vec::new();
     let mut buffer = [0; LINE_BYTES_MAX];
     while !line.ends_with(b"\n") && line.len() < LINE_BYTES_MAX {
-        let room = &mut buffer[line.len()..];
-        let peeked = poll_fn(|context| tcp.poll_arrived(context, room)).await;
+        let capacity = &mut buffer[line.len()..];
+        let peeked = poll_fn(|context| tcp.poll_arrived(context, capacity)).await;
         let Ok(arrived @ 1..) = peeked else { return Err(ProxyHeaderError::Ended) };
-        let count = memchr::memchr(b'\n', &room[..arrived]).map_or(arrived, |end| end + 1);
-        tcp.read_exact(&mut room[..count]).await.map_err(|_| ProxyHeaderError::Ended)?;
-        line.extend_from_slice(&room[..count]);
+        let count = memchr::memchr(b'\n', &capacity[..arrived]).map_or(arrived, |end| end + 1);
+        tcp.read_exact(&mut capacity[..count]).await.map_err(|_| ProxyHeaderError::Ended)?;
+        line.extend_from_slice(&capacity[..count]);
     }
     Ok(line)
 }

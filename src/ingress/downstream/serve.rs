@@ -116,7 +116,7 @@ async fn handshake(
 
 /// Completes when a drain no longer waits for the first request, or for the next one over HTTP/1.1.
 async fn drained(client: &Client) {
-    client.member.reaches(Stage::Draining).await;
+    client.member.wait_for_stage(Stage::Draining).await;
     sleep(if client.activity.steps() > 0 { IDLE_GRACE } else { FIRST_REQUEST_GRACE }).await;
 }
 
@@ -142,6 +142,6 @@ async fn close(mut stream: ClientStream, client: &Client, refusal: Option<&'stat
     tokio::select! {
         biased;
         _ = timeout(LINGER, closing) => {}
-        () = client.member.reaches(Stage::ClosingStreams) => {}
+        () = client.member.wait_for_stage(Stage::ClosingStreams) => {}
     }
 }

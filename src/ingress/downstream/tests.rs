@@ -29,18 +29,18 @@ fn corrupt_http1_changes_only_unusual_bytes_regardless_of_chunking() {
                   3;a\r\na <\r\n0\r\nA: <\r\n\r\nGET /< HTTP/1.1\r\nUpgrade: tcp\r\n\r\na <";
     for seed in 0..SEEDS {
         let sent = damage(input, seed);
-        let [single, whole] = [1, sent.len()].map(|step| {
+        let [single, full] = [1, sent.len()].map(|step| {
             let mut heads = Http1Heads::default();
             let mut bytes = sent.clone();
-            for piece in bytes.chunks_mut(step) {
-                heads.scan(piece);
+            for chunk in bytes.chunks_mut(step) {
+                heads.scan(chunk);
             }
             bytes
         });
-        assert_eq!(single, whole, "seed {seed}");
-        assert!(sent.iter().zip(&whole).all(|(old, new)| old == new || is_unusual(*old)), "seed {seed}");
+        assert_eq!(single, full, "seed {seed}");
+        assert!(sent.iter().zip(&full).all(|(old, new)| old == new || is_unusual(*old)), "seed {seed}");
         if sent == input {
-            assert_eq!(memchr::memchr_iter(b'_', &whole).count(), 3, "only targets change");
+            assert_eq!(memchr::memchr_iter(b'_', &full).count(), 3, "only targets change");
         }
     }
 }
@@ -51,22 +51,22 @@ fn corrupt_http2_gives_the_same_result_regardless_of_chunking() {
                   \0\0\x08\x09\x04\0\0\0\x01\x02/<\x40\x01x\x01y\0\0\x01\0\x01\0\0\0\x01a\0\0\x02\x01\x05\0\0\0\x03\xbf\xbe";
     for seed in 0..SEEDS {
         let sent = damage(input, seed);
-        let [single, whole] = [1, sent.len()].map(|step| {
+        let [single, full] = [1, sent.len()].map(|step| {
             let mut paths = Http2Paths::new(1 << 10);
             let mut space = [0; 1 << 10];
             let mut output = ReadBuf::new(&mut space);
             let mut pending = Vec::new();
-            for piece in sent.chunks(step) {
-                pending.extend_from_slice(piece);
+            for chunk in sent.chunks(step) {
+                pending.extend_from_slice(chunk);
                 let mut rest = &pending[..];
                 paths.rewrite(&mut rest, &mut output).ok()?;
                 pending = rest.to_vec();
             }
             Some(output.filled().to_vec())
         });
-        assert_eq!(single, whole, "seed {seed}");
+        assert_eq!(single, full, "seed {seed}");
         if sent == input {
-            assert!(whole.unwrap().ends_with(b"postroad-path\x02/<"));
+            assert!(full.unwrap().ends_with(b"postroad-path\x02/<"));
         }
     }
 }

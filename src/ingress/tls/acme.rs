@@ -22,7 +22,7 @@ use postroad_core::time::WallTime;
 use postroad_trust::SecretValue;
 
 use self::transport::Transport;
-use super::certificates::Held;
+use super::certificates::LoadedCertificate;
 
 /// The polling policy while the CA validates or issues. The order's deadline expires before this timeout does.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(ORDER_LEASE);
@@ -35,7 +35,7 @@ pub struct SystemAcme;
 
 impl AcmeClient for SystemAcme {
     fn account_key(&self) -> Result<SecretValue, Setback> {
-        Ok(SecretValue::new(Key::generate_pkcs8().map_err(setback)?.1.secret_pkcs8_der().to_vec()))
+        Ok(SecretValue::new(Key::generate_pkcs8().map_err(classify_error)?.1.secret_pkcs8_der().to_vec()))
     }
 
     fn open(&self, authority: Authority, host: String) -> Pending<'_, Box<dyn AcmeOrder>> {
@@ -63,7 +63,7 @@ impl SystemOrder {
     /// only once.
     async fn token(&mut self, responds: bool) -> Result<Option<String>, Setback> {
         let mut authorizations = self.order.as_mut().expect(IN_SEQUENCE).authorizations();
-        let authorization = authorizations.next().await.transpose().map_err(setback)?;
+        let authorization = authorizations.next().await.transpose().map_err(classify_error)?;
         let Some(mut authorization) =
             authorization.filter(|authorization| authorization.status == AuthorizationStatus::Pending)
         else {
@@ -73,7 +73,7 @@ impl SystemOrder {
         let mut challenge =
             challenge.ok_or_else(|| Setback::authority("the CA does not offer an HTTP-01 challenge"))?;
         if responds {
-            challenge.set_ready().await.map_err(setback)?;
+            challenge.set_ready().await.map_err(classify_error)?;
         }
         Ok(Some(challenge.token.clone()))
     }
@@ -82,23 +82,24 @@ impl SystemOrder {
 impl AcmeOrder for SystemOrder {
     fn log_in<'a>(&'a mut self, pkcs8: &'a SecretValue) -> Pending<'a, ()> {
         Box::pin(async move {
-            let key = Key::from_pkcs8_der(pkcs8.expose().into()).map_err(setback)?;
-            let der = pkcs8.expose().to_vec().try_into().map_err(|_| setback(Error::KeyRejected))?;
+            let key = Key::from_pkcs8_der(pkcs8.expose().into()).map_err(classify_error)?;
+            let der = pkcs8.expose().to_vec().try_into().map_err(|_| classify_error(Error::KeyRejected))?;
             let builder = Account::builder_with_http(Box::new(self.transport.clone()));
-            self.account = Some(builder.create_from_key((key, der), self.directory.clone()).await.map_err(setback)?.0);
+            self.account =
+                Some(builder.create_from_key((key, der), self.directory.clone()).await.map_err(classify_error)?.0);
             Ok(())
         })
     }
 
     fn deactivate(&mut self) -> Pending<'_, ()> {
-        Box::pin(async move { self.account.clone().expect(IN_SEQUENCE).deactivate().await.map_err(setback) })
+        Box::pin(async move { self.account.clone().expect(IN_SEQUENCE).deactivate().await.map_err(classify_error) })
     }
 
     fn place(&mut self) -> Pending<'_, ()> {
         Box::pin(async move {
             let account = self.account.as_ref().expect(IN_SEQUENCE);
             let names = [Identifier::Dns(self.host.clone())];
-            self.order = Some(account.new_order(&NewOrder::new(&names)).await.map_err(setback)?);
+            self.order = Some(account.new_order(&NewOrder::new(&names)).await.map_err(classify_error)?);
             Ok(())
         })
     }
@@ -117,16 +118,16 @@ impl AcmeOrder for SystemOrder {
     fn await_proof(&mut self) -> Pending<'_, ()> {
         Box::pin(async move {
             let order = self.order.as_mut().expect(IN_SEQUENCE);
-            if order.poll_ready(&POLLING).await.map_err(setback)? == OrderStatus::Ready {
+            if order.poll_ready(&POLLING).await.map_err(classify_error)? == OrderStatus::Ready {
                 return Ok(());
             }
             // The error details are attached to the challenge.
             let mut authorizations = order.authorizations();
-            let problem = match authorizations.next().await.transpose().map_err(setback)? {
+            let problem = match authorizations.next().await.transpose().map_err(classify_error)? {
                 Some(mut authorization) => authorization
                     .refresh()
                     .await
-                    .map_err(setback)?
+                    .map_err(classify_error)?
                     .challenges
                     .iter()
                     .find_map(|challenge| challenge.error.clone()),
@@ -140,7 +141,7 @@ impl AcmeOrder for SystemOrder {
 
     fn finalize(&mut self) -> Pending<'_, ()> {
         Box::pin(async move {
-            let key = self.order.as_mut().expect(IN_SEQUENCE).finalize().await.map_err(setback)?;
+            let key = self.order.as_mut().expect(IN_SEQUENCE).finalize().await.map_err(classify_error)?;
             self.key = Some(SecretValue::new(key.into_bytes()));
             Ok(())
         })
@@ -148,11 +149,12 @@ impl AcmeOrder for SystemOrder {
 
     fn download(&mut self) -> Pending<'_, (SecretValue, WallTime)> {
         Box::pin(async move {
-            let chain = self.order.as_mut().expect(IN_SEQUENCE).poll_certificate(&POLLING).await.map_err(setback)?;
+            let chain =
+                self.order.as_mut().expect(IN_SEQUENCE).poll_certificate(&POLLING).await.map_err(classify_error)?;
             let key = self.key.as_ref().expect(IN_SEQUENCE);
             let pem = SecretValue::new([key.expose(), b"\n", chain.as_bytes()].concat());
-            let unusable = |why| Setback::authority(format!("the CA issued an unusable certificate: {why}"));
-            let expires = Held::ordered(&self.host, pem.expose()).map_err(unusable)?.validity.expires;
+            let unusable = |reason| Setback::authority(format!("the CA issued an unusable certificate: {reason}"));
+            let expires = LoadedCertificate::ordered(&self.host, pem.expose()).map_err(unusable)?.validity.expires;
             Ok((pem, expires))
         })
     }
@@ -169,7 +171,7 @@ fn refused(problem: &Problem) -> Setback {
     Setback::Refused { kind: cleaned(kind, FAILURE_CHARS_MAX), status: problem.status, detail }
 }
 
-fn setback(error: Error) -> Setback {
+fn classify_error(error: Error) -> Setback {
     let reason = match error {
         Error::Api(problem) => return refused(&problem),
         Error::Json(error) => format!("the CA sent an invalid ACME response: {error}"),

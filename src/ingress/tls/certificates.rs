@@ -30,13 +30,13 @@ use postroad_host::{
 use postroad_runtime::locks::{lock, read, write};
 use tokio::task::spawn_blocking;
 
-pub(crate) use self::table::Held;
+pub(crate) use self::table::LoadedCertificate;
 use self::{files::Files, table::Table};
 
 /// Validates the files in the same way as at startup.
 pub(crate) fn check(config: &Http) -> Result<(), Failure> {
-    let files = Files::of(config).read();
-    files.obstacle().or_else(|| files.failures().next()).cloned().map_or(Ok(()), Err)
+    let files = Files::from_config(config).read();
+    files.blocking_error().or_else(|| files.failures().next()).cloned().map_or(Ok(()), Err)
 }
 
 /// Selects each client's certificate by the server name that it requests.
@@ -49,7 +49,7 @@ impl Certificates {
         read(&self.0).as_ref().map_err(Failure::clone)?;
         let served = Arc::clone(self);
         certificate::acceptor(protocols, move |name| {
-            read(&served.0).as_ref().ok()?.for_client(name, now()).map(|held| Arc::clone(&held.key))
+            read(&served.0).as_ref().ok()?.for_client(name, now()).map(|loaded| Arc::clone(&loaded.key))
         })
         .map_err(|error| Failure::refused("HTTP_CERTIFICATE", error.to_string()))
     }
@@ -57,18 +57,18 @@ impl Certificates {
 
 /// Keeps the served certificates in sync with the files and the node's snapshot. The ingress actor triggers each
 /// update.
-pub(crate) struct Follower {
+pub(crate) struct CertificateWatcher {
     node: Arc<NodeHandle>,
     pub(crate) served: Arc<Certificates>,
     files: Mutex<Files>,
     /// The certificates from the cluster, each with the id of the key that decrypted it.
-    ordered: Mutex<BTreeMap<String, (SecretKeyId, Arc<Held>)>>,
+    ordered: Mutex<BTreeMap<String, (SecretKeyId, Arc<LoadedCertificate>)>>,
     /// The source to report for every name if this node has no TLS listener.
     without_tls: Option<Source>,
     accepts_plain: bool,
 }
 
-impl Follower {
+impl CertificateWatcher {
     /// Loads the certificates immediately, so that they are available for the first client and the first report.
     pub(crate) fn new(config: &Http, node: &Arc<NodeHandle>) -> Arc<Self> {
         let has_proxy = config.trusted_proxies != TrustedSources::default();
@@ -76,7 +76,7 @@ impl Follower {
         let follower = Self {
             node: Arc::clone(node),
             served: Arc::new(Certificates(RwLock::new(Ok(Table::default())))),
-            files: Mutex::new(Files::of(config).read()),
+            files: Mutex::new(Files::from_config(config).read()),
             ordered: Mutex::default(),
             without_tls: config.listen_tls.is_none().then_some(without_tls),
             accepts_plain: config.listen.is_some(),
@@ -96,17 +96,17 @@ impl Follower {
     pub(crate) fn serve(&self) -> Served {
         let snapshot = self.node.context().snapshot();
         let empty = CertificateView::default();
-        let view = snapshot.as_ref().map_or(&empty, |held| &held.content.certificates);
+        let view = snapshot.as_ref().map_or(&empty, |loaded| &loaded.content.certificates);
         let is_complete = self.without_tls.is_some() || self.open(view);
         let files = lock(&self.files);
         let ordered = lock(&self.ordered);
-        let ordered = ordered.values().map(|(_, held)| held);
-        let table = Table::new(files.fallback(), files.held().chain(ordered));
+        let ordered = ordered.values().map(|(_, loaded)| loaded);
+        let table = Table::new(files.fallback(), files.loaded().chain(ordered));
         let now = now();
         let shown = |host: &String| {
-            let held = table.for_address(host, now).filter(|_| files.obstacle().is_none());
-            let source = self.without_tls.or(held.map(|held| held.source)).unwrap_or(Source::Missing);
-            (host.clone(), Shown { source, validity: held.map(|held| held.validity) })
+            let loaded = table.for_address(host, now).filter(|_| files.blocking_error().is_none());
+            let source = self.without_tls.or(loaded.map(|loaded| loaded.source)).unwrap_or(Source::Missing);
+            (host.clone(), Shown { source, validity: loaded.map(|loaded| loaded.validity) })
         };
         let unusable = files.failures().take(REPORTED_FILES_MAX);
         let report = CertificateReport {
@@ -118,9 +118,9 @@ impl Follower {
         let ends = report.hosts.values().filter_map(|shown| Some(shown.validity?.expires));
         let expires_in = ends.filter(|end| *end > now).min().map(|end| end.since(now));
         // The order matters. The status must not show a certificate before clients receive it.
-        *write(&self.served.0) = files.obstacle().cloned().map_or(Ok(table), Err);
+        *write(&self.served.0) = files.blocking_error().cloned().map_or(Ok(table), Err);
         self.node.components().certificates.note_shown(report);
-        Served { is_blocked: files.obstacle().is_some(), lacks_key: !is_complete, expires_in }
+        Served { is_blocked: files.blocking_error().is_some(), lacks_key: !is_complete, expires_in }
     }
 
     /// Decrypts new certificates. Until a certificate's decryption key arrives, the previous certificate stays in use.
@@ -133,10 +133,10 @@ impl Follower {
             if ordered.get(host).is_some_and(|(key, _)| *key == sealed.key) {
                 continue;
             }
-            match self.node.context().open(sealed).map(|pem| Held::ordered(host, pem.expose())) {
-                Some(Ok(held)) => {
+            match self.node.context().open(sealed).map(|pem| LoadedCertificate::ordered(host, pem.expose())) {
+                Some(Ok(loaded)) => {
                     tracing::info!(%host, "loaded the cluster's certificate");
-                    ordered.insert(host.clone(), (sealed.key, Arc::new(held)));
+                    ordered.insert(host.clone(), (sealed.key, Arc::new(loaded)));
                 }
                 Some(Err(reason)) => tracing::warn!(%host, %reason, "the cluster's certificate is unusable"),
                 None => is_complete = false,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use hyper::{header, http::request::Parts};
 
 /// The largest body that is kept in memory so that the request can be retried.
-pub(super) const HELD_BYTES_MAX: usize = 64 << 10;
+pub(super) const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
 /// The largest body that is buffered to determine its length, unless `--request-buffer` is larger. This is also nginx's
 /// default body size limit.
@@ -34,15 +34,15 @@ const STREAMS: [&str; 7] = [
 const DOCUMENTS: [&str; 4] = ["/x-www-form-urlencoded", "/form-data", "json", "xml"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Collection {
+pub(crate) struct BufferPolicy {
     /// A larger body is passed on as it arrives.
     pub(super) bytes_max: u64,
-    pub(super) patience: Patience,
+    pub(super) wait_policy: WaitPolicy,
 }
 
 /// How long to wait for the rest of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(super) enum WaitPolicy {
     /// Use only the data that has already arrived. For most gRPC calls, that is the entire body.
     None,
     Limited {
@@ -53,23 +53,24 @@ pub(super) enum Patience {
     Full,
 }
 
-impl Collection {
-    /// `asked_bytes` is the workload's `--request-buffer`.
-    pub(super) fn of(head: &Parts, has_length: bool, asked_bytes: Option<u64>, is_http2: bool) -> Self {
-        let held = HELD_BYTES_MAX as u64;
-        let at_least = |bytes: u64| asked_bytes.unwrap_or(0).max(bytes);
+impl BufferPolicy {
+    /// `configured_bytes` is the workload's `--request-buffer`.
+    pub(super) fn for_request(head: &Parts, has_length: bool, configured_bytes: Option<u64>, is_http2: bool) -> Self {
+        let held = BUFFERED_BYTES_MAX as u64;
+        let at_least = |bytes: u64| configured_bytes.unwrap_or(0).max(bytes);
         if has_length {
-            return Self { bytes_max: at_least(held), patience: Patience::Full };
+            return Self { bytes_max: at_least(held), wait_policy: WaitPolicy::Full };
         }
         let named = head.headers.get(header::CONTENT_TYPE).and_then(|named| named.to_str().ok()?.split(';').next());
         let kind = named.unwrap_or_default().trim().to_ascii_lowercase();
         // An application that speaks HTTP/2 needs no length.
-        if STREAMS.iter().any(|start| kind.starts_with(start)) || is_http2 && asked_bytes.is_none() {
-            return Self { bytes_max: held, patience: Patience::None };
+        if STREAMS.iter().any(|start| kind.starts_with(start)) || is_http2 && configured_bytes.is_none() {
+            return Self { bytes_max: held, wait_policy: WaitPolicy::None };
         }
-        let is_whole = asked_bytes.is_some() || DOCUMENTS.iter().any(|end| kind.ends_with(end));
-        let patience = if is_whole { Patience::Full } else { Patience::Limited { pause: PAUSE_MAX, in_all: WAIT_MAX } };
-        Self { bytes_max: at_least(MEASURED_BYTES_MAX), patience }
+        let is_complete = configured_bytes.is_some() || DOCUMENTS.iter().any(|end| kind.ends_with(end));
+        let wait_policy =
+            if is_complete { WaitPolicy::Full } else { WaitPolicy::Limited { pause: PAUSE_MAX, in_all: WAIT_MAX } };
+        Self { bytes_max: at_least(MEASURED_BYTES_MAX), wait_policy }
     }
 }
 
@@ -81,24 +82,24 @@ mod tests {
 
     #[test]
     fn buffers_documents_but_not_streams() {
-        let (held, measured, asked) = (64 << 10, 1 << 20, 5 << 20);
-        let limited = Patience::Limited { pause: PAUSE_MAX, in_all: WAIT_MAX };
-        for (kind, has_length, asked_bytes, is_http2, bytes_max, patience) in [
-            ("image/png", true, None, false, held, Patience::Full),
-            ("image/png", true, Some(asked), false, asked, Patience::Full),
+        let (held, measured, requested) = (64 << 10, 1 << 20, 5 << 20);
+        let limited = WaitPolicy::Limited { pause: PAUSE_MAX, in_all: WAIT_MAX };
+        for (kind, has_length, configured_bytes, is_http2, bytes_max, wait_policy) in [
+            ("image/png", true, None, false, held, WaitPolicy::Full),
+            ("image/png", true, Some(requested), false, requested, WaitPolicy::Full),
             ("image/png", false, None, false, measured, limited),
             ("", false, None, false, measured, limited),
-            ("image/png", false, Some(1), false, measured, Patience::Full),
-            ("Multipart/Form-Data; boundary=a", false, None, false, measured, Patience::Full),
-            ("application/vnd.api+json", false, Some(asked), false, asked, Patience::Full),
-            ("application/json", false, None, true, held, Patience::None),
-            ("application/x-ndjson", false, None, false, held, Patience::None),
-            ("application/grpc+json", false, Some(asked), true, held, Patience::None),
-            ("application/x-git-receive-pack-request", false, Some(asked), false, held, Patience::None),
+            ("image/png", false, Some(1), false, measured, WaitPolicy::Full),
+            ("Multipart/Form-Data; boundary=a", false, None, false, measured, WaitPolicy::Full),
+            ("application/vnd.api+json", false, Some(requested), false, requested, WaitPolicy::Full),
+            ("application/json", false, None, true, held, WaitPolicy::None),
+            ("application/x-ndjson", false, None, false, held, WaitPolicy::None),
+            ("application/grpc+json", false, Some(requested), true, held, WaitPolicy::None),
+            ("application/x-git-receive-pack-request", false, Some(requested), false, held, WaitPolicy::None),
         ] {
             let head = Request::post("/").header("content-type", kind).body(()).unwrap().into_parts().0;
-            let found = Collection::of(&head, has_length, asked_bytes, is_http2);
-            assert_eq!(found, Collection { bytes_max, patience }, "{kind}");
+            let found = BufferPolicy::for_request(&head, has_length, configured_bytes, is_http2);
+            assert_eq!(found, BufferPolicy { bytes_max, wait_policy }, "{kind}");
         }
     }
 }

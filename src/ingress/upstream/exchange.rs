@@ -26,7 +26,7 @@ pub(crate) fn has_body(method: &Method) -> bool {
 }
 
 /// A replica's response, or the reason why there is none.
-pub(crate) type Answered = Result<Response<Content>, Unanswered>;
+pub(crate) type ExchangeResult = Result<Response<Content>, Unanswered>;
 
 /// Why a replica did not respond.
 pub(crate) type Unanswered = forward::Unanswered<Upload, BodyError>;
@@ -37,15 +37,15 @@ pub(crate) type ContentError = Box<dyn Error + Send + Sync>;
 /// A response body.
 pub(crate) enum Content {
     /// The complete body.
-    Whole(Bytes),
-    Arriving(Pin<Box<dyn Body<Data = Bytes, Error = ContentError> + Send>>),
+    Complete(Bytes),
+    Streaming(Pin<Box<dyn Body<Data = Bytes, Error = ContentError> + Send>>),
     /// The connection has switched to another protocol. These are the first bytes of that protocol.
     Switched(Box<ReplicaStream>, Bytes),
 }
 
 impl Default for Content {
     fn default() -> Self {
-        Self::Whole(Bytes::new())
+        Self::Complete(Bytes::new())
     }
 }
 
@@ -58,24 +58,24 @@ impl Body for Content {
         waker: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ContentError>>> {
         match &mut *self {
-            Self::Whole(bytes) if !bytes.is_empty() => Poll::Ready(Some(Ok(Frame::data(mem::take(bytes))))),
-            Self::Whole(_) | Self::Switched(..) => Poll::Ready(None),
-            Self::Arriving(body) => body.as_mut().poll_frame(waker),
+            Self::Complete(bytes) if !bytes.is_empty() => Poll::Ready(Some(Ok(Frame::data(mem::take(bytes))))),
+            Self::Complete(_) | Self::Switched(..) => Poll::Ready(None),
+            Self::Streaming(body) => body.as_mut().poll_frame(waker),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Whole(bytes) => bytes.is_empty(),
-            Self::Arriving(body) => body.is_end_stream(),
+            Self::Complete(bytes) => bytes.is_empty(),
+            Self::Streaming(body) => body.is_end_stream(),
             Self::Switched(..) => true,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Arriving(body) => body.size_hint(),
+            Self::Complete(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Streaming(body) => body.size_hint(),
             Self::Switched(..) => SizeHint::with_exact(0),
         }
     }

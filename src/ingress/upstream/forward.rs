@@ -16,10 +16,10 @@ use postroad_host::config::http::Http;
 use tokio::time::sleep;
 
 use super::{
-    collection::Collection,
+    collection::BufferPolicy,
     exchange::{Content, Unanswered},
     http1, http2, socket_io,
-    spool::SpoolRoom,
+    spool::SpoolBudget,
     upload::Upload,
 };
 use crate::{downstream::body::RequestBody, grpc, interim::Interims, pages::ErrorPages};
@@ -27,7 +27,7 @@ use crate::{downstream::body::RequestBody, grpc, interim::Interims, pages::Error
 /// Passes requests to replicas.
 pub(crate) struct Forwarder {
     pub(crate) replicas: forward::Forwarder<http2::Connection>,
-    spool_room: Arc<SpoolRoom>,
+    spool_budget: Arc<SpoolBudget>,
     pages: ErrorPages,
     answer_timeout: Duration,
 }
@@ -42,7 +42,7 @@ impl Forwarder {
             .inspect_err(|failure| tracing::warn!(code = %failure.code, "{failure}"));
         Self {
             replicas: forward::Forwarder::new(routing, config.reuses_connections, config.repeats_writes),
-            spool_room: Arc::default(),
+            spool_budget: Arc::default(),
             pages: pages.unwrap_or_default(),
             answer_timeout: config.limits.answer_timeout,
         }
@@ -50,23 +50,24 @@ impl Forwarder {
 
     /// Returns the custom error page for a route.
     pub(crate) fn page(&self, route: &HttpRoute) -> Option<Bytes> {
-        self.pages.of(&route.workload).cloned()
+        self.pages.get(&route.workload).cloned()
     }
 
-    /// Forwards a request. `note_try` receives the node and number of each attempt when it starts, because the client
-    /// may disconnect before it ends.
-    pub(crate) async fn pass(
+    /// Forwards a request. `record_attempt` receives the node and number of each attempt when it starts, because the
+    /// client may disconnect before it ends.
+    pub(crate) async fn forward(
         &self,
         route: &HttpRoute,
         head: &Parts,
         body: RequestBody,
         interims: &Interims,
-        note_try: impl FnMut(NodeId, u32) + Send,
+        record_attempt: impl FnMut(NodeId, u32) + Send,
     ) -> Forwarded {
         let wants_http2 = route.protocol == ReplicaProtocol::H2c || grpc::is_call(head);
         let is_http2 = wants_http2 && !head.headers.contains_key(header::UPGRADE);
-        let rule = Collection::of(head, body.size_hint().exact().is_some(), route.request_buffer_bytes, is_http2);
-        let mut upload = match Upload::read(body, rule, &self.spool_room).await {
+        let rule =
+            BufferPolicy::for_request(head, body.size_hint().exact().is_some(), route.request_buffer_bytes, is_http2);
+        let mut upload = match Upload::read(body, rule, &self.spool_budget).await {
             Ok(upload) => upload,
             Err(error) => return Forwarded { answer: Err((error.status(), error.to_string())), node: None, tries: 0 },
         };
@@ -77,18 +78,18 @@ impl Forwarder {
             is_http2,
             session,
             is_long_poll: session.is_some() && socket_io::is_long_poll(head),
-            has_page: self.pages.of(&route.workload).is_some(),
+            has_page: self.pages.get(&route.workload).is_some(),
         };
         let send = move |connection, upload| self.send(connection, head, upload, interims, is_http2);
-        let forward::Forwarded { answer, node, tries } =
-            self.replicas.pass(&request, &mut upload, note_try, send).await;
-        let answer = answer.map_err(|failure| match failure {
+        let forward::Forwarded { answer: response, node, tries } =
+            self.replicas.pass(&request, &mut upload, record_attempt, send).await;
+        let response = response.map_err(|failure| match failure {
             Failure::Unreached(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
             Failure::Failed(reason) => (StatusCode::BAD_GATEWAY, reason),
             Failure::Late => (StatusCode::GATEWAY_TIMEOUT, "no response within http.answer_timeout_seconds".to_owned()),
             Failure::Incomplete(error) => (error.status(), error.to_string()),
         });
-        Forwarded { answer, node, tries }
+        Forwarded { answer: response, node, tries }
     }
 
     /// Sends the request to a replica and waits for the response head.
@@ -103,7 +104,7 @@ impl Forwarder {
         let http1 = self.replicas.http1.as_ref();
         let http2 = self.replicas.http2.as_ref();
         let state = upload.state();
-        let interims = interims.of_try();
+        let interims = interims.for_attempt();
         // A slow response is not a failure, so the request stays with this replica. While the replica is unresponsive,
         // new requests go to others.
         let response = tokio::select! {
@@ -120,7 +121,7 @@ impl Forwarder {
             () = async {
                 sleep(self.answer_timeout).await;
                 if let Some(state) = &state {
-                    Box::pin(state.rests_for(self.answer_timeout)).await;
+                    Box::pin(state.wait_until_idle(self.answer_timeout)).await;
                 }
             } => return Err(Unanswered::Late),
         };

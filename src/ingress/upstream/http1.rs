@@ -24,15 +24,15 @@ use postroad_actors::workload::routing::{forward::Body as _, pool::ReplicaPool, 
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
 use self::decode::{ENDED, Framing, Head};
-pub(crate) use self::{decode::has_unknown_coding, encode::interim_answer};
+pub(crate) use self::{decode::has_unknown_coding, encode::interim_response};
 use super::{
-    exchange::{Answered, BUFFER_BYTES_MAX, Content, ContentError, Unanswered},
+    exchange::{BUFFER_BYTES_MAX, Content, ContentError, ExchangeResult, Unanswered},
     upload::Upload,
 };
 use crate::{
     downstream::body::BodyError,
     interim::InterimCount,
-    read_ahead::{self, SMALL_READ_BYTES, Streak},
+    read_ahead::{self, ReadRate, SMALL_READ_BYTES},
     spelling::Spelling,
 };
 
@@ -59,13 +59,13 @@ struct Exchange {
 }
 
 /// A response body that is still arriving when the head is forwarded.
-struct Arriving {
+struct Streaming {
     /// `None` once the body has ended.
     exchange: Option<Exchange>,
     framing: Framing,
     pool: Option<Pool>,
     /// How fast the client reads, which decides how much is read ahead for it.
-    streak: Streak,
+    read_rate: ReadRate,
 }
 
 /// Sends a request and waits for the response head. The connection returns to `pool` once both the request and the
@@ -76,8 +76,8 @@ pub(crate) async fn exchange(
     upload: Upload,
     mut interims: InterimCount<'_>,
     pool: Option<&Pool>,
-) -> Answered {
-    let encode::Beginning { bytes, is_chunked, is_last } = encode::beginning(head, &upload, pool.is_some());
+) -> ExchangeResult {
+    let encode::RequestStart { bytes, is_chunked, is_last } = encode::request_start(head, &upload, pool.is_some());
     let has_body = !upload.is_end_stream();
     stream.expect(upload.size_hint().lower());
     // Yield so that other ready requests also reach this point and are written in a batch. The replica then sleeps less
@@ -89,13 +89,13 @@ pub(crate) async fn exchange(
         Err(error) => return Err(Unanswered::Unsent(Box::new(upload), error.to_string())),
     };
     drop(bytes);
-    let upload = rest_after_beginning(upload);
+    let upload = remaining_body(upload);
     let mut exchange = Exchange { stream, unwritten, upload, is_chunked, unread: Bytes::new(), is_reusable: !is_last };
     let Head { mut response, written, framing, keeps_open } =
         poll_fn(|waker| exchange.poll_head(waker, &head.method, &mut interims)).await?;
     // HTTP/1 clients receive header names in the case that the replica used.
     if head.version != Version::HTTP_2
-        && let Some(spelling) = Spelling::of_head(&mut &written[..])
+        && let Some(spelling) = Spelling::from_head(&mut &written[..])
     {
         response.extensions_mut().extend(spelling.for_hyper());
     }
@@ -109,9 +109,9 @@ pub(crate) async fn exchange(
     Ok(response.map(|()| content))
 }
 
-/// Returns the part of the body that has not arrived yet. The buffered data is dropped, because [`encode::beginning`]
-/// has already appended it to the request head.
-fn rest_after_beginning(mut upload: Upload) -> Option<Box<Upload>> {
+/// Returns the part of the body that has not arrived yet. The buffered data is dropped, because
+/// [`encode::request_start`] has already appended it to the request head.
+fn remaining_body(mut upload: Upload) -> Option<Box<Upload>> {
     upload.data.clear();
     if upload.is_held() { None } else { Some(Box::new(upload)) }
 }
@@ -159,7 +159,7 @@ impl Exchange {
                 return Poll::Ready(Ok(head));
             }
             let Head { mut response, written, .. } = head;
-            if let Some(spelling) = Spelling::of_head(&mut &written[..]) {
+            if let Some(spelling) = Spelling::from_head(&mut &written[..]) {
                 response.extensions_mut().insert(spelling);
             }
             interims.add(response).map_err(failed_after_sending)?;
@@ -175,7 +175,7 @@ impl Exchange {
                     return Poll::Ready(Ok(head));
                 }
             }
-            match ready!(self.poll_fill(waker, &Streak::default())) {
+            match ready!(self.poll_fill(waker, &ReadRate::default())) {
                 Ok(true) => {}
                 Ok(false) => {
                     return Poll::Ready(Err(failed_after_sending(
@@ -196,14 +196,14 @@ impl Exchange {
         if let Framing::Length(length) = framing {
             let has_arrived = length <= self.unread.len() as u64;
             if has_arrived {
-                let whole = self.unread.split_to(length as usize);
+                let full = self.unread.split_to(length as usize);
                 self.finish(pool);
-                return Content::Whole(whole);
+                return Content::Complete(full);
             }
             self.stream.expect(length);
         }
-        let body = Arriving { exchange: Some(self), framing, pool: pool.cloned(), streak: Streak::default() };
-        Content::Arriving(Box::pin(body))
+        let body = Streaming { exchange: Some(self), framing, pool: pool.cloned(), read_rate: ReadRate::default() };
+        Content::Streaming(Box::pin(body))
     }
 
     /// Writes as much of the request as the client has sent and the replica accepts. This never blocks, so the response
@@ -238,18 +238,18 @@ impl Exchange {
     }
 
     /// Appends more of the response to `unread`. Returns false at EOF.
-    fn poll_fill(&mut self, waker: &mut Context<'_>, streak: &Streak) -> Poll<Result<bool, ContentError>> {
+    fn poll_fill(&mut self, waker: &mut Context<'_>, read_rate: &ReadRate) -> Poll<Result<bool, ContentError>> {
         let Self { stream, unread, .. } = self;
         if unread.len() >= BUFFER_BYTES_MAX {
             return Poll::Ready(Err("the response headers exceed 64 KiB".into()));
         }
-        let mut room = BUFFER_BYTES_MAX - unread.len();
+        let mut capacity = BUFFER_BYTES_MAX - unread.len();
         // While many responses are waiting for their clients, only fast clients get large reads.
-        if read_ahead::is_crowded() && !streak.is_fast() {
-            room = room.min(SMALL_READ_BYTES);
+        if read_ahead::is_congested() && !read_rate.is_fast() {
+            capacity = capacity.min(SMALL_READ_BYTES);
         }
         SCRATCH.with_borrow_mut(|scratch| {
-            let mut buffer = ReadBuf::new(&mut scratch[..room]);
+            let mut buffer = ReadBuf::new(&mut scratch[..capacity]);
             ready!(Pin::new(stream).poll_read(waker, &mut buffer))?;
             *unread = [&unread[..], buffer.filled()].concat().into();
             Poll::Ready(Ok(!buffer.filled().is_empty()))
@@ -270,7 +270,7 @@ impl Exchange {
     }
 }
 
-impl Body for Arriving {
+impl Body for Streaming {
     type Data = Bytes;
     type Error = ContentError;
 
@@ -278,16 +278,16 @@ impl Body for Arriving {
         mut self: Pin<&mut Self>,
         waker: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ContentError>>> {
-        let Self { exchange: slot, framing, pool, streak } = &mut *self;
+        let Self { exchange: slot, framing, pool, read_rate } = &mut *self;
         let Some(exchange) = slot else { return Poll::Ready(None) };
-        streak.note_wanted();
+        read_rate.record_demand();
         exchange.send(waker)?;
         let frame = loop {
             let frame = framing.next(&mut exchange.unread)?;
             if frame.is_some() || *framing == ENDED {
                 break frame;
             }
-            let is_open = ready!(exchange.poll_fill(waker, streak))?;
+            let is_open = ready!(exchange.poll_fill(waker, read_rate))?;
             if !is_open {
                 if *framing != Framing::UntilClose {
                     return Poll::Ready(Some(Err("the connection was closed".into())));
@@ -296,7 +296,7 @@ impl Body for Arriving {
             }
         };
         let data = frame.as_ref().and_then(Frame::data_ref);
-        streak.note_given(data.map_or(0, Bytes::len));
+        read_rate.record_delivery(data.map_or(0, Bytes::len));
         if *framing == ENDED
             && let Some(exchange) = slot.take()
         {

@@ -40,14 +40,14 @@ use tokio::{
 };
 
 use super::{
-    exchange::{self, Answered, BUFFER_BYTES_MAX, Content, ContentError, Unanswered},
+    exchange::{self, BUFFER_BYTES_MAX, Content, ContentError, ExchangeResult, Unanswered},
     upload::{Upload, UploadState},
 };
 use crate::{
     http2_body::{self, Received},
     http2_frames::{Bodies, FRAME_BUDGET_BYTES},
     interim::InterimCount,
-    read_ahead::Streak,
+    read_ahead::ReadRate,
 };
 
 /// The flow control window for responses. It allows 20 MB/s at a round-trip time of 50 ms.
@@ -61,7 +61,7 @@ const SMALL_WINDOW_BYTES: u32 = 65_535;
 static LARGE_WINDOWS: Semaphore = Semaphore::const_new(16);
 
 /// How long a dropped connection has to cancel its request and close gracefully.
-const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The stream limit until the replica's settings arrive. No replica sends this value, so it indicates that no settings
 /// were received.
@@ -75,7 +75,7 @@ pub(crate) struct Connection {
     stream: SharedStream,
     owner: watch::Sender<()>,
     /// How fast the client reads. The value carries over between responses on a busy connection.
-    streak: Streak,
+    read_rate: ReadRate,
     is_client_fast: Arc<AtomicBool>,
 }
 
@@ -86,7 +86,7 @@ struct SharedStream {
 }
 
 /// A response body.
-struct Arriving {
+struct Streaming {
     body: Received,
     /// `None` once the body has ended.
     connection: Option<Connection>,
@@ -103,7 +103,7 @@ pub(crate) async fn open(
     upload: Upload,
     interims: InterimCount<'_>,
     pool: Option<&Pool>,
-) -> Answered {
+) -> ExchangeResult {
     let stream = SharedStream { replica: Arc::new(Mutex::new(stream)), bodies: Arc::default() };
     let mut builder = Builder::new();
     builder.initial_window_size(WINDOW_BYTES).data_frame_budget(FRAME_BUDGET_BYTES).enable_push(false);
@@ -112,7 +112,7 @@ pub(crate) async fn open(
         Ok((sender, running)) => {
             let owner = watch::Sender::new(());
             let connection =
-                Connection { sender, stream, owner, streak: Streak::default(), is_client_fast: Arc::default() };
+                Connection { sender, stream, owner, read_rate: ReadRate::default(), is_client_fast: Arc::default() };
             let bodies = Arc::clone(&connection.stream.bodies);
             connection.spawn(run(running, bodies, Arc::clone(&connection.is_client_fast)));
             exchange(connection, head, upload, interims, pool).await
@@ -147,21 +147,21 @@ pub(crate) async fn exchange(
     upload: Upload,
     mut interims: InterimCount<'_>,
     pool: Option<&Pool>,
-) -> Answered {
+) -> ExchangeResult {
     let Some(request) = request(head, &upload) else {
         return Err(Unanswered::Unsent(Box::new(upload), "the request's host is not valid in HTTP/2".to_owned()));
     };
-    let (mut answer, sending) = match connection.sender.send_request(request, upload.is_end_stream()) {
+    let (mut reply, sending) = match connection.sender.send_request(request, upload.is_end_stream()) {
         Ok(sent) => sent,
         Err(error) => return Err(Unanswered::Unsent(Box::new(upload), error.to_string())),
     };
     let state = upload.state();
     connection.send_body(sending, upload);
     // An error here is reported again by the final response.
-    while let Some(Ok(interim)) = poll_fn(|waker| answer.poll_informational(waker)).await {
+    while let Some(Ok(interim)) = poll_fn(|waker| reply.poll_informational(waker)).await {
         interims.add(interim).map_err(|reason| Unanswered::Sent(reason.to_owned()))?;
     }
-    let (mut head, stream) = match answer.await {
+    let (mut head, stream) = match reply.await {
         Ok(response) => response.into_parts(),
         Err(error) => {
             return Err(match state.and_then(|state| state.end()) {
@@ -182,12 +182,12 @@ pub(crate) async fn exchange(
     // A call that fails immediately has its status in the head, and the client must see that nothing follows.
     let has_ended = body.is_end_stream();
     let mut body =
-        Arriving { body, connection: Some(connection), upload: state, announces_trailers, pool: pool.cloned() };
+        Streaming { body, connection: Some(connection), upload: state, announces_trailers, pool: pool.cloned() };
     let content = if has_ended {
         body.finish();
         Content::default()
     } else {
-        Content::Arriving(Box::pin(body))
+        Content::Streaming(Box::pin(body))
     };
     Ok(Response::from_parts(head, content))
 }
@@ -212,13 +212,13 @@ fn request(head: &Parts, upload: &Upload) -> Option<Request<()>> {
 }
 
 impl Connection {
-    /// Runs a task until [`CLOSE_WITHIN`] after this is dropped.
+    /// Runs a task until [`CLOSE_TIMEOUT`] after this is dropped.
     fn spawn(&self, task: impl Future + Send + 'static) {
         let mut owned = self.owner.subscribe();
         let overdue = async move {
             // Nothing is ever sent, so this returns when the owner is dropped.
             let _ = owned.changed().await;
-            sleep(CLOSE_WITHIN).await;
+            sleep(CLOSE_TIMEOUT).await;
         };
         tokio::spawn(async move {
             tokio::select! {
@@ -259,7 +259,7 @@ impl Reusable for Connection {
     }
 }
 
-impl Arriving {
+impl Streaming {
     /// A failed request body resets the stream and so fails the response too. In that case, this returns the body's
     /// error.
     fn cause_of(&self, error: h2::Error) -> ContentError {
@@ -277,7 +277,7 @@ impl Arriving {
     }
 }
 
-impl Body for Arriving {
+impl Body for Streaming {
     type Data = Bytes;
     type Error = ContentError;
 
@@ -286,11 +286,11 @@ impl Body for Arriving {
         waker: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ContentError>>> {
         let Self { connection: Some(connection), body, .. } = &mut *self else { return Poll::Ready(None) };
-        connection.streak.note_wanted();
-        connection.is_client_fast.store(connection.streak.is_fast(), Ordering::Relaxed);
+        connection.read_rate.record_demand();
+        connection.is_client_fast.store(connection.read_rate.is_fast(), Ordering::Relaxed);
         let frame = ready!(Pin::new(body).poll_frame(waker)).transpose();
         if let Ok(Some(frame)) = &frame {
-            connection.streak.note_given(frame.data_ref().map_or(0, Bytes::len));
+            connection.read_rate.record_delivery(frame.data_ref().map_or(0, Bytes::len));
         }
         let frame = frame.map_err(|error| self.cause_of(error))?;
         if self.body.is_end_stream() || frame.as_ref().is_some_and(Frame::is_trailers) {

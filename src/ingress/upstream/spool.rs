@@ -30,16 +30,16 @@ const ALL_BYTES_MAX: u64 = 2 * postroad_cluster::workload::limits::REQUEST_BUFFE
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// The size of each read or write.
-pub(super) const PIECE_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The disk usage that all spool files of a node share.
 #[derive(Default)]
-pub(crate) struct SpoolRoom {
+pub(crate) struct SpoolBudget {
     bytes: AtomicU64,
     warned_at: Mutex<Option<Instant>>,
 }
 
-impl SpoolRoom {
+impl SpoolBudget {
     /// Logs a spool error at most once a minute, because any client can cause one.
     pub(super) fn warn(&self, error: &io::Error) {
         let mut warned_at = lock(&self.warned_at);
@@ -52,7 +52,7 @@ impl SpoolRoom {
 
 pub(super) struct Spool {
     file: Arc<File>,
-    room: Arc<SpoolRoom>,
+    budget: Arc<SpoolBudget>,
     written: u64,
     read: u64,
     reading: Option<JoinHandle<io::Result<Vec<u8>>>>,
@@ -60,7 +60,7 @@ pub(super) struct Spool {
 
 impl Spool {
     /// Creates a file in `TMPDIR` or `/var/tmp`. `/tmp` is not the default, because many hosts keep it in memory.
-    pub(super) async fn create(room: &Arc<SpoolRoom>) -> io::Result<Self> {
+    pub(super) async fn create(budget: &Arc<SpoolBudget>) -> io::Result<Self> {
         let file = spawn_blocking(|| {
             let folder = PathBuf::from(env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into()));
             // Avoid `O_TMPFILE`, which the file systems of many containers do not support.
@@ -71,25 +71,25 @@ impl Spool {
                 .map_err(|error| io::Error::other(format!("could not create a file in {}: {error}", folder.display())))
         });
         let file = Arc::new(file.await??);
-        Ok(Self { file, room: Arc::clone(room), written: 0, read: 0, reading: None })
+        Ok(Self { file, budget: Arc::clone(budget), written: 0, read: 0, reading: None })
     }
 
     /// Appends a chunk. After an error, the data written so far can still be read.
-    pub(super) async fn write(&mut self, piece: Bytes) -> io::Result<()> {
+    pub(super) async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
         let file = Arc::clone(&self.file);
         let at = self.written;
-        let length = piece.len() as u64;
-        let held = self.room.bytes.load(Ordering::Relaxed) + length;
+        let length = chunk.len() as u64;
+        let held = self.budget.bytes.load(Ordering::Relaxed) + length;
         let writing = spawn_blocking(move || {
             let space = fstatvfs(&*file)?;
             if held > ALL_BYTES_MAX.min(space.f_bavail.saturating_mul(space.f_frsize).saturating_sub(FREE_BYTES_MIN)) {
                 return Err(io::Error::other("this node has reached its limit for buffered request bodies"));
             }
-            file.write_all_at(&piece, at)
+            file.write_all_at(&chunk, at)
         });
         writing.await??;
         self.written += length;
-        self.room.bytes.fetch_add(length, Ordering::Relaxed);
+        self.budget.bytes.fetch_add(length, Ordering::Relaxed);
         Ok(())
     }
 
@@ -97,23 +97,23 @@ impl Spool {
         self.written - self.read
     }
 
-    pub(super) fn poll_piece(&mut self, waker: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
+    pub(super) fn poll_chunk(&mut self, waker: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
         let at = self.read;
-        let length = self.unread().min(PIECE_BYTES as u64) as usize;
+        let length = self.unread().min(CHUNK_BYTES as u64) as usize;
         let reading = self.reading.get_or_insert_with(|| {
             let file = Arc::clone(&self.file);
-            let mut piece = vec![0; length];
-            spawn_blocking(move || file.read_exact_at(&mut piece, at).map(|()| piece))
+            let mut chunk = vec![0; length];
+            spawn_blocking(move || file.read_exact_at(&mut chunk, at).map(|()| chunk))
         });
-        let piece = ready!(Pin::new(reading).poll(waker));
+        let chunk = ready!(Pin::new(reading).poll(waker));
         self.reading = None;
         self.read = at + length as u64;
-        Poll::Ready(Ok(piece??.into()))
+        Poll::Ready(Ok(chunk??.into()))
     }
 }
 
 impl Drop for Spool {
     fn drop(&mut self) {
-        self.room.bytes.fetch_sub(self.written, Ordering::Relaxed);
+        self.budget.bytes.fetch_sub(self.written, Ordering::Relaxed);
     }
 }

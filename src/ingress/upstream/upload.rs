@@ -20,8 +20,8 @@ use postroad_runtime::locks::lock;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
-    collection::{Collection, HELD_BYTES_MAX, Patience},
-    spool::{PIECE_BYTES, Spool, SpoolRoom},
+    collection::{BUFFERED_BYTES_MAX, BufferPolicy, WaitPolicy},
+    spool::{CHUNK_BYTES, Spool, SpoolBudget},
 };
 use crate::downstream::body::{BodyError, RequestBody};
 
@@ -45,7 +45,7 @@ impl UploadState {
 
     /// Waits until the replica has accepted no data for `limit`, because it has the complete body or has stopped
     /// reading.
-    pub(crate) async fn rests_for(&self, limit: Duration) {
+    pub(crate) async fn wait_until_idle(&self, limit: Duration) {
         loop {
             let left = lock(&self.taken_at).map_or(limit, |at| limit.saturating_sub(at.elapsed()));
             if left.is_zero() {
@@ -55,12 +55,12 @@ impl UploadState {
         }
     }
 
-    fn note_poll<T>(&self, polled: Poll<T>) -> Poll<T> {
+    fn record_poll<T>(&self, polled: Poll<T>) -> Poll<T> {
         *lock(&self.taken_at) = polled.is_ready().then(Instant::now);
         polled
     }
 
-    fn note_end(&self, end: Result<(), BodyError>) {
+    fn record_end(&self, end: Result<(), BodyError>) {
         self.end.get_or_init(|| end);
     }
 }
@@ -71,11 +71,11 @@ pub(crate) struct Upload {
     pub(crate) data: Bytes,
     /// Set only once the complete body has arrived.
     pub(crate) trailers: Option<Box<HeaderMap>>,
-    rest: Option<Box<Rest>>,
+    rest: Option<Box<Remainder>>,
 }
 
 /// The parts of a body that follow its first bytes, in their order.
-struct Rest {
+struct Remainder {
     spool: Option<Spool>,
     /// Buffered data that is not in the spool file.
     tail: Bytes,
@@ -86,63 +86,63 @@ struct Rest {
 /// Returns the next frame of a body, or `None` if the body has ended or the wait has timed out.
 async fn next_frame(
     body: &mut RequestBody,
-    patience: Patience,
-    began: Instant,
+    wait_policy: WaitPolicy,
+    started: Instant,
 ) -> Result<Option<Frame<Bytes>>, BodyError> {
     let next = poll_fn(|waker| match Pin::new(&mut *body).poll_frame(waker) {
-        Poll::Pending if patience == Patience::None => Poll::Ready(None),
+        Poll::Pending if wait_policy == WaitPolicy::None => Poll::Ready(None),
         polled => polled,
     });
-    match patience {
-        Patience::Limited { pause, in_all } => {
-            let until = (Instant::now() + pause).min(began + in_all);
+    match wait_policy {
+        WaitPolicy::Limited { pause, in_all } => {
+            let until = (Instant::now() + pause).min(started + in_all);
             Box::pin(timeout_at(until, next)).await.unwrap_or_default().transpose()
         }
-        Patience::None | Patience::Full => next.await.transpose(),
+        WaitPolicy::None | WaitPolicy::Full => next.await.transpose(),
     }
 }
 
 /// Writes a chunk to the spool file and returns whether that succeeded. If not, the rest of the body is streamed to the
 /// replica.
-async fn spill(spool: &mut Option<Spool>, piece: Bytes, room: &Arc<SpoolRoom>) -> bool {
+async fn spill(spool: &mut Option<Spool>, chunk: Bytes, budget: &Arc<SpoolBudget>) -> bool {
     let written = match spool {
-        Some(spool) => spool.write(piece).await,
-        None => async { spool.insert(Spool::create(room).await?).write(piece).await }.await,
+        Some(spool) => spool.write(chunk).await,
+        None => async { spool.insert(Spool::create(budget).await?).write(chunk).await }.await,
     };
-    written.inspect_err(|error| room.warn(error)).is_ok()
+    written.inspect_err(|error| budget.warn(error)).is_ok()
 }
 
 impl Upload {
     /// Buffers as much of a body as `rule` requires before the request is sent to a replica.
     pub(crate) async fn read(
         mut body: RequestBody,
-        rule: Collection,
-        room: &Arc<SpoolRoom>,
+        rule: BufferPolicy,
+        budget: &Arc<SpoolBudget>,
     ) -> Result<Self, BodyError> {
         let mut data = Vec::new();
         let mut tail = Vec::new();
         let mut spool = None;
         let mut trailers = None;
-        let began = Instant::now();
+        let started = Instant::now();
         let mut count = 0;
         while !body.is_end_stream() && count + body.size_hint().lower() <= rule.bytes_max {
-            let Some(frame) = next_frame(&mut body, rule.patience, began).await? else { break };
+            let Some(frame) = next_frame(&mut body, rule.wait_policy, started).await? else { break };
             let more = frame.into_data().unwrap_or_else(|frame| {
                 trailers = frame.into_trailers().ok().map(Box::new);
                 Bytes::new()
             });
             count += more.len() as u64;
-            if data.len() < HELD_BYTES_MAX { &mut data } else { &mut tail }.extend_from_slice(&more);
-            if tail.len() >= PIECE_BYTES && count <= rule.bytes_max {
-                let piece = Bytes::from(mem::take(&mut tail));
-                if !Box::pin(spill(&mut spool, piece.clone(), room)).await {
-                    tail = piece.into();
+            if data.len() < BUFFERED_BYTES_MAX { &mut data } else { &mut tail }.extend_from_slice(&more);
+            if tail.len() >= CHUNK_BYTES && count <= rule.bytes_max {
+                let chunk = Bytes::from(mem::take(&mut tail));
+                if !Box::pin(spill(&mut spool, chunk.clone(), budget)).await {
+                    tail = chunk.into();
                     break;
                 }
             }
         }
         let is_held = body.is_end_stream() && spool.is_none() && tail.is_empty();
-        let rest = || Box::new(Rest { spool, tail: tail.into(), body, state: Arc::new(UploadState::new()) });
+        let rest = || Box::new(Remainder { spool, tail: tail.into(), body, state: Arc::new(UploadState::new()) });
         Ok(Self { data: data.into(), trailers, rest: (!is_held).then(rest) })
     }
 
@@ -178,10 +178,10 @@ impl Body for Upload {
             return Poll::Ready(self.trailers.take().map(|trailers| Ok(Frame::trailers(*trailers))));
         };
         let polled = rest.poll_frame(waker);
-        let next = ready!(rest.state.note_poll(polled));
+        let next = ready!(rest.state.record_poll(polled));
         match &next {
-            Some(Err(error)) => rest.state.note_end(Err(*error)),
-            _ if rest.has_ended() => rest.state.note_end(Ok(())),
+            Some(Err(error)) => rest.state.record_end(Err(*error)),
+            _ if rest.has_ended() => rest.state.record_end(Ok(())),
             _ => {}
         }
         Poll::Ready(next)
@@ -197,7 +197,7 @@ impl Body for Upload {
     }
 }
 
-impl Rest {
+impl Remainder {
     fn collected(&self) -> u64 {
         self.spool.as_ref().map_or(0, Spool::unread) + self.tail.len() as u64
     }
@@ -208,9 +208,9 @@ impl Rest {
 
     fn poll_frame(&mut self, waker: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         if let Some(spool) = self.spool.as_mut().filter(|spool| spool.unread() > 0) {
-            let piece = ready!(spool.poll_piece(waker));
-            let piece = piece.inspect_err(|error| tracing::warn!(%error, "could not read a buffered request body"));
-            return Poll::Ready(Some(piece.map(Frame::data).map_err(|_| BodyError::Lost)));
+            let chunk = ready!(spool.poll_chunk(waker));
+            let chunk = chunk.inspect_err(|error| tracing::warn!(%error, "could not read a buffered request body"));
+            return Poll::Ready(Some(chunk.map(Frame::data).map_err(|_| BodyError::SpoolUnreadable)));
         }
         self.spool = None;
         if !self.tail.is_empty() {
@@ -229,10 +229,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn upload_times_out_on_stalled_replica_but_not_on_slow_client() {
         let (state, limit) = (UploadState::new(), Duration::from_secs(10));
-        let mut resting = std::pin::pin!(state.rests_for(limit));
+        let mut resting = std::pin::pin!(state.wait_until_idle(limit));
         for (polled, seconds) in [(Poll::Ready(()), 9), (Poll::Ready(()), 9), (Poll::Pending, 95), (Poll::Ready(()), 9)]
         {
-            assert_eq!(state.note_poll(polled), polled);
+            assert_eq!(state.record_poll(polled), polled);
             assert!(timeout(Duration::from_secs(seconds), &mut resting).await.is_err());
         }
         timeout(Duration::from_secs(2), resting).await.unwrap();

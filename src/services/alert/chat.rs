@@ -29,14 +29,14 @@ const NTFY_TITLE_CHARACTERS_MAX: usize = 160;
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
 
 /// The suffix of a truncated text.
-const CUT: &str = "…\nFull list: postroad alert list";
+const TRUNCATION_MARK: &str = "…\nFull list: postroad alert list";
 
 pub(super) fn json(body: &Value) -> Payload {
     Payload { headers: vec![("content-type", "application/json".to_owned())], body: body.to_string() }
 }
 
 pub(super) fn slack(outgoing: &OutgoingAlert) -> Payload {
-    let text = fitted(&render::text(outgoing), SLACK_BYTES_MAX, |letter| match letter {
+    let text = escape_and_truncate(&render::text(outgoing), SLACK_BYTES_MAX, |letter| match letter {
         '&' => "&amp;".to_owned(),
         '<' => "&lt;".to_owned(),
         '>' => "&gt;".to_owned(),
@@ -47,13 +47,13 @@ pub(super) fn slack(outgoing: &OutgoingAlert) -> Payload {
 
 pub(super) fn discord(outgoing: &OutgoingAlert) -> Payload {
     let escaped = |letter| if r"\*_~`|[]<>#".contains(letter) { format!("\\{letter}") } else { String::from(letter) };
-    let content = fitted(&render::text(outgoing), DISCORD_BYTES_MAX, escaped);
+    let content = escape_and_truncate(&render::text(outgoing), DISCORD_BYTES_MAX, escaped);
     json(&json!({ "content": content, "allowed_mentions": { "parse": [] }, "flags": SUPPRESS_EMBEDS }))
 }
 
 /// Builds an Adaptive Card. It uses `TextRun` because that is the only element whose text is not parsed as Markdown.
 pub(super) fn teams(outgoing: &OutgoingAlert) -> Payload {
-    let text = fitted(&render::text(outgoing), TEAMS_BYTES_MAX, String::from);
+    let text = escape_and_truncate(&render::text(outgoing), TEAMS_BYTES_MAX, String::from);
     let block = |(number, line): (usize, &str)| {
         let run = json!({ "type": "TextRun", "text": line, "weight": if number == 0 { "Bolder" } else { "Default" } });
         json!({ "type": "RichTextBlock", "inlines": [run] })
@@ -87,20 +87,20 @@ pub(super) fn ntfy(outgoing: &OutgoingAlert) -> Payload {
         ("priority", priority.to_owned()),
         ("tags", tag.to_owned()),
     ];
-    Payload { headers, body: fitted(&render::details(outgoing), NTFY_BYTES_MAX, String::from) }
+    Payload { headers, body: escape_and_truncate(&render::details(outgoing), NTFY_BYTES_MAX, String::from) }
 }
 
 /// Escapes `text` and truncates it to `bytes_max`. Truncation never splits a character or an escape sequence.
-fn fitted(text: &str, bytes_max: usize, escape: impl Fn(char) -> String) -> String {
+fn escape_and_truncate(text: &str, bytes_max: usize, escape: impl Fn(char) -> String) -> String {
     let mut escaped = String::new();
     let mut fitting = 0;
     for letter in text.chars() {
         escaped.push_str(&escape(letter));
-        if escaped.len() + CUT.len() <= bytes_max {
+        if escaped.len() + TRUNCATION_MARK.len() <= bytes_max {
             fitting = escaped.len();
         } else if escaped.len() > bytes_max {
             escaped.truncate(fitting);
-            return escaped + CUT;
+            return escaped + TRUNCATION_MARK;
         }
     }
     escaped
@@ -149,10 +149,13 @@ mod tests {
                 (ntfy(&outgoing).body, 4_095),
             ];
             for (text, limit) in texts {
-                assert!(text.len() <= limit && text.ends_with(CUT), "{letter}: {} of {limit}", text.len());
+                assert!(text.len() <= limit && text.ends_with(TRUNCATION_MARK), "{letter}: {} of {limit}", text.len());
             }
             assert!(teams(&outgoing).body.len() < 28_000 && ntfy(&outgoing).headers[1].1.len() < 1_000);
         }
-        assert_eq!(fitted("a&", 6, |letter| if letter == '&' { "&amp;".into() } else { letter.into() }), "a&amp;");
+        assert_eq!(
+            escape_and_truncate("a&", 6, |letter| if letter == '&' { "&amp;".into() } else { letter.into() }),
+            "a&amp;"
+        );
     }
 }

@@ -15,18 +15,19 @@ use postroad_host::{
 use super::errors::{failed, invalid};
 
 /// The root CAs that this host trusts.
-static TRUSTED: LazyLock<TrustStore> = LazyLock::new(TrustStore::default);
+static TRUST_STORE: LazyLock<TrustStore> = LazyLock::new(TrustStore::default);
 
 /// The request timeout. It is long enough to get past a DNS server that is down, and shorter than the delivery timeout
 /// so that the error can name the host.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How much of a response body is read and shown as the reason for a rejection.
-const ANSWER_BYTES_MAX: usize = 200;
+const RESPONSE_BYTES_MAX: usize = 200;
 
 /// Response bodies that indicate a rejection despite status 200. They come from healthchecks.io and legacy Teams
 /// webhooks.
-const REFUSALS: [&str; 3] = ["OK (not found)", "OK (rate limited)", "Microsoft Teams endpoint returned HTTP error"];
+const REJECTION_BODIES: [&str; 3] =
+    ["OK (not found)", "OK (rate limited)", "Microsoft Teams endpoint returned HTTP error"];
 
 /// The headers and body of a request.
 #[derive(Clone, Debug, Default)]
@@ -67,19 +68,19 @@ impl Endpoint {
         let (status, body) = self.request(Method::POST, payload).await?;
         // Only these statuses are permanent failures, because they reject the message itself. Any other error may go
         // away once the configuration or the receiver is fixed.
-        self.judge(status, &body, matches!(status.as_u16(), 400 | 413 | 422))
+        self.check_response(status, &body, matches!(status.as_u16(), 400 | 413 | 422))
     }
 
     /// Sends a heartbeat. Every rejection is permanent except a server error.
     pub(super) async fn ping(&self) -> Result<(), DeliveryError> {
         let (status, body) = self.request(Method::GET, Payload::default()).await?;
-        self.judge(status, &body, !status.is_server_error())
+        self.check_response(status, &body, !status.is_server_error())
     }
 
     /// Sends a request, and returns the response status and the start of the body.
     async fn request(&self, method: Method, payload: Payload) -> Result<(StatusCode, String), DeliveryError> {
-        let unsent = |why: String| failed(format!("{}: {why}", self.host()));
-        let tls = TRUSTED.config(Some(ALPN)).await.map_err(unsent)?;
+        let unsent = |reason: String| failed(format!("{}: {reason}", self.host()));
+        let tls = TRUST_STORE.config(Some(ALPN)).await.map_err(unsent)?;
         let client = web::client(tls, TIMEOUT).build().map_err(web::explain).map_err(unsent)?;
         let mut request = client.request(method, self.0.clone());
         for (name, value) in payload.headers {
@@ -88,19 +89,19 @@ impl Endpoint {
         if !payload.body.is_empty() {
             request = request.body(payload.body);
         }
-        let mut answer = request.send().await.map_err(web::explain).map_err(unsent)?;
+        let mut response = request.send().await.map_err(web::explain).map_err(unsent)?;
         let mut body = Vec::new();
         // If the body cannot be read, the status is enough.
-        while body.len() < ANSWER_BYTES_MAX
-            && let Ok(Some(chunk)) = answer.chunk().await
+        while body.len() < RESPONSE_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
         {
-            body.extend(chunk.iter().take(ANSWER_BYTES_MAX - body.len()));
+            body.extend(chunk.iter().take(RESPONSE_BYTES_MAX - body.len()));
         }
-        Ok((answer.status(), String::from_utf8_lossy(&body).trim().to_owned()))
+        Ok((response.status(), String::from_utf8_lossy(&body).trim().to_owned()))
     }
 
-    fn judge(&self, status: StatusCode, body: &str, is_final: bool) -> Result<(), DeliveryError> {
-        if status.is_success() && !REFUSALS.iter().any(|words| body.contains(words)) {
+    fn check_response(&self, status: StatusCode, body: &str, is_final: bool) -> Result<(), DeliveryError> {
+        if status.is_success() && !REJECTION_BODIES.iter().any(|words| body.contains(words)) {
             return Ok(());
         }
         let reason = match body {
@@ -122,17 +123,21 @@ mod tests {
     #[test]
     fn delivery_needs_success_status_and_no_error_in_body() {
         let endpoint = Endpoint::new("webhook", "https://kim:secret@example.com/key").unwrap();
-        let judge = |status, body| endpoint.judge(StatusCode::from_u16(status).unwrap(), body, false);
-        assert_eq!((judge(204, ""), judge(200, "OK")), (Ok(()), Ok(())));
+        let check_response = |status, body| endpoint.check_response(StatusCode::from_u16(status).unwrap(), body, false);
+        assert_eq!((check_response(204, ""), check_response(200, "OK")), (Ok(()), Ok(())));
         for (status, body, expected) in [
             (500, "no\x1b[2J", "500: no·[2J"),
             (302, "moved", "302, a redirect; configure the URL that it redirects to"),
             (200, "OK (not found)", "200: OK (not found)"),
         ] {
-            assert_eq!(judge(status, body).unwrap_err().reason, format!("example.com: it responded with {expected}"));
+            assert_eq!(
+                check_response(status, body).unwrap_err().reason,
+                format!("example.com: it responded with {expected}")
+            );
         }
         assert!(
-            judge(200, "Webhook message delivery failed: Microsoft Teams endpoint returned HTTP error 429").is_err()
+            check_response(200, "Webhook message delivery failed: Microsoft Teams endpoint returned HTTP error 429")
+                .is_err()
         );
     }
 

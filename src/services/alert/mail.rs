@@ -46,7 +46,7 @@ impl fmt::Debug for Mailer {
     }
 }
 
-fn is_settled(result: &Result<(), DeliveryError>) -> bool {
+fn is_final_result(result: &Result<(), DeliveryError>) -> bool {
     result.as_ref().err().is_none_or(|error| error.is_final)
 }
 
@@ -85,14 +85,15 @@ impl Mailer {
     pub(super) async fn send(&self, outgoing: &OutgoingAlert) -> Result<(), DeliveryError> {
         let known = lock(&self.unfinished).iter().find(|(id, _)| *id == outgoing.id).map(|(_, known)| known.clone());
         let mut results = known.unwrap_or_default();
-        let places: Vec<usize> = (0..self.to.len()).filter(|at| !results.get(at).is_some_and(is_settled)).collect();
+        let places: Vec<usize> =
+            (0..self.to.len()).filter(|at| !results.get(at).is_some_and(is_final_result)).collect();
         let to: Vec<&Address> = places.iter().map(|at| &self.to[*at].email).collect();
         let sent = self.server.send(&self.from.email, &to, &self.mail(outgoing)?.formatted()).await;
         results.extend(places.into_iter().zip(sent.unwrap_or_else(|error| vec![Err(error); to.len()])));
         let summary = summary(&results);
         let mut unfinished = lock(&self.unfinished);
         unfinished.retain(|(id, _)| *id != outgoing.id);
-        if !results.values().all(is_settled) {
+        if !results.values().all(is_final_result) {
             unfinished.push_back((outgoing.id.clone(), results));
         }
         // Entries for test messages and abandoned messages never complete, so evict the oldest. Twice the outbox size
@@ -123,6 +124,6 @@ fn summary(results: &Results) -> Result<(), DeliveryError> {
     reasons.dedup();
     let some =
         if taken == 0 { String::new() } else { format!("{taken} of {} recipients accepted it; ", results.len()) };
-    let is_final = results.values().all(is_settled);
+    let is_final = results.values().all(is_final_result);
     Err(DeliveryError { is_final, is_partial: taken > 0, ..failed(some + &reasons.join("; ")) })
 }

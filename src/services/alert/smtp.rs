@@ -41,7 +41,7 @@ pub(super) struct Server {
 
 enum Encryption {
     Off,
-    FromStart(TlsParameters),
+    Implicit(TlsParameters),
     StartTls { parameters: TlsParameters, is_required: bool },
 }
 
@@ -56,7 +56,7 @@ impl Server {
             || TlsParameters::new(host.trim_matches(['[', ']']).to_owned()).map_err(|error| invalid(KEY, error));
         let tls = url.query_pairs().find(|(key, _)| key == "tls").map(|(_, value)| value);
         let (encryption, port) = match (url.scheme(), tls.as_deref()) {
-            ("smtps", _) => (Encryption::FromStart(parameters()?), SUBMISSIONS_PORT),
+            ("smtps", _) => (Encryption::Implicit(parameters()?), SUBMISSIONS_PORT),
             (_, None) => (Encryption::Off, SMTP_PORT),
             (_, Some(mode @ ("required" | "opportunistic"))) => {
                 (Encryption::StartTls { parameters: parameters()?, is_required: mode == "required" }, SUBMISSION_PORT)
@@ -90,7 +90,7 @@ impl Server {
         let deadline = Instant::now() + SESSION_TIMEOUT;
         let connected = timeout_at(deadline, self.connect()).await.unwrap_or_else(|_| Err(dial::NO_ANSWER.to_owned()));
         let mut connection = connected
-            .map_err(|why| failed(format!("the mail server {} sent no valid greeting: {why}", self.address)))?;
+            .map_err(|reason| failed(format!("the mail server {} sent no valid greeting: {reason}", self.address)))?;
         let results = self.transfer(&mut connection, deadline, from, to, mail).await;
         let _ = timeout(QUIT_TIMEOUT, connection.abort()).await;
         results
@@ -99,7 +99,7 @@ impl Server {
     async fn connect(&self) -> Result<AsyncSmtpConnection, String> {
         let addresses = dial::resolve(&self.address).await?;
         dial::first_of(&addresses, SESSION_TIMEOUT, |address| {
-            let tls = if let Encryption::FromStart(tls) = &self.encryption { Some(tls.clone()) } else { None };
+            let tls = if let Encryption::Implicit(tls) = &self.encryption { Some(tls.clone()) } else { None };
             let greeting = self.greeting.clone();
             async move {
                 let connecting = AsyncSmtpConnection::connect_tokio1(address, None, &greeting, tls, None);
@@ -155,7 +155,7 @@ async fn step<T>(
     deadline: Instant,
     asking: impl Future<Output = Result<T, smtp::Error>>,
 ) -> Result<(), DeliveryError> {
-    let refused = |why: &str| failed(format!("the mail server rejected {what}: {why}"));
+    let refused = |reason: &str| failed(format!("the mail server rejected {what}: {reason}"));
     match timeout_at(deadline, asking).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(DeliveryError { is_final: error.is_permanent(), ..refused(&error.to_string()) }),

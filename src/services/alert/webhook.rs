@@ -36,10 +36,10 @@ const SIGNATURE: &str = "postroad-signature";
 /// How long Alertmanager keeps an alert that is not repeated before it marks the alert as resolved. This is long
 /// because nothing is repeated while the control nodes have no quorum. Resolutions are sent explicitly, so the timeout
 /// only clears alerts whose resolution was lost.
-const ALERTMANAGER_KEEPS: Duration = Duration::from_hours(24);
+const ALERTMANAGER_EXPIRY: Duration = Duration::from_hours(24);
 
 /// How long Alertmanager shows a test alert.
-const TEST_LASTS: Duration = Duration::from_mins(1);
+const TEST_ALERT_DURATION: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
 pub(super) struct Webhook {
@@ -52,20 +52,23 @@ pub(super) struct Webhook {
 impl Webhook {
     /// Creates the webhook, or returns `None` if none is configured.
     pub(super) fn new(config: &Alert) -> Result<Option<Self>, Failure> {
-        const MORE: &str = "more_alertmanagers";
+        const MORE_ALERTMANAGERS_KEY: &str = "more_alertmanagers";
         let more = config.more_alertmanagers.iter().flat_map(|addresses| addresses.split(','));
         let more: Vec<&str> = more.map(str::trim).filter(|address| !address.is_empty()).collect();
         if !more.is_empty() && (config.webhook.is_none() || config.format != WebhookFormat::Alertmanager) {
             return Err(invalid(
-                MORE,
+                MORE_ALERTMANAGERS_KEY,
                 "it requires format = \"alertmanager\", and alert.webhook set to the first instance",
             ));
         }
         if more.len() >= ALERTMANAGERS_MAX {
-            return Err(invalid(MORE, format_args!("the limit is {ALERTMANAGERS_MAX} instances in total")));
+            return Err(invalid(
+                MORE_ALERTMANAGERS_KEY,
+                format_args!("the limit is {ALERTMANAGERS_MAX} instances in total"),
+            ));
         }
         let Some(first) = &config.webhook else { return Ok(None) };
-        let more = more.into_iter().map(|address| Endpoint::new(MORE, address));
+        let more = more.into_iter().map(|address| Endpoint::new(MORE_ALERTMANAGERS_KEY, address));
         let endpoints = [Endpoint::new("webhook", first)].into_iter().chain(more).collect::<Result<_, _>>()?;
         Ok(Some(Self { endpoints, format: config.format, secret_file: config.secret_file.clone() }))
     }
@@ -154,7 +157,7 @@ fn alertmanager(outgoing: &OutgoingAlert, now: WallTime) -> Value {
         let severity = item.problem.severity;
         let was = item.was.filter(|was| *was != item.problem.severity);
         alerts.extend(was.map(|was| alert(item, was, ended)));
-        let ends = if message.kind == AlertKind::End { ended } else { now.after(ALERTMANAGER_KEEPS) };
+        let ends = if message.kind == AlertKind::End { ended } else { now.after(ALERTMANAGER_EXPIRY) };
         alerts.push(alert(item, severity, ends));
     }
     if message.kind == AlertKind::Test {
@@ -162,7 +165,7 @@ fn alertmanager(outgoing: &OutgoingAlert, now: WallTime) -> Value {
             "labels": { "alertname": "POSTROAD_TEST", "cluster": outgoing.cluster, "job": "postroad" },
             "annotations": { "summary": render::title(outgoing), "id": outgoing.id },
             "startsAt": render::timestamp(now),
-            "endsAt": render::timestamp(now.after(TEST_LASTS)),
+            "endsAt": render::timestamp(now.after(TEST_ALERT_DURATION)),
         }));
     }
     Value::Array(alerts)

@@ -10,46 +10,46 @@ use postroad_cluster::refusal::Kind;
 use postroad_host::{api::admin::AdminListener, output::errors::Failure};
 
 /// The balancer, or the reason why it is not running. A balancer that is part of a node can start and stop at any time.
-type Found = Result<Arc<BalancerHandle>, Failure>;
+type BalancerLookup = Result<Arc<BalancerHandle>, Failure>;
 
 /// Serves the balancer that `find` returns, until this future is dropped.
-pub(super) async fn serve(listener: AdminListener, find: impl Fn() -> Found + Clone + Send + Sync + 'static) {
+pub(super) async fn serve(listener: AdminListener, find: impl Fn() -> BalancerLookup + Clone + Send + Sync + 'static) {
     listener.serve(move || status(find()), exposition).await;
 }
 
-async fn status(found: Found) -> Result<BalancerStatus, Failure> {
+async fn status(found: BalancerLookup) -> Result<BalancerStatus, Failure> {
     found?.status().await.map_err(|error| Failure::new(Kind::Unreachable, error.code(), error.to_string()))
 }
 
 /// Extracts a per-node metric, if it has a value.
-type OfNode = fn(&NodeStatus) -> Option<f64>;
+type NodeMetric = fn(&NodeStatus) -> Option<f64>;
 
 /// Renders the metrics in the Prometheus text format.
 pub fn exposition(status: &BalancerStatus) -> String {
     let mut text = String::new();
-    let mut figure = |name: &str, kind: &str, says: &str, rows: &[(String, f64)]| {
+    let mut write_metric = |name: &str, kind: &str, help: &str, rows: &[(String, f64)]| {
         // Writing to a string does not fail.
-        let _ = writeln!(text, "# HELP postroad_database_{name} {says}\n# TYPE postroad_database_{name} {kind}");
+        let _ = writeln!(text, "# HELP postroad_database_{name} {help}\n# TYPE postroad_database_{name} {kind}");
         for (labels, value) in rows {
             let _ = writeln!(text, "postroad_database_{name}{labels} {value}");
         }
     };
     let one = |value: f64| vec![(String::new(), value)];
-    figure("uptime_seconds", "gauge", "Seconds since it started.", &one(status.uptime_ms as f64 / 1e3));
+    write_metric("uptime_seconds", "gauge", "Seconds since it started.", &one(status.uptime_ms as f64 / 1e3));
     let changes = one(status.generation as f64);
-    figure("primary_changes_total", "counter", "Times that the primary has changed.", &changes);
-    figure("generation", "counter", "The older name of postroad_database_primary_changes_total.", &changes);
-    figure("primary_known", "gauge", "1 if there is a primary.", &one(f64::from(status.primary.is_some())));
+    write_metric("primary_changes_total", "counter", "Times that the primary has changed.", &changes);
+    write_metric("generation", "counter", "The older name of postroad_database_primary_changes_total.", &changes);
+    write_metric("primary_known", "gauge", "1 if there is a primary.", &one(f64::from(status.primary.is_some())));
     let old = one(status.old_write_connections as f64);
-    figure("old_write_connections", "gauge", "Write connections open to a former primary.", &old);
-    for (name, says) in [("passed", "Connections routed to a node."), ("refused", "Connections without a node.")] {
+    write_metric("old_write_connections", "gauge", "Write connections open to a former primary.", &old);
+    for (name, help) in [("passed", "Connections routed to a node."), ("refused", "Connections without a node.")] {
         let rows = status.ports.iter().map(|port| {
             let count = if name == "passed" { port.totals.passed } else { port.totals.refused };
             (format!("{{port=\"{}\"}}", port.port.as_str()), count as f64)
         });
-        figure(&format!("connections_{name}_total"), "counter", says, &rows.collect::<Vec<_>>());
+        write_metric(&format!("connections_{name}_total"), "counter", help, &rows.collect::<Vec<_>>());
     }
-    let nodes: [(&str, &str, &str, OfNode); 9] = [
+    let nodes: [(&str, &str, &str, NodeMetric); 9] = [
         ("node_healthy", "gauge", "1 if the node is healthy.", |node| Some(f64::from(node.report.healthy))),
         ("node_reads", "gauge", "1 if the node gets reads.", |node| Some(f64::from(node.report.reads))),
         ("node_epoch", "gauge", "The node's database epoch.", |node| Some(node.report.epoch as f64)),
@@ -64,16 +64,16 @@ pub fn exposition(status: &BalancerStatus) -> String {
             node.report.lag_ms.map(|lag| lag as f64 / 1e3)
         }),
     ];
-    for (name, kind, says, value) in nodes {
+    for (name, kind, help, value) in nodes {
         let rows = status.nodes.iter();
         let rows = rows.filter_map(|node| Some((format!("{{node=\"{}\"}}", node.report.node), value(node)?)));
-        figure(name, kind, says, &rows.collect::<Vec<_>>());
+        write_metric(name, kind, help, &rows.collect::<Vec<_>>());
     }
     let open = status.nodes.iter().flat_map(|node| {
         let row = |port: &str, count: u64| (format!("{{node=\"{}\",port=\"{port}\"}}", node.report.node), count as f64);
         [row("rw", node.open.rw), row("ro", node.open.ro)]
     });
-    figure("open_connections", "gauge", "Connections open through this balancer.", &open.collect::<Vec<_>>());
+    write_metric("open_connections", "gauge", "Connections open through this balancer.", &open.collect::<Vec<_>>());
     text
 }
 

@@ -52,9 +52,9 @@ pub enum NodeSource {
 
 /// The values that a file sets, by section and key. Some are secret, so values are never printed.
 #[derive(Clone, Default, PartialEq)]
-struct Set(BTreeMap<(&'static str, &'static str), Value>);
+struct ExplicitValues(BTreeMap<(&'static str, &'static str), Value>);
 
-impl std::fmt::Debug for Set {
+impl std::fmt::Debug for ExplicitValues {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.0.keys()).finish()
     }
@@ -92,7 +92,7 @@ pub struct Config {
     /// How long a node may be stale before its read connections are closed. `None` means that they are never closed.
     pub(super) stale_grace: Option<Duration>,
     /// The values that the file sets, kept for comparison on reload.
-    set: Set,
+    set: ExplicitValues,
 }
 
 impl Config {
@@ -236,8 +236,8 @@ impl Reader<'_> {
         let mut complaints = Vec::new();
         let required = [("proxy", "rw"), ("monitor", "user")];
         for (section, name) in required.into_iter().filter(|(section, name)| self.value(section, name).is_none()) {
-            let why = SCHEMA.find(section, name).map_or("", |key| key.reason);
-            complaints.push(complaint(&format!("{section}.{name} is required"), why));
+            let cause = SCHEMA.find(section, name).map_or("", |key| key.reason);
+            complaints.push(complaint(&format!("{section}.{name} is required"), cause));
         }
         let custom = self.text("proxy", "engine").as_deref() == Some("custom");
         if custom && self.value("custom", "query").is_none() {
@@ -387,7 +387,7 @@ impl Reader<'_> {
                 0 => None,
                 seconds => Some(Duration::from_secs(seconds)),
             },
-            set: Set(self.values.iter().map(|(key, (value, _))| (*key, value.clone())).collect_map()),
+            set: ExplicitValues(self.values.iter().map(|(key, (value, _))| (*key, value.clone())).collect_map()),
         })
     }
 }

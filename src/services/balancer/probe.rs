@@ -85,11 +85,11 @@ impl DatabaseProbes for SystemProbes {
         let probe = Arc::new(SystemProbe {
             node: node.to_owned(),
             probes: self.clone(),
-            kept: Mutex::new(None),
+            idle: Mutex::new(None),
             refusal: Mutex::new(None),
             has_patroni_tls: AtomicBool::new(false),
         });
-        Arc::new(PatientProbe { probe, queued: Queued::default() })
+        Arc::new(QueueingProbe { probe, queued: Queued::default() })
     }
 
     fn set_primary(&self, node: &str) {
@@ -98,7 +98,7 @@ impl DatabaseProbes for SystemProbes {
 }
 
 /// The probe of one node, with its attempts that wait in a pooler's queue.
-struct PatientProbe {
+struct QueueingProbe {
     probe: Arc<SystemProbe>,
     queued: Queued,
 }
@@ -108,14 +108,14 @@ struct SystemProbe {
     node: String,
     probes: SystemProbes,
     /// The connection of the last probe, unless that probe failed or is still running.
-    kept: Mutex<Option<Kept>>,
+    idle: Mutex<Option<IdleConnection>>,
     refusal: Mutex<Option<Refusal>>,
     /// Whether Patroni's last response used TLS.
     has_patroni_tls: AtomicBool,
 }
 
 /// An idle connection that is kept for the next probe.
-struct Kept {
+struct IdleConnection {
     address: SocketAddr,
     session: Session,
     /// The number of probes that have used the connection.
@@ -124,12 +124,12 @@ struct Kept {
     settings: Arc<ProbeSettings>,
 }
 
-impl DatabaseProbe for PatientProbe {
+impl DatabaseProbe for QueueingProbe {
     fn probe(&self, address: SocketAddr) -> ProbeFuture<'_> {
         Box::pin(async move {
             let login = Login::new(address, self.probe.probes.settings());
             let standing =
-                lock(&self.probe.refusal).as_ref().and_then(|refusal| refusal.standing(&login, Instant::now()));
+                lock(&self.probe.refusal).as_ref().and_then(|refusal| refusal.active_rejection(&login, Instant::now()));
             let may_log_in = standing.as_ref().is_none_or(|refused| refused.cause.affects_applications());
             let mut attempt = self.queued.take(address).unwrap_or_else(|| {
                 let probe = Arc::clone(&self.probe);
@@ -160,15 +160,16 @@ impl DatabaseProbe for PatientProbe {
 }
 
 impl SystemProbe {
-    /// Runs one probe. `standing` is the last login rejection, if it is still too early to retry the login.
+    /// Runs one probe. `active_rejection` is the last login rejection, if it is still too early to retry the login.
     async fn run(&self, login: Login, standing: Option<ProbeError>) -> ProbeResult {
         let address = login.address;
         let settings = Arc::clone(&login.settings);
         // Take the connection out, so that a canceled probe drops it and a concurrent probe opens its own.
-        let mut kept = lock(&self.kept).take_if(|kept| kept.address == address);
-        let fresh = |kept: &Kept| kept.answered < PROBES_PER_CONNECTION && Arc::ptr_eq(&kept.settings, &settings);
-        if let Some(old) = kept.take_if(|kept| standing.is_some() || fresh(kept)) {
-            match self.ask(old, &login, standing).await {
+        let mut idle = lock(&self.idle).take_if(|idle| idle.address == address);
+        let fresh =
+            |idle: &IdleConnection| idle.answered < PROBES_PER_CONNECTION && Arc::ptr_eq(&idle.settings, &settings);
+        if let Some(old) = idle.take_if(|idle| standing.is_some() || fresh(idle)) {
+            match self.run_probe(old, &login, standing).await {
                 // The server may have restarted and closed the connection. A new connection shows whether it is
                 // running.
                 Err(failure) if failure.cause == ProbeErrorKind::Connection => {}
@@ -176,21 +177,22 @@ impl SystemProbe {
             }
         } else if let Some(refused) = standing {
             let listening = connect::check_listening(settings.source, address).await;
-            return Err(listening.inspect_err(|failure| self.note(&login, failure)).err().unwrap_or(refused));
+            return Err(listening.inspect_err(|failure| self.record_failure(&login, failure)).err().unwrap_or(refused));
         }
         // A hung server may still serve its old connections, so open a new one.
         match Session::open(&login).await {
             Ok(session) => {
-                let outcome = self.ask(Kept { address, session, answered: 0, settings }, &login, None).await;
+                let outcome =
+                    self.run_probe(IdleConnection { address, session, answered: 0, settings }, &login, None).await;
                 if outcome.is_ok() {
                     *lock(&self.refusal) = None;
                 }
                 outcome
             }
             Err(failure) => {
-                self.note(&login, &failure);
-                match kept {
-                    Some(old) if failure.cause.is_refusal() => self.ask(old, &login, Some(failure)).await,
+                self.record_failure(&login, &failure);
+                match idle {
+                    Some(old) if failure.cause.is_refusal() => self.run_probe(old, &login, Some(failure)).await,
                     _ => Err(failure),
                 }
             }
@@ -199,29 +201,29 @@ impl SystemProbe {
 
     /// Runs the probe on a connection and keeps the connection. `refused` is the reason why a new connection could not
     /// be opened.
-    async fn ask(&self, mut kept: Kept, login: &Login, refused: Option<ProbeError>) -> ProbeResult {
-        let mut outcome = query(self, &mut kept.session, &kept.settings, kept.address).await;
+    async fn run_probe(&self, mut idle: IdleConnection, login: &Login, refused: Option<ProbeError>) -> ProbeResult {
+        let mut outcome = query(self, &mut idle.session, &idle.settings, idle.address).await;
         match &mut outcome {
             // The response holds only one rejection. A missing privilege is more informative than a rejected login, so
             // it takes precedence. The exception is a rejection that also affects applications, because a full server
             // must stop receiving reads.
-            Ok(answer) => match refused {
-                Some(full) if full.cause.affects_applications() => answer.refused = Some(full),
-                refused => answer.refused = answer.refused.take().or(refused),
+            Ok(response) => match refused {
+                Some(full) if full.cause.affects_applications() => response.refused = Some(full),
+                refused => response.refused = response.refused.take().or(refused),
             },
-            Err(failure) if failure.cause.is_refusal() && kept.settings.engine.protocol() == Protocol::Mysql => {}
+            Err(failure) if failure.cause.is_refusal() && idle.settings.engine.protocol() == Protocol::Mysql => {}
             // PostgreSQL logs every failed query, so back off as after a rejected login.
             Err(failure) => {
-                self.note(login, failure);
+                self.record_failure(login, failure);
                 return outcome;
             }
         }
-        kept.answered = kept.answered.saturating_add(1);
-        *lock(&self.kept) = Some(kept);
+        idle.answered = idle.answered.saturating_add(1);
+        *lock(&self.idle) = Some(idle);
         outcome
     }
 
-    fn note(&self, login: &Login, failure: &ProbeError) {
+    fn record_failure(&self, login: &Login, failure: &ProbeError) {
         let mut refusal = lock(&self.refusal);
         *refusal = Refusal::after(refusal.take(), login, failure, Instant::now());
     }
@@ -234,13 +236,13 @@ async fn query(
     address: SocketAddr,
 ) -> ProbeResult {
     match (settings.engine, &settings.columns) {
-        (Engine::Postgres, _) => postgres::ask(session, address).await,
+        (Engine::Postgres, _) => postgres::run_probe(session, address).await,
         (Engine::Mariadb | Engine::Mysql, _) => {
-            mariadb::ask(session, settings, address, &probe.node, &probe.probes.primary_log).await
+            mariadb::run_probe(session, settings, address, &probe.node, &probe.probes.primary_log).await
         }
         (Engine::CustomMysql | Engine::CustomPostgres, Some(columns)) => {
             let rows = session.rows(&columns.query).await?;
-            columns.answer(address, &rows)
+            columns.parse_rows(address, &rows)
         }
         (Engine::CustomMysql | Engine::CustomPostgres, None) => {
             Err(ProbeError::new(ProbeErrorKind::Answer, "no query is configured"))

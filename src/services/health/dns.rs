@@ -57,7 +57,7 @@ pub struct DnsServer {
     address: SocketAddr,
     supervisor: SupervisorHandle,
     /// A standalone server's own actor tree, and the task that polls the routes.
-    alone: Option<(ActorTree, JoinHandle<()>)>,
+    standalone: Option<(ActorTree, JoinHandle<()>)>,
     /// Held here so that the sockets are still open for the next worker at a handover, even if the actors have failed.
     _sockets: Arc<Sockets>,
 }
@@ -82,9 +82,9 @@ pub fn check(config: &config::Health) -> Result<Option<(SocketAddr, Zone)>, Fail
             "Use a name such as fleet.example.com",
         )
     })?;
-    let zone = zone.served_by(config.dns_name_servers.as_deref().unwrap_or_default()).map_err(|why| {
+    let zone = zone.served_by(config.dns_name_servers.as_deref().unwrap_or_default()).map_err(|reason| {
         let hint = "Use the names that the parent DNS zone delegates to, such as ns1.example.com, ns2.example.com";
-        refused(format!("health.dns_name_servers is invalid: {why}"), hint)
+        refused(format!("health.dns_name_servers is invalid: {reason}"), hint)
     })?;
     Ok(Some((listen, zone)))
 }
@@ -95,7 +95,7 @@ pub fn check(config: &config::Health) -> Result<Option<(SocketAddr, Zone)>, Fail
 /// # Errors See [`check`].
 pub async fn serve(config: &config::Health, health: &Arc<Health>) -> Result<Option<DnsServer>, Failure> {
     let Some((listen, zone)) = check(config)? else { return Ok(None) };
-    match DnsServer::of_node(listen, zone, Arc::clone(health)).await {
+    match DnsServer::for_node(listen, zone, Arc::clone(health)).await {
         Ok(server) => {
             tracing::info!(address = %server.address, zone = config.dns_zone, "serving DNS for routes");
             Ok(Some(server))
@@ -131,10 +131,10 @@ impl DnsServer {
                 let _ = responder.send(Event::Routes { routes: routes().0 });
             }
         });
-        Ok(Self { address: sockets.address, supervisor, alone: Some((tree, polling)), _sockets: sockets })
+        Ok(Self { address: sockets.address, supervisor, standalone: Some((tree, polling)), _sockets: sockets })
     }
 
-    async fn of_node(listen: SocketAddr, zone: Zone, health: Arc<Health>) -> io::Result<Self> {
+    async fn for_node(listen: SocketAddr, zone: Zone, health: Arc<Health>) -> io::Result<Self> {
         let supervisor = health.supervisor().ok_or_else(|| io::Error::other("the node has stopped"))?;
         let sockets = Sockets::bind(listen).await?;
         actor::start(
@@ -143,7 +143,7 @@ impl DnsServer {
             zone,
             Arc::new(move || (health.all_routes(), health.name_lists())),
         )?;
-        Ok(Self { address: sockets.address, supervisor, alone: None, _sockets: sockets })
+        Ok(Self { address: sockets.address, supervisor, standalone: None, _sockets: sockets })
     }
 
     /// Returns the listen address.
@@ -156,7 +156,7 @@ impl Drop for DnsServer {
     fn drop(&mut self) {
         // A supervisor that has stopped has stopped the actor too.
         let _ = self.supervisor.remove(actor::ID);
-        if let Some((tree, polling)) = &self.alone {
+        if let Some((tree, polling)) = &self.standalone {
             polling.abort();
             tree.crash();
         }
@@ -179,12 +179,12 @@ mod tests {
             // Use a dedicated address, so that no other test can hold the TCP port that matches the UDP port.
             let server = DnsServer::start(([127, 0, 77, 53], 0).into(), "test", Vec::new).await.unwrap();
             let (address, client) = (server.address(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
-            let responder = server.alone.as_ref().unwrap().0.registry().find::<Responder, ()>("root/dns").unwrap();
+            let responder = server.standalone.as_ref().unwrap().0.registry().find::<Responder, ()>("root/dns").unwrap();
             for _ in 0..2 {
-                let mut answer = [0; 512];
+                let mut response = [0; 512];
                 client.send_to(QUERY, address).await.unwrap();
-                let length = client.recv(&mut answer).await.unwrap();
-                assert!(answer[..length].ends_with(&[127, 0, 77, 53]), "{:?}", &answer[..length]);
+                let length = client.recv(&mut response).await.unwrap();
+                assert!(response[..length].ends_with(&[127, 0, 77, 53]), "{:?}", &response[..length]);
                 responder.fail("a planted failure".to_owned());
                 while responder.is_up() {
                     tokio::task::yield_now().await;

@@ -157,7 +157,7 @@ impl SystemServerProbes {
             Ok(Ok(certificate_ends)) => {
                 return Ok(ProbeSuccess { steps_us: steps.end(), certificate_ends, ..ProbeSuccess::default() });
             }
-            Ok(Err(why)) => why,
+            Ok(Err(reason)) => reason,
             Err(_) => dial::NO_ANSWER.to_owned(),
         };
         Err(ProbeError { step: steps.current, detail })
@@ -191,10 +191,10 @@ impl SystemServerProbes {
             // Only `Tcp` gets here. The other protocols of this arm are handled earlier.
             Protocol::Tcp | Protocol::Quic | Protocol::Relay | Protocol::Postgres | Protocol::Mysql => Ok(None),
             Protocol::Tls => {
-                let began = Instant::now();
+                let started = Instant::now();
                 let alpn = target.probe.alpn.as_deref();
                 let (stream, certificate_ends) = self.encrypt((&place, name), alpn, stream, steps).await?;
-                tokio::spawn(sessions::read_tickets(stream, began.elapsed()));
+                tokio::spawn(sessions::read_tickets(stream, started.elapsed()));
                 Ok(certificate_ends)
             }
             Protocol::Http => {
@@ -227,21 +227,21 @@ impl SystemServerProbes {
     ) -> Result<(), String> {
         let is_postgres = target.probe.protocol == Protocol::Postgres;
         let pause = self.pauses.take(place);
-        let began = Instant::now();
+        let started = Instant::now();
         let stream = match pause {
             Some(pause) if !is_postgres => quiet::half_open(self.source, addresses, within, pause).await?,
             _ => Some(dial::tcp(self.source, addresses, within).await?),
         };
         let mut next = pause;
         if let Some(stream) = stream {
-            let renewed = pause.unwrap_or(Pause::new(began.elapsed()));
+            let renewed = pause.unwrap_or(Pause::new(started.elapsed()));
             steps.next(ProbeStep::Answer);
             if is_postgres && pause.is_some() {
-                database::postgres_answers(stream).await.map_err(|error| error.to_string())?;
+                database::postgres_responds(stream).await.map_err(|error| error.to_string())?;
             } else {
                 let login = if is_postgres { database::postgres(stream).await } else { database::mysql(stream).await };
                 let login = login.map_err(|error| error.to_string())?;
-                next = (login == Login::Refused).then_some(renewed);
+                next = (login == Login::Rejected).then_some(renewed);
             }
         }
         if let Some(pause) = next {

@@ -30,8 +30,10 @@ use tokio::{
 
 use super::{
     dial::Dial,
-    exchange::{Exchange, Passed},
-    limits::{ANSWER_TIMEOUT, DIALS_PER_CLIENT_MAX, MOVES_MAX, RELAY_IDLE_TIMEOUT, ROUTING_DELAY, SPLIT_REQUESTS_MAX},
+    exchange::{Exchange, ForwardedRequest},
+    limits::{
+        DIALS_PER_CLIENT_MAX, MOVES_MAX, RELAY_IDLE_TIMEOUT, RESPONSE_TIMEOUT, ROUTING_DELAY, SPLIT_REQUESTS_MAX,
+    },
     peer::Peer,
     proxy::Proxy,
     registry::Registry,
@@ -53,12 +55,12 @@ const ATTEMPTS_MAX: u32 = 4;
 
 /// Why the balancer itself does not serve a request (CA-13).
 #[derive(Clone, Debug)]
-pub(super) struct Unserved {
+pub(super) struct RequestError {
     pub(super) code: u64,
     pub(super) reason: String,
 }
 
-impl Unserved {
+impl RequestError {
     pub(super) fn new(code: u64, reason: impl Into<String>) -> Self {
         Self { code, reason: reason.into() }
     }
@@ -74,9 +76,9 @@ impl Unserved {
 }
 
 /// Uses `INTERNAL_ERROR`, because the protocol has no specific code for these errors.
-impl From<Unplaced> for Unserved {
-    fn from(why: Unplaced) -> Self {
-        Self::new(error::INTERNAL_ERROR, why.to_string())
+impl From<Unplaced> for RequestError {
+    fn from(reason: Unplaced) -> Self {
+        Self::new(error::INTERNAL_ERROR, reason.to_string())
     }
 }
 
@@ -110,22 +112,22 @@ impl Backend {
         }
     }
 
-    fn failure(&self) -> Unserved {
+    fn failure(&self) -> RequestError {
         let Self { relay, peer, .. } = self;
         let is_unauthorized = peer.session.close_code() == Some(close::UNAUTHORIZED);
         let reason = match peer.session.connection.close_reason() {
-            Some(why) => format!("the session with media relay {relay} ended: {why}"),
+            Some(cause) => format!("the session with media relay {relay} ended: {cause}"),
             None => format!("media relay {relay} dropped the request"),
         };
-        Unserved::new(if is_unauthorized { error::UNAUTHORIZED } else { error::INTERNAL_ERROR }, reason)
+        RequestError::new(if is_unauthorized { error::UNAUTHORIZED } else { error::INTERNAL_ERROR }, reason)
     }
 }
 
 /// A request that a relay has accepted or rejected.
-pub(super) struct Answered {
+pub(super) struct RelayResponse {
     pub(super) backend: Backend,
     pub(super) exchange: Exchange,
-    pub(super) answer: Message,
+    pub(super) response: Message,
 }
 
 /// The slot for one relay session. Each slot has its own lock, so that dialing a dead relay does not block requests for
@@ -176,17 +178,17 @@ impl Client {
     }
 
     /// Counts and logs a request that the balancer rejects or ends.
-    pub(super) fn note_unserved(&self, why: &Unserved) {
+    pub(super) fn record_error(&self, cause: &RequestError) {
         self.proxy.balancer.traffic.refusals.fetch_add(1, Relaxed);
         let client = self.peer.session.connection.remote_address();
         let (max, window) = REFUSALS_LOGGED_MAX;
         if lock(&self.proxy.logged).take(self.proxy.balancer.now(), max, window).is_ok() {
-            tracing::warn!(%client, reason = cleaned(&why.reason, REASON_BYTES_MAX), "media request not served");
+            tracing::warn!(%client, reason = cleaned(&cause.reason, REASON_BYTES_MAX), "media request not served");
         }
     }
 
-    async fn backend(&self, relay: &Name, passed: &Passed) -> Result<Backend, String> {
-        let announces = passed.request.kind == kind::PUBLISH_NAMESPACE;
+    async fn backend(&self, relay: &Name, forwarded: &ForwardedRequest) -> Result<Backend, String> {
+        let announces = forwarded.request.kind == kind::PUBLISH_NAMESPACE;
         let slot = Arc::clone(lock(&self.backends).entry((relay.clone(), announces)).or_default());
         let mut open = slot.open.lock().await;
         let routing = self.proxy.balancer.routing();
@@ -195,7 +197,7 @@ impl Client {
         }
         let server =
             routing.table().and_then(|table| table.relays.get(relay)).ok_or("it was removed from the media table")?;
-        self.proxy.spend(&slot.dials, DIALS_PER_CLIENT_MAX).await;
+        self.proxy.throttle(&slot.dials, DIALS_PER_CLIENT_MAX).await;
         let reached = self.proxy.addresses.get(&server.address);
         // A publisher does not wait behind its viewers.
         let queued = reached.as_ref().filter(|_| !announces).map(|reached| reached.handshakes.acquire());
@@ -215,12 +217,12 @@ impl Client {
 
     /// Keeps a session open with the relay that would take over the request if `current` died. When a relay dies, there
     /// is no time for a handshake for each of its viewers.
-    pub(super) async fn stand_by(self: Arc<Self>, passed: Passed, current: Name) {
-        let next = |routing: &Routing, _| routing.standby(&passed.request.namespace, &current);
+    pub(super) async fn keep_standby_session(self: Arc<Self>, forwarded: ForwardedRequest, current: Name) {
+        let next = |routing: &Routing, _| routing.standby(&forwarded.request.namespace, &current);
         loop {
             sleep(STANDBY_AFTER).await;
             let relay = self.proxy.wait_for(next).await;
-            let Ok(backend) = Box::pin(self.backend(&relay, &passed)).await else { continue };
+            let Ok(backend) = Box::pin(self.backend(&relay, &forwarded)).await else { continue };
             let _usage = Arc::clone(&backend.peer.usage);
             tokio::select! {
                 biased;
@@ -235,39 +237,48 @@ impl Client {
     /// it has.
     pub(super) async fn wait_to_move(&self) {
         let _place = self.moving.lock().await;
-        self.proxy.spend(&self.proxy.moves, MOVES_MAX).await;
+        self.proxy.throttle(&self.proxy.moves, MOVES_MAX).await;
     }
 
     /// Forwards a request to a relay.
-    pub(super) async fn ask(&self, relay: &Name, passed: &Passed) -> Result<Answered, Unserved> {
-        let asked = async {
-            let unreached =
-                |why| Unserved::new(error::INTERNAL_ERROR, format!("media relay {relay} is unreachable: {why}"));
-            let backend = self.backend(relay, passed).await.map_err(unreached)?;
-            let (exchange, answer) = Exchange::ask(passed, &backend.peer, None).await.map_err(|_| backend.failure())?;
-            if answer.error_code() == Some(error::GOING_AWAY) {
-                return Err(Unserved::new(error::INTERNAL_ERROR, format!("media relay {relay} is going away")));
+    pub(super) async fn send_to(
+        &self,
+        relay: &Name,
+        forwarded: &ForwardedRequest,
+    ) -> Result<RelayResponse, RequestError> {
+        let requested = async {
+            let unreached = |reason| {
+                RequestError::new(error::INTERNAL_ERROR, format!("media relay {relay} is unreachable: {reason}"))
+            };
+            let backend = self.backend(relay, forwarded).await.map_err(unreached)?;
+            let (exchange, response) =
+                Exchange::open(forwarded, &backend.peer, None).await.map_err(|_| backend.failure())?;
+            if response.error_code() == Some(error::GOING_AWAY) {
+                return Err(RequestError::new(error::INTERNAL_ERROR, format!("media relay {relay} is going away")));
             }
-            Ok(Answered { backend, exchange, answer })
+            Ok(RelayResponse { backend, exchange, response })
         };
-        let within = ANSWER_TIMEOUT + passed.request.rendezvous_timeout();
-        timeout(within, Box::pin(asked)).await.map_err(|_| Unserved::timeout())?
+        let within = RESPONSE_TIMEOUT + forwarded.request.rendezvous_timeout();
+        timeout(within, Box::pin(requested)).await.map_err(|_| RequestError::timeout())?
     }
 
     /// Forwards a new request to its namespace's relay, and retries on the next relay if the first fails before
     /// responding.
-    pub(super) async fn ask_placed(&self, passed: &Passed) -> Result<Answered, Unserved> {
-        let namespace = &passed.request.namespace;
-        let mut failure = Unserved::timeout();
+    pub(super) async fn send_to_assigned_relay(
+        &self,
+        forwarded: &ForwardedRequest,
+    ) -> Result<RelayResponse, RequestError> {
+        let namespace = &forwarded.request.namespace;
+        let mut failure = RequestError::timeout();
         for _ in 0..ATTEMPTS_MAX {
-            let relay = self.proxy.ask(|routing, now| routing.place(now, namespace))?.relay;
+            let relay = self.proxy.with_routing(|routing, now| routing.place(now, namespace))?.relay;
             let replaced =
                 || self.proxy.wait_until(|routing, now| routing.place_open(now, namespace, &relay) != Ok(None));
             tokio::select! {
                 biased;
-                asked = self.ask(&relay, passed) => match asked {
-                    Err(why) if why.code == error::INTERNAL_ERROR => failure = why,
-                    asked => return asked,
+                requested = self.send_to(&relay, forwarded) => match requested {
+                    Err(reason) if reason.code == error::INTERNAL_ERROR => failure = reason,
+                    requested => return requested,
                 },
                 () = replaced() => {}
             }

@@ -60,8 +60,8 @@ impl Dialer {
     /// Opens a session.
     ///
     /// # Errors Returns a human-readable reason.
-    pub async fn dial(&self, wanted: Dial<'_>) -> Result<Arc<Session>, String> {
-        let Dial { relay, draft, .. } = wanted;
+    pub async fn dial(&self, request: Dial<'_>) -> Result<Arc<Session>, String> {
+        let Dial { relay, draft, .. } = request;
         let (host, port) = host_and_port("the address", &relay.address).map_err(|refusal| refusal.message)?;
         let name = relay.server_name.as_ref().unwrap_or(&host);
         let protocol = wire::protocol(draft);
@@ -71,10 +71,10 @@ impl Dialer {
         };
         let mut config =
             ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls.config()).map_err(|error| error.to_string())?));
-        let mut settings = transport(wanted.ping_interval, RELAY_IDLE_TIMEOUT);
+        let mut settings = transport(request.ping_interval, RELAY_IDLE_TIMEOUT);
         settings.initial_rtt(INITIAL_ROUND_TRIP);
         config.transport_config(Arc::new(settings));
-        let addresses = match wanted.known_address {
+        let addresses = match request.known_address {
             Some(address) => vec![address],
             None => dial::resolve(&relay.address).await?,
         };
@@ -86,8 +86,8 @@ impl Dialer {
             let unspoken =
                 || format!("it does not support draft {draft} over raw QUIC, which the media table requires");
             connecting.await.map_err(|error| match (tls.refusal(), &relay.fingerprint) {
-                (Some(why), None) => {
-                    format!("{why}; a media relay with a self-signed certificate needs a fingerprint in the table")
+                (Some(reason), None) => {
+                    format!("{reason}; a media relay with a self-signed certificate needs a fingerprint in the table")
                 }
                 _ => tls.quic_failure(&error, unspoken),
             })
@@ -96,7 +96,7 @@ impl Dialer {
         let authority =
             relay.server_name.as_ref().map_or_else(|| relay.address.clone(), |name| format!("{name}:{port}"));
         let opened =
-            tokio::time::timeout(DIAL_TIMEOUT, Session::open(connection, draft, &wanted.setup.message(&authority)))
+            tokio::time::timeout(DIAL_TIMEOUT, Session::open(connection, draft, &request.setup.message(&authority)))
                 .await;
         opened.ok().and_then(Result::ok).ok_or_else(|| "it did not accept a session".to_owned())
     }

@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use super::{
-    limits::{ANSWER_TIMEOUT, REORDER_MAX},
+    limits::{REORDER_MAX, RESPONSE_TIMEOUT},
     objects::{Route, Track},
     peer::Peer,
     registry::Registered,
@@ -25,7 +25,7 @@ const FETCHES_MAX: usize = 8;
 
 /// A request to forward.
 #[derive(Clone)]
-pub(super) struct Passed {
+pub(super) struct ForwardedRequest {
     pub(super) origin: Arc<Peer>,
     pub(super) request: Arc<Request>,
     pub(super) track: Arc<Track>,
@@ -33,7 +33,7 @@ pub(super) struct Passed {
     pub(super) generation: u32,
 }
 
-impl Passed {
+impl ForwardedRequest {
     pub(super) fn new(origin: &Arc<Peer>, request: Request) -> Self {
         Self {
             origin: Arc::clone(origin),
@@ -46,7 +46,7 @@ impl Passed {
 
 /// A request that has been forwarded to the peer that serves it. Dropping it cancels the request and its objects.
 pub(super) struct Exchange {
-    passed: Passed,
+    forwarded: ForwardedRequest,
     pub(super) target: Arc<Peer>,
     pub(super) stream: RequestStream,
     /// The request's id at the target.
@@ -61,15 +61,15 @@ pub(super) struct Exchange {
 impl Exchange {
     /// Forwards a request and waits for the response. `joins` is the target's id for the subscription that a FETCH
     /// joins.
-    pub(super) async fn ask(
-        passed: &Passed,
+    pub(super) async fn open(
+        forwarded: &ForwardedRequest,
         target: &Arc<Peer>,
         joins: Option<u64>,
     ) -> Result<(Self, Message), StreamError> {
-        let Passed { origin, request, .. } = passed;
+        let ForwardedRequest { origin, request, .. } = forwarded;
         let mut exchange = Self {
             stream: target.session.open_request().await?,
-            passed: passed.clone(),
+            forwarded: forwarded.clone(),
             target: Arc::clone(target),
             id: target.next_request(),
             track_route: None,
@@ -85,21 +85,21 @@ impl Exchange {
                 exchange.track_route = Some(origin.routes.insert(Owner::Track(alias), route));
             }
             // After a move, the viewer already has the past objects.
-            (kind::FETCH | kind::SUBSCRIBE, _) if passed.generation == 0 => {
+            (kind::FETCH | kind::SUBSCRIBE, _) if forwarded.generation == 0 => {
                 exchange.route_fetch(exchange.id, request.id);
             }
             _ => {}
         }
         exchange.stream.sender.send(&request.message(exchange.id, reference)).await?;
-        let answer = exchange.stream.receiver.message().await?.ok_or(StreamError::Malformed)?;
-        exchange.note_priority(&answer);
-        Ok((exchange, answer))
+        let response = exchange.stream.receiver.message().await?.ok_or(StreamError::Malformed)?;
+        exchange.update_priority(&response);
+        Ok((exchange, response))
     }
 
     fn route(&self, to: &Peer, number: u64, bytes: Option<Arc<AtomicU64>>) -> Arc<Route> {
         let to = Arc::clone(&to.session);
-        let track = Arc::clone(&self.passed.track);
-        let generation = self.passed.generation;
+        let track = Arc::clone(&self.forwarded.track);
+        let generation = self.forwarded.generation;
         Arc::new(Route {
             to,
             number,
@@ -112,28 +112,28 @@ impl Exchange {
     }
 
     fn route_fetch(&mut self, target_id: u64, origin_id: u64) {
-        let route = self.route(&self.passed.origin, origin_id, None);
+        let route = self.route(&self.forwarded.origin, origin_id, None);
         self.fetch_routes.push_front(self.target.routes.insert(Owner::Fetch(target_id), route));
         self.fetch_routes.truncate(FETCHES_MAX);
     }
 
-    fn note_priority(&self, message: &Message) {
-        lock(&self.passed.track.priority).update(message, self.target.session.draft);
+    fn update_priority(&self, message: &Message) {
+        lock(&self.forwarded.track.priority).update(message, self.target.session.draft);
     }
 
     /// Routes the objects that a `SUBSCRIBE_OK` announces to the origin, under `alias`. Returns the response for the
     /// origin.
     pub(super) fn route_track(
         &mut self,
-        answer: &Message,
+        response: &Message,
         alias: u64,
         bytes: Option<Arc<AtomicU64>>,
     ) -> Option<Message> {
-        let Passed { origin, request, .. } = &self.passed;
+        let ForwardedRequest { origin, request, .. } = &self.forwarded;
         let route = self.route(origin, alias, bytes);
-        self.track_route = Some(self.target.routes.insert(Owner::Track(answer.number()?), route));
+        self.track_route = Some(self.target.routes.insert(Owner::Track(response.number()?), route));
         self.joinable = Some(origin.subscriptions.insert(request.id, Arc::new((Arc::clone(&self.target), self.id))));
-        answer.with_number(alias)
+        response.with_number(alias)
     }
 
     /// Forwards a later message from the origin, or the end of its stream. Send errors are ignored, because the target
@@ -145,10 +145,10 @@ impl Exchange {
         };
         if message.kind == kind::REQUEST_UPDATE {
             let id = self.target.next_request();
-            if self.passed.request.kind == kind::SUBSCRIBE {
+            if self.forwarded.request.kind == kind::SUBSCRIBE {
                 self.route_fetch(id, message.number().ok_or(StreamError::Malformed)?);
             }
-            self.note_priority(&message);
+            self.update_priority(&message);
             message = message.with_number(id).ok_or(StreamError::Malformed)?;
         }
         let _ = self.stream.sender.send(&message).await;
@@ -157,11 +157,11 @@ impl Exchange {
 
     /// Sends the response to the origin, and forwards messages in both directions until the request ends. The request
     /// never moves to another relay.
-    pub(super) async fn pass(mut self, answer: Message, origin: &mut RequestStream) {
-        if answer.error_code().is_some() {
-            return origin.end_with(&answer).await;
+    pub(super) async fn relay(mut self, response: Message, origin: &mut RequestStream) {
+        if response.error_code().is_some() {
+            return origin.end_with(&response).await;
         }
-        match self.pass_messages(answer, origin).await {
+        match self.forward_messages(response, origin).await {
             Ok(()) => self.finish().await,
             Err(error) => {
                 origin.sender.cancel(error.code());
@@ -170,19 +170,20 @@ impl Exchange {
         }
     }
 
-    async fn pass_messages(&mut self, mut answer: Message, origin: &mut RequestStream) -> Result<(), StreamError> {
-        if answer.kind == kind::SUBSCRIBE_OK {
-            answer = self.route_track(&answer, self.passed.origin.next_alias(), None).ok_or(StreamError::Malformed)?;
+    async fn forward_messages(&mut self, mut response: Message, origin: &mut RequestStream) -> Result<(), StreamError> {
+        if response.kind == kind::SUBSCRIBE_OK {
+            response =
+                self.route_track(&response, self.forwarded.origin.next_alias(), None).ok_or(StreamError::Malformed)?;
         }
-        origin.sender.send(&answer).await?;
+        origin.sender.send(&response).await?;
         // The request ends when the side that sends the objects finishes its half of the stream.
-        let origin_publishes = self.passed.request.kind == kind::PUBLISH;
+        let origin_publishes = self.forwarded.request.kind == kind::PUBLISH;
         let mut target_has_ended = false;
         loop {
             tokio::select! {
                 biased;
                 message = self.stream.receiver.message(), if !target_has_ended => match message? {
-                    Some(message) => self.send_back(message, origin).await?,
+                    Some(message) => self.send_to_origin(message, origin).await?,
                     None if origin_publishes => target_has_ended = true,
                     None => break,
                 },
@@ -197,16 +198,16 @@ impl Exchange {
         Ok(())
     }
 
-    async fn send_back(&self, message: Message, origin: &mut RequestStream) -> Result<(), StreamError> {
+    async fn send_to_origin(&self, message: Message, origin: &mut RequestStream) -> Result<(), StreamError> {
         let message = match message.kind {
             // Drop this, because it would make the client bypass the balancer.
             kind::GOAWAY => return Ok(()),
             kind::REQUEST_UPDATE => {
-                message.with_number(self.passed.origin.next_request()).ok_or(StreamError::Malformed)?
+                message.with_number(self.forwarded.origin.next_request()).ok_or(StreamError::Malformed)?
             }
             _ => message,
         };
-        self.note_priority(&message);
+        self.update_priority(&message);
         origin.sender.send(&message).await
     }
 
@@ -227,12 +228,12 @@ impl Drop for Exchange {
 }
 
 /// Forwards a FETCH to the peer that serves the subscription it joins.
-pub(super) async fn pass_joining(passed: &Passed, subscription: u64, origin: &mut RequestStream) {
-    let Some(joined) = passed.origin.subscriptions.wait_for(&subscription).await else {
+pub(super) async fn forward_joining_fetch(forwarded: &ForwardedRequest, subscription: u64, origin: &mut RequestStream) {
+    let Some(joined) = forwarded.origin.subscriptions.wait_for(&subscription).await else {
         return origin.end_with(&Message::error(error::INVALID_JOINING_REQUEST_ID, None, "no such subscription")).await;
     };
-    match timeout(ANSWER_TIMEOUT, Exchange::ask(passed, &joined.0, Some(joined.1))).await {
-        Ok(Ok((exchange, answer))) => exchange.pass(answer, origin).await,
+    match timeout(RESPONSE_TIMEOUT, Exchange::open(forwarded, &joined.0, Some(joined.1))).await {
+        Ok(Ok((exchange, response))) => exchange.relay(response, origin).await,
         _ => origin.end_with(&Message::error(error::TIMEOUT, None, "the subscription's source did not respond")).await,
     }
 }

@@ -10,7 +10,7 @@ pub(super) const CLIENTS_PER_ADDRESS_MAX: usize = 1_250;
 
 /// Maximum number of handshakes with unvalidated addresses. Additional clients must validate their address first, which
 /// costs a round trip.
-pub(super) const UNPROVEN_MAX: usize = 256;
+pub(super) const UNVALIDATED_MAX: usize = 256;
 
 /// Maximum number of open requests per session. This is enough for every track of a large conference.
 pub(super) const REQUESTS_MAX: u32 = 128;
@@ -37,7 +37,7 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 20 << 10;
 
 /// Maximum number of requests over a session's lifetime, because quinn keeps a few bytes for each cancelled request.
 /// This allows one FETCH per second for three days.
-pub(super) const REQUESTS_EVER_MAX: usize = 250_000;
+pub(super) const TOTAL_REQUESTS_MAX: usize = 250_000;
 
 /// Maximum number of open requests per client that are sent to every relay.
 pub(super) const SPLIT_REQUESTS_MAX: usize = 32;
@@ -67,11 +67,11 @@ pub(super) const PING_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A relay is considered lost after it has been unresponsive for this long plus two round trips. This covers several
 /// consecutive pings, and is half of the one second that viewers may have to wait.
-pub(super) const SILENCE_MAX: Duration = Duration::from_millis(350);
+pub(super) const UNRESPONSIVE_MAX: Duration = Duration::from_millis(350);
 
 /// How long a request waits for its relay, which may have to ask a publisher. After this time, the request is rejected
 /// (CA-13).
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time between the arrival of objects and of the message that describes them, which travel on different
 /// streams.

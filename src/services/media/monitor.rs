@@ -18,10 +18,10 @@ use tokio::{
 
 use super::{
     dial::Dial,
-    limits::{DIAL_TIMEOUT, HANDSHAKES_MAX, PING_INTERVAL, SILENCE_MAX},
+    limits::{DIAL_TIMEOUT, HANDSHAKES_MAX, PING_INTERVAL, UNRESPONSIVE_MAX},
     peer::Peer,
-    proxy::{Proxy, Reached},
-    publisher::decline,
+    proxy::{Proxy, ReachableRelay},
+    publisher::respond_locally,
     registry::Registered,
     session::Session,
     wire::{Setup, close},
@@ -36,7 +36,7 @@ const FRESH_SESSION: Duration = Duration::from_secs(1);
 
 /// The bounds on how long a GOAWAY stays in effect if the relay does not close the session. Within them, the GOAWAY's
 /// own timeout applies.
-const GOAWAY_LASTS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(10));
+const GOAWAY_DURATION_BOUNDS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(10));
 
 /// Keeps a session with each relay of the table.
 pub(super) async fn run(proxy: Arc<Proxy>) {
@@ -65,7 +65,7 @@ struct Monitor {
     drafts: Vec<u8>,
     last: Option<Observation>,
     /// The address at which the relay last responded. It is cleared when a dial fails.
-    address: Option<Registered<String, Reached>>,
+    address: Option<Registered<String, ReachableRelay>>,
     round_trip: Duration,
     peer: Option<Arc<Peer>>,
 }
@@ -73,14 +73,14 @@ struct Monitor {
 impl Monitor {
     const fn new(proxy: Arc<Proxy>, relay: Name, server: RelaySpec, drafts: Vec<u8>) -> Self {
         // The first round-trip time is unknown, and includes the name lookup.
-        Self { proxy, relay, server, drafts, last: None, address: None, round_trip: SILENCE_MAX, peer: None }
+        Self { proxy, relay, server, drafts, last: None, address: None, round_trip: UNRESPONSIVE_MAX, peer: None }
     }
 
     async fn run(mut self) {
         loop {
             let next_dial = Instant::now() + DIAL_INTERVAL;
             match self.dial().await {
-                Ok(session) => self.hold(session).await,
+                Ok(session) => self.watch_session(session).await,
                 Err(reason) => {
                     self.address = None;
                     self.observe(Observation::Lost(reason));
@@ -94,8 +94,8 @@ impl Monitor {
         self.proxy.balancer.observe(&self.relay, &self.server, self.last.insert(observation).clone());
     }
 
-    fn silence_max(&self) -> Duration {
-        SILENCE_MAX + 2 * self.round_trip
+    fn unresponsive_max(&self) -> Duration {
+        UNRESPONSIVE_MAX + 2 * self.round_trip
     }
 
     /// Dials the relay. A relay that is new or was down must prove that it supports every draft that clients are
@@ -109,7 +109,7 @@ impl Monitor {
         let dial =
             |draft| proxy.own_dialer.dial(Dial { relay, known_address, draft, setup, ping_interval: PING_INTERVAL });
         let mut dialled = try_join_all(drafts.copied().map(dial).collect::<Vec<_>>());
-        let sessions = if let Ok(sessions) = timeout(self.silence_max(), &mut dialled).await {
+        let sessions = if let Ok(sessions) = timeout(self.unresponsive_max(), &mut dialled).await {
             sessions
         } else {
             if !matches!(self.last, Some(Observation::Lost(_))) {
@@ -120,8 +120,8 @@ impl Monitor {
         sessions?.pop().ok_or_else(|| "the media table lists no drafts".to_owned())
     }
 
-    async fn hold(&mut self, session: Arc<Session>) {
-        let address = Arc::new(Reached {
+    async fn watch_session(&mut self, session: Arc<Session>) {
+        let address = Arc::new(ReachableRelay {
             address: session.connection.remote_address(),
             handshakes: Semaphore::new(HANDSHAKES_MAX),
         });
@@ -129,12 +129,12 @@ impl Monitor {
         let peer = Arc::clone(self.peer.insert(Peer::new(session)));
         let traffic = Arc::clone(&self.proxy.balancer.traffic);
         let expired = async {
-            sleep(peer.go_away.wait().await.timeout.clamp(GOAWAY_LASTS.0, GOAWAY_LASTS.1)).await;
+            sleep(peer.go_away.wait().await.timeout.clamp(GOAWAY_DURATION_BOUNDS.0, GOAWAY_DURATION_BOUNDS.1)).await;
         };
         tokio::select! {
             biased;
             () = self.listen(&peer) => {}
-            () = peer.serve(&traffic, decline) => {}
+            () = peer.serve(&traffic, respond_locally) => {}
             () = expired => peer.session.close(close::NO_ERROR, ""),
         }
     }
@@ -142,21 +142,22 @@ impl Monitor {
     /// Watches a session and reports the relay's state. Silence is measured in loop iterations instead of clock time,
     /// so that a balancer that was itself suspended does not blame the relay.
     async fn listen(&mut self, peer: &Peer) {
-        let began = Instant::now();
+        let started = Instant::now();
         let mut acknowledged = 0;
-        let mut silence = Duration::ZERO;
+        let mut unresponsive_for = Duration::ZERO;
         loop {
             let stats = peer.session.connection.stats();
-            silence = if stats.frame_rx.acks == acknowledged { silence + PING_INTERVAL } else { Duration::ZERO };
+            unresponsive_for =
+                if stats.frame_rx.acks == acknowledged { unresponsive_for + PING_INTERVAL } else { Duration::ZERO };
             acknowledged = stats.frame_rx.acks;
             self.round_trip = stats.path.rtt;
-            if silence >= self.silence_max() {
+            if unresponsive_for >= self.unresponsive_max() {
                 self.observe(Observation::Lost(NO_ANSWER.to_owned()));
             } else if let Some(go_away) = peer.go_away.get() {
                 self.observe(Observation::GoAway(go_away.server()));
-            } else if !peer.setup.initialized() && began.elapsed() >= DIAL_TIMEOUT {
+            } else if !peer.setup.initialized() && started.elapsed() >= DIAL_TIMEOUT {
                 self.observe(Observation::Lost("it accepts connections but does not send SETUP".to_owned()));
-            } else if !matches!(self.last, Some(Observation::GoAway(_))) || began.elapsed() >= FRESH_SESSION {
+            } else if !matches!(self.last, Some(Observation::GoAway(_))) || started.elapsed() >= FRESH_SESSION {
                 self.observe(Observation::Answers);
             }
             tokio::select! {

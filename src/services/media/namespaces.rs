@@ -21,15 +21,15 @@ use tokio::{
 };
 
 use super::{
-    client::{Answered, Client, Unserved},
-    exchange::Passed,
-    limits::{ANSWER_TIMEOUT, MOVE_TIMEOUT, NAMES_BYTES_MAX, OVERLAP_MAX, ROUTING_DELAY},
+    client::{Client, RelayResponse, RequestError},
+    exchange::ForwardedRequest,
+    limits::{MOVE_TIMEOUT, NAMES_BYTES_MAX, OVERLAP_MAX, RESPONSE_TIMEOUT, ROUTING_DELAY},
     session::{RequestStream, StreamError},
     wire::{Message, error, kind},
 };
 
 /// How long to wait before retrying a relay that rejected the request while other relays serve it.
-const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+const REJECTION_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The number of relay messages that are queued for a slow client before backpressure reaches the relays.
 const EVENTS_MAX: usize = 16;
@@ -41,7 +41,7 @@ enum Event {
     /// The relay rejected the request with this response, or ended it.
     Refused(Message),
     /// The relay is unreachable or is going away.
-    Failed(Option<Unserved>),
+    Failed(Option<RequestError>),
     /// The relay may be asked again.
     Done,
 }
@@ -54,7 +54,12 @@ enum State {
 }
 
 /// Returns the relays that should get a request. `current` are the relays that have it now.
-fn wanted(routing: &Routing, now: MonotonicTime, namespace: &Namespace, current: &BTreeSet<Name>) -> BTreeSet<Name> {
+fn target_relays(
+    routing: &Routing,
+    now: MonotonicTime,
+    namespace: &Namespace,
+    current: &BTreeSet<Name>,
+) -> BTreeSet<Name> {
     let relays: BTreeSet<Name> = match current.first() {
         _ if routing.table().is_some_and(|table| table.splits(namespace)) => {
             routing.active(now).into_iter().cloned().collect_set()
@@ -73,38 +78,40 @@ fn wanted(routing: &Routing, now: MonotonicTime, namespace: &Namespace, current:
 /// Serves a request until it ends.
 pub(super) async fn serve(
     client: &Arc<Client>,
-    passed: Passed,
+    forwarded: ForwardedRequest,
     stream: &mut RequestStream,
-    is_answered: bool,
-) -> Result<(), Unserved> {
+    has_response: bool,
+) -> Result<(), RequestError> {
     let (sender, mut events) = mpsc::channel(EVENTS_MAX);
     let shared =
-        Arc::new(Shared { client: Arc::clone(client), passed, wanted: watch::Sender::default(), events: sender });
+        Arc::new(Shared { client: Arc::clone(client), forwarded, targets: watch::Sender::default(), events: sender });
     let mut merger = Merger {
         shared: &shared,
         stream,
         relays: BTreeMap::new(),
         tasks: JoinSet::new(),
-        unanswered: (!is_answered).then(Unserved::timeout),
+        unanswered: (!has_response).then(RequestError::timeout),
         names: Names::default(),
     };
-    let answer_due = Instant::now() + ANSWER_TIMEOUT;
+    let response_due = Instant::now() + RESPONSE_TIMEOUT;
     loop {
         let went_on = tokio::select! {
             biased;
             message = merger.stream.next() => merger.on_client(message).await,
-            relays = client.proxy.wait_for(|routing, now| shared.newly_wanted(routing, now)) => {
-                shared.wanted.send_replace(relays);
+            relays = client.proxy.wait_for(|routing, now| shared.newly_targeted(routing, now)) => {
+                shared.targets.send_replace(relays);
                 Ok(())
             }
-            () = sleep_until(answer_due), if merger.unanswered.is_some() => return merger.unanswered.map_or(Ok(()), Err),
+            () = sleep_until(response_due), if merger.unanswered.is_some() => {
+                return merger.unanswered.map_or(Ok(()), Err);
+            }
             gone = merger.names.expired() => merger.withdraw(gone).await,
             Some((relay, event)) = events.recv() => merger.on_relay(relay, event).await,
         };
         if went_on.is_err() {
             return Ok(());
         }
-        merger.ask_missing();
+        merger.send_to_missing_relays();
     }
 }
 
@@ -116,14 +123,14 @@ struct Merger<'a> {
     relays: BTreeMap<Name, State>,
     tasks: JoinSet<()>,
     /// Why the client has not received a response yet.
-    unanswered: Option<Unserved>,
+    unanswered: Option<RequestError>,
     names: Names,
 }
 
 impl Merger<'_> {
-    fn ask_missing(&mut self) {
+    fn send_to_missing_relays(&mut self) {
         while self.tasks.try_join_next().is_some() {}
-        for relay in self.shared.wanted.borrow().iter() {
+        for relay in self.shared.targets.borrow().iter() {
             self.relays.entry(relay.clone()).or_insert_with(|| {
                 self.tasks.spawn(Arc::clone(self.shared).at_relay(relay.clone()));
                 State::Waiting
@@ -141,29 +148,29 @@ impl Merger<'_> {
 
     async fn on_relay(&mut self, relay: Name, event: Event) -> Result<(), StreamError> {
         match event {
-            Event::Accepted(answer) => {
+            Event::Accepted(response) => {
                 self.relays.insert(relay, State::Accepted);
                 if self.unanswered.take().is_some() {
-                    self.stream.sender.send(&answer).await?;
+                    self.stream.sender.send(&response).await?;
                 }
             }
             Event::Message(message) => {
                 let is_news = match message.kind {
                     kind::NAMESPACE => self.names.add(&message.body, relay),
-                    // Do not forward a withdrawal from a relay that is no longer wanted, because the namespace is
+                    // Do not forward a withdrawal from a relay that is no longer a target, because the namespace is
                     // moving to another relay.
-                    kind::NAMESPACE_DONE => self.shared.is_wanted(&relay) && self.names.remove(&message.body, &relay),
+                    kind::NAMESPACE_DONE => self.shared.is_targeted(&relay) && self.names.remove(&message.body, &relay),
                     _ => false,
                 };
                 if is_news {
                     self.stream.sender.send(&message).await?;
                 }
             }
-            Event::Refused(answer) => return self.on_refusal(relay, &answer).await,
-            Event::Failed(why) => {
+            Event::Refused(response) => return self.on_refusal(relay, &response).await,
+            Event::Failed(reason) => {
                 self.names.forget(&relay);
                 self.relays.insert(relay, State::Waiting);
-                self.unanswered = self.unanswered.take().map(|before| why.unwrap_or(before));
+                self.unanswered = self.unanswered.take().map(|before| reason.unwrap_or(before));
             }
             Event::Done => _ = self.relays.remove(&relay),
         }
@@ -171,14 +178,14 @@ impl Merger<'_> {
     }
 
     /// Handles a rejection. The request ends once all of its relays have rejected it.
-    async fn on_refusal(&mut self, relay: Name, answer: &Message) -> Result<(), StreamError> {
+    async fn on_refusal(&mut self, relay: Name, response: &Message) -> Result<(), StreamError> {
         self.names.forget(&relay);
         self.relays.insert(relay, State::Refused);
         if self.relays.values().any(|state| *state != State::Refused) {
             return Ok(());
         }
         if self.unanswered.is_some() {
-            self.stream.end_with(answer).await;
+            self.stream.end_with(response).await;
         }
         Err(StreamError::Closed)
     }
@@ -194,54 +201,57 @@ impl Merger<'_> {
 /// State shared between the [`Merger`] and the per-relay tasks.
 struct Shared {
     client: Arc<Client>,
-    passed: Passed,
-    wanted: watch::Sender<BTreeSet<Name>>,
+    forwarded: ForwardedRequest,
+    targets: watch::Sender<BTreeSet<Name>>,
     events: mpsc::Sender<(Name, Event)>,
 }
 
 impl Shared {
-    fn newly_wanted(&self, routing: &Routing, now: MonotonicTime) -> Option<BTreeSet<Name>> {
-        let current = self.wanted.borrow();
-        Some(wanted(routing, now, &self.passed.request.namespace, &current)).filter(|relays| *relays != *current)
+    fn newly_targeted(&self, routing: &Routing, now: MonotonicTime) -> Option<BTreeSet<Name>> {
+        let current = self.targets.borrow();
+        Some(target_relays(routing, now, &self.forwarded.request.namespace, &current))
+            .filter(|relays| *relays != *current)
     }
 
-    fn is_wanted(&self, relay: &Name) -> bool {
-        self.wanted.borrow().contains(relay)
+    fn is_targeted(&self, relay: &Name) -> bool {
+        self.targets.borrow().contains(relay)
     }
 
-    async fn wait_until_wanted(&self, relay: &Name, is_wanted: bool) {
-        let _ = self.wanted.subscribe().wait_for(|relays| relays.contains(relay) == is_wanted).await;
+    async fn wait_until_targeted(&self, relay: &Name, is_targeted: bool) {
+        let _ = self.targets.subscribe().wait_for(|relays| relays.contains(relay) == is_targeted).await;
     }
 
-    async fn tell(&self, relay: &Name, event: Event) {
+    async fn emit(&self, relay: &Name, event: Event) {
         let _ = self.events.send((relay.clone(), event)).await;
     }
 
     /// Makes one attempt at the request on one relay.
     async fn at_relay(self: Arc<Self>, relay: Name) {
-        let (end, pause) = match self.client.ask(&relay, &self.passed).await {
-            Ok(refused) if refused.answer.kind != kind::REQUEST_OK => (Event::Refused(refused.answer), REFUSED_PAUSE),
-            Err(why) if why.code == error::UNAUTHORIZED => (Event::Refused(why.message()), REFUSED_PAUSE),
-            Err(why) => (Event::Failed(Some(why)), ROUTING_DELAY),
-            Ok(accepted) => self.hold(accepted).await,
+        let (end, pause) = match self.client.send_to(&relay, &self.forwarded).await {
+            Ok(refused) if refused.response.kind != kind::REQUEST_OK => {
+                (Event::Refused(refused.response), REJECTION_BACKOFF)
+            }
+            Err(reason) if reason.code == error::UNAUTHORIZED => (Event::Refused(reason.message()), REJECTION_BACKOFF),
+            Err(reason) => (Event::Failed(Some(reason)), ROUTING_DELAY),
+            Ok(accepted) => self.keep_open(accepted).await,
         };
-        self.tell(&relay, end).await;
+        self.emit(&relay, end).await;
         sleep(pause).await;
-        self.tell(&relay, Event::Done).await;
+        self.emit(&relay, Event::Done).await;
     }
 
     /// Keeps the request open at a relay that accepted it. Returns how it ended and the delay before the next attempt.
-    async fn hold(&self, Answered { backend, mut exchange, answer }: Answered) -> (Event, Duration) {
+    async fn keep_open(&self, RelayResponse { backend, mut exchange, response }: RelayResponse) -> (Event, Duration) {
         let relay = &backend.relay;
-        let request = &self.passed.request;
+        let request = &self.forwarded.request;
         let proxy = &self.client.proxy;
         let publisher = (request.kind == kind::PUBLISH_NAMESPACE).then(|| Participant::Publisher(self.client.number()));
         let _counted = publisher.map(|publisher| proxy.balancer.traffic.count(&request.namespace, relay, publisher));
-        self.tell(relay, Event::Accepted(answer)).await;
+        self.emit(relay, Event::Accepted(response)).await;
         let ended = async {
             while let Ok(message) = exchange.stream.next().await {
                 match message {
-                    Some(message) => self.tell(relay, Event::Message(message)).await,
+                    Some(message) => self.emit(relay, Event::Message(message)).await,
                     // A relay may finish its half of the stream after accepting an announcement.
                     None if publisher.is_some() => {}
                     None => break,
@@ -251,25 +261,27 @@ impl Shared {
         };
         let superseded = async {
             backend.superseded(proxy).await;
-            self.wait_until_wanted(relay, true).await;
+            self.wait_until_targeted(relay, true).await;
         };
         tokio::select! {
             biased;
             () = superseded => {}
-            () = self.left(relay) => {}
-            () = Arc::clone(&self.client).stand_by(self.passed.clone(), relay.clone()), if publisher.is_some() => {}
-            () = ended => if self.is_wanted(relay) && !backend.is_ending(&proxy.balancer.routing()) {
-                return (Event::Refused(Message::error(error::INTERNAL_ERROR, None, "ended by the media relay")), REFUSED_PAUSE);
+            () = self.wait_until_drained(relay) => {}
+            () = Arc::clone(&self.client).keep_standby_session(self.forwarded.clone(), relay.clone()),
+                if publisher.is_some() => {}
+            () = ended => if self.is_targeted(relay) && !backend.is_ending(&proxy.balancer.routing()) {
+                let message = Message::error(error::INTERNAL_ERROR, None, "ended by the media relay");
+                return (Event::Refused(message), REJECTION_BACKOFF);
             },
         }
         (Event::Failed(None), Duration::ZERO)
     }
 
-    /// Waits until a relay has been unwanted for long enough that its viewers have moved away.
-    async fn left(&self, relay: &Name) {
+    /// Waits until a relay has not been a target for long enough that its viewers have moved away.
+    async fn wait_until_drained(&self, relay: &Name) {
         loop {
-            self.wait_until_wanted(relay, false).await;
-            if timeout(OVERLAP_MAX, self.wait_until_wanted(relay, true)).await.is_err() {
+            self.wait_until_targeted(relay, false).await;
+            if timeout(OVERLAP_MAX, self.wait_until_targeted(relay, true)).await.is_err() {
                 return;
             }
         }

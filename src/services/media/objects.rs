@@ -59,12 +59,12 @@ impl Track {
         self.changed.notify_waiters();
     }
 
-    /// Waits until `ask` returns a value for the handover state.
-    async fn wait_for<T>(&self, ask: impl Fn(&mut Handover) -> Option<T>) -> T {
+    /// Waits until `query` returns a value for the handover state.
+    async fn wait_for<T>(&self, query: impl Fn(&mut Handover) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            if let Some(answer) = ask(&mut lock(&self.handover)) {
-                return answer;
+            if let Some(result) = query(&mut lock(&self.handover)) {
+                return result;
             }
             changed.await;
         }

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    limits::{OBJECT_STREAMS_MAX, REQUESTS_EVER_MAX, REQUESTS_MAX, SETUP_TIMEOUT},
+    limits::{OBJECT_STREAMS_MAX, REQUESTS_MAX, SETUP_TIMEOUT, TOTAL_REQUESTS_MAX},
     objects::Route,
     read_ahead::ReadAhead,
     registry::Registry,
@@ -66,24 +66,24 @@ impl Peer {
         Arc::strong_count(&self.usage) > 1
     }
 
-    /// Calls `answer` for each of the peer's requests, and forwards its objects, until the session and its requests
+    /// Calls `handler` for each of the peer's requests, and forwards its objects, until the session and its requests
     /// have ended.
     pub(super) async fn serve<F>(
         self: &Arc<Self>,
         traffic: &Arc<Traffic>,
-        answer: impl FnOnce(Request, RequestStream) -> F + Clone + Send + 'static,
+        handler: impl FnOnce(Request, RequestStream) -> F + Clone + Send + 'static,
     ) where
         F: Future<Output = ()> + Send,
     {
         let requests = async {
             let mut open = JoinSet::new();
-            for _ in 0..REQUESTS_EVER_MAX {
+            for _ in 0..TOTAL_REQUESTS_MAX {
                 let Ok(mut stream) = self.session.accept_request().await else { break };
                 let peer = Arc::clone(self);
-                let answer = answer.clone();
+                let handler = handler.clone();
                 open.spawn(async move {
                     if let Some(request) = peer.read_request(&mut stream).await {
-                        answer(request, stream).await;
+                        handler(request, stream).await;
                     }
                 });
                 while open.try_join_next().is_some() {}
@@ -110,9 +110,9 @@ impl Peer {
     }
 
     async fn accept_streams(self: &Arc<Self>, traffic: &Arc<Traffic>) {
-        let room = Arc::new(Semaphore::new(OBJECT_STREAMS_MAX as usize));
+        let permits = Arc::new(Semaphore::new(OBJECT_STREAMS_MAX as usize));
         while let Ok(stream) = self.session.accept_uni().await
-            && let Ok(permit) = Arc::clone(&room).acquire_owned().await
+            && let Ok(permit) = Arc::clone(&permits).acquire_owned().await
         {
             let peer = Arc::clone(self);
             let traffic = Arc::clone(traffic);

@@ -70,11 +70,11 @@ impl MediaPort {
     /// Opens the port in the background if one is configured, retrying until it succeeds.
     pub fn start(config: &Media, data: &Path, node: &NodeHandle) -> Self {
         let balancer = Arc::clone(&node.components().media.balancer);
-        let wanted = configured(config).inspect_err(|failure| report(&balancer, failure)).ok().flatten();
+        let desired = configured(config).inspect_err(|failure| report(&balancer, failure)).ok().flatten();
         let node = node.context();
         let sessions = data.join(SESSIONS_FILE);
         let server = Arc::new(Mutex::new(None));
-        let opening = wanted.map(|(listen, files)| {
+        let opening = desired.map(|(listen, files)| {
             let clock = node.clock.clone();
             let server = Arc::clone(&server);
             let expects_table = node.snapshot().is_some_and(|stored| stored.content.media.balancer.is_some());

@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, watch};
 use super::{dial::Dialer, registry::Registry};
 
 /// A reachable relay.
-pub(super) struct Reached {
+pub(super) struct ReachableRelay {
     pub(super) address: SocketAddr,
     /// Limits concurrent handshakes for viewers.
     pub(super) handshakes: Semaphore,
@@ -28,7 +28,7 @@ pub(super) struct Proxy {
     /// A separate dialer for the monitoring sessions, whose pings must not queue behind objects in a socket.
     pub(super) own_dialer: Dialer,
     /// The address at which the monitoring session reached each relay, by `host:port`.
-    pub(super) addresses: Registry<String, Reached>,
+    pub(super) addresses: Registry<String, ReachableRelay>,
     /// The rate limit for moves across all subscriptions.
     pub(super) moves: Mutex<Budget>,
     /// The rate limit for logging rejections.
@@ -50,17 +50,17 @@ impl Proxy {
         })
     }
 
-    /// Evaluates `question` against the current routing.
-    pub(super) fn ask<T>(&self, question: impl FnOnce(&Routing, MonotonicTime) -> T) -> T {
-        question(&self.balancer.routing(), self.balancer.now())
+    /// Evaluates `query` against the current routing.
+    pub(super) fn with_routing<T>(&self, query: impl FnOnce(&Routing, MonotonicTime) -> T) -> T {
+        query(&self.balancer.routing(), self.balancer.now())
     }
 
-    /// Waits for a routing for which `question` returns a value.
-    pub(super) async fn wait_for<T>(&self, question: impl Fn(&Routing, MonotonicTime) -> Option<T>) -> T {
+    /// Waits for a routing for which `query` returns a value.
+    pub(super) async fn wait_for<T>(&self, query: impl Fn(&Routing, MonotonicTime) -> Option<T>) -> T {
         loop {
             let changed = self.balancer.next_routing();
-            if let Some(answer) = self.ask(&question) {
-                return answer;
+            if let Some(result) = self.with_routing(&query) {
+                return result;
             }
             changed.await;
         }
@@ -72,7 +72,7 @@ impl Proxy {
     }
 
     /// Waits until a rate limit allows one more unit, and consumes it.
-    pub(super) async fn spend(&self, budget: &Mutex<Budget>, (max, window): (u32, Duration)) {
+    pub(super) async fn throttle(&self, budget: &Mutex<Budget>, (max, window): (u32, Duration)) {
         loop {
             let Err(wait) = lock(budget).take(self.balancer.now(), max, window) else { return };
             tokio::time::sleep(wait).await;

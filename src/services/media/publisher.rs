@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::{
     client::{Backend, Client},
-    exchange::{Exchange, Passed, pass_joining},
+    exchange::{Exchange, ForwardedRequest, forward_joining_fetch},
     session::{RequestStream, StreamError},
     wire::{Message, Request, error, kind},
 };
@@ -24,19 +24,21 @@ pub(super) async fn serve(client: Arc<Client>, backend: Backend, request: Reques
     match request.kind {
         // Decline these. If every relay queried the client, it would announce to all of them. If every relay announced
         // to the client, it would receive duplicates.
-        kind::SUBSCRIBE_NAMESPACE | kind::SUBSCRIBE_TRACKS | kind::PUBLISH_NAMESPACE => decline(request, stream).await,
+        kind::SUBSCRIBE_NAMESPACE | kind::SUBSCRIBE_TRACKS | kind::PUBLISH_NAMESPACE => {
+            respond_locally(request, stream).await;
+        }
         // Stop if the relay dies. Objects for a dead relay would fill the window that the publisher needs for the next
         // relay.
         _ => tokio::select! {
             biased;
-            _ = pass(&client, &backend, request, &mut stream) => {}
+            _ = forward_to_publisher(&client, &backend, request, &mut stream) => {}
             () = client.proxy.wait_until(is_replaced) => {}
         },
     }
 }
 
 /// Responds to a relay's request that is not forwarded to any client.
-pub(super) async fn decline(request: Request, mut stream: RequestStream) {
+pub(super) async fn respond_locally(request: Request, mut stream: RequestStream) {
     if request.kind != kind::SUBSCRIBE_NAMESPACE {
         stream.end_with(&Message::error(error::UNINTERESTED, None, "the balancer subscribes on demand")).await;
     } else if stream.sender.send(&Message::ok()).await.is_ok() {
@@ -45,31 +47,31 @@ pub(super) async fn decline(request: Request, mut stream: RequestStream) {
     }
 }
 
-async fn pass(
+async fn forward_to_publisher(
     client: &Client,
     backend: &Backend,
     request: Request,
     stream: &mut RequestStream,
 ) -> Result<(), StreamError> {
-    let passed = Passed::new(&backend.peer, request);
-    let Request { kind, namespace, track, .. } = &*passed.request;
-    if let Some(subscription) = passed.request.joins() {
-        pass_joining(&passed, subscription, stream).await;
+    let forwarded = ForwardedRequest::new(&backend.peer, request);
+    let Request { kind, namespace, track, .. } = &*forwarded.request;
+    if let Some(subscription) = forwarded.request.joins() {
+        forward_joining_fetch(&forwarded, subscription, stream).await;
         return Ok(());
     }
-    let (exchange, answer) = tokio::select! {
+    let (exchange, response) = tokio::select! {
         biased;
-        asked = ask(client, backend, &passed) => asked?,
+        requested = send_to_publisher(client, backend, &forwarded) => requested?,
         error = stream.sender.stopped() => return Err(error),
     };
-    if *kind != kind::SUBSCRIBE || answer.error_code().is_some() {
-        exchange.pass(answer, stream).await;
+    if *kind != kind::SUBSCRIBE || response.error_code().is_some() {
+        exchange.relay(response, stream).await;
         return Ok(());
     }
     let let_go = client.subscribed.insert((namespace.clone(), track.clone()), Arc::default());
     tokio::select! {
         biased;
-        () = exchange.pass(answer, stream) => {}
+        () = exchange.relay(response, stream) => {}
         () = let_go.value.notified() => {}
     }
     Ok(())
@@ -78,17 +80,22 @@ async fn pass(
 /// Forwards a relay's request to the publisher. Many publishers allow only one subscription per track. If the publisher
 /// reports a duplicate and the track belongs on this relay, the earlier relay's subscription is ended and the request
 /// is retried.
-async fn ask(client: &Client, backend: &Backend, passed: &Passed) -> Result<(Exchange, Message), StreamError> {
-    let Request { kind, namespace, track, .. } = &*passed.request;
+async fn send_to_publisher(
+    client: &Client,
+    backend: &Backend,
+    forwarded: &ForwardedRequest,
+) -> Result<(Exchange, Message), StreamError> {
+    let Request { kind, namespace, track, .. } = &*forwarded.request;
     let (mut retries, pause) = DUPLICATE_RETRIES;
     let holder = client.subscribed.get(&(namespace.clone(), track.clone()));
     loop {
-        let (exchange, answer) = Exchange::ask(passed, &client.peer, None).await?;
+        let (exchange, response) = Exchange::open(forwarded, &client.peer, None).await?;
         // Draft 22 has no dedicated code for a duplicate subscription.
-        let is_duplicate = matches!(answer.error_code(), Some(error::DUPLICATE_SUBSCRIPTION | error::NOT_SUPPORTED));
-        let belongs = client.proxy.ask(|routing, now| routing.place_open(now, namespace, &backend.relay) == Ok(None));
+        let is_duplicate = matches!(response.error_code(), Some(error::DUPLICATE_SUBSCRIPTION | error::NOT_SUPPORTED));
+        let belongs =
+            client.proxy.with_routing(|routing, now| routing.place_open(now, namespace, &backend.relay) == Ok(None));
         if !(*kind == kind::SUBSCRIBE && is_duplicate && belongs && retries > 0) {
-            return Ok((exchange, answer));
+            return Ok((exchange, response));
         }
         if let Some(holder) = &holder {
             holder.notify_one();

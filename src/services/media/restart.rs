@@ -53,12 +53,12 @@ pub(super) struct Client {
 }
 
 /// The secret and sessions that the previous process left behind.
-pub(super) struct Left {
+pub(super) struct PreviousSessions {
     secret: [u8; 32],
     clients: Vec<Client>,
 }
 
-impl Left {
+impl PreviousSessions {
     /// Reads the file. If there is none, as after a clean stop, this returns a new secret and no sessions.
     pub(super) fn read(path: &Path) -> Self {
         let bytes = read_own(path).unwrap_or_default();
@@ -128,7 +128,7 @@ pub(super) struct SessionFile {
 impl SessionFile {
     /// Replaces the previous process's file. A separate thread writes to it, so that a hung disk does not delay
     /// packets.
-    pub(super) fn create(path: &Path, left: &Left) -> io::Result<Self> {
+    pub(super) fn create(path: &Path, left: &PreviousSessions) -> io::Result<Self> {
         // If the removal fails, creating the file reports the error.
         let _ = fs::remove_file(path);
         let file: File = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
@@ -144,10 +144,10 @@ impl SessionFile {
     }
 
     /// Records a session in the file until the returned guard is dropped.
-    pub(super) fn note(&self, client: &Client) -> Option<Noted<'_>> {
+    pub(super) fn register(&self, client: &Client) -> Option<SessionEntry<'_>> {
         let number = lock(&self.free).pop()?;
         let _ = self.writes.try_send((number, line(client)));
-        Some(Noted { file: self, number })
+        Some(SessionEntry { file: self, number })
     }
 
     /// Removes the file after all sessions have been closed.
@@ -157,12 +157,12 @@ impl SessionFile {
 }
 
 /// The line of an open session.
-pub(super) struct Noted<'a> {
+pub(super) struct SessionEntry<'a> {
     file: &'a SessionFile,
     number: usize,
 }
 
-impl Drop for Noted<'_> {
+impl Drop for SessionEntry<'_> {
     fn drop(&mut self) {
         let _ = self.file.writes.try_send((self.number, line(&())));
         lock(&self.file.free).push(self.number);
@@ -179,23 +179,23 @@ mod tests {
     fn secret_and_open_sessions_survive_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("sessions");
-        let first = Left::read(&path);
+        let first = PreviousSessions::read(&path);
         let file = SessionFile::create(&path, &first).unwrap();
         let longest: SocketAddr = "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535".parse().unwrap();
         let client = |byte| Client { address: longest, dialled: Some(longest.ip()), token: [byte; 16] };
-        let [_open, closed, _last] = [253, 254, 255].map(|byte| file.note(&client(byte)));
+        let [_open, closed, _last] = [253, 254, 255].map(|byte| file.register(&client(byte)));
         drop(closed);
-        let began = Instant::now();
-        while !Left::read(&path).clients.iter().map(|client| client.token[0]).eq([253, 255]) {
-            assert!(began.elapsed() < Duration::from_mins(1), "the lines were not written");
+        let started = Instant::now();
+        while !PreviousSessions::read(&path).clients.iter().map(|client| client.token[0]).eq([253, 255]) {
+            assert!(started.elapsed() < Duration::from_mins(1), "the lines were not written");
             thread::yield_now();
         }
-        assert_eq!(Left::read(&path).secret, first.secret);
+        assert_eq!(PreviousSessions::read(&path).secret, first.secret);
 
         let link = folder.path().join("link");
         symlink(&path, &link).unwrap();
-        assert!(Left::read(&link).clients.is_empty());
+        assert!(PreviousSessions::read(&link).clients.is_empty());
         file.remove();
-        assert_ne!(Left::read(&path).secret, first.secret);
+        assert_ne!(PreviousSessions::read(&path).secret, first.secret);
     }
 }

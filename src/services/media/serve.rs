@@ -13,8 +13,8 @@ use tokio::{
 };
 
 use super::{
-    client::{Backend, Client, Unserved},
-    exchange::{self, Passed},
+    client::{Backend, Client, RequestError},
+    exchange::{self, ForwardedRequest},
     limits::{OVERLAP_MAX, RELOAD_GOAWAY_TIMEOUT, SETUP_TIMEOUT},
     namespaces,
     peer::Peer,
@@ -27,7 +27,7 @@ use super::{
 
 /// How long a client's relay sessions outlive the client's own session, so that a publisher's last objects are
 /// delivered.
-const LAST_OBJECTS_WITHIN: Duration = Duration::from_millis(500);
+const LAST_OBJECTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often a relay session is checked. A session without requests is closed, so that a draining relay becomes empty.
 const UNUSED_AFTER: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ pub(super) async fn serve(proxy: Arc<Proxy>, session: Arc<Session>) {
     let client = Client::new(proxy, Peer::new(Arc::clone(&session)), opened);
     let of = Arc::clone(&client);
     let requests =
-        client.peer.serve(&client.proxy.balancer.traffic, move |request, stream| answer(of, request, stream));
+        client.peer.serve(&client.proxy.balancer.traffic, move |request, stream| handle_request(of, request, stream));
     let relays = async {
         let mut served = JoinSet::new();
         while let Some(backend) = backends.recv().await {
@@ -59,11 +59,11 @@ pub(super) async fn serve(proxy: Arc<Proxy>, session: Arc<Session>) {
         tokio::select! {
             biased;
             () = closed => {}
-            () = send_away_at_reload(&client) => {}
+            () = goaway_on_reload(&client) => {}
         }
         // An exiting worker must close its relay sessions first, or the relays would keep its announcements.
         if !*client.proxy.is_leaving.borrow() {
-            sleep(LAST_OBJECTS_WITHIN).await;
+            sleep(LAST_OBJECTS_TIMEOUT).await;
         }
     };
     tokio::select! {
@@ -74,12 +74,12 @@ pub(super) async fn serve(proxy: Arc<Proxy>, session: Arc<Session>) {
 }
 
 /// When this worker hands over, tells the client to reconnect to the same address and closes its session.
-async fn send_away_at_reload(client: &Client) {
+async fn goaway_on_reload(client: &Client) {
     let session = &client.peer.session;
     let mut is_leaving = client.proxy.is_leaving.subscribe();
     // The client holds the sender, so this cannot fail.
     let _ = is_leaving.wait_for(|is_leaving| *is_leaving).await;
-    let told = async {
+    let notified = async {
         // A second GOAWAY would violate the protocol.
         if !client.is_redirected.swap(true, Relaxed) {
             // The client must repeat all requests, starting with the first.
@@ -88,7 +88,7 @@ async fn send_away_at_reload(client: &Client) {
         }
         session.connection.closed().await;
     };
-    let _ = timeout(RELOAD_GOAWAY_TIMEOUT, told).await;
+    let _ = timeout(RELOAD_GOAWAY_TIMEOUT, notified).await;
     session.close(close::GOAWAY_TIMEOUT, "the balancer is reloading: reconnect");
 }
 
@@ -118,7 +118,7 @@ async fn serve_backend(client: Arc<Client>, backend: Backend) {
         loop {
             sleep(OVERLAP_MAX).await;
             // A table in which every address is mistyped must not interrupt streams that are still playing.
-            if proxy.ask(|routing, now| !backend.is_listed(routing) && !routing.active(now).is_empty()) {
+            if proxy.with_routing(|routing, now| !backend.is_listed(routing) && !routing.active(now).is_empty()) {
                 return;
             }
         }
@@ -131,10 +131,10 @@ async fn serve_backend(client: Arc<Client>, backend: Backend) {
     }
 }
 
-async fn answer(client: Arc<Client>, request: Request, mut stream: RequestStream) {
-    if let Err(why) = dispatch(&client, Passed::new(&client.peer, request), &mut stream).await {
-        client.note_unserved(&why);
-        stream.end_with(&why.message()).await;
+async fn handle_request(client: Arc<Client>, request: Request, mut stream: RequestStream) {
+    if let Err(reason) = dispatch(&client, ForwardedRequest::new(&client.peer, request), &mut stream).await {
+        client.record_error(&reason);
+        stream.end_with(&reason.message()).await;
     }
 }
 
@@ -142,26 +142,30 @@ fn is_proxy(routing: &Routing) -> bool {
     routing.table().is_none_or(|table| table.mode == Mode::Proxy)
 }
 
-async fn dispatch(client: &Arc<Client>, passed: Passed, stream: &mut RequestStream) -> Result<(), Unserved> {
-    let request = &passed.request;
+async fn dispatch(
+    client: &Arc<Client>,
+    forwarded: ForwardedRequest,
+    stream: &mut RequestStream,
+) -> Result<(), RequestError> {
+    let request = &forwarded.request;
     let routing = client.proxy.balancer.routing();
     let placed = routing.place(client.proxy.balancer.now(), &request.namespace);
     let is_split = routing.table().is_some_and(|table| table.splits(&request.namespace));
     let goes_everywhere = is_split && matches!(request.kind, kind::SUBSCRIBE_NAMESPACE | kind::PUBLISH_NAMESPACE);
-    let room = goes_everywhere.then(|| client.split_requests.try_acquire()).transpose();
-    let _room =
-        room.map_err(|_| Unserved::new(error::EXCESSIVE_LOAD, "too many prefixes that span multiple media relays"))?;
+    let permits = goes_everywhere.then(|| client.split_requests.try_acquire()).transpose();
+    let _room = permits
+        .map_err(|_| RequestError::new(error::EXCESSIVE_LOAD, "too many prefixes that span multiple media relays"))?;
     match request.kind {
         kind::FETCH if let Some(subscription) = request.joins() => {
-            exchange::pass_joining(&passed, subscription, stream).await;
+            exchange::forward_joining_fetch(&forwarded, subscription, stream).await;
         }
         kind::SUBSCRIBE_NAMESPACE if placed.is_err() || (is_split && !is_proxy(&routing)) => {
             if offer_prefix(client, request, stream).await.is_ok() {
-                namespaces::serve(client, passed, stream, true).await?;
+                namespaces::serve(client, forwarded, stream, true).await?;
             }
         }
         kind::SUBSCRIBE_TRACKS if is_split => {
-            return Err(Unserved::new(
+            return Err(RequestError::new(
                 error::NOT_SUPPORTED,
                 "this prefix spans multiple media relays: use SUBSCRIBE_NAMESPACE",
             ));
@@ -173,24 +177,28 @@ async fn dispatch(client: &Arc<Client>, passed: Passed, stream: &mut RequestStre
         }
         kind::SUBSCRIBE_NAMESPACE | kind::PUBLISH_NAMESPACE => {
             placed?;
-            namespaces::serve(client, passed, stream, false).await?;
+            namespaces::serve(client, forwarded, stream, false).await?;
         }
-        _ => pass(client, passed, stream).await?,
+        _ => forward_track_request(client, forwarded, stream).await?,
     }
     Ok(())
 }
 
 /// Forwards a track request to its relay.
-async fn pass(client: &Arc<Client>, passed: Passed, stream: &mut RequestStream) -> Result<(), Unserved> {
-    let answered = tokio::select! {
+async fn forward_track_request(
+    client: &Arc<Client>,
+    forwarded: ForwardedRequest,
+    stream: &mut RequestStream,
+) -> Result<(), RequestError> {
+    let relay_response = tokio::select! {
         biased;
         _ = stream.sender.stopped() => return Ok(()),
-        answered = client.ask_placed(&passed) => answered?,
+        relay_response = client.send_to_assigned_relay(&forwarded) => relay_response?,
     };
-    if (passed.request.kind, answered.answer.kind) == (kind::SUBSCRIBE, kind::SUBSCRIBE_OK) {
-        subscription::serve(client, passed, answered, stream).await;
+    if (forwarded.request.kind, relay_response.response.kind) == (kind::SUBSCRIBE, kind::SUBSCRIBE_OK) {
+        subscription::serve(client, forwarded, relay_response, stream).await;
     } else {
-        answered.exchange.pass(answered.answer, stream).await;
+        relay_response.exchange.relay(relay_response.response, stream).await;
     }
     Ok(())
 }
@@ -219,13 +227,13 @@ async fn redirect(client: &Client, request: &Request, address: &str, stream: &mu
     let scheme = if session.web_path().is_some() { "https" } else { "moqt" };
     let path = path.strip_prefix(b"/").unwrap_or(path);
     let url = [format!("{scheme}://{address}/").as_bytes(), path].concat();
-    let answer = Message::redirect(&url, &format!("this namespace is at {address}"));
+    let response = Message::redirect(&url, &format!("this namespace is at {address}"));
     if client.is_redirected.swap(true, Relaxed) {
-        return stream.end_with(&answer).await;
+        return stream.end_with(&response).await;
     }
     client.proxy.balancer.traffic.redirects.fetch_add(1, Relaxed);
     let _ = session.send_control(&GoAway { url, timeout: REDIRECT_TIMEOUT }.message(session.draft, request.id)).await;
-    stream.end_with(&answer).await;
+    stream.end_with(&response).await;
     sleep(REDIRECT_TIMEOUT).await;
-    session.close(close::GOAWAY_TIMEOUT, &answer.reason());
+    session.close(close::GOAWAY_TIMEOUT, &response.reason());
 }

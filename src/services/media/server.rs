@@ -29,11 +29,12 @@ use tokio::{
 
 use super::{
     limits::{
-        CLIENT_IDLE_TIMEOUT, CLIENTS_MAX, CLIENTS_PER_ADDRESS_MAX, RELOAD_GOAWAY_TIMEOUT, SETUP_TIMEOUT, UNPROVEN_MAX,
+        CLIENT_IDLE_TIMEOUT, CLIENTS_MAX, CLIENTS_PER_ADDRESS_MAX, RELOAD_GOAWAY_TIMEOUT, SETUP_TIMEOUT,
+        UNVALIDATED_MAX,
     },
     monitor,
     proxy::Proxy,
-    restart::{Client, Left, SessionFile},
+    restart::{Client, PreviousSessions, SessionFile},
     serve::serve,
     session::{HTTP_3, Session, transport},
     wire::{self, close},
@@ -78,7 +79,7 @@ impl MediaServer {
         let (socket, keeping) = kept::udp(listen, net::bind_udp).map_err(failed)?;
         let socket = TokioRuntime.wrap_udp_socket(socket).map_err(failed)?;
         // Only after binding the port is it certain that the previous process has exited.
-        let left = Left::read(sessions);
+        let left = PreviousSessions::read(sessions);
         let resets = left.resets();
         let server = Some(config.clone());
         let runtime = Arc::new(TokioRuntime);
@@ -144,7 +145,7 @@ struct Listener {
 impl Listener {
     async fn run(self: Arc<Self>, endpoint: Endpoint) {
         let clients = Limiter::new(CLIENTS_MAX, CLIENTS_PER_ADDRESS_MAX);
-        let unproven = Arc::new(Semaphore::new(UNPROVEN_MAX));
+        let unproven = Arc::new(Semaphore::new(UNVALIDATED_MAX));
         while let Some(incoming) = endpoint.accept().await {
             if *self.proxy.is_leaving.borrow() {
                 incoming.ignore();
@@ -171,7 +172,7 @@ impl Listener {
             Ok((session, token)) => {
                 let address = session.connection.remote_address();
                 let dialled = session.connection.local_ip();
-                let _noted = token.and_then(|token| self.file.as_ref()?.note(&Client { address, dialled, token }));
+                let _noted = token.and_then(|token| self.file.as_ref()?.register(&Client { address, dialled, token }));
                 clients.fetch_add(1, Relaxed);
                 serve(Arc::clone(&self.proxy), session).await;
                 clients.fetch_sub(1, Relaxed);

@@ -19,8 +19,8 @@ use tokio::{
 };
 
 use super::{
-    client::{Answered, Backend, Client, Unserved},
-    exchange::{Exchange, Passed},
+    client::{Backend, Client, RelayResponse, RequestError},
+    exchange::{Exchange, ForwardedRequest},
     limits::{MOVE_QUEUE_TIMEOUT, MOVE_TIMEOUT, MOVES_PER_SUBSCRIPTION_MAX, ROUTING_DELAY},
     session::{RequestStream, StreamError},
     wire::{DONE_GOING_AWAY, Message, error, kind},
@@ -30,11 +30,16 @@ use super::{
 const RETRY_MIN: Duration = Duration::from_millis(20);
 
 /// Serves a subscription that a relay has accepted, until it ends.
-pub(super) async fn serve(client: &Arc<Client>, passed: Passed, first: Answered, viewer: &mut RequestStream) {
+pub(super) async fn serve(
+    client: &Arc<Client>,
+    forwarded: ForwardedRequest,
+    first: RelayResponse,
+    viewer: &mut RequestStream,
+) {
     let alias = client.peer.next_alias();
     let mut search = Search {
         client,
-        passed,
+        forwarded,
         current: first.backend.clone(),
         must_leave: false,
         began: None,
@@ -42,8 +47,8 @@ pub(super) async fn serve(client: &Arc<Client>, passed: Passed, first: Answered,
         failure: None,
         moves: Mutex::default(),
     };
-    let Ok((source, answer)) = search.adopt(first, alias) else { return };
-    if viewer.sender.send(&answer).await.is_ok() {
+    let Ok((source, response)) = search.adopt(first, alias) else { return };
+    if viewer.sender.send(&response).await.is_ok() {
         let subscription = Subscription { viewer, alias, source, search, attempt: None, leaving: JoinSet::new() };
         // On any error, dropping the subscription cancels both sides.
         let _ = subscription.run().await;
@@ -96,12 +101,12 @@ impl Subscription<'_> {
     /// itself is going away.
     fn deadline(&self) -> Option<Instant> {
         let (ended, _) = self.source.ended.as_ref()?;
-        Some(*ended + self.search.patience())
+        Some(*ended + self.search.time_limit())
     }
 
     async fn on_viewer(&mut self, message: Option<Message>) -> Result<(), StreamError> {
         if let Some(update) = message.as_ref().filter(|message| message.kind == kind::REQUEST_UPDATE) {
-            Arc::make_mut(&mut self.search.passed.request).update(update).ok_or(StreamError::Malformed)?;
+            Arc::make_mut(&mut self.search.forwarded.request).update(update).ok_or(StreamError::Malformed)?;
             // Drop the attempt in flight, because it uses the parameters from before this update.
             self.attempt = None;
             self.source.unanswered = self.source.unanswered.saturating_add(1);
@@ -130,14 +135,15 @@ impl Subscription<'_> {
         Ok(())
     }
 
-    async fn move_to(&mut self, next: Answered) -> Result<(), StreamError> {
-        let Search { client, passed, current, .. } = &self.search;
+    async fn move_to(&mut self, next: RelayResponse) -> Result<(), StreamError> {
+        let Search { client, forwarded, current, .. } = &self.search;
         let proxy = Arc::clone(&client.proxy);
-        let track = Arc::clone(&passed.track);
+        let track = Arc::clone(&forwarded.track);
         let from = current.relay.clone();
-        let generation = passed.generation - 1;
+        let generation = forwarded.generation - 1;
         proxy.balancer.traffic.moves.fetch_add(1, Relaxed);
-        tracing::debug!(namespace = %passed.request.namespace, %from, to = %next.backend.relay, "subscription moved");
+        let namespace = &forwarded.request.namespace;
+        tracing::debug!(%namespace, %from, to = %next.backend.relay, "subscription moved");
         let (source, _) = self.search.adopt(next, self.alias)?;
         let Source { exchange, unanswered, .. } = std::mem::replace(&mut self.source, source);
         while self.leaving.try_join_next().is_some() {}
@@ -159,15 +165,15 @@ impl Subscription<'_> {
     }
 
     async fn end(self) {
-        let has_moved = self.search.passed.generation > 1;
+        let has_moved = self.search.forwarded.generation > 1;
         let done = match self.source.ended.and_then(|(_, done)| done) {
             // The relay's stream count covers only its own streams, so omit it.
             Some(done) if has_moved => Message::done(done.number().unwrap_or_default(), &done.reason()),
             Some(done) => done,
             None => {
-                let why = self.search.failure();
-                self.search.client.note_unserved(&why);
-                Message::done(error::INTERNAL_ERROR, &why.reason)
+                let reason = self.search.failure();
+                self.search.client.record_error(&reason);
+                Message::done(error::INTERNAL_ERROR, &reason.reason)
             }
         };
         self.viewer.end_with(&done).await;
@@ -179,53 +185,54 @@ impl Subscription<'_> {
 /// prevent its viewers from moving.
 struct Attempt<'a> {
     relay: Name,
-    answer: BoxFuture<'a, Result<Answered, Unserved>>,
+    response: BoxFuture<'a, Result<RelayResponse, RequestError>>,
 }
 
 /// The search for a subscription's next relay. It may be interrupted at any point and resumes from this state.
 struct Search<'a> {
     client: &'a Arc<Client>,
     /// The request to send to the next relay.
-    passed: Passed,
+    forwarded: ForwardedRequest,
     current: Backend,
     /// Whether the subscription must be recreated, even if only at the same relay.
     must_leave: bool,
     began: Option<Instant>,
     retry_at: Instant,
-    failure: Option<Unserved>,
+    failure: Option<RequestError>,
     moves: Mutex<Budget>,
 }
 
 impl<'a> Search<'a> {
     /// Switches to a relay that has accepted the subscription. Returns its response, rewritten for the viewer.
-    fn adopt(&mut self, accepted: Answered, alias: u64) -> Result<(Source, Message), StreamError> {
-        let Answered { backend, mut exchange, answer } = accepted;
+    fn adopt(&mut self, accepted: RelayResponse, alias: u64) -> Result<(Source, Message), StreamError> {
+        let RelayResponse { backend, mut exchange, response } = accepted;
         let viewer = Participant::Viewer(self.client.number());
-        let counted = self.client.proxy.balancer.traffic.count(&self.passed.request.namespace, &backend.relay, viewer);
-        let answer =
-            exchange.route_track(&answer, alias, Some(Arc::clone(&counted.bytes))).ok_or(StreamError::Malformed)?;
+        let counted =
+            self.client.proxy.balancer.traffic.count(&self.forwarded.request.namespace, &backend.relay, viewer);
+        let response =
+            exchange.route_track(&response, alias, Some(Arc::clone(&counted.bytes))).ok_or(StreamError::Malformed)?;
         let mut standby = JoinSet::new();
-        standby.spawn(Arc::clone(self.client).stand_by(self.passed.clone(), backend.relay.clone()));
-        self.passed.generation += 1;
+        standby.spawn(Arc::clone(self.client).keep_standby_session(self.forwarded.clone(), backend.relay.clone()));
+        self.forwarded.generation += 1;
         self.current = backend;
         self.must_leave = false;
         self.began = None;
         self.failure = None;
-        Ok((Source { exchange, _counted: counted, _standby: standby, unanswered: 0, ended: None }, answer))
+        Ok((Source { exchange, _counted: counted, _standby: standby, unanswered: 0, ended: None }, response))
     }
 
     /// Returns the relay that the subscription should move to, if any.
     fn destination(&self, routing: &Routing, now: MonotonicTime) -> Option<Name> {
-        match routing.place_open(now, &self.passed.request.namespace, &self.current.relay).ok()? {
+        match routing.place_open(now, &self.forwarded.request.namespace, &self.current.relay).ok()? {
             Some(placed) => Some(placed.relay),
             None => self.must_leave.then(|| self.current.relay.clone()),
         }
     }
 
     /// Returns how long the search may continue after the current relay has ended the subscription.
-    fn patience(&self) -> Duration {
-        let is_refused = self.failure.as_ref().is_some_and(|why| why.code != error::TIMEOUT);
-        self.client.proxy.ask(|routing, now| match self.destination(routing, now) {
+    fn time_limit(&self) -> Duration {
+        let is_refused = self.failure.as_ref().is_some_and(|reason| reason.code != error::TIMEOUT);
+        self.client.proxy.with_routing(|routing, now| match self.destination(routing, now) {
             Some(_) if !is_refused => MOVE_QUEUE_TIMEOUT,
             None if !self.current.is_ending(routing) => ROUTING_DELAY,
             _ => MOVE_TIMEOUT,
@@ -233,21 +240,23 @@ impl<'a> Search<'a> {
     }
 
     /// Explains why there is no next relay.
-    fn failure(&self) -> Unserved {
+    fn failure(&self) -> RequestError {
         let relay = &self.current.relay;
-        let placed =
-            self.client.proxy.ask(|routing, now| routing.place_open(now, &self.passed.request.namespace, relay));
-        let known = placed.err().map(Unserved::from).or_else(|| self.failure.clone());
+        let placed = self
+            .client
+            .proxy
+            .with_routing(|routing, now| routing.place_open(now, &self.forwarded.request.namespace, relay));
+        let known = placed.err().map(RequestError::from).or_else(|| self.failure.clone());
         known.unwrap_or_else(|| {
-            Unserved::new(error::INTERNAL_ERROR, format!("media relay {relay} dropped the subscription"))
+            RequestError::new(error::INTERNAL_ERROR, format!("media relay {relay} dropped the subscription"))
         })
     }
 
     /// Waits until the subscription belongs on another relay and that relay has accepted it.
-    async fn next_relay(&mut self, attempt: &mut Option<Attempt<'a>>) -> Answered {
+    async fn next_relay(&mut self, attempt: &mut Option<Attempt<'a>>) -> RelayResponse {
         let proxy = &self.client.proxy;
         loop {
-            let Some(relay) = proxy.ask(|routing, now| self.destination(routing, now)) else {
+            let Some(relay) = proxy.with_routing(|routing, now| self.destination(routing, now)) else {
                 self.began = None;
                 *attempt = None;
                 tokio::select! {
@@ -257,33 +266,33 @@ impl<'a> Search<'a> {
                 }
                 continue;
             };
-            let began = self.begin().await;
+            let started = self.begin().await;
             attempt.take_if(|attempt| attempt.relay != relay);
-            let answer = &mut attempt.get_or_insert_with(|| self.attempt(relay.clone())).answer;
-            let answer = tokio::select! {
+            let response = &mut attempt.get_or_insert_with(|| self.attempt(relay.clone())).response;
+            let response = tokio::select! {
                 biased;
                 () = proxy.wait_until(|routing, now| self.destination(routing, now).as_ref() != Some(&relay)) => continue,
-                answer = answer => answer,
+                response = response => response,
             };
             *attempt = None;
-            match answer {
+            match response {
                 Ok(accepted) => return accepted,
-                Err(why) => self.failure = Some(why),
+                Err(reason) => self.failure = Some(reason),
             }
-            self.retry_at = Instant::now() + (began.elapsed() / 4).clamp(RETRY_MIN, MOVE_TIMEOUT / 2);
+            self.retry_at = Instant::now() + (started.elapsed() / 4).clamp(RETRY_MIN, MOVE_TIMEOUT / 2);
         }
     }
 
     /// Starts a move as soon as the rate limit allows, unless one has already started. Returns the start time.
     async fn begin(&mut self) -> Instant {
-        if let Some(began) = self.began {
-            return began;
+        if let Some(started) = self.began {
+            return started;
         }
         let proxy = &self.client.proxy;
         tokio::select! {
             biased;
             () = proxy.wait_until(|routing, _| routing.has_lost(&self.current.relay)) => {}
-            () = proxy.spend(&self.moves, MOVES_PER_SUBSCRIPTION_MAX) => {}
+            () = proxy.throttle(&self.moves, MOVES_PER_SUBSCRIPTION_MAX) => {}
         }
 
         self.retry_at = Instant::now() + RETRY_MIN;
@@ -292,22 +301,22 @@ impl<'a> Search<'a> {
 
     fn attempt(&self, relay: Name) -> Attempt<'a> {
         let client = self.client;
-        let passed = self.passed.clone();
+        let forwarded = self.forwarded.clone();
         let retry_at = self.retry_at;
         let to = relay.clone();
-        let answer = Box::pin(async move {
+        let response = Box::pin(async move {
             sleep_until(retry_at).await;
             client.wait_to_move().await;
-            let answered = client.ask(&to, &passed).await?;
-            if answered.answer.kind == kind::SUBSCRIBE_OK {
-                return Ok(answered);
+            let relay_response = client.send_to(&to, &forwarded).await?;
+            if relay_response.response.kind == kind::SUBSCRIBE_OK {
+                return Ok(relay_response);
             }
-            let why = answered.answer.reason();
-            Err(Unserved::new(
+            let reason = relay_response.response.reason();
+            Err(RequestError::new(
                 error::INTERNAL_ERROR,
-                format!("the media relay was lost, and media relay {to} rejected the subscription: {why}"),
+                format!("the media relay was lost, and media relay {to} rejected the subscription: {reason}"),
             ))
         });
-        Attempt { relay, answer }
+        Attempt { relay, response }
     }
 }

@@ -287,7 +287,8 @@ impl Setup {
         if body.len() > REQUEST_BYTES_MAX {
             return None;
         }
-        let values = |wanted| options.iter().filter(move |(key, _)| *key == wanted).map(|(_, value)| value.to_vec());
+        let values =
+            |requested| options.iter().filter(move |(key, _)| *key == requested).map(|(_, value)| value.to_vec());
         Some(Self {
             path: values(Self::PATH).next().unwrap_or_default(),
             tokens: values(Self::TOKEN).collect(),

@@ -100,7 +100,7 @@ pub(super) fn unpack(mut file: &File, bytes_max: u64, output: &mut dyn Write) ->
     file.rewind()?;
     let content = Gunzip(Some(GzDecoder::new(BufReader::with_capacity(BUFFER_BYTES, file)))).take(CONTENT_BYTES_MAX);
     let allowed = Cell::new(HEADER_BYTES_MAX);
-    let mut members = tar::Archive::new(Rationed { input: content, allowed: &allowed });
+    let mut members = tar::Archive::new(BudgetedReader { input: content, allowed: &allowed });
     let mut program = None;
     let mut text = None;
     for member in members.entries()? {
@@ -174,12 +174,12 @@ impl<R: BufRead> Read for Gunzip<R> {
 }
 
 /// A reader that fails once it has used up the byte budget in `allowed`.
-struct Rationed<'a, R> {
+struct BudgetedReader<'a, R> {
     input: R,
     allowed: &'a Cell<u64>,
 }
 
-impl<R: Read> Read for Rationed<'_, R> {
+impl<R: Read> Read for BudgetedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.allowed.get() == 0 {
             return Err(io::Error::other("a header is too long"));

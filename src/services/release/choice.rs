@@ -55,9 +55,10 @@ impl Ending {
     fn into_outcome(self) -> Outcome {
         match self {
             Self::Healthy => Outcome::Done,
-            Self::Deferred(why) => Outcome::Failed(record::deferred(&why)),
-            Self::Failed(why) => {
-                let message = format!("the node kept its current binary, because the release failed to start: {why}");
+            Self::Deferred(reason) => Outcome::Failed(record::deferred(&reason)),
+            Self::Failed(reason) => {
+                let message =
+                    format!("the node kept its current binary, because the release failed to start: {reason}");
                 let hint = "Check the node's log and fix the cause, then run: postroad update retry";
                 Outcome::Failed(Refusal::new(code::RELEASE_NOT_STARTING, message, hint))
             }
@@ -71,7 +72,7 @@ const HOST_PROGRAM: &str = "it is the host's own binary";
 ///
 /// An update that is still pending was interrupted, so it is recorded as deferred.
 pub fn for_start(data: &Path, host_program: &Path) -> Choice {
-    let directory = Directory::within(data);
+    let directory = Directory::in_data_directory(data);
     let choice = choose_without_update(&directory, host_program);
     if choice.before.pending.is_some() || choice.before.is_overridden != choice.overrides {
         let noted = Record::change(&directory, |record| {
@@ -87,7 +88,7 @@ pub fn for_start(data: &Path, host_program: &Path) -> Choice {
 
 /// Selects the binary for a reload, preferring a pending update's binary. Call [`settle`] when the reload finishes.
 pub fn for_reload(data: &Path, host_program: &Path) -> Choice {
-    let directory = Directory::within(data);
+    let directory = Directory::in_data_directory(data);
     let usual = choose_without_update(&directory, host_program);
     let Some(pending) = usual.before.pending.clone() else { return usual };
     let begun = Record::change(&directory, |record| {
@@ -111,7 +112,7 @@ pub fn for_reload(data: &Path, host_program: &Path) -> Choice {
 /// # Errors Fails if the record cannot be read or written. In that case, the node starts its previous binary after a
 /// reboot.
 pub fn settle(data: &Path, choice: &Choice, ending: Ending) -> io::Result<()> {
-    let directory = Directory::within(data);
+    let directory = Directory::in_data_directory(data);
     if !directory.0.exists() {
         return Ok(());
     }
@@ -154,7 +155,7 @@ fn choose_without_update(directory: &Directory, host_program: &Path) -> Choice {
         program: host_program.to_owned(),
         reason: HOST_PROGRAM.to_owned(),
         is_update: false,
-        host: Stamp::of(host_program),
+        host: Stamp::from_path(host_program),
         overrides: false,
         before: Record::default(),
     };
@@ -169,8 +170,7 @@ fn choose_without_update(directory: &Directory, host_program: &Path) -> Choice {
     let is_host_program_replaced = choice.host.is_some() && choice.host != choice.before.host;
     if is_host_program_replaced {
         // A host that has already switched back to its own binary keeps using it, regardless of its version.
-        let objection =
-            if choice.before.is_overridden { None } else { objection_to_host_program(host_program, version) };
+        let objection = if choice.before.is_overridden { None } else { host_program_rejection(host_program, version) };
         let Some(objection) = objection else {
             let reason = format!("the host's own binary has changed since an update installed release {version}");
             return Choice { reason, overrides: true, ..choice };
@@ -191,7 +191,7 @@ fn choose_without_update(directory: &Directory, host_program: &Path) -> Choice {
 ///
 /// An older binary is rejected, because a routine package upgrade on the host would otherwise undo an update. The older
 /// release might not even be able to read the data.
-fn objection_to_host_program(host_program: &Path, installed: &str) -> Option<String> {
+fn host_program_rejection(host_program: &Path, installed: &str) -> Option<String> {
     match program::version_of(host_program) {
         Some(own) if ReleaseVersion::parse(&own) >= ReleaseVersion::parse(installed) => None,
         Some(own) => Some(format!("is the older release {own}")),
@@ -202,7 +202,7 @@ fn objection_to_host_program(host_program: &Path, installed: &str) -> Option<Str
 /// Returns the version of the release that an update installed under `data`, if it differs from `own` and is not older.
 /// That release may support configuration keys that version `own` does not know.
 pub fn later_release(data: &Path, own: &str) -> Option<String> {
-    let record = Record::read(&Directory::within(data)).ok()?;
+    let record = Record::read(&Directory::in_data_directory(data)).ok()?;
     let is_in_use = record.installed().is_some();
     let version = record.current?.version;
     if !is_in_use || version == own {

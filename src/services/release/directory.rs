@@ -16,14 +16,14 @@ use postroad_host::output::format;
 
 /// File name suffixes. Each name starts with the hash of an archive.
 pub(super) const PARTIAL: &str = ".part";
-pub(super) const WHOLE: &str = ".tar.gz";
+pub(super) const COMPLETE: &str = ".tar.gz";
 pub(super) const UNPACKED: &str = "";
 
 #[derive(Clone, Debug)]
 pub(super) struct Directory(pub(super) PathBuf);
 
 impl Directory {
-    pub(super) fn within(data: &Path) -> Self {
+    pub(super) fn in_data_directory(data: &Path) -> Self {
         Self(data.join("releases"))
     }
 

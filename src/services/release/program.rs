@@ -78,29 +78,29 @@ pub(super) fn other_release() -> Refusal {
 }
 
 /// Checks that the binary runs on this host and reports the expected version.
-pub(super) async fn try_out(program: &Path, version: &str) -> Result<(), Refusal> {
-    const TRY_BY_HAND: &str = "Unpack the archive on that host, and run bin/postroad --version";
-    let (why, hint) = match tokio::time::timeout(PROGRAM_TRIAL_TIMEOUT, ask_version(program)).await {
-        Err(_) => (format!("it did not exit within {} s", PROGRAM_TRIAL_TIMEOUT.as_secs()), TRY_BY_HAND),
+pub(super) async fn smoke_test(program: &Path, version: &str) -> Result<(), Refusal> {
+    const RUN_MANUALLY_HINT: &str = "Unpack the archive on that host, and run bin/postroad --version";
+    let (reason, hint) = match tokio::time::timeout(PROGRAM_TRIAL_TIMEOUT, query_version(program)).await {
+        Err(_) => (format!("it did not exit within {} s", PROGRAM_TRIAL_TIMEOUT.as_secs()), RUN_MANUALLY_HINT),
         Ok(Err(error)) if error.kind() == ErrorKind::PermissionDenied => {
             (error.to_string(), "Mount the data directory without noexec, or upgrade that node with its package")
         }
-        Ok(Err(error)) => (error.to_string(), TRY_BY_HAND),
+        Ok(Err(error)) => (error.to_string(), RUN_MANUALLY_HINT),
         Ok(Ok(Output { status, stdout, stderr })) => {
             let text = |bytes: &[u8]| cleaned(String::from_utf8_lossy(bytes).trim(), OUTPUT_CHARS_MAX);
             if !status.success() {
-                (format!("it failed with {status} and printed \"{}\"", text(&stderr)), TRY_BY_HAND)
+                (format!("it failed with {status} and printed \"{}\"", text(&stderr)), RUN_MANUALLY_HINT)
             } else if text(&stdout) == format!("postroad {version}") {
                 return Ok(());
             } else {
-                (format!("it reported its version as \"{}\"", text(&stdout)), TRY_BY_HAND)
+                (format!("it reported its version as \"{}\"", text(&stdout)), RUN_MANUALLY_HINT)
             }
         }
     };
-    Err(Refusal::new(code::RELEASE_NOT_STARTING, format!("the {version} binary failed its test run: {why}"), hint))
+    Err(Refusal::new(code::RELEASE_NOT_STARTING, format!("the {version} binary failed its test run: {reason}"), hint))
 }
 
-async fn ask_version(program: &Path) -> io::Result<Output> {
+async fn query_version(program: &Path) -> io::Result<Output> {
     loop {
         match Command::new(program).arg("--version").env_clear().stdin(Stdio::null()).kill_on_drop(true).output().await
         {

@@ -38,7 +38,7 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
-    pub(super) fn of(path: &Path) -> Option<Self> {
+    pub(super) fn from_path(path: &Path) -> Option<Self> {
         fs::metadata(path).ok().map(|found| Self { bytes: found.len(), modified: found.mtime() })
     }
 }
@@ -115,7 +115,7 @@ impl Record {
         self.current.as_ref().filter(|_| !self.is_overridden)?.archive
     }
 
-    pub(super) fn way_back(&self) -> Option<&Program> {
+    pub(super) fn rollback_target(&self) -> Option<&Program> {
         self.previous.as_ref().filter(|_| self.installed().is_some())
     }
 
@@ -134,7 +134,7 @@ impl Record {
     }
 }
 
-pub(super) fn deferred(why: &str) -> Refusal {
-    let message = format!("the node kept its current binary: {why}");
+pub(super) fn deferred(reason: &str) -> Refusal {
+    let message = format!("the node kept its current binary: {reason}");
     Refusal::new(code::RELEASE_DEFERRED, message, "Try again: postroad update retry")
 }

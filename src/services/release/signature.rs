@@ -22,10 +22,10 @@ fn key_id(number: &[u8]) -> String {
     number.iter().rev().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().concat()
 }
 
-/// Returns the error for an invalid signature. `why` must be a complete clause.
-pub fn invalid(why: &str) -> Refusal {
+/// Returns the error for an invalid signature. `reason` must be a complete clause.
+pub fn invalid(reason: &str) -> Refusal {
     let hint = "Copy the archive and its .minisig file again, or sign it: postroad update sign ARCHIVE --key FILE";
-    Refusal::new(code::RELEASE_SIGNATURE_INVALID, why, hint)
+    Refusal::new(code::RELEASE_SIGNATURE_INVALID, reason, hint)
 }
 
 /// The content of a `.minisig` file.

@@ -20,7 +20,7 @@ use postroad_core::collect::StableSort;
 
 use super::{
     archive,
-    directory::{self, Directory, PARTIAL, WHOLE},
+    directory::{self, COMPLETE, Directory, PARTIAL},
 };
 
 /// How long to keep an archive that no update refers to. An archive is uploaded before its update is created.
@@ -30,11 +30,11 @@ pub(super) fn held(directory: &Directory, id: Digest) -> Held {
     let size = |ending| fs::metadata(directory.path(id, ending)).map(|found| found.len());
     // Check the partial file first, because a concurrent write of the last chunk renames it.
     let partial = size(PARTIAL).unwrap_or(0);
-    size(WHOLE).map_or(Held { bytes: partial, is_whole: false }, |bytes| Held { bytes, is_whole: true })
+    size(COMPLETE).map_or(Held { bytes: partial, is_whole: false }, |bytes| Held { bytes, is_whole: true })
 }
 
 pub(super) fn read(directory: &Directory, id: Digest, offset: u64, length: u64) -> io::Result<Vec<u8>> {
-    let mut file = File::open(directory.path(id, WHOLE))?;
+    let mut file = File::open(directory.path(id, COMPLETE))?;
     let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(offset))?;
     file.take(length).read_to_end(&mut bytes)?;
@@ -59,7 +59,7 @@ pub(super) fn append(
     let failed = |error: io::Error| directory.failed(&error);
     directory.create().map_err(failed)?;
     if offset == 0 {
-        make_room(directory).map_err(failed)?;
+        evict_unused(directory).map_err(failed)?;
     }
     let appended =
         directory.check_space(total.saturating_sub(offset)).and_then(|()| write(directory, id, total, bytes));
@@ -81,10 +81,10 @@ fn write(directory: &Directory, id: Digest, total: u64, bytes: &[u8]) -> Result<
     if file.rewind().and_then(|()| archive::digest(&file)).map_err(failed)? != (id, total) {
         return Err(damaged("the received data does not match its hash"));
     }
-    let whole = directory.path(id, WHOLE);
+    let full = directory.path(id, COMPLETE);
     file.sync_all()
-        .and_then(|()| fs::rename(path, &whole))
-        .and_then(|()| directory::sync_parent(&whole))
+        .and_then(|()| fs::rename(path, &full))
+        .and_then(|()| directory::sync_parent(&full))
         .map_err(failed)?;
     Ok(Held { bytes: total, is_whole: true })
 }
@@ -92,7 +92,7 @@ fn write(directory: &Directory, id: Digest, total: u64, bytes: &[u8]) -> Result<
 /// Lists all complete and partial archives with their modification times, oldest first.
 fn by_age(directory: &Directory) -> io::Result<Vec<(SystemTime, Digest, PathBuf)>> {
     let mut all = Vec::new();
-    for ending in [PARTIAL, WHOLE] {
+    for ending in [PARTIAL, COMPLETE] {
         for id in directory.list(ending)? {
             let path = directory.path(id, ending);
             all.push((fs::metadata(&path)?.modified()?, id, path));
@@ -102,7 +102,7 @@ fn by_age(directory: &Directory) -> io::Result<Vec<(SystemTime, Digest, PathBuf)
     Ok(all)
 }
 
-fn make_room(directory: &Directory) -> io::Result<()> {
+fn evict_unused(directory: &Directory) -> io::Result<()> {
     let all = by_age(directory)?;
     let too_many = (all.len() + 1).saturating_sub(ARCHIVES_KEPT_MAX);
     all.into_iter().take(too_many).try_for_each(|(_, _, path)| fs::remove_file(path))

@@ -23,7 +23,7 @@ use postroad_runtime::locks::lock;
 
 use super::{
     archive,
-    directory::{Directory, UNPACKED, WHOLE},
+    directory::{COMPLETE, Directory, UNPACKED},
     program,
     record::{self, Pending, Program, Record, Stamp},
     signature::{self, Signature, TrustedKeys},
@@ -60,7 +60,7 @@ impl fmt::Debug for SystemReleases {
 impl SystemReleases {
     /// Opens the store when a worker of `version` starts. Nothing is created on disk until an archive arrives.
     pub fn open(data: &Path, keys: TrustedKeys, version: &str, ask_reload: AskReload) -> Self {
-        let directory = Directory::within(data);
+        let directory = Directory::in_data_directory(data);
         // A pending update that never started was interrupted: the previous worker exited before the supervisor
         // received its request.
         if Record::read(&directory).is_ok_and(|record| record.pending.is_some_and(|pending| !pending.is_begun)) {
@@ -109,18 +109,18 @@ impl SystemReleases {
         })
     }
 
-    async fn unpack_and_try(self, archive: Archive) -> Result<(), Refusal> {
+    async fn unpack_and_test(self, archive: Archive) -> Result<(), Refusal> {
         let archive = Arc::new(archive);
         let id = archive.id;
-        let wanted = Arc::clone(&archive);
+        let shared_archive = Arc::clone(&archive);
         let is_prepared = self.blocking(move |shared| {
-            shared.check_fit(&wanted)?;
+            shared.check_compatible(&shared_archive)?;
             match program::prepared(&shared.directory, id) {
-                Some(known) if known.description != wanted.description => Err(program::other_release()),
+                Some(known) if known.description != shared_archive.description => Err(program::other_release()),
                 // The archive was re-signed. Its binary may be running, so update only the signature.
-                Some(known) if known.key != wanted.key => {
-                    shared.open_signed(&wanted)?;
-                    program::mark_prepared(&shared.directory, &wanted)
+                Some(known) if known.key != shared_archive.key => {
+                    shared.open_signed(&shared_archive)?;
+                    program::mark_prepared(&shared.directory, &shared_archive)
                         .map(|()| true)
                         .map_err(|error| shared.failed(error))
                 }
@@ -130,9 +130,9 @@ impl SystemReleases {
         if is_prepared.await? {
             return Ok(());
         }
-        let wanted = Arc::clone(&archive);
-        let tried = match self.blocking(move |shared| shared.unpack(&wanted)).await {
-            Ok(()) => program::try_out(&self.0.directory.program(id), &archive.description.version).await,
+        let shared_archive = Arc::clone(&archive);
+        let tried = match self.blocking(move |shared| shared.unpack(&shared_archive)).await {
+            Ok(()) => program::smoke_test(&self.0.directory.program(id), &archive.description.version).await,
             refused => refused,
         };
         let concluded = self.blocking(move |shared| {
@@ -162,7 +162,7 @@ impl Shared {
 
     /// Checks that an archive's metadata is acceptable for this node. Unpacking later verifies that the metadata is
     /// true.
-    fn check_fit(&self, archive: &Archive) -> Result<(), Refusal> {
+    fn check_compatible(&self, archive: &Archive) -> Result<(), Refusal> {
         archive.check()?;
         self.keys.check_id(&archive.key)?;
         let version = &archive.description.version;
@@ -184,7 +184,7 @@ impl Shared {
     /// Opens the archive and verifies that it was signed by one of this node's trusted keys.
     fn open_signed(&self, archive: &Archive) -> Result<File, Refusal> {
         let signature = Signature::parse(&archive.signature)?;
-        let path = self.directory.path(archive.id, WHOLE);
+        let path = self.directory.path(archive.id, COMPLETE);
         if signature.key() != archive.key {
             return Err(signature::invalid("the archive is signed by a different key than the update specifies"));
         }
@@ -251,9 +251,9 @@ impl Shared {
         let pending = Pending { number, to, previous, is_begun: false };
         write(&|record| record.pending = Some(pending.clone()))?;
         tracing::info!(from = self.version, to = pending.to.version, "switching binaries for an update");
-        let Err(why) = (self.ask_reload)(attempt.force) else { return Ok(()) };
-        write(&|record| record.fail(record::deferred(&why)))?;
-        Err(record::deferred(&why))
+        let Err(reason) = (self.ask_reload)(attempt.force) else { return Ok(()) };
+        write(&|record| record.fail(record::deferred(&reason)))?;
+        Err(record::deferred(&reason))
     }
 }
 
@@ -285,7 +285,7 @@ impl ReleaseStore for SystemReleases {
         let record = self.0.record();
         Installation {
             installed: record.installed(),
-            previous: record.way_back().map(|program| program.version.clone()),
+            previous: record.rollback_target().map(|program| program.version.clone()),
             last: record.pending.map(|pending| (pending.number, Outcome::UnderWay)).or(record.last),
         }
     }
@@ -293,7 +293,7 @@ impl ReleaseStore for SystemReleases {
     fn outdated_host_program(&self) -> Option<String> {
         let path = self.0.host_program.as_deref()?;
         let record = self.0.record();
-        let is_outdated = record.installed().is_some() && Stamp::of(path) == record.host;
+        let is_outdated = record.installed().is_some() && Stamp::from_path(path) == record.host;
         is_outdated.then(|| path.display().to_string())
     }
 
@@ -322,7 +322,7 @@ impl ReleaseStore for SystemReleases {
     }
 
     fn prepare(&self, archive: Archive) -> ReleaseFuture<()> {
-        self.exclusively(Box::pin(self.clone().unpack_and_try(archive)))
+        self.exclusively(Box::pin(self.clone().unpack_and_test(archive)))
     }
 
     fn install(&self, id: Digest, attempt: Attempt) -> ReleaseFuture<()> {
@@ -334,7 +334,7 @@ impl ReleaseStore for SystemReleases {
                 let archive = program::prepared(&shared.directory, id)
                     .ok_or_else(|| unavailable("the release's binary is not unpacked on this node, or was modified"))?;
                 // The trusted keys and the running binary may have changed since the release was prepared.
-                shared.check_fit(&archive)?;
+                shared.check_compatible(&archive)?;
                 let running = Program { archive: record.installed(), version: shared.version.clone() };
                 Ok(Some((Program { archive: Some(id), version: archive.description.version }, Some(running))))
             })
@@ -347,7 +347,7 @@ impl ReleaseStore for SystemReleases {
                 let is_there = |candidate: &&Program| {
                     candidate.archive.is_none_or(|id| program::prepared(&shared.directory, id).is_some())
                 };
-                let previous = record.way_back().filter(is_there).ok_or_else(|| {
+                let previous = record.rollback_target().filter(is_there).ok_or_else(|| {
                     let hint = "Install the release that you want on that host from its package or tarball";
                     Refusal::new(code::RELEASE_NO_PREVIOUS, "this node has no previous release to roll back to", hint)
                 })?;

@@ -78,8 +78,8 @@ impl Account {
             return Ok(Self { identity: None, entry });
         }
         if !own.0.is_root() {
-            let wanted = if user == own.0 { format!("group {group_name}") } else { format!("user {name}") };
-            let error = format!("this node cannot run a replica as {wanted}, because it is not running as root");
+            let target = if user == own.0 { format!("group {group_name}") } else { format!("user {name}") };
+            let error = format!("this node cannot run a replica as {target}, because it is not running as root");
             return Err(StartError::not_set_up(
                 error,
                 "Run the node as root, and restrict the allowed users with workload.users",

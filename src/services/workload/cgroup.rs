@@ -45,7 +45,7 @@ pub(super) fn unified_path(groups: &str) -> Option<&str> {
 }
 
 /// Returns this process's cgroup and its ancestors, outermost first.
-fn surrounding() -> Vec<PathBuf> {
+fn own_ancestry() -> Vec<PathBuf> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let Some(mut path) = root() else { return Vec::new() };
     let Some(own) = unified_path(&groups) else { return Vec::new() };
@@ -61,7 +61,7 @@ fn surrounding() -> Vec<PathBuf> {
 /// stays in its unit's cgroup, because systemd owns all the others. Any other keeper moves as far out of the node's
 /// cgroup as it can, so that it survives when a service manager stops that cgroup.
 fn parents() -> Vec<PathBuf> {
-    let mut groups = surrounding();
+    let mut groups = own_ancestry();
     if activation::is_configured() {
         groups.pop_if(|group| group.ends_with(KEEPERS));
         return Vec::from_iter(groups.pop());
@@ -114,7 +114,7 @@ impl Cgroup {
     }
 
     /// Applies the limits whose controllers are available here, and returns the limits that took effect.
-    pub(super) fn limit(&self, wanted: Limits) -> Limits {
+    pub(super) fn limit(&self, limits: Limits) -> Limits {
         let set = |controller: &str, file: &str, value: String| {
             // This also enables the controller for sibling cgroups, which does not affect them.
             let enabled = self.path.with_file_name("cgroup.subtree_control");
@@ -122,7 +122,7 @@ impl Cgroup {
             fs::write(self.path.join(file), value).is_ok()
         };
         let quota = |percent: u32| format!("{} {CPU_PERIOD}", u64::from(percent) * u64::from(CPU_PERIOD) / 100);
-        let memory_bytes = wanted.memory_bytes.filter(|bytes| set("memory", "memory.max", bytes.to_string()));
+        let memory_bytes = limits.memory_bytes.filter(|bytes| set("memory", "memory.max", bytes.to_string()));
         if memory_bytes.is_some() {
             // Keep the replica from swapping at its limit. The file does not exist if swap accounting is off.
             set("memory", "memory.swap.max", "0".to_owned());
@@ -131,24 +131,24 @@ impl Cgroup {
         }
         Limits {
             memory_bytes,
-            cpu_percent: wanted.cpu_percent.filter(|percent| set("cpu", "cpu.max", quota(*percent))),
+            cpu_percent: limits.cpu_percent.filter(|percent| set("cpu", "cpu.max", quota(*percent))),
             // Allow one extra task for the first process, which is Postroad's own.
-            tasks: wanted.tasks.filter(|tasks| set("pids", "pids.max", (u64::from(*tasks) + 1).to_string())),
+            tasks: limits.tasks.filter(|tasks| set("pids", "pids.max", (u64::from(*tasks) + 1).to_string())),
         }
     }
 
     /// Like [`Self::limit`], for a cgroup two levels below the root whose parent may not have any controllers yet.
-    pub(super) fn limit_nested(&self, wanted: Limits) {
+    pub(super) fn limit_nested(&self, limits: Limits) {
         let Some(parent) = self.path.parent() else { return };
-        for (controller, _) in needs(wanted) {
+        for (controller, _) in needs(limits) {
             let _ = fs::write(parent.with_file_name("cgroup.subtree_control"), format!("+{controller}"));
         }
-        self.limit(wanted);
+        self.limit(limits);
     }
 
-    /// Returns whether the cgroup has a limit of every kind in `wanted`, regardless of who set it.
-    pub(super) fn has_limits(&self, wanted: Limits) -> bool {
-        needs(wanted)
+    /// Returns whether the cgroup has a limit of every kind in `limits`, regardless of who set it.
+    pub(super) fn has_limits(&self, limits: Limits) -> bool {
+        needs(limits)
             .all(|(_, file)| fs::read_to_string(self.path.join(file)).is_ok_and(|value| !value.starts_with("max")))
     }
 
@@ -177,7 +177,7 @@ impl Cgroup {
 
     /// Returns whether every thread in this cgroup and its descendants is frozen. Each cgroup is checked separately,
     /// because the kernel reports a cgroup as frozen when either its own threads or its descendants are frozen.
-    pub(super) fn stands_still(&self) -> bool {
+    pub(super) fn is_fully_frozen(&self) -> bool {
         let read = |file: &str| fs::read_to_string(self.path.join(file));
         let (Ok(threads), Ok(entries)) = (read("cgroup.threads"), fs::read_dir(&self.path)) else {
             return self.is_empty();
@@ -188,7 +188,7 @@ impl Cgroup {
             read("cgroup.events").is_ok_and(|events| events.lines().any(|line| line == "frozen 1"))
                 && (inner.is_empty() || !threads.lines().filter_map(|id| id.parse().ok()).any(is_busy))
         };
-        (threads.is_empty() || is_frozen() || self.is_paused_in_version_1()) && inner.iter().all(Self::stands_still)
+        (threads.is_empty() || is_frozen() || self.is_paused_in_version_1()) && inner.iter().all(Self::is_fully_frozen)
     }
 
     /// On a hybrid host, `docker pause` uses the v1 freezer, and the paused threads never reach the v2 freezer.
@@ -264,14 +264,14 @@ mod tests {
     fn writes_limits_in_kernel_format() {
         let directory = tempfile::tempdir().unwrap();
         let group = Cgroup::at(directory.path().join("replica"));
-        let wanted = Limits { memory_bytes: Some(64 << 20), cpu_percent: Some(150), tasks: Some(9) };
-        assert_eq!(group.limit(wanted), Limits::default(), "there is no such group");
+        let limits = Limits { memory_bytes: Some(64 << 20), cpu_percent: Some(150), tasks: Some(9) };
+        assert_eq!(group.limit(limits), Limits::default(), "there is no such group");
         fs::create_dir(group.path()).unwrap();
-        assert_eq!(group.limit(Limits { cpu_percent: None, ..wanted }), Limits { cpu_percent: None, ..wanted });
+        assert_eq!(group.limit(Limits { cpu_percent: None, ..limits }), Limits { cpu_percent: None, ..limits });
         fs::write(group.path().join("cpu.max"), "max 100000\n").unwrap();
-        assert!(group.has_limits(Limits { cpu_percent: None, ..wanted }) && !group.has_limits(wanted));
-        assert_eq!(group.limit(wanted), wanted);
-        assert!(group.has_limits(wanted));
+        assert!(group.has_limits(Limits { cpu_percent: None, ..limits }) && !group.has_limits(limits));
+        assert_eq!(group.limit(limits), limits);
+        assert!(group.has_limits(limits));
         let text = |file: &str| fs::read_to_string(group.path().join(file)).unwrap();
         assert_eq!((text("memory.max"), text("cpu.max")), ("67108864".to_owned(), "150000 100000".to_owned()));
         assert_eq!(text("pids.max"), "10", "the replica's first process is ours");

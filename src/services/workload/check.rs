@@ -21,7 +21,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    connection::{hear, say},
+    connection::{receive_blocking, send_blocking},
     launch::Launch,
     message::{Answer, FirstReport},
     process::{KEEPER, OWN_PROGRAM, forbid_core_dumps, reap, signal_descendants},
@@ -38,7 +38,7 @@ const TAIL_BYTES: usize = 4 << 10;
 const LINE_CHARS_MAX: usize = 120;
 
 /// How often leftover processes are killed again until they are all gone.
-const KILL_AGAIN: Duration = Duration::from_millis(5);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One run of a health check command. It does not implement `Debug` because it contains secrets.
 #[derive(Serialize, Deserialize)]
@@ -58,7 +58,7 @@ impl Check {
         let stdin = OwnedFd::from(theirs);
         let stdout = OwnedFd::from(keeper.try_clone()?);
         let child = Command::new(OWN_PROGRAM).args([KEEPER, PART]).stdin(stdin).stdout(stdout).spawn()?;
-        say(&stream, self)?;
+        send_blocking(&stream, self)?;
         Ok(Pid::from_child(&child))
     }
 
@@ -112,8 +112,8 @@ fn read_tail(output: &PipeReader, tail: &mut Vec<u8>) {
 fn last_line(tail: &[u8], secret_lines: &[String]) -> Option<String> {
     let text = String::from_utf8_lossy(tail);
     // If the tail was truncated, its first line may start in the middle of a secret.
-    let whole = text.lines().skip(usize::from(tail.len() == TAIL_BYTES));
-    let line = whole.map(str::trim).filter(|line| !line.is_empty()).last()?;
+    let full = text.lines().skip(usize::from(tail.len() == TAIL_BYTES));
+    let line = full.map(str::trim).filter(|line| !line.is_empty()).last()?;
     let plain = plain_words(line);
     if secret_lines.iter().any(|secret| line.contains(secret.as_str()) || plain.contains(secret.as_str())) {
         return Some("its output is not shown, because it contains a secret".to_owned());
@@ -124,13 +124,13 @@ fn last_line(tail: &[u8], secret_lines: &[String]) -> Option<String> {
 /// The helper's entry point. It reports the result only after all of the command's processes are gone.
 pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
     forbid_core_dumps()?;
-    let mut check: Check = hear(&mut BufReader::new(parent))?;
+    let mut check: Check = receive_blocking(&mut BufReader::new(parent))?;
     let outcome = check.outcome();
     while !reap(|_, _| {}) {
         signal_descendants(Signal::KILL);
-        sleep(KILL_AGAIN);
+        sleep(KILL_RETRY_INTERVAL);
     }
-    say(io::stdout(), &FirstReport::Answer(Answer::new(check.request, outcome)))?;
+    send_blocking(io::stdout(), &FirstReport::Answer(Answer::new(check.request, outcome)))?;
     Ok(0)
 }
 

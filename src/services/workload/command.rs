@@ -24,7 +24,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    connection::{hear, say},
+    connection::{receive_blocking, send_blocking},
     descriptors,
     launch::Launch,
     process::{KEEPER, OWN_PROGRAM, forbid_core_dumps, reap, signal_descendants},
@@ -38,7 +38,7 @@ pub(super) const PART: &str = "command";
 const EXECUTE_MAX: Duration = Duration::from_secs(5);
 
 /// How often leftover processes are killed again until they are all gone.
-const KILL_AGAIN: Duration = Duration::from_millis(5);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A command to run. It does not implement `Debug` because it contains secrets.
 #[derive(Serialize, Deserialize)]
@@ -90,7 +90,7 @@ impl Command {
     pub(super) fn spawn(&self) -> io::Result<()> {
         let (stream, theirs) = UnixStream::pair()?;
         process::Command::new(OWN_PROGRAM).args([KEEPER, PART]).stdin(OwnedFd::from(theirs)).spawn()?;
-        say(&stream, self)
+        send_blocking(&stream, self)
     }
 
     fn start(&mut self) -> Result<(Vec<OwnedFd>, Pid), String> {
@@ -101,7 +101,7 @@ impl Command {
     }
 
     /// Waits for the command's exit status. Background processes keep running, unless the command was told to stop.
-    fn attend(&self, command: Pid, node: &UnixStream, signals: &BlockedSignals) -> io::Result<u8> {
+    fn wait_for_exit(&self, command: Pid, node: &UnixStream, signals: &BlockedSignals) -> io::Result<u8> {
         let mut orders = BufReader::new(node);
         let mut has_node = true;
         let mut kill_at = None::<Instant>;
@@ -120,7 +120,7 @@ impl Command {
             if let Some(status) = status {
                 while kill_at.is_some() && !reap(|_, _| {}) {
                     signal_descendants(Signal::KILL);
-                    sleep(KILL_AGAIN);
+                    sleep(KILL_RETRY_INTERVAL);
                 }
                 return Ok(status);
             }
@@ -129,7 +129,7 @@ impl Command {
                 signal_descendants(Signal::KILL);
             }
             if orders.buffer().is_empty() {
-                let left = left.and_then(|left| Timespec::try_from(left.max(KILL_AGAIN)).ok());
+                let left = left.and_then(|left| Timespec::try_from(left.max(KILL_RETRY_INTERVAL)).ok());
                 let mut events = [PollFd::new(signals, PollFlags::IN), PollFd::new(node, PollFlags::IN)];
                 match poll(&mut events[..=usize::from(has_node)], left.as_ref()) {
                     Ok(_) | Err(Errno::INTR) if events[1].revents().is_empty() => continue,
@@ -137,10 +137,10 @@ impl Command {
                     Err(error) => return Err(error.into()),
                 }
             }
-            match hear(&mut orders) {
+            match receive_blocking(&mut orders) {
                 Ok(CommandOrder::Kill) => kill_at = Some(Instant::now()),
-                heard => {
-                    has_node = heard.is_ok();
+                received => {
+                    has_node = received.is_ok();
                     hang_up(&mut kill_at);
                 }
             }
@@ -151,7 +151,7 @@ impl Command {
 /// The helper's entry point.
 pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
     forbid_core_dumps()?;
-    let mut command: Command = hear(&mut BufReader::new(parent))?;
+    let mut command: Command = receive_blocking(&mut BufReader::new(parent))?;
     let node = UnixStream::connect(&command.socket)?;
     set_child_subreaper(Some(getpid()))?;
     let signals = BlockedSignals::new(&[Signal::CHILD, system_signal(command.stop_signal)])?;
@@ -161,10 +161,10 @@ pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
     };
     // If the node has disconnected, the wait below detects it.
     let report = CommandReport::Started(started.clone().map(drop));
-    let _ = descriptors::send(&node, &ends).and_then(|()| say(&node, &report));
+    let _ = descriptors::send(&node, &ends).and_then(|()| send_blocking(&node, &report));
     drop(ends);
     if let Ok(pid) = started {
-        say(&node, &CommandReport::Exited(command.attend(pid, &node, &signals)?))?;
+        send_blocking(&node, &CommandReport::Exited(command.wait_for_exit(pid, &node, &signals)?))?;
     }
     Ok(0)
 }

@@ -33,7 +33,7 @@ use super::{
     connection::{Outgoing, split},
     descriptors,
     message::Action,
-    replicas::{ANSWER_MAX, RunningReplica, STOPPED},
+    replicas::{RESPONSE_TIMEOUT, RunningReplica, STOPPED},
 };
 
 /// The capacity of a pipe.
@@ -47,9 +47,9 @@ type End = Arc<AsyncFd<OwnedFd>>;
 
 type Status = Arc<SetOnce<Result<i32, String>>>;
 
-pub(super) async fn start(replica: &RunningReplica, wanted: CommandRequest) -> Result<StartedCommand, String> {
+pub(super) async fn start(replica: &RunningReplica, request: CommandRequest) -> Result<StartedCommand, String> {
     static COMMANDS: AtomicU64 = AtomicU64::new(0);
-    if wanted.service.is_some() {
+    if request.service.is_some() {
         return Err("the workload is a process, so it has no services".to_owned());
     }
     let directory = replica.command_directory()?;
@@ -60,11 +60,11 @@ pub(super) async fn start(replica: &RunningReplica, wanted: CommandRequest) -> R
         .and_then(|open| UnixListener::bind(format!("/proc/self/fd/{}/{socket}", open.as_raw_fd())))
         .map_err(failed)?;
     let starting = async {
-        let action = Action::Command { socket: socket.clone(), words: wanted.words, terminal: wanted.terminal };
-        replica.request(action, ANSWER_MAX).await?;
-        attach(listener.accept().await.map_err(failed)?.0, wanted.has_input).await.map_err(failed)?
+        let action = Action::Command { socket: socket.clone(), words: request.words, terminal: request.terminal };
+        replica.request(action, RESPONSE_TIMEOUT).await?;
+        attach(listener.accept().await.map_err(failed)?.0, request.has_input).await.map_err(failed)?
     };
-    let started = timeout(2 * ANSWER_MAX, starting).await;
+    let started = timeout(2 * RESPONSE_TIMEOUT, starting).await;
     // If this fails, the node removes the file the next time that it starts.
     let _ = fs::remove_file(directory.join(&socket));
     started.unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))
@@ -94,7 +94,7 @@ async fn attach(process: UnixStream, has_input: bool) -> io::Result<Result<Start
     let status = Status::default();
     let (sender, output) = mpsc::channel(1);
     for (end, is_error) in outputs.iter().zip([false, true]) {
-        tokio::spawn(pass_output(Arc::clone(end), is_error, Arc::clone(&status), sender.clone()));
+        tokio::spawn(forward_output(Arc::clone(end), is_error, Arc::clone(&status), sender.clone()));
     }
     let input: CommandInput = if has_input { Box::pin(Input(Some(Arc::clone(input)))) } else { Box::pin(sink()) };
     let control = Arc::new(Control { orders, terminal, status: Arc::clone(&status) });
@@ -108,7 +108,7 @@ async fn attach(process: UnixStream, has_input: bool) -> io::Result<Result<Start
     Ok(Ok(StartedCommand { input, output, control }))
 }
 
-async fn pass_output(end: End, is_error: bool, status: Status, sender: mpsc::Sender<Result<Written, String>>) {
+async fn forward_output(end: End, is_error: bool, status: Status, sender: mpsc::Sender<Result<Written, String>>) {
     let mut over = pin!(async {
         status.wait().await;
         sleep(LINGER).await;

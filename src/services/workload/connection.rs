@@ -32,12 +32,12 @@ pub(super) fn split(stream: UnixStream) -> (Incoming, Outgoing) {
 }
 
 /// Sends a message, blocking until it is written.
-pub(super) fn say(mut to: impl Write, message: &impl Serialize) -> io::Result<()> {
+pub(super) fn send_blocking(mut to: impl Write, message: &impl Serialize) -> io::Result<()> {
     to.write_all(line(message).as_bytes())
 }
 
 /// Blocks until a message arrives or the peer closes the connection.
-pub(super) fn hear<T: DeserializeOwned>(from: &mut impl BufRead) -> io::Result<T> {
+pub(super) fn receive_blocking<T: DeserializeOwned>(from: &mut impl BufRead) -> io::Result<T> {
     let mut line = String::new();
     from.read_line(&mut line)?;
     read(&line).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())

@@ -30,7 +30,9 @@ impl Containment {
     pub(super) fn prepare(kind: ContainmentKind, replica: &ReplicaSpec, output: &PipeWriter) -> io::Result<Self> {
         match kind {
             ContainmentKind::Cgroup => Self::in_group(replica, output),
-            ContainmentKind::PidNamespace => Ok(Self::around(FirstProcess::prepare(replica, output)?, None, replica)),
+            ContainmentKind::PidNamespace => {
+                Ok(Self::from_first_process(FirstProcess::prepare(replica, output)?, None, replica))
+            }
             ContainmentKind::Reaper => Err(io::Error::new(io::ErrorKind::Unsupported, kind.gap())),
         }
     }
@@ -42,7 +44,7 @@ impl Containment {
             Ok(first)
         });
         match first {
-            Ok(first) => Ok(Self::around(first, Some(group), replica)),
+            Ok(first) => Ok(Self::from_first_process(first, Some(group), replica)),
             Err(error) => {
                 // The cgroup is empty. If a first process was started, it never joined the cgroup and exits on its own.
                 group.remove();
@@ -51,7 +53,7 @@ impl Containment {
         }
     }
 
-    fn around(first: FirstProcess, group: Option<Cgroup>, replica: &ReplicaSpec) -> Self {
+    fn from_first_process(first: FirstProcess, group: Option<Cgroup>, replica: &ReplicaSpec) -> Self {
         let limits = group.as_ref().map(|group| group.limit(replica.limits)).unwrap_or_default();
         let stop_signal = system_signal(replica.setup.settings.stop_signal.unwrap_or_default());
         Self { first, group, limits, stop_signal }
@@ -59,7 +61,7 @@ impl Containment {
 }
 
 impl Subject for Containment {
-    fn own_end(&self) -> Option<ReplicaEnd> {
+    fn exit_reason(&self) -> Option<ReplicaEnd> {
         let status = self.first.status()?;
         let is_out_of_memory = status == KILLED && self.group.as_ref().is_some_and(Cgroup::has_oom_kill);
         Some(if is_out_of_memory { ReplicaEnd::OutOfMemory } else { ReplicaEnd::Exited { status } })

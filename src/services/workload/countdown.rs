@@ -39,13 +39,13 @@ impl Node {
     }
 
     /// Sends a report. Errors are ignored, because a node that has exited is not waiting for anything.
-    pub(super) fn tell(&self, report: &Report) {
+    pub(super) fn send_report(&self, report: &Report) {
         let _ = self.outgoing.send(report);
     }
 
     pub(super) fn replace(&mut self, stream: UnixStream) {
         // Without this report, a node that is shutting down would mistake the closed connection for the keeper's death.
-        self.tell(&Report::Replaced);
+        self.send_report(&Report::Replaced);
         *self = Self::new(stream);
     }
 }
@@ -71,7 +71,7 @@ pub(super) fn withdraw(label: &ReplicaLabel) {
 /// The processes of a replica, as seen by the keeper that has to stop them.
 pub(super) trait Subject {
     /// Returns the reason if the replica has exited on its own.
-    fn own_end(&self) -> Option<ReplicaEnd>;
+    fn exit_reason(&self) -> Option<ReplicaEnd>;
 
     /// Returns whether a program that should receive the stop signal is still running.
     fn is_running(&self) -> bool;
@@ -122,11 +122,11 @@ impl<'a> Countdown<'a> {
     }
 
     /// Handles a freeze or thaw request. `groups` is the replica's cgroups, or the reason why it has none.
-    pub(super) fn on_pause(&mut self, asked: &Request<Pause>, groups: Result<Vec<PathBuf>, &str>, node: &Node) {
+    pub(super) fn on_pause(&mut self, requested: &Request<Pause>, groups: Result<Vec<PathBuf>, &str>, node: &Node) {
         let groups = if self.keeper.phase == Phase::Running { groups } else { Err(STOPPING) };
-        match asked.action {
-            Pause::Freeze(at_most) => self.freezer.freeze(asked.request, groups, at_most),
-            Pause::Thaw => node.tell(&Report::Answer(self.freezer.thaw(asked.request))),
+        match requested.action {
+            Pause::Freeze(at_most) => self.freezer.freeze(requested.request, groups, at_most),
+            Pause::Thaw => node.send_report(&Report::Answer(self.freezer.thaw(requested.request))),
         }
     }
 
@@ -137,7 +137,7 @@ impl<'a> Countdown<'a> {
         let mut effects = Vec::new();
         let end = match event {
             Event::Stop => ReplicaEnd::Stopped,
-            Event::Kill => subject.own_end().unwrap_or(ReplicaEnd::Killed),
+            Event::Kill => subject.exit_reason().unwrap_or(ReplicaEnd::Killed),
             _ => ReplicaEnd::Expired,
         };
         self.keeper.on(Turn { now, ..Turn::default() }, event, &mut effects);
@@ -151,7 +151,7 @@ impl<'a> Countdown<'a> {
         {
             self.end = Some(ReplicaEnd::StoppedByKill(kill));
         }
-        let mut answer = None;
+        let mut response = None;
         for effect in effects {
             match effect {
                 Effect::Terminate => subject.terminate(),
@@ -161,14 +161,14 @@ impl<'a> Countdown<'a> {
                     }
                 }
                 Effect::WakeAt { at } => self.timer = self.clock.sleep_until(at),
-                Effect::Confirm(shortened) => answer = Some(shortened),
+                Effect::Confirm(shortened) => response = Some(shortened),
             }
         }
         // If this fails, the timer keeps its previous expiry. That is safe unless the node relies on a shorter
         // deadline.
         let is_timer_set = self.kill_timer.set(self.keeper.killed_at(now)).is_ok();
-        if is_timer_set && let Some(shortened) = answer {
-            node.tell(&Report::Shortened(shortened));
+        if is_timer_set && let Some(shortened) = response {
+            node.send_report(&Report::Shortened(shortened));
         }
     }
 }

@@ -65,7 +65,7 @@ const DIRECTORY: &str = "copies";
 
 /// Two placeholders in that directory: a path that never exists, and a directory that is always empty. Neither is a
 /// valid workload name.
-const NOWHERE: &str = ".nowhere";
+const MISSING_PLACEHOLDER: &str = ".nowhere";
 const EMPTY: &str = ".empty";
 
 /// The timeout for locating the data. Engine calls time out sooner, but accessing a network share may hang forever.
@@ -87,14 +87,14 @@ pub(super) struct SystemData {
 
 /// A root and its location on this host.
 #[derive(Clone)]
-struct Found {
+struct LocatedRoot {
     root: DataRoot,
     /// The path with all symbolic links resolved.
     path: PathBuf,
     refusal: Option<String>,
 }
 
-impl Found {
+impl LocatedRoot {
     /// Pairs roots with paths other than their real locations.
     fn at(roots: Vec<DataRoot>, paths: Vec<PathBuf>) -> Vec<Self> {
         roots.into_iter().zip(paths).map(|(root, path)| Self { root, path, refusal: None }).collect()
@@ -102,13 +102,13 @@ impl Found {
 }
 
 /// Data that has passed the checks for its purpose.
-struct Checked {
-    all: Vec<Found>,
+struct CheckedData {
+    all: Vec<LocatedRoot>,
     user: Option<FileUser>,
     platform: String,
 }
 
-fn refuse_unfit(all: &[Found]) -> Result<(), Error> {
+fn reject_unsuitable(all: &[LocatedRoot]) -> Result<(), Error> {
     all.iter().find_map(|found| found.refusal.clone()).map(Error::Unsound).map_or(Ok(()), Err)
 }
 
@@ -121,7 +121,7 @@ async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send 
     done.flatten().map_err(|error| Error::Failed(format!("could not open the data: {error}")))
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+async fn with_timeout<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let late = |_| Error::Failed("locating the data timed out after a minute. Check the host's disks".to_owned());
     timeout(OPEN_MAX, work).await.map_err(late)?
 }
@@ -161,7 +161,7 @@ impl SystemData {
         }
     }
 
-    fn own(&self, name: &str) -> PathBuf {
+    fn own_path(&self, name: &str) -> PathBuf {
         self.node.join(DIRECTORY).join(name)
     }
 
@@ -192,7 +192,7 @@ impl SystemData {
     }
 
     /// Locates a root, and checks whether its location is suitable. Creates nothing.
-    async fn find(&self, workload: &Name, root: &DataRoot) -> Result<Found, Error> {
+    async fn find(&self, workload: &Name, root: &DataRoot) -> Result<LocatedRoot, Error> {
         self.require_host()?;
         let volume = match root {
             DataRoot::Volume(name) => self.engine()?.volume(name).await.map_err(engine_failed)?,
@@ -203,31 +203,33 @@ impl SystemData {
         let root = root.clone();
         on_disk(move || {
             let (path, refusal) = match volume {
-                Volume::Missing => (this.own(NOWHERE), None),
+                Volume::Missing => (this.own_path(MISSING_PLACEHOLDER), None),
                 // The volume's directory only exists while its containers do. The owner may still run on it.
-                Volume::Elsewhere(what) => (this.own(EMPTY), Some(fitness::elsewhere(&what))),
+                Volume::Elsewhere(what) => (this.own_path(EMPTY), Some(fitness::move_elsewhere_message(&what))),
                 Volume::Kept(path) => {
                     let path = fitness::resolve(&path)?;
-                    let refusal = fitness::of_file_system(&path)?;
+                    let refusal = fitness::check_file_system(&path)?;
                     (path, refusal)
                 }
                 Volume::Bound(named) => {
                     let path = fitness::resolve(&named)?;
-                    let refusal = fitness::of_place(&path, &this.node, &workload).or(fitness::of_file_system(&path)?);
+                    let refusal =
+                        fitness::check_location(&path, &this.node, &workload).or(fitness::check_file_system(&path)?);
                     (path, refusal)
                 }
             };
-            Ok(Found { refusal: refusal.map(|why| format!("{root} {why}")), root, path })
+            Ok(LocatedRoot { refusal: refusal.map(|reason| format!("{root} {reason}")), root, path })
         })
         .await
     }
 
-    async fn find_all(&self, workload: &Name, roots: &[DataRoot]) -> Result<Vec<Found>, Error> {
-        let mut all: Vec<Found> = Vec::new();
+    async fn find_all(&self, workload: &Name, roots: &[DataRoot]) -> Result<Vec<LocatedRoot>, Error> {
+        let mut all: Vec<LocatedRoot> = Vec::new();
         for root in roots {
             let mut found = self.find(workload, root).await?;
             let is_real = !found.path.starts_with(self.node.join(DIRECTORY));
-            let overlaps = |other: &&Found| other.path.starts_with(&found.path) || found.path.starts_with(&other.path);
+            let overlaps =
+                |other: &&LocatedRoot| other.path.starts_with(&found.path) || found.path.starts_with(&other.path);
             if let Some(other) = all.iter().find(overlaps)
                 && is_real
                 && found.refusal.is_none()
@@ -246,7 +248,7 @@ impl SystemData {
     async fn check_users(
         &self,
         workload: &Name,
-        all: &mut [Found],
+        all: &mut [LocatedRoot],
         original: &[String],
         needs_engine: bool,
         refused: Access,
@@ -267,7 +269,7 @@ impl SystemData {
             user.workload.as_deref() == Some(workload.as_str()) || user.id.as_ref().is_some_and(is_original)
         };
         let mut running = None;
-        for Found { root, path, refusal } in all {
+        for LocatedRoot { root, path, refusal } in all {
             for user in &users {
                 let Some(access) = user.access(root, path, fitness::is_system) else { continue };
                 if is_own(user) {
@@ -298,10 +300,10 @@ impl SystemData {
     async fn files(
         &self,
         own: Option<PathBuf>,
-        all: Vec<Found>,
+        all: Vec<LocatedRoot>,
         user: Option<FileUser>,
     ) -> Result<Arc<dyn Files>, Error> {
-        let empty = self.own(EMPTY);
+        let empty = self.own_path(EMPTY);
         on_disk(move || {
             own.iter().try_for_each(|own| make_directory(own, 0o700))?;
             if all.iter().any(|found| found.path == empty) {
@@ -319,20 +321,20 @@ impl SystemData {
 
     /// Locates the data, rejects it if it is unsuitable for the purpose, and creates anything that the purpose
     /// requires.
-    async fn check(&self, WantedData { workload, roots, program, purpose }: WantedData) -> Result<Checked, Error> {
+    async fn check(&self, WantedData { workload, roots, program, purpose }: WantedData) -> Result<CheckedData, Error> {
         let mut all = self.find_all(&workload, &roots).await?;
         let mut platform = String::new();
         let user = if all.is_empty() { None } else { self.user_for(&program).await? };
         if purpose != DataPurpose::Look && !all.is_empty() {
             let needs_engine = program.workload_kind().needs_engine();
             if purpose != DataPurpose::Send && program.workload_kind().has_services() {
-                self.engine()?.disarm_leftovers(&program).await.map_err(engine_failed)?;
+                self.engine()?.disable_leftover_restarts(&program).await.map_err(engine_failed)?;
             }
             // Backup containers often run permanently, so a reader must not block a copy, move or promotion. It does
             // block a discard, because the reader may be rescuing the files that would be deleted.
             let refused = if purpose == DataPurpose::Discard { Access::Reads } else { Access::Writes };
             let running = self.check_users(&workload, &mut all, &[], needs_engine, refused).await?;
-            refuse_unfit(&all)?;
+            reject_unsuitable(&all)?;
             platform = self.platform(&program).await?;
             if let Some(container) = running
                 && purpose != DataPurpose::Send
@@ -344,10 +346,10 @@ impl SystemData {
             if roots.iter().any(|root| matches!(root, DataRoot::Volume(_))) {
                 self.engine()?.provide_volumes(&roots, &program).await.map_err(engine_failed)?;
                 all = self.find_all(&workload, &roots).await?;
-                refuse_unfit(&all)?;
+                reject_unsuitable(&all)?;
             }
             // Otherwise the copier would create a directory in place of a volume that was just pruned.
-            if let Some(found) = all.iter().find(|found| found.path == self.own(NOWHERE)) {
+            if let Some(found) = all.iter().find(|found| found.path == self.own_path(MISSING_PLACEHOLDER)) {
                 return Err(Error::Failed(format!("{} was removed immediately after it was created", found.root)));
             }
             let above: Vec<PathBuf> = all.iter().filter_map(|found| found.path.parent().map(Path::to_owned)).collect();
@@ -359,13 +361,13 @@ impl SystemData {
             let user = user.clone();
             on_disk(move || above.iter().try_for_each(|path| make_parent(path, user.as_ref()))).await?;
         }
-        Ok(Checked { all, user, platform })
+        Ok(CheckedData { all, user, platform })
     }
 
-    async fn open_now(&self, wanted: WantedData) -> Result<OpenData, Error> {
-        let own = self.own(wanted.workload.as_str());
-        let workload = wanted.workload.clone();
-        let Checked { all, user, platform } = self.check(wanted).await?;
+    async fn open_now(&self, request: WantedData) -> Result<OpenData, Error> {
+        let own = self.own_path(request.workload.as_str());
+        let workload = request.workload.clone();
+        let CheckedData { all, user, platform } = self.check(request).await?;
         let is_confined = user.is_some();
         let new_volumes = self.paths_of_new_volumes(&workload, &all).await;
         let paths = all.iter().map(|found| found.path.clone()).collect();
@@ -374,13 +376,13 @@ impl SystemData {
         Ok(OpenData { files: OverflowFiles::wrap(files, &own, disks, new_volumes), platform, is_confined })
     }
 
-    async fn open_stage_now(&self, wanted: WantedData) -> Result<Stage, Error> {
-        let scratch = self.scratches.take(&wanted.workload).await;
-        let roots = wanted.roots.clone();
+    async fn open_stage_now(&self, request: WantedData) -> Result<Stage, Error> {
+        let scratch = self.scratches.take(&request.workload).await;
+        let roots = request.roots.clone();
         let paths: Vec<PathBuf> = layout::places(&roots)?.iter().map(|place| scratch.files().join(place)).collect();
         let above: Vec<PathBuf> = paths.iter().filter_map(|path| path.parent().map(Path::to_owned)).collect();
         let renewed = scratch.clone();
-        let disks = self.disks(&wanted.workload, &roots).await;
+        let disks = self.disks(&request.workload, &roots).await;
         // This has no timeout, because an earlier staging copy may contain millions of files.
         on_disk(move || {
             renewed.clear()?;
@@ -388,11 +390,11 @@ impl SystemData {
             above.iter().try_for_each(|path| make_directory(path, 0o755))
         })
         .await?;
-        in_time(async {
-            let Checked { all, user, .. } = self.check(wanted).await?;
+        with_timeout(async {
+            let CheckedData { all, user, .. } = self.check(request).await?;
             let data = self.files(Some(scratch.path.join("sender")), all, user).await?;
             // Only the node can enter the staging directory, so access to it need not be confined.
-            let stage = self.files(Some(scratch.path.join("receiver")), Found::at(roots, paths), None).await?;
+            let stage = self.files(Some(scratch.path.join("receiver")), LocatedRoot::at(roots, paths), None).await?;
             Ok(Stage { data, stage })
         })
         .await
@@ -442,24 +444,24 @@ impl DataHost for SystemData {
         })
     }
 
-    fn open(&self, wanted: WantedData) -> Pending<Result<OpenData, Error>> {
+    fn open(&self, request: WantedData) -> Pending<Result<OpenData, Error>> {
         let this = self.clone();
-        Box::pin(async move { in_time(Box::pin(this.open_now(wanted))).await })
+        Box::pin(async move { with_timeout(Box::pin(this.open_now(request))).await })
     }
 
-    fn open_stage(&self, wanted: WantedData) -> Pending<Result<Stage, Error>> {
+    fn open_stage(&self, request: WantedData) -> Pending<Result<Stage, Error>> {
         let this = self.clone();
-        Box::pin(async move { Box::pin(this.open_stage_now(wanted)).await })
+        Box::pin(async move { Box::pin(this.open_stage_now(request)).await })
     }
 
-    fn open_directory(&self, wanted: WantedData, directory: String) -> Pending<Result<Arc<dyn Files>, Error>> {
+    fn open_directory(&self, request: WantedData, directory: String) -> Pending<Result<Arc<dyn Files>, Error>> {
         let this = self.clone();
-        Box::pin(async move { in_time(this.open_directory_now(wanted, directory)).await })
+        Box::pin(async move { with_timeout(this.open_directory_now(request, directory)).await })
     }
 
     fn clear_scratch(&self, workload: Name) -> Pending<Result<(), Error>> {
         let scratches = self.scratches.clone();
-        let own = self.own(workload.as_str());
+        let own = self.own_path(workload.as_str());
         Box::pin(async move {
             let scratch = scratches.take(&workload).await;
             let path = scratch.path.clone();
@@ -469,22 +471,22 @@ impl DataHost for SystemData {
         })
     }
 
-    fn restore_space(&self, wanted: WantedData) -> Pending<Option<RestoreSpace>> {
+    fn restore_space(&self, request: WantedData) -> Pending<Option<RestoreSpace>> {
         let this = self.clone();
-        Box::pin(async move { this.measure_restore_space(wanted).await })
+        Box::pin(async move { this.measure_restore_space(request).await })
     }
 
-    fn has_ample_space(&self, wanted: WantedData) -> Pending<bool> {
+    fn has_ample_space(&self, request: WantedData) -> Pending<bool> {
         let this = self.clone();
-        Box::pin(async move { this.fits_twice(wanted).await })
+        Box::pin(async move { this.fits_twice(request).await })
     }
 
     fn backups(&self) -> Option<Arc<dyn BackupStore>> {
         Some(Arc::new(self.clone()))
     }
 
-    fn measure(&self, wanted: Measure) -> Pending<Result<Measured, String>> {
+    fn measure(&self, request: Measure) -> Pending<Result<Measured, String>> {
         let this = self.clone();
-        Box::pin(async move { this.measure_now(wanted).await.map_err(|error| error.to_string()) })
+        Box::pin(async move { this.measure_now(request).await.map_err(|error| error.to_string()) })
     }
 }

@@ -16,8 +16,9 @@ const BLANKS: [char; 2] = [' ', '\t'];
 /// Reads a workload's environment file. Warnings are written to the replica's output.
 pub(super) fn read(setting: &str) -> Result<BTreeMap<String, String>, StartError> {
     let path = setting.strip_prefix(OPTIONAL).unwrap_or(setting);
-    let failed =
-        |why: String, hint| StartError::not_set_up(format!("could not read the environment file {path}: {why}"), hint);
+    let failed = |reason: String, hint| {
+        StartError::not_set_up(format!("could not read the environment file {path}: {reason}"), hint)
+    };
     let text = match read_text(Path::new(path), FILE_BYTES_MAX) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound && path != setting => String::new(),
@@ -30,7 +31,7 @@ pub(super) fn read(setting: &str) -> Result<BTreeMap<String, String>, StartError
             return Err(failed(error.to_string(), hint));
         }
     };
-    let Parsed { variables, skipped, commented } = parse(&text).map_err(|why| failed(why, "Correct the file"))?;
+    let Parsed { variables, skipped, commented } = parse(&text).map_err(|reason| failed(reason, "Correct the file"))?;
     for line in skipped {
         eprintln!("postroad: ignoring line {line} of {path}, because it is not of the form NAME=VALUE");
     }

@@ -39,7 +39,7 @@ use serde::de::DeserializeOwned;
 
 use super::{
     check, command,
-    connection::{hear, say},
+    connection::{receive_blocking, send_blocking},
     init, launch,
     message::ReplicaSpec,
     process::{KEEPER, OWN_PROGRAM, reap},
@@ -79,13 +79,13 @@ impl FirstProcess {
         let mut started = command.stdout(output.try_clone()?).stderr(output.try_clone()?).spawn()?;
         // `command` holds a copy of the child's end of the stream, which would keep us from seeing EOF.
         drop(command);
-        let pid: u32 = answer(&stream)?;
+        let pid: u32 = read_reply(&stream)?;
         // The keeper is a subreaper, so the namespace's first process becomes its child once this helper has exited.
         started.wait()?;
         let pid = Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::InvalidData)?;
         // If the process has exited instead, its reply contains the reason.
-        let _ = say(&stream, replica);
-        answer::<()>(&stream)?;
+        let _ = send_blocking(&stream, replica);
+        read_reply::<()>(&stream)?;
         Ok(Self { pid, stream, status: None })
     }
 
@@ -96,7 +96,7 @@ impl FirstProcess {
     /// Tells the process to execute the program. Its [`FirstReport`](super::message::FirstReport)s come back on the
     /// stream.
     pub(super) fn execute(&self) -> io::Result<UnixStream> {
-        say(&self.stream, &())?;
+        send_blocking(&self.stream, &())?;
         self.stream.try_clone()
     }
 
@@ -123,8 +123,8 @@ impl FirstProcess {
 }
 
 /// Reads the first process's reply to the keeper's last message.
-fn answer<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<T> {
-    hear::<Result<T, String>>(&mut BufReader::new(stream))?.map_err(io::Error::other)
+fn read_reply<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<T> {
+    receive_blocking::<Result<T, String>>(&mut BufReader::new(stream))?.map_err(io::Error::other)
 }
 
 /// The entry point for the first process and the other helper processes. `part` selects which one runs.
@@ -142,7 +142,7 @@ pub(super) fn run(part: &str) -> ExitCode {
     };
     result.map_or_else(
         |error| {
-            let _ = say(&keeper, &Err::<(), _>(error.to_string()));
+            let _ = send_blocking(&keeper, &Err::<(), _>(error.to_string()));
             ExitCode::FAILURE
         },
         ExitCode::from,
@@ -165,7 +165,7 @@ fn enter(keeper: &UnixStream) -> io::Result<u8> {
     // The node may have inherited ignored signals: SIGHUP from `nohup`, and SIGINT and SIGQUIT from a shell's `&`.
     stop_ignoring(&ProcessSignal::ALL.map(system_signal))?;
     let init = Command::new(OWN_PROGRAM).args([KEEPER, INIT]).spawn()?;
-    say(keeper, &Ok::<_, String>(init.id()))?;
+    send_blocking(keeper, &Ok::<_, String>(init.id()))?;
     Ok(0)
 }
 
@@ -216,16 +216,16 @@ fn own_proc() -> io::Result<()> {
 /// kernel kills the rest of the namespace. The kernel also kills this process if the keeper dies.
 fn run_replica(keeper: &UnixStream) -> io::Result<u8> {
     let mut from_keeper = BufReader::new(keeper);
-    let replica: ReplicaSpec = hear(&mut from_keeper)?;
+    let replica: ReplicaSpec = receive_blocking(&mut from_keeper)?;
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    shed_inheritance()?;
-    say(keeper, &Ok::<(), String>(()))?;
-    hear::<()>(&mut from_keeper)?;
+    drop_inherited_state()?;
+    send_blocking(keeper, &Ok::<(), String>(()))?;
+    receive_blocking::<()>(&mut from_keeper)?;
     init::run(&replica, keeper, from_keeper)
 }
 
 /// Drops the inherited capabilities and settings that are meant for the node and not for replicas.
-fn shed_inheritance() -> io::Result<()> {
+fn drop_inherited_state() -> io::Result<()> {
     clear_ambient_capability_set()?;
     umask(Mode::WGRP | Mode::WOTH);
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

@@ -22,66 +22,69 @@ use rustix::{
 use super::{cgroup::Cgroup, message::Answer, thawer::Thawer};
 
 /// The interval for polling whether all processes are frozen. On an idle host, freezing takes less time than this.
-const LOOK_INTERVAL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 const NOT_FROZEN: &str = "the replica was not frozen";
 
 /// A cgroup's `cgroup.freeze` file. It is kept open, so that a seal that later replaces the cgroup is never thawed.
-struct Switch {
+struct FreezeFile {
     group: PathBuf,
     file: File,
     /// Whether the cgroup was not already frozen when the freeze began. A cgroup that a user paused stays frozen.
     is_ours: bool,
 }
 
-fn is_on(switch: &File) -> io::Result<bool> {
+fn is_on(freeze_file: &File) -> io::Result<bool> {
     let mut value = [0];
-    switch.read_exact_at(&mut value, 0).map(|()| value == *b"1")
+    freeze_file.read_exact_at(&mut value, 0).map(|()| value == *b"1")
 }
 
 /// An active freeze. Dropping it thaws the replica.
 struct Freeze {
     since: MonotonicTime,
     until: MonotonicTime,
-    switches: Vec<Switch>,
+    controls: Vec<FreezeFile>,
     /// The cgroups that did not exist at the start. systemd creates a slice only when its first container starts.
     absent: Vec<PathBuf>,
-    /// An inotify descriptor that gets an event for each write to a switch. It reveals a thaw even if the cgroup was
-    /// frozen again.
+    /// An inotify descriptor that gets an event for each write to a freeze file. It reveals a thaw even if the cgroup
+    /// was frozen again.
     writes: OwnedFd,
     _thawer: Thawer,
 }
 
 impl Freeze {
     fn begin(groups: Vec<PathBuf>, at_most: Duration, clock: &BootClock) -> io::Result<Self> {
-        let (present, absent): (Vec<_>, Vec<_>) = groups.into_iter().partition(|group| group.exists());
-        let mut switches = Vec::new();
-        for group in present {
+        let (existing, absent): (Vec<_>, Vec<_>) = groups.into_iter().partition(|group| group.exists());
+        let mut controls = Vec::new();
+        for group in existing {
             let file = File::options().read(true).write(true).open(group.join("cgroup.freeze"))?;
-            switches.push(Switch { is_ours: !is_on(&file)?, group, file });
+            controls.push(FreezeFile { is_ours: !is_on(&file)?, group, file });
         }
         let writes = inotify::init(CreateFlags::CLOEXEC)?;
         let thawer = Thawer::start()?;
         let since = clock.now();
         let until = since.saturating_add(at_most);
-        thawer.guard(switches.iter().filter(|switch| switch.is_ours).map(|switch| &switch.file), until)?;
-        let freeze = Self { since, until, switches, absent, writes, _thawer: thawer };
-        for switch in &freeze.switches {
-            if switch.is_ours {
-                switch.file.write_all_at(b"1", 0)?;
+        thawer.guard(
+            controls.iter().filter(|freeze_file| freeze_file.is_ours).map(|freeze_file| &freeze_file.file),
+            until,
+        )?;
+        let freeze = Self { since, until, controls, absent, writes, _thawer: thawer };
+        for freeze_file in &freeze.controls {
+            if freeze_file.is_ours {
+                freeze_file.file.write_all_at(b"1", 0)?;
             }
-            inotify::add_watch(&freeze.writes, switch.group.join("cgroup.freeze"), WatchFlags::MODIFY)?;
+            inotify::add_watch(&freeze.writes, freeze_file.group.join("cgroup.freeze"), WatchFlags::MODIFY)?;
         }
         Ok(freeze)
     }
 
     fn is_complete(&self) -> bool {
-        self.switches.iter().all(|switch| Cgroup::at(switch.group.clone()).stands_still())
+        self.controls.iter().all(|freeze_file| Cgroup::at(freeze_file.group.clone()).is_fully_frozen())
     }
 
     fn check(&self) -> Result<(), &'static str> {
-        let is_off = |switch: &Switch| !is_on(&switch.file).unwrap_or(false);
-        if self.switches.iter().any(is_off) || ioctl_fionread(&self.writes) != Ok(0) {
+        let is_off = |freeze_file: &FreezeFile| !is_on(&freeze_file.file).unwrap_or(false);
+        if self.controls.iter().any(is_off) || ioctl_fionread(&self.writes) != Ok(0) {
             Err("another program thawed the replica while it was paused, or removed one of its cgroups")
         } else if self.absent.iter().any(|group| fs::exists(group).unwrap_or(true)) {
             Err("a container started while the replica was paused")
@@ -93,9 +96,9 @@ impl Freeze {
 
 impl Drop for Freeze {
     fn drop(&mut self) {
-        for switch in self.switches.iter().filter(|switch| switch.is_ours) {
+        for freeze_file in self.controls.iter().filter(|freeze_file| freeze_file.is_ours) {
             // This fails only for a cgroup that was removed.
-            let _ = switch.file.write_all_at(b"0", 0);
+            let _ = freeze_file.file.write_all_at(b"0", 0);
         }
     }
 }
@@ -133,10 +136,10 @@ impl Freezer {
         Answer { request, frozen_for: frozen.as_ref().ok().copied(), outcome: frozen.map(drop) }
     }
 
-    /// Thaws the replica on the keeper's own initiative. The node gets `why` in its next reply.
-    pub(super) fn interrupt(&mut self, why: &str) {
+    /// Thaws the replica on the keeper's own initiative. The node gets `reason` in its next reply.
+    pub(super) fn interrupt(&mut self, reason: &str) {
         if self.freeze.is_ok() {
-            self.freeze = Err(why.to_owned());
+            self.freeze = Err(reason.to_owned());
         }
     }
 
@@ -159,8 +162,9 @@ impl Freezer {
                 return Answer::new(request, self.freeze.as_ref().map(|_| ()).map_err(String::clone));
             }
             let Ok(freeze) = &self.freeze else { return pending().await };
-            let look = self.waiting.map_or(MonotonicTime::NEVER, |_| self.clock.now().saturating_add(LOOK_INTERVAL));
-            self.clock.sleep_until(freeze.until.min(look)).await;
+            let next_poll =
+                self.waiting.map_or(MonotonicTime::NEVER, |_| self.clock.now().saturating_add(POLL_INTERVAL));
+            self.clock.sleep_until(freeze.until.min(next_poll)).await;
         }
     }
 }

@@ -17,7 +17,7 @@ use rustix::{
 use super::{
     check::Check,
     command::Command,
-    connection::{hear, say},
+    connection::{receive_blocking, send_blocking},
     launch::Launch,
     message::{Action, Answer, FirstReport, ReplicaSpec, Request, StartError},
     process::{forbid_core_dumps, reap},
@@ -41,7 +41,7 @@ struct Init<'a> {
 /// Runs the replica until its program exits, and returns the program's exit status.
 pub(super) fn run(replica: &ReplicaSpec, keeper: &UnixStream, requests: BufReader<&UnixStream>) -> io::Result<u8> {
     let started = Init::start(replica, keeper);
-    say(keeper, &FirstReport::Started(started.as_ref().map(|_| ()).map_err(StartError::clone)))?;
+    send_blocking(keeper, &FirstReport::Started(started.as_ref().map(|_| ()).map_err(StartError::clone)))?;
     started.map_or(Ok(1), |init| init.serve(requests))
 }
 
@@ -81,7 +81,7 @@ impl<'a> Init<'a> {
             // If any signal was consumed, reap again before blocking, because a child may have exited since the last
             // reap.
             if signals.is_empty() && (!requests.buffer().is_empty() || self.wait_for_request()?) {
-                self.on(hear(&mut requests)?)?;
+                self.on(receive_blocking(&mut requests)?)?;
             }
         }
     }
@@ -100,15 +100,19 @@ impl<'a> Init<'a> {
             Action::Reload(signal) => kill_process(self.program, system_signal(signal))
                 .map_err(|error| format!("could not send {signal} to the program: {error}")),
             Action::Command { socket, words, terminal } => {
-                let command =
-                    Command { socket, launch: self.launch.of(words), terminal, stop_signal: self.stop_signal };
+                let command = Command {
+                    socket,
+                    launch: self.launch.with_command(words),
+                    terminal,
+                    stop_signal: self.stop_signal,
+                };
                 command.spawn().map_err(|error| format!("could not start the command: {error}"))
             }
             Action::Check { .. } if self.checks.len() >= CHECKS_MAX => {
                 Err("earlier health check commands are still running".to_owned())
             }
             Action::Check { command, timeout } => {
-                let launch = self.launch.of(command);
+                let launch = self.launch.with_command(command);
                 match (Check { request, launch, timeout, secret_lines: self.secret_lines.clone() }).spawn(self.keeper) {
                     Ok(check) => {
                         self.checks.push(check);
@@ -118,6 +122,6 @@ impl<'a> Init<'a> {
                 }
             }
         };
-        say(self.keeper, &FirstReport::Answer(Answer::new(request, outcome)))
+        send_blocking(self.keeper, &FirstReport::Answer(Answer::new(request, outcome)))
     }
 }

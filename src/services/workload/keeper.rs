@@ -97,7 +97,7 @@ async fn serve_program(spec: &ReplicaSpec, mut node: Node) -> io::Result<()> {
     let end = run_replica(spec, &mut node, log, &mut kill_timer).await.unwrap_or_else(ReplicaEnd::NotStarted);
     // The node reads a failed replica's last lines as soon as it gets the report.
     let _ = output_written.recv_timeout(LAST_LINES_WAIT);
-    node.tell(&Report::Gone(end));
+    node.send_report(&Report::Gone(end));
     withdraw(&spec.label);
     let _ = output_written.recv_timeout(OUTPUT_MAX);
     Ok(())
@@ -163,8 +163,8 @@ fn start_program<'a>(
     let record = KeeperRecord {
         label: spec.label.clone(),
         boot: boot(),
-        keeper: ProcessIdentity::of(getpid())?,
-        first: ProcessIdentity::of(containment.first.pid())?,
+        keeper: ProcessIdentity::from_pid(getpid())?,
+        first: ProcessIdentity::from_pid(containment.first.pid())?,
         containment: kind,
         group: containment.group.as_ref().map(|group| group.path().to_owned()),
         limits: containment.limits,
@@ -209,8 +209,8 @@ impl Watch<'_> {
             let event = select! {
                 biased;
                 () = &mut self.countdown.timer => Event::Timer,
-                answer = self.countdown.freezer.next() => {
-                    self.node.tell(&Report::Answer(answer));
+                response = self.countdown.freezer.next() => {
+                    self.node.send_report(&Report::Answer(response));
                     continue;
                 }
                 report = from_first.next::<FirstReport>(), if is_first_connected => {
@@ -261,7 +261,7 @@ impl Watch<'_> {
         match report {
             // After a failed start, the first process exits on its own.
             Some(FirstReport::Started(Err(error))) => self.countdown.end = Some(ReplicaEnd::NotStarted(error)),
-            Some(FirstReport::Answer(answer)) => self.node.tell(&Report::Answer(answer)),
+            Some(FirstReport::Answer(response)) => self.node.send_report(&Report::Answer(response)),
             // The first process has already reported how the start went.
             None if self.is_running || matches!(self.countdown.end, Some(ReplicaEnd::NotStarted(_))) => {}
             // A first process that was killed before it could report counts as started. Its exit status then tells the
@@ -277,7 +277,7 @@ impl Watch<'_> {
     fn forward_request(&self, request: &Request, to_first: &Outgoing) {
         if let Err(error) = to_first.send(request) {
             let outcome = Err(format!("the replica is not accepting requests: {error}"));
-            self.node.tell(&Report::Answer(Answer::new(request.request, outcome)));
+            self.node.send_report(&Report::Answer(Answer::new(request.request, outcome)));
         }
     }
 
@@ -292,7 +292,7 @@ impl Watch<'_> {
 
     fn report_if_running(&self) {
         if self.is_running {
-            self.node.tell(&Report::Running(Box::new(self.record.clone())));
+            self.node.send_report(&Report::Running(Box::new(self.record.clone())));
         }
     }
 }

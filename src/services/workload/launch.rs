@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     account::{Account, Identity},
-    connection::{hear, say},
+    connection::{receive_blocking, send_blocking},
     descriptors, environment_file,
     message::{EPOCH_VARIABLE, ReplicaSpec, StartError},
     process::{KEEPER, OWN_PROGRAM, forbid_core_dumps},
@@ -118,7 +118,7 @@ impl Launch {
     }
 
     /// Returns a copy that runs a different program and arguments.
-    pub(super) fn of(&self, command: Vec<String>) -> Self {
+    pub(super) fn with_command(&self, command: Vec<String>) -> Self {
         let mut words = command.into_iter();
         Self { program: words.next().unwrap_or_default().into(), arguments: words.collect(), ..self.clone() }
     }
@@ -156,10 +156,10 @@ impl Launch {
             .map_err(not_executed)?;
         // Ignore errors. If the child was killed, its exit status shows that.
         let sent = input.map_or(Ok(()), |input| descriptors::send(&stream, &[input]));
-        let _ = sent.and_then(|()| say(&stream, &*self));
-        let mut answers = BufReader::new(&stream);
-        while let Ok(answer) = hear::<Result<Variables, StartError>>(&mut answers) {
-            self.environment.extend(answer?);
+        let _ = sent.and_then(|()| send_blocking(&stream, &*self));
+        let mut responses = BufReader::new(&stream);
+        while let Ok(response) = receive_blocking::<Result<Variables, StartError>>(&mut responses) {
+            self.environment.extend(response?);
             self.env_file = None;
         }
         Ok(Pid::from_child(&child))
@@ -196,7 +196,7 @@ impl Launch {
             StartError::not_set_up(error, "Create it for the replica's user, or change --workdir")
         })?;
         let from_file = self.env_file.as_deref().map(environment_file::read).transpose()?.unwrap_or_default();
-        say(parent, &Ok::<_, StartError>(&from_file))?;
+        send_blocking(parent, &Ok::<_, StartError>(&from_file))?;
         let variables = self.environment.into_iter().chain(from_file).chain(self.fixed).collect_map();
         if let Some(found) = input.and_then(|_| search(&self.program, &variables)) {
             self.program = found;
@@ -252,7 +252,7 @@ pub(super) fn run_command(parent: &UnixStream) -> io::Result<u8> {
 }
 
 fn run_with(parent: &UnixStream, input: Option<&OwnedFd>) -> io::Result<u8> {
-    let Err(error) = hear::<Launch>(&mut BufReader::new(parent))?.execute(parent, input);
-    say(parent, &Err::<Variables, _>(error))?;
+    let Err(error) = receive_blocking::<Launch>(&mut BufReader::new(parent))?.execute(parent, input);
+    send_blocking(parent, &Err::<Variables, _>(error))?;
     Ok(1)
 }

@@ -25,7 +25,7 @@ const ENGINE_CLIENTS: [&str; 2] = ["docker", "docker-compose"];
 pub(super) struct Owners(Mutex<BTreeMap<u64, Option<String>>>);
 
 /// Returns the listeners that can receive connections to this port on 127.0.0.1: those with the most specific address.
-fn reached(mut all: Vec<Listener>, port: u16) -> Vec<Listener> {
+fn reachable_on_loopback(mut all: Vec<Listener>, port: u16) -> Vec<Listener> {
     let order: [IpAddr; 3] = [Ipv4Addr::LOCALHOST.into(), Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     all.retain(|listener| listener.port == port);
     let best = order.into_iter().find(|address| all.iter().any(|listener| listener.address == *address));
@@ -34,7 +34,7 @@ fn reached(mut all: Vec<Listener>, port: u16) -> Vec<Listener> {
 }
 
 fn listeners(port: u16) -> Vec<Listener> {
-    reached(own_listeners(port), port)
+    reachable_on_loopback(own_listeners(port), port)
 }
 
 /// Returns whether a process has the socket open, or `None` if its file descriptors cannot be read.
@@ -73,31 +73,31 @@ fn is_own(members: &[i32], listener: Listener) -> bool {
 impl Owners {
     /// Fails if a connection to the port could reach a process outside the replica's `members`. Performs blocking I/O.
     pub(super) fn check(&self, port: u16, members: impl Fn() -> Vec<i32>) -> Result<(), String> {
-        let present = listeners(port);
+        let existing = listeners(port);
         let mut known = lock(&self.0);
-        known.retain(|inode, _| present.iter().any(|listener| listener.inode == *inode));
-        for listener in present {
+        known.retain(|inode, _| existing.iter().any(|listener| listener.inode == *inode));
+        for listener in existing {
             // Another process may have passed its socket to the replica in the meantime.
-            let stranger = if known.get(&listener.inode) == Some(&None) || is_own(&members(), listener) {
+            let foreign_owner = if known.get(&listener.inode) == Some(&None) || is_own(&members(), listener) {
                 known.insert(listener.inode, None);
                 None
-            } else if let Some(stranger) = known.get(&listener.inode) {
-                stranger.clone()
+            } else if let Some(foreign_owner) = known.get(&listener.inode) {
+                foreign_owner.clone()
             } else {
                 // The replica may have forked, or closed the socket, since the previous check.
                 match process::all().find(|pid| holds(*pid, listener) == Some(true)) {
                     Some(pid) if members().contains(&pid) => None,
                     Some(pid) => {
-                        let stranger = format!("{}, process {pid}", name(pid));
-                        known.insert(listener.inode, Some(stranger.clone()));
-                        Some(stranger)
+                        let foreign_owner = format!("{}, process {pid}", name(pid));
+                        known.insert(listener.inode, Some(foreign_owner.clone()));
+                        Some(foreign_owner)
                     }
                     None if is_own(&members(), listener) || !listeners(port).contains(&listener) => None,
                     None => Some(format!("a process owned by user {}", listener.user)),
                 }
             };
-            if let Some(stranger) = stranger {
-                return Err(format!("{STRANGER} on port {port} ({stranger}); stop it, or choose another --port"));
+            if let Some(foreign_owner) = foreign_owner {
+                return Err(format!("{STRANGER} on port {port} ({foreign_owner}); stop it, or choose another --port"));
             }
         }
         Ok(())
@@ -121,8 +121,11 @@ mod tests {
             let listener =
                 |(inode, text): (u64, &&str)| Listener { address: text.parse().unwrap(), port: 80, user: 0, inode };
             let all: Vec<Listener> = (0..).zip(addresses).map(listener).collect();
-            assert_eq!(reached(all.clone(), 80).iter().map(|listener| listener.inode).collect::<Vec<_>>(), expected);
-            assert_eq!(reached(all, 81), []);
+            assert_eq!(
+                reachable_on_loopback(all.clone(), 80).iter().map(|listener| listener.inode).collect::<Vec<_>>(),
+                expected
+            );
+            assert_eq!(reachable_on_loopback(all, 81), []);
         }
     }
 

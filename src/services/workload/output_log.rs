@@ -31,7 +31,7 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// How often to retry writing the lost-output marker while the replica writes nothing.
-const MARK_AGAIN: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+const MARK_RETRY_INTERVAL: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
 /// The open log file, and its timestamp file if that could be created.
 pub(super) struct Current {
@@ -62,7 +62,7 @@ pub(super) fn append(text: &[u8], time: WallTime, path: &Path, current: &mut Opt
     }
     let length = open.file.write(text)?;
     let end = open.file.stream_position()?;
-    if open.times.as_ref().is_some_and(|times| times.note(end.saturating_sub(length as u64)..end, time).is_ok()) {
+    if open.times.as_ref().is_some_and(|times| times.record(end.saturating_sub(length as u64)..end, time).is_ok()) {
         // On failure, both files are reopened for the next write.
         *current = Some(open);
     }
@@ -138,7 +138,7 @@ pub(super) fn write_to(path: &Path, mut output: PipeReader) -> io::Result<Receiv
         while let Ok(length @ 1..) = output.read(&mut buffer) {
             log.write(&buffer[..length]);
             while !log.mark_gap() {
-                let polled = poll(&mut [PollFd::new(&output, PollFlags::IN)], Some(&MARK_AGAIN));
+                let polled = poll(&mut [PollFd::new(&output, PollFlags::IN)], Some(&MARK_RETRY_INTERVAL));
                 if !matches!(polled, Ok(0) | Err(Errno::INTR)) {
                     break;
                 }
@@ -201,19 +201,19 @@ pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
         starts.push(position);
         position += line.len() as u64;
     }
-    let times =
-        Times::open(&name, identity(&metadata)).map_or_else(|| vec![None; lines.len()], |times| times.of(&starts));
+    let times = Times::open(&name, identity(&metadata))
+        .map_or_else(|| vec![None; lines.len()], |times| times.times_at(&starts));
     Ok(TimedOutput { part: OutputPart { position, lines }, times, earlier })
 }
 
 /// Resolves the `earlier` cursor of a part to a file and a position. The file may have been rotated since.
 fn find(path: &Path, earlier: &str) -> Option<(PathBuf, File, u64)> {
-    let (wanted, position) = earlier.split_once('-')?;
-    let wanted: u64 = wanted.parse().ok()?;
+    let (requested, position) = earlier.split_once('-')?;
+    let requested: u64 = requested.parse().ok()?;
     let position: u64 = position.parse().ok()?;
     [path.to_owned(), older(path)].into_iter().find_map(|name| {
         let file = File::open(&name).ok()?;
-        (identity(&file.metadata().ok()?) == wanted).then_some((name, file, position))
+        (identity(&file.metadata().ok()?) == requested).then_some((name, file, position))
     })
 }
 
@@ -294,18 +294,18 @@ mod tests {
 
     #[test]
     fn reports_bytes_lost_to_a_full_disk_in_one_line() {
-        let (room, mut disk) = (Cell::new(6_usize), Vec::new());
+        let (capacity, mut disk) = (Cell::new(6_usize), Vec::new());
         let mut log = Log::new(|text: &[u8], _| {
-            let length = text.len().min(room.get());
-            room.set(room.get() - length);
+            let length = text.len().min(capacity.get());
+            capacity.set(capacity.get() - length);
             disk.extend_from_slice(&text[..length]);
             if length == 0 { Err(io::Error::from(io::ErrorKind::StorageFull)) } else { Ok(length) }
         });
         log.write(b"one\ntwo\n");
         log.write(b"three\n");
-        room.set(5);
+        capacity.set(5);
         assert!(!log.mark_gap());
-        room.set(999);
+        capacity.set(999);
         log.write(b"four\n");
         let expected = "one\ntw\npostroad: 8 bytes of output were lost here: the disk was full or failed\nfour\n";
         assert_eq!(String::from_utf8(disk).unwrap(), expected);

@@ -63,7 +63,7 @@ impl Times {
         self.0.metadata().map_or(0, |metadata| metadata.len())
     }
 
-    pub(super) fn note(&self, written: Range<u64>, time: WallTime) -> io::Result<()> {
+    pub(super) fn record(&self, written: Range<u64>, time: WallTime) -> io::Result<()> {
         let entry = u128::from(written.start) << 96 | u128::from(written.end) << 64 | u128::from(time.0);
         // On a full disk, the last entry may have been written only partly.
         let length = self.bytes();
@@ -74,7 +74,7 @@ impl Times {
     }
 
     /// Returns the time at which each position was written. `positions` must be in ascending order.
-    pub(super) fn of(&self, positions: &[u64]) -> Vec<Option<WallTime>> {
+    pub(super) fn times_at(&self, positions: &[u64]) -> Vec<Option<WallTime>> {
         let mut times = vec![None; positions.len()];
         let Some(first) = positions.first() else { return times };
         let Some(last) = positions.last() else { return times };

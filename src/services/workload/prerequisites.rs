@@ -51,14 +51,14 @@ mod tests {
     #[test]
     fn reports_missing_path_only_if_required_to_start() {
         let directory = tempfile::tempdir().unwrap();
-        let present = directory.path().display().to_string();
-        let absent = format!("{present}/absent");
+        let existing = directory.path().display().to_string();
+        let absent = format!("{existing}/absent");
         let optional = format!("-{absent}");
         for (command, workdir, env_file, expected) in [
-            (&present, &present, &optional, None),
-            (&absent, &present, &present, Some("program")),
-            (&present, &absent, &present, Some("working directory")),
-            (&present, &present, &absent, Some("environment file")),
+            (&existing, &existing, &optional, None),
+            (&absent, &existing, &existing, Some("program")),
+            (&existing, &absent, &existing, Some("working directory")),
+            (&existing, &existing, &absent, Some("environment file")),
         ] {
             let settings = ProcessSettings {
                 workdir: Some(workdir.clone()),

@@ -79,7 +79,7 @@ pub(super) fn all() -> impl Iterator<Item = i32> {
 
 impl ProcessIdentity {
     /// Identifies the process that currently has this PID.
-    pub(super) fn of(pid: Pid) -> io::Result<Self> {
+    pub(super) fn from_pid(pid: Pid) -> io::Result<Self> {
         let pid = pid.as_raw_nonzero().get();
         let stat = stat(pid).ok_or_else(|| io::Error::other("the replica's first process has exited"))?;
         Ok(Self { pid, started: stat.started })

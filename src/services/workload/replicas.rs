@@ -44,21 +44,22 @@ use super::{
 
 /// How long a keeper may take to start a replica or to respond to a restarted node. This normally takes milliseconds,
 /// and a keeper that exceeds the limit is killed.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often the leftovers of a dead keeper are killed again until they are gone.
-const KILL_AGAIN: Duration = Duration::from_millis(10);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long after a check's timeout its reply may arrive. The command has to be killed first, even on a busy host.
-const CHECK_ANSWER_MAX: Duration = Duration::from_secs(5);
+const CHECK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The queue size for unread replies. A node has at most one check, reload, hold and freeze in flight for each replica.
-const ANSWERS_MAX: usize = 16;
+const RESPONSES_MAX: usize = 16;
 
 /// The error for a request to a replica that has stopped.
 pub(super) const STOPPED: &str = "the replica has stopped";
 
-const STARTED_EARLIER: &str = "the replica must be restarted first, because it was started by an earlier release";
+const STARTED_BY_OLD_RELEASE: &str =
+    "the replica must be restarted first, because it was started by an earlier release";
 
 /// The name of the replica directory inside the data directory.
 const DIRECTORY: &str = "workloads";
@@ -137,13 +138,13 @@ impl Replicas {
     /// Like [`Self::start`], but takes the encoded first message, so it works for any kind of keeper.
     pub(super) async fn start_keeper(&self, label: &ReplicaLabel, line: String) -> Result<RunningReplica, StartError> {
         let (mut stream, child) = activation::start_keeper(&self.program, &self.directory).await?;
-        let answer = async move {
+        let response = async move {
             // Ignore errors. If the keeper has exited, no report arrives either.
             let _ = stream.write_all(line.as_bytes()).await;
             let (mut reports, orders) = split(stream);
             (reports.next().await, reports, orders)
         };
-        match timeout(ANSWER_MAX, answer).await {
+        match timeout(RESPONSE_TIMEOUT, response).await {
             Ok((Some(Report::Running(record)), reports, orders)) => Ok(self.watch(*record, reports, orders)),
             Ok((Some(Report::Gone(ReplicaEnd::NotStarted(error))), ..)) => Err(error),
             // The replica was told to stop before it executed the program.
@@ -157,7 +158,7 @@ impl Replicas {
                     child.kill().await?;
                 }
                 if let Some(record) = read_record(&self.directory.join(label.record_file())) {
-                    end_remains(&record, &self.directory).await;
+                    kill_orphans(&record, &self.directory).await;
                 }
                 Err(StartError::NoKeeper { error: error.to_owned() })
             }
@@ -194,12 +195,12 @@ impl Replicas {
 
     async fn adopt(&self, record: KeeperRecord) -> io::Result<RunningReplica> {
         let socket = self.directory.join(record.label.socket_file());
-        let answer = async {
+        let response = async {
             let (mut reports, orders) = split(connect(&socket).await.ok()?);
             let Some(Report::Running(reported)) = reports.next().await else { return None };
             Some(self.watch(*reported, reports, orders))
         };
-        if let Ok(Some(replica)) = timeout(ANSWER_MAX, answer).await {
+        if let Ok(Some(replica)) = timeout(RESPONSE_TIMEOUT, response).await {
             return Ok(replica);
         }
         // A connection whose other end is closed makes `watch` treat the keeper as dead.
@@ -210,7 +211,7 @@ impl Replicas {
     /// Spawns a task that follows the keeper's reports until the replica stops.
     fn watch(&self, record: KeeperRecord, mut reports: Incoming, orders: Outgoing) -> RunningReplica {
         let (ended, end) = watch::channel(None);
-        let (answered, answers) = broadcast::channel(ANSWERS_MAX);
+        let (answered, responses) = broadcast::channel(RESPONSES_MAX);
         let (reported, containers) = watch::channel(record.containers.clone());
         let (confirmed, shortened) = watch::channel(None);
         let directory = self.directory.clone();
@@ -220,11 +221,11 @@ impl Replicas {
                 match reports.next().await {
                     Some(Report::Gone(end)) => break end,
                     Some(Report::Running(record)) => drop(reported.send_replace(record.containers)),
-                    Some(Report::Answer(answer)) => drop(answered.send(answer)),
-                    Some(Report::Shortened(answer)) => _ = confirmed.send_replace(Some(answer)),
+                    Some(Report::Answer(response)) => drop(answered.send(response)),
+                    Some(Report::Shortened(response)) => _ = confirmed.send_replace(Some(response)),
                     Some(Report::Replaced) => return,
                     None => {
-                        end_remains(&kept, &directory).await;
+                        kill_orphans(&kept, &directory).await;
                         break ReplicaEnd::KeeperLost;
                     }
                 }
@@ -237,7 +238,7 @@ impl Replicas {
             containers,
             shortened,
             orders,
-            answers,
+            answers: responses,
             end,
             listeners: Owners::default(),
         }
@@ -298,12 +299,12 @@ impl RunningReplica {
     ///
     /// # Errors Returns a sentence that explains why the check failed.
     pub async fn check(&self, command: Vec<String>, timeout: Duration) -> Result<(), String> {
-        self.request(Action::Check { command, timeout }, timeout.saturating_add(CHECK_ANSWER_MAX)).await
+        self.request(Action::Check { command, timeout }, timeout.saturating_add(CHECK_RESPONSE_TIMEOUT)).await
     }
 
     /// Returns the directory in which the helper for an operator's command looks for the node's socket.
     pub(super) fn command_directory(&self) -> Result<&Path, String> {
-        if self.record.takes_commands { Ok(&self.directory) } else { Err(STARTED_EARLIER.to_owned()) }
+        if self.record.takes_commands { Ok(&self.directory) } else { Err(STARTED_BY_OLD_RELEASE.to_owned()) }
     }
 
     /// Fails if another program is listening on the replica's port on the host.
@@ -322,20 +323,20 @@ impl RunningReplica {
     ///
     /// # Errors Returns a sentence that explains why the signal was not delivered.
     pub async fn reload(&self, signal: ProcessSignal) -> Result<(), String> {
-        self.request(Action::Reload(signal), ANSWER_MAX).await
+        self.request(Action::Reload(signal), RESPONSE_TIMEOUT).await
     }
 
     /// Asks the keeper to freeze every process for up to `at_most`, and completes when they are frozen.
     #[doc(hidden)]
     pub async fn freeze(&self, at_most: Duration) -> Result<(), String> {
-        self.pause(Pause::Freeze(at_most), at_most.saturating_add(ANSWER_MAX)).await?.outcome
+        self.pause(Pause::Freeze(at_most), at_most.saturating_add(RESPONSE_TIMEOUT)).await?.outcome
     }
 
     /// Thaws the processes, and returns how long they were frozen. Fails if the freeze was interrupted.
     #[doc(hidden)]
     pub async fn thaw(&self) -> Result<Duration, String> {
-        let answer = self.pause(Pause::Thaw, ANSWER_MAX).await?;
-        answer.outcome.map(|()| answer.frozen_for.unwrap_or_default())
+        let response = self.pause(Pause::Thaw, RESPONSE_TIMEOUT).await?;
+        response.outcome.map(|()| response.frozen_for.unwrap_or_default())
     }
 
     async fn pause(&self, pause: Pause, within: Duration) -> Result<Answer, String> {
@@ -346,35 +347,35 @@ impl RunningReplica {
                  workload restart {workload}"
             ));
         }
-        self.ask(pause, within).await
+        self.send_request(pause, within).await
     }
 
     pub(super) async fn request(&self, action: impl Serialize, within: Duration) -> Result<(), String> {
-        self.ask(action, within).await?.outcome
+        self.send_request(action, within).await?.outcome
     }
 
-    async fn ask(&self, action: impl Serialize, within: Duration) -> Result<Answer, String> {
+    async fn send_request(&self, action: impl Serialize, within: Duration) -> Result<Answer, String> {
         static REQUESTS: AtomicU64 = AtomicU64::new(0);
         if !self.record.takes_requests {
-            return Err(STARTED_EARLIER.to_owned());
+            return Err(STARTED_BY_OLD_RELEASE.to_owned());
         }
         // Include the PID, so that a late reply to the node's previous run cannot match a request from this run.
         let request = (u64::from(std::process::id()) << 40) + REQUESTS.fetch_add(1, Ordering::Relaxed);
-        let mut answers = self.answers.resubscribe();
+        let mut responses = self.answers.resubscribe();
         self.orders
             .send(&Request { request, action })
             .map_err(|_| "its keeper is not accepting requests".to_owned())?;
-        let answer = async {
+        let response = async {
             loop {
-                match answers.recv().await {
-                    Ok(answer) if answer.request == request => return Ok(answer),
+                match responses.recv().await {
+                    Ok(response) if response.request == request => return Ok(response),
                     Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
                     Err(broadcast::error::RecvError::Closed) => return Err(STOPPED.to_owned()),
                 }
             }
         };
         let late = |_| Err(format!("the replica did not respond within {} s", within.as_secs_f64()));
-        timeout(within, answer).await.unwrap_or_else(late)
+        timeout(within, response).await.unwrap_or_else(late)
     }
 
     /// Waits until it is proven that no process of the replica is left and none can start, and returns the reason.
@@ -396,7 +397,7 @@ fn read_record(path: &Path) -> Option<KeeperRecord> {
 
 /// Kills whatever a dead keeper left behind. There is no timeout, because anything that is not proven gone may still be
 /// running.
-async fn end_remains(record: &KeeperRecord, directory: &Path) {
+async fn kill_orphans(record: &KeeperRecord, directory: &Path) {
     let group = record.group.clone().map(Cgroup::at);
     let enclosure = record.containers.as_ref().map(|containers| &containers.enclosure);
     // Nothing survives a reboot, after which the recorded PIDs belong to other processes.
@@ -415,7 +416,7 @@ async fn end_remains(record: &KeeperRecord, directory: &Path) {
             }
             break;
         }
-        sleep(KILL_AGAIN).await;
+        sleep(KILL_RETRY_INTERVAL).await;
     }
     for file in [record.label.record_file(), record.label.socket_file()] {
         // The keeper may have removed the file itself.
@@ -434,7 +435,7 @@ mod tests {
     async fn tolerates_files_from_an_earlier_boot_vanishing_during_listing() {
         let directory = tempfile::tempdir().unwrap();
         let replicas = Replicas::open_in(directory.path(), "/bin/false").unwrap();
-        let process = ProcessIdentity::of(getpid()).unwrap();
+        let process = ProcessIdentity::from_pid(getpid()).unwrap();
         for epoch in 0..20 {
             let record = KeeperRecord {
                 label: ReplicaLabel { policy: "web".parse().unwrap(), epoch: Epoch(epoch) },

@@ -40,11 +40,11 @@ pub use self::output::parse_snapshots;
 pub(super) use self::{
     causes::failure,
     output::Contents,
-    process::{Pace, Turn},
+    process::{ScratchLock, WorkKind},
     tags::Tags,
 };
 use self::{
-    causes::{Ended, Outcome},
+    causes::{Outcome, RunResult},
     output::{Listing, Release},
 };
 
@@ -77,7 +77,7 @@ const FORGOTTEN_MAX: usize = 1_000;
 const CLUSTER: &str = "cluster";
 
 /// The environment variables that restic inherits from the node.
-const PASSED: [&str; 8] =
+const INHERITED_VARIABLES: [&str; 8] =
     ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_DIR", "SSL_CERT_FILE", "http_proxy", "https_proxy", "no_proxy"];
 
 /// The restic program on this host, with the settings needed to open one repository.
@@ -91,21 +91,21 @@ pub(super) struct Restic {
     host: String,
     password: SecretValue,
     variables: BTreeMap<String, String>,
-    turn: Option<Turn>,
+    scratch_lock: Option<ScratchLock>,
 }
 
 /// One restic invocation.
 struct Call<'a> {
     words: Vec<OsString>,
-    pace: Pace,
+    work_kind: WorkKind,
     /// The working directory. Temporary files go into its parent, because the node's disk may be too small.
     directory: Option<&'a Path>,
     input: &'a [u8],
 }
 
 impl Call<'_> {
-    fn new(pace: Pace, words: &[&str]) -> Self {
-        Self { words: words.iter().map(OsString::from).collect(), pace, directory: None, input: &[] }
+    fn new(work_kind: WorkKind, words: &[&str]) -> Self {
+        Self { words: words.iter().map(OsString::from).collect(), work_kind, directory: None, input: &[] }
     }
 
     fn with(mut self, word: impl Into<OsString>) -> Self {
@@ -184,7 +184,7 @@ impl Restic {
             host: repository.workload.as_ref().map_or(CLUSTER, Name::as_str).to_owned(),
             password: repository.password.clone(),
             variables: checked_variables(repository)?,
-            turn: None,
+            scratch_lock: None,
         };
         let temporary = node.join(DIRECTORY).join("tmp");
         let made = spawn_blocking(move || DirBuilder::new().recursive(true).mode(0o700).create(temporary)).await;
@@ -194,7 +194,7 @@ impl Restic {
         })?;
 
         let mut release = None;
-        let call = Call::new(Pace::Brief, &["version"]);
+        let call = Call::new(WorkKind::Brief, &["version"]);
         restic.run(&call, |line: &[u8]| release = release.or(Release::parse(line))).await?;
         let advice = format!("Install restic {OLDEST} or later: https://github.com/restic/restic/releases");
         match release {
@@ -209,8 +209,8 @@ impl Restic {
     }
 
     /// Holds this scratch directory lock for as long as a restic process is alive, which may be longer than its call.
-    pub(super) fn holding(self, turn: Turn) -> Self {
-        Self { turn: Some(turn), ..self }
+    pub(super) fn with_lock(self, scratch_lock: ScratchLock) -> Self {
+        Self { scratch_lock: Some(scratch_lock), ..self }
     }
 
     /// Returns the same settings for a repository at another path.
@@ -226,7 +226,7 @@ impl Restic {
         let own = self.node.join(DIRECTORY);
         let mut command = Command::new("restic");
         command.args(&call.words).current_dir(call.directory.unwrap_or(&own)).env_clear();
-        for name in PASSED {
+        for name in INHERITED_VARIABLES {
             if let Some(value) = env::var_os(name) {
                 command.env(name, value);
             }
@@ -241,8 +241,8 @@ impl Restic {
         command
     }
 
-    async fn run(&self, call: &Call<'_>, on_line: impl FnMut(&[u8]) + Send) -> Result<Ended, BackupError> {
-        let running = process::run(self.command(call), call.input, call.pace, self.turn.clone(), on_line);
+    async fn run(&self, call: &Call<'_>, on_line: impl FnMut(&[u8]) + Send) -> Result<RunResult, BackupError> {
+        let running = process::run(self.command(call), call.input, call.work_kind, self.scratch_lock.clone(), on_line);
         Box::pin(running).await.map_err(|error| not_started(&error))
     }
 
@@ -254,55 +254,55 @@ impl Restic {
         secrets
     }
 
-    fn explain(&self, ended: &Ended) -> BackupError {
+    fn explain(&self, ended: &RunResult) -> BackupError {
         causes::explain(ended, &self.node, self.secrets())
     }
 
-    fn require_success(&self, ended: &Ended) -> Result<(), BackupError> {
+    fn require_success(&self, ended: &RunResult) -> Result<(), BackupError> {
         if ended.has_succeeded() { Ok(()) } else { Err(self.explain(ended)) }
     }
 
     /// Runs a call once. Returns how it ended, and the last JSON document that it printed.
-    async fn run_for_answer(&self, call: &Call<'_>) -> Result<(Ended, Vec<u8>), BackupError> {
-        let mut answer = Vec::new();
-        let keep_answer = |line: &[u8]| {
-            if output::is_answer(line) {
-                answer = line.to_vec();
+    async fn run_for_json(&self, call: &Call<'_>) -> Result<(RunResult, Vec<u8>), BackupError> {
+        let mut response = Vec::new();
+        let keep_document = |line: &[u8]| {
+            if output::is_result_document(line) {
+                response = line.to_vec();
             }
         };
-        let ended = self.run(call, keep_answer).await?;
-        Ok((ended, answer))
+        let ended = self.run(call, keep_document).await?;
+        Ok((ended, response))
     }
 
     /// Runs a call. If the repository is locked, removes the stale locks of killed restic processes and retries once.
-    async fn run_past_stale_locks(&self, call: &Call<'_>) -> Result<(Ended, Vec<u8>), BackupError> {
-        let (ended, answer) = self.run_for_answer(call).await?;
+    async fn run_past_stale_locks(&self, call: &Call<'_>) -> Result<(RunResult, Vec<u8>), BackupError> {
+        let (ended, response) = self.run_for_json(call).await?;
         let is_locked = self.require_success(&ended).is_err_and(|error| error.cause == BackupCause::Locked);
         if !is_locked || has_just_booted() {
-            return Ok((ended, answer));
+            return Ok((ended, response));
         }
         // `unlock` keeps every lock whose process may still be running. If it fails, the retry reports the lock.
-        self.run_for_answer(&Call::new(Pace::Brief, &["unlock"])).await?;
-        self.run_for_answer(call).await
+        self.run_for_json(&Call::new(WorkKind::Brief, &["unlock"])).await?;
+        self.run_for_json(call).await
     }
 
-    async fn ask(&self, call: Call<'_>) -> Result<Vec<u8>, BackupError> {
-        let (ended, answer) = self.run_past_stale_locks(&call).await?;
+    async fn run_and_read(&self, call: Call<'_>) -> Result<Vec<u8>, BackupError> {
+        let (ended, response) = self.run_past_stale_locks(&call).await?;
         self.require_success(&ended)?;
-        Ok(answer)
+        Ok(response)
     }
 
     /// Opens the repository and takes a lock, which shows that a backup could write to it.
     pub(super) async fn check(&self) -> Result<(), BackupError> {
-        self.ask(Call::new(Pace::Brief, &["cat", "config"])).await.map(drop)
+        self.run_and_read(Call::new(WorkKind::Brief, &["cat", "config"])).await.map(drop)
     }
 
     pub(super) async fn init(&self) -> Result<(), BackupError> {
-        self.ask(Call::new(Pace::Brief, &["init"])).await.map(drop)
+        self.run_and_read(Call::new(WorkKind::Brief, &["init"])).await.map(drop)
     }
 
-    fn backup_call<'a>(&self, tag: &str, taken: WallTime, pace: Pace) -> Call<'a> {
-        Call::new(pace, &["backup", "--json", "--quiet"])
+    fn backup_call<'a>(&self, tag: &str, taken: WallTime, work_kind: WorkKind) -> Call<'a> {
+        Call::new(work_kind, &["backup", "--json", "--quiet"])
             .with(format!("--host={}", self.host))
             .with(format!("--tag={tag}"))
             .with(format!("--time={}", output::time_argument(taken)))
@@ -315,10 +315,10 @@ impl Restic {
         paths: &[PathBuf],
         taken: WallTime,
         tags: &Tags,
-        pace: Pace,
+        work_kind: WorkKind,
     ) -> BackupResult {
         let call = |options: &[&str]| {
-            let mut call = Call { directory: Some(directory), ..self.backup_call(TAG, taken, pace) };
+            let mut call = Call { directory: Some(directory), ..self.backup_call(TAG, taken, work_kind) };
             call.words.extend(tags.arguments());
             call.words.extend(options.iter().map(OsString::from));
             call.words.extend(paths.iter().map(OsString::from));
@@ -337,7 +337,7 @@ impl Restic {
     pub(super) async fn back_up_bytes(&self, name: &str, bytes: &[u8], taken: WallTime, tags: &Tags) -> BackupResult {
         // Without `--force`, the oldest version would compare the input with the file in the previous snapshot.
         let mut call = self
-            .backup_call(TAG, taken, Pace::Background)
+            .backup_call(TAG, taken, WorkKind::Background)
             .with("--force")
             .with("--stdin")
             .with(format!("--stdin-filename={name}"));
@@ -348,9 +348,9 @@ impl Restic {
     }
 
     /// Runs a backup, and removes the resulting snapshot if it is missing some files.
-    async fn store(&self, call: &Call<'_>, taken: WallTime) -> Result<(Ended, Option<MadeBackup>), BackupError> {
-        let (ended, answer) = self.run_past_stale_locks(call).await?;
-        let made = output::made_backup(&answer, taken);
+    async fn store(&self, call: &Call<'_>, taken: WallTime) -> Result<(RunResult, Option<MadeBackup>), BackupError> {
+        let (ended, response) = self.run_past_stale_locks(call).await?;
+        let made = output::parse_backup(&response, taken);
         if ended.outcome == Outcome::INCOMPLETE
             && let Some(made) = &made
             && let Err(error) = self.forget(&made.snapshot).await
@@ -364,14 +364,14 @@ impl Restic {
 
     /// Uploads the contents of these absolute paths without keeping a snapshot. The data remains until the next prune.
     pub(super) async fn warm_up(&self, paths: &[PathBuf]) -> Result<(), BackupError> {
-        let mut call = self.backup_call(WARM_UP_TAG, WARM_UP_TIME, Pace::Background).with("--");
+        let mut call = self.backup_call(WARM_UP_TAG, WARM_UP_TIME, WorkKind::Background).with("--");
         call.words.extend(paths.iter().map(OsString::from));
-        let (ended, answer) = self.run_past_stale_locks(&call).await?;
+        let (ended, response) = self.run_past_stale_locks(&call).await?;
         // An incomplete snapshot is expected, because files appear and disappear during the upload.
         if ended.outcome != Outcome::INCOMPLETE {
             self.require_success(&ended)?;
         }
-        if let Some(made) = output::made_backup(&answer, WARM_UP_TIME)
+        if let Some(made) = output::parse_backup(&response, WARM_UP_TIME)
             && let Err(error) = self.forget(&made.snapshot).await
         {
             tracing::debug!(reason = error.reason, "a warm-up snapshot remains until old backups are removed");
@@ -380,7 +380,7 @@ impl Restic {
     }
 
     pub(super) async fn forget(&self, snapshot: &str) -> Result<(), BackupError> {
-        self.ask(Call::new(Pace::Brief, &["forget", "--quiet", checked_id(snapshot)?])).await.map(drop)
+        self.run_and_read(Call::new(WorkKind::Brief, &["forget", "--quiet", checked_id(snapshot)?])).await.map(drop)
     }
 
     /// Removes these snapshots and any leftovers from a warm-up.
@@ -392,12 +392,12 @@ impl Restic {
         if snapshots.is_empty() {
             return Ok(());
         }
-        let mut call = Call::new(Pace::Background, &["forget", "--quiet", "--cleanup-cache"]);
+        let mut call = Call::new(WorkKind::Background, &["forget", "--quiet", "--cleanup-cache"]);
         for snapshot in snapshots.iter().take(FORGOTTEN_MAX) {
             call = call.with(checked_id(snapshot)?);
         }
-        self.ask(call).await?;
-        self.ask(Call::new(Pace::Background, &["prune", "--quiet"])).await.map(drop)
+        self.run_and_read(call).await?;
+        self.run_and_read(Call::new(WorkKind::Background, &["prune", "--quiet"])).await.map(drop)
     }
 
     /// Lists the backups, oldest first.
@@ -409,14 +409,15 @@ impl Restic {
     /// repository. A concurrent prune can make one fail but cannot corrupt its result, because restic verifies all
     /// hashes.
     async fn snapshots_with(&self, tag: &str) -> Result<Vec<Snapshot>, BackupError> {
-        let call = Call::new(Pace::Brief, &["snapshots", "--json", "--no-lock"]);
-        let answer = self.ask(call.with(format!("--host={}", self.host)).with(format!("--tag={tag}"))).await?;
-        parse_snapshots(&answer).ok_or_else(output::unreadable)
+        let call = Call::new(WorkKind::Brief, &["snapshots", "--json", "--no-lock"]);
+        let response =
+            self.run_and_read(call.with(format!("--host={}", self.host)).with(format!("--tag={tag}"))).await?;
+        parse_snapshots(&response).ok_or_else(output::unreadable)
     }
 
     /// Lists a snapshot's files, and rejects the snapshot if it is not safe to restore.
     pub(super) async fn contents(&self, snapshot: &str) -> Result<Contents, BackupError> {
-        let call = Call::new(Pace::Awaited, &["ls", "--json", "--no-lock", checked_id(snapshot)?]);
+        let call = Call::new(WorkKind::Awaited, &["ls", "--json", "--no-lock", checked_id(snapshot)?]);
         let mut listing = Listing::default();
         let ended = self.run(&call, |line: &[u8]| listing.add(line)).await?;
         self.require_readable(&ended)?;
@@ -425,11 +426,11 @@ impl Restic {
 
     /// Reads the first `bytes_max` bytes of a file in a snapshot.
     pub(super) async fn read(&self, snapshot: &Contents, path: &str, bytes_max: usize) -> Result<Vec<u8>, BackupError> {
-        let call = Call::new(Pace::Brief, &["dump", "--quiet", "--no-lock", &snapshot.id, path]);
+        let call = Call::new(WorkKind::Brief, &["dump", "--quiet", "--no-lock", &snapshot.id, path]);
         let mut bytes = Vec::new();
         let keep_first = |line: &[u8]| {
-            let room = bytes_max - bytes.len();
-            bytes.extend_from_slice(&line[..line.len().min(room)]);
+            let capacity = bytes_max - bytes.len();
+            bytes.extend_from_slice(&line[..line.len().min(capacity)]);
         };
         let ended = self.run(&call, keep_first).await?;
         self.require_readable(&ended)?;
@@ -438,7 +439,7 @@ impl Restic {
 
     /// Restores all files of a snapshot into an empty directory.
     pub(super) async fn restore(&self, snapshot: &Contents, target: &Path) -> Result<(), BackupError> {
-        let mut call = Call::new(Pace::Awaited, &["restore", "--quiet", "--no-lock", &snapshot.id]);
+        let mut call = Call::new(WorkKind::Awaited, &["restore", "--quiet", "--no-lock", &snapshot.id]);
         if self.restores_holes() {
             call = call.with("--sparse");
         }
@@ -446,7 +447,7 @@ impl Restic {
         if self.release >= EXCLUDES_ATTRIBUTES {
             call = call.with("--exclude-xattr=security.selinux");
         }
-        self.require_readable(&self.run_for_answer(&call.with("--target").with(target)).await?.0)
+        self.require_readable(&self.run_for_json(&call.with("--target").with(target)).await?.0)
     }
 }
 
@@ -488,12 +489,12 @@ mod tests {
             host: CLUSTER.to_owned(),
             variables: checked_variables(&repository).unwrap(),
             password: repository.password,
-            turn: None,
+            scratch_lock: None,
         };
-        let command = restic.command(&restic.backup_call(TAG, WallTime(1_767_323_045_678), Pace::Awaited));
+        let command = restic.command(&restic.backup_call(TAG, WallTime(1_767_323_045_678), WorkKind::Awaited));
         let words: Vec<&str> = command.as_std().get_args().filter_map(OsStr::to_str).collect();
         assert_eq!(words[3..], ["--host=cluster", "--tag=postroad", "--time=2026-01-02 03:04:05.678"]);
-        let variable = |wanted: &str| command.as_std().get_envs().find(|(name, _)| *name == wanted)?.1?.to_str();
+        let variable = |requested: &str| command.as_std().get_envs().find(|(name, _)| *name == requested)?.1?.to_str();
         assert_eq!(variable("RESTIC_REPOSITORY"), Some("rest:https://me:a%2Fb%40c@backups.example.org/cluster"));
         assert_eq!(variable("RESTIC_PASSWORD"), Some("the password"));
     }

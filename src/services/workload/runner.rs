@@ -121,8 +121,8 @@ fn spec(start: ReplicaStart, allowed_users: Option<Vec<String>>) -> ReplicaSpec 
 }
 
 /// Describes any guarantee that this host cannot provide for a replica.
-fn gap(replica: &RunningReplica, wanted: Limits) -> Option<String> {
-    if replica.limits() != wanted {
+fn gap(replica: &RunningReplica, limits: Limits) -> Option<String> {
+    if replica.limits() != limits {
         return Some("some of its limits are not enforced: this host has no cgroup controllers for them".to_owned());
     }
     (replica.containment() != ContainmentKind::Cgroup).then(|| replica.containment().gap().to_owned())
@@ -134,7 +134,7 @@ impl SystemReplica {
         starting: impl Future<Output = Result<RunningReplica, StartError>> + Send + 'static,
         limits: Limits,
     ) -> Self {
-        let (orders, mut heard) = mpsc::channel(ORDERS_MAX);
+        let (orders, mut received) = mpsc::channel(ORDERS_MAX);
         let (seen, state) = watch::channel(ReplicaState::default());
         tokio::spawn(async move {
             let end = match starting.await {
@@ -150,7 +150,7 @@ impl SystemReplica {
                         tokio::select! {
                             biased;
                             end = replica.ended() => break end,
-                            Some(order) = heard.recv() => {
+                            Some(order) = received.recv() => {
                                 // Ignore errors, because the replica is stopped even if its keeper is dead or hung.
                                 let _ = replica.order(order);
                             }

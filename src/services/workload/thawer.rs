@@ -42,8 +42,8 @@ impl Thawer {
         Ok(Self(stream))
     }
 
-    /// Sends the switches and the deadline to the helper. No reply is needed, because the socket buffers the messages
-    /// even if the keeper dies.
+    /// Sends the freeze files and the deadline to the helper. No reply is needed, because the socket buffers the
+    /// messages even if the keeper dies.
     pub(super) fn guard<'a>(&self, switches: impl Iterator<Item = &'a File>, until: MonotonicTime) -> io::Result<()> {
         for switch in switches {
             descriptors::send(&self.0, &[switch.try_clone()?.into()])?;

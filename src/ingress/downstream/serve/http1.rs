@@ -27,15 +27,15 @@ use super::{BUFFER_BYTES_MAX, close, drained, log_refusal};
 use crate::{
     access::LoggedBody,
     downstream::{
-        activity::Quiet,
-        body::{AnswerBody, OpenRequest, RequestBody},
+        activity::Inactivity,
+        body::{OpenRequest, RequestBody, ResponseBody},
         client::Client,
         client_stream::ClientStream,
         drain::Stage,
         http1_heads::HTTP2_PREFACE,
     },
     proxy::Proxy,
-    upstream::http1::interim_answer,
+    upstream::http1::interim_response,
 };
 
 const HEAD_TIMED_OUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
@@ -100,7 +100,7 @@ async fn until_paused(
     let activity = &client.activity;
     let asking = Arc::clone(client);
     let proxy = Arc::clone(proxy);
-    let service = service_fn(move |request| answer(&proxy, &asking, request));
+    let service = service_fn(move |request| respond(&proxy, &asking, request));
     let mut builder = http1::Builder::new();
     // The caller enforces the header timeout, because hyper would create a timer for each request.
     builder.header_read_timeout(None).max_header_size(limits.header_bytes);
@@ -114,12 +114,12 @@ async fn until_paused(
             tokio::select! {
                 biased;
                 ended = &mut connection => ended,
-                () = client.member.reaches(Stage::Cut) => return None,
+                () = client.member.wait_for_stage(Stage::Cut) => return None,
             }
         }
         // A new parser would mistake the rest of an unread body for a request.
-        quiet = activity.quiet(limits, |now| !now.has_unread_body()) => {
-            let parts = connection.into_parts().filter(|_| quiet == Quiet::Paused)?;
+        quiet = activity.wait_for_inactivity(limits, |now| !now.has_unread_body()) => {
+            let parts = connection.into_parts().filter(|_| quiet == Inactivity::Paused)?;
             let mut stream = parts.io.into_inner();
             stream.put_back(&parts.read_buf);
             return Some(stream);
@@ -140,11 +140,11 @@ async fn until_paused(
     None
 }
 
-fn answer(
+fn respond(
     proxy: &Arc<Proxy>,
     client: &Arc<Client>,
     request: Request<Incoming>,
-) -> impl Future<Output = Result<Response<AnswerBody<LoggedBody>>, Infallible>> + Send + use<> {
+) -> impl Future<Output = Result<Response<ResponseBody<LoggedBody>>, Infallible>> + Send + use<> {
     let proxy = Arc::clone(proxy);
     let open = OpenRequest::begin(client);
     let (mut head, body) = request.into_parts();
@@ -157,12 +157,12 @@ fn answer(
         let client = &open.client;
         let interims = proxy.interims(head.version);
         let mut has_interim = false;
-        let mut answer = {
-            let mut answering = pin!(proxy.answer(client, Request::from_parts(head, body), &interims));
+        let mut response = {
+            let mut responding = pin!(proxy.handle_request(client, Request::from_parts(head, body), &interims));
             poll_fn(|waker| {
-                let polled = answering.as_mut().poll(waker);
+                let polled = responding.as_mut().poll(waker);
                 for interim in interims.take() {
-                    interim_answer(&mut lock(&client.interim_bytes), &interim);
+                    interim_response(&mut lock(&client.interim_bytes), &interim);
                     has_interim = true;
                 }
                 polled
@@ -176,14 +176,14 @@ fn answer(
             yield_now().await;
             *lock(&client.interim_bytes) = Vec::new();
         }
-        lock(&client.heads).note_answer();
+        lock(&client.heads).record_response();
         let is_last = restored.is_err()
             || client.member.is_draining()
             || client.place.overload.is_some()
             || client.activity.has_unread_body();
-        if is_last && answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-            answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(answer.map(|body| AnswerBody::new(body, open)))
+        Ok(response.map(|body| ResponseBody::new(body, open)))
     }
 }

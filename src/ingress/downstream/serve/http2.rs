@@ -23,8 +23,8 @@ use hyper::{
 use super::{BUFFER_BYTES_MAX, drained};
 use crate::{
     downstream::{
-        activity::Quiet,
-        body::{AnswerBody, OpenRequest, Piece, RequestBody},
+        activity::Inactivity,
+        body::{Chunk, OpenRequest, RequestBody, ResponseBody},
         client::Client,
         client_stream::ClientStream,
         drain::Stage,
@@ -32,7 +32,7 @@ use crate::{
     },
     http2_body::{self, Received},
     http2_frames::FRAME_BUDGET_BYTES,
-    proxy::{Answer, Proxy},
+    proxy::{Proxy, ProxyResponse},
 };
 
 /// The maximum number of concurrent streams per connection. Browsers expect at least this many (RFC 9113, 6.5.2).
@@ -51,9 +51,9 @@ pub(super) async fn serve(stream: ClientStream, client: &Arc<Client>, proxy: &Ar
     tokio::select! {
         biased;
         () = accept(&mut connection, client, proxy) => return,
-        () = client.member.reaches(Stage::Draining) => {}
-        quiet = activity.quiet(limits, |_| false) => {
-            if quiet == Quiet::Stalled {
+        () = client.member.wait_for_stage(Stage::Draining) => {}
+        quiet = activity.wait_for_inactivity(limits, |_| false) => {
+            if quiet == Inactivity::Stalled {
                 return;
             }
         }
@@ -63,13 +63,13 @@ pub(super) async fn serve(stream: ClientStream, client: &Arc<Client>, proxy: &Ar
     tokio::select! {
         biased;
         () = accept(&mut connection, client, proxy) => {}
-        () = client.member.reaches(Stage::Cut) => {}
+        () = client.member.wait_for_stage(Stage::Cut) => {}
         // The second GOAWAY waits for a ping reply, which never comes if the client does not read while it is idle.
-        _ = activity.quiet(limits, |now| !now.was_blocked_lately()) => {}
+        _ = activity.wait_for_inactivity(limits, |now| !now.was_recently_blocked()) => {}
     }
 }
 
-async fn handshake(stream: ClientStream, client: &Client) -> Option<Box<Connection<ClientStream, Piece>>> {
+async fn handshake(stream: ClientStream, client: &Client) -> Option<Box<Connection<ClientStream, Chunk>>> {
     let limits = &client.policy.limits;
     let handshake = Builder::new()
         .max_concurrent_streams(STREAMS_MAX)
@@ -83,12 +83,12 @@ async fn handshake(stream: ClientStream, client: &Client) -> Option<Box<Connecti
         biased;
         connection = handshake => connection.ok().map(Box::new),
         () = drained(client) => None,
-        _ = client.activity.quiet(limits, |_| false) => None,
+        _ = client.activity.wait_for_inactivity(limits, |_| false) => None,
     }
 }
 
 /// Drives the connection until it ends. Clients may disconnect in any way, so errors are not logged.
-async fn accept(connection: &mut Connection<ClientStream, Piece>, client: &Arc<Client>, proxy: &Arc<Proxy>) {
+async fn accept(connection: &mut Connection<ClientStream, Chunk>, client: &Arc<Client>, proxy: &Arc<Proxy>) {
     let mut poll_accept = |waker: &mut Context<'_>| {
         let accepted = connection.poll_accept(waker);
         if accepted.is_pending() {
@@ -110,24 +110,24 @@ fn respond(
     proxy: &Arc<Proxy>,
     client: &Arc<Client>,
     request: Request<RecvStream>,
-    mut sender: SendResponse<Piece>,
+    mut sender: SendResponse<Chunk>,
 ) -> impl Future<Output = ()> + Send + use<> {
     let proxy = Arc::clone(proxy);
     let open = OpenRequest::begin(client);
     let (head, stream) = request.into_parts();
     let body = RequestBody::new(&head, Either::Right(Received::new(&head.headers, stream, &client.bodies)), client);
     async move {
-        let answer = {
+        let response = {
             let interims = proxy.interims(head.version);
-            let mut answering = pin!(proxy.answer(&open.client, Request::from_parts(head, body), &interims));
+            let mut responding = pin!(proxy.handle_request(&open.client, Request::from_parts(head, body), &interims));
             poll_fn(|waker| {
-                let polled = answering.as_mut().poll(waker);
+                let polled = responding.as_mut().poll(waker);
                 // h2 would send an interim response even after a reset.
                 if sender.poll_reset(waker).is_ready() {
                     return Poll::Ready(None);
                 }
                 for mut interim in interims.take() {
-                    http2_body::keep_out_of_table(interim.headers_mut());
+                    http2_body::mark_never_indexed(interim.headers_mut());
                     // h2 rejects only connection-specific headers, which have already been removed.
                     let _ = sender.send_informational(interim);
                 }
@@ -135,24 +135,24 @@ fn respond(
             })
             .await
         };
-        let Some((head, body)) = answer.map(|answer| completed(answer).into_parts()) else { return };
+        let Some((head, body)) = response.map(|response| completed(response).into_parts()) else { return };
         let has_ended = body.is_end_stream();
         if let (Ok(mut stream), false) = (sender.send_response(Response::from_parts(head, ()), has_ended), has_ended) {
-            http2_body::send(&mut stream, &mut AnswerBody::new(body, open)).await;
+            http2_body::send(&mut stream, &mut ResponseBody::new(body, open)).await;
         }
     }
 }
 
 /// Adds the date and the length where they are missing (RFC 9110, 6.6.1 and 8.6), as hyper does over HTTP/1.1.
-fn completed(mut answer: Answer) -> Answer {
-    let length = answer.body().size_hint().exact().filter(|_| !answer.body().is_end_stream());
-    let headers = answer.headers_mut();
+fn completed(mut response: ProxyResponse) -> ProxyResponse {
+    let length = response.body().size_hint().exact().filter(|_| !response.body().is_end_stream());
+    let headers = response.headers_mut();
     headers.entry(header::DATE).or_insert_with(|| {
         HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())).expect("a date is valid in a header")
     });
     if let Some(length) = length {
         headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
     }
-    http2_body::keep_out_of_table(headers);
-    answer
+    http2_body::mark_never_indexed(headers);
+    response
 }

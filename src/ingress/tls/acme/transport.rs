@@ -23,14 +23,14 @@ use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum response size. The response with the certificate chain is a few KiB.
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// Why a request to the CA failed.
 #[derive(Debug, thiserror::Error)]
 enum RequestError {
     #[error("could not reach the CA: {0}")]
     Unreachable(String),
-    #[error("the CA's response exceeds {} KiB", ANSWER_BYTES_MAX >> 10)]
+    #[error("the CA's response exceeds {} KiB", RESPONSE_BYTES_MAX >> 10)]
     TooLarge,
     #[error("the CA's directory contains an invalid URL: {0}")]
     InvalidUrl(hyper::http::uri::InvalidUri),
@@ -66,13 +66,13 @@ impl Transport {
         let Ok(body) = body.collect().await;
         let unreachable = |error| RequestError::Unreachable(web::explain(error));
         let request = self.client.request(head.method.clone(), head.uri.to_string()).headers(head.headers);
-        let mut answer = request.body(body.to_bytes()).send().await.map_err(unreachable)?;
-        let status = answer.status();
-        let mut headers = answer.headers().clone();
+        let mut reply = request.body(body.to_bytes()).send().await.map_err(unreachable)?;
+        let status = reply.status();
+        let mut headers = reply.headers().clone();
         let mut body = Vec::new();
-        while let Some(chunk) = answer.chunk().await.map_err(unreachable)? {
+        while let Some(chunk) = reply.chunk().await.map_err(unreachable)? {
             body.extend_from_slice(&chunk);
-            if body.len() > ANSWER_BYTES_MAX {
+            if body.len() > RESPONSE_BYTES_MAX {
                 return Err(RequestError::TooLarge);
             }
         }

@@ -10,7 +10,7 @@ use std::{
 use postroad_cluster::certificate::view::Source;
 use postroad_host::{config::http::Http, output::errors::Failure, system::certificate::CertificateFiles};
 
-use super::table::Held;
+use super::table::LoadedCertificate;
 
 /// The maximum number of directory entries. All entries are read twice a minute, and a wrong path must not make that
 /// expensive.
@@ -28,14 +28,14 @@ pub(super) struct Files {
     /// Set if the configuration keys are inconsistent.
     misconfigured: Option<Failure>,
     /// The usable certificates, by path.
-    held: BTreeMap<PathBuf, Arc<Held>>,
+    loaded: BTreeMap<PathBuf, Arc<LoadedCertificate>>,
     /// The errors of the last scan, by certificate path.
     failures: BTreeMap<PathBuf, Failure>,
 }
 
 impl Files {
     /// Collects the paths from a configuration, without reading the files.
-    pub(super) fn of(config: &Http) -> Self {
+    pub(super) fn from_config(config: &Http) -> Self {
         let wrong = if config.certificate.is_some() != config.key.is_some() {
             Some(("only one of http.certificate and http.key is set", "Set both, or neither"))
         } else if config.listen_tls.is_none() && (config.certificate.is_some() || config.certificates.is_some()) {
@@ -62,7 +62,7 @@ impl Files {
     /// Rereads all files. If a file has become unusable, its previous certificate is kept, because the file may be
     /// partially written.
     pub(super) fn read(mut self) -> Self {
-        let mut held = BTreeMap::new();
+        let mut loaded = BTreeMap::new();
         let mut failures = BTreeMap::new();
         let mut pairs = BTreeMap::new();
         if let Some(directory) = &self.directory {
@@ -70,13 +70,13 @@ impl Files {
                 Ok(listed) => pairs = listed,
                 Err(error) => {
                     failures.insert(directory.clone(), unusable(directory, &error).hint(LAYOUT));
-                    held.clone_from(&self.held);
+                    loaded.clone_from(&self.loaded);
                 }
             }
         }
         pairs.extend(self.fallback.clone());
         for (certificate, key) in pairs {
-            let before = self.held.get(&certificate);
+            let before = self.loaded.get(&certificate);
             let found = match load(&certificate, key, self.fallback_path() == Some(&certificate)) {
                 Ok(found) => {
                     if before.is_some_and(|before| before.key.cert != found.key.cert) {
@@ -89,14 +89,14 @@ impl Files {
                     before.cloned()
                 }
             };
-            held.extend(found.map(|found| (certificate, found)));
+            loaded.extend(found.map(|found| (certificate, found)));
         }
         for (path, failure) in &failures {
             if self.failures.get(path).is_none_or(|known| known.message != failure.message) {
                 tracing::warn!(code = %failure.code, "{failure}");
             }
         }
-        self.held = held;
+        self.loaded = loaded;
         self.failures = failures;
         self
     }
@@ -106,12 +106,12 @@ impl Files {
     }
 
     /// Returns the certificate from `http.certificate`.
-    pub(super) fn fallback(&self) -> Option<&Arc<Held>> {
-        self.held.get(self.fallback_path()?)
+    pub(super) fn fallback(&self) -> Option<&Arc<LoadedCertificate>> {
+        self.loaded.get(self.fallback_path()?)
     }
 
-    pub(super) fn held(&self) -> impl Iterator<Item = &Arc<Held>> {
-        self.held.values()
+    pub(super) fn loaded(&self) -> impl Iterator<Item = &Arc<LoadedCertificate>> {
+        self.loaded.values()
     }
 
     pub(super) fn failures(&self) -> impl Iterator<Item = &Failure> {
@@ -120,17 +120,17 @@ impl Files {
 
     /// Returns the error that keeps the TLS port closed: an invalid configuration, or an `http.certificate` that was
     /// never usable.
-    pub(super) fn obstacle(&self) -> Option<&Failure> {
-        let never_usable = self.fallback_path().filter(|path| !self.held.contains_key(*path));
+    pub(super) fn blocking_error(&self) -> Option<&Failure> {
+        let never_usable = self.fallback_path().filter(|path| !self.loaded.contains_key(*path));
         self.misconfigured.as_ref().or_else(|| self.failures.get(never_usable?))
     }
 }
 
-fn unusable(path: &Path, why: &dyn std::fmt::Display) -> Failure {
-    Failure::refused("HTTP_CERTIFICATE", format!("could not use {}: {why}", path.display()))
+fn unusable(path: &Path, reason: &dyn std::fmt::Display) -> Failure {
+    Failure::refused("HTTP_CERTIFICATE", format!("could not use {}: {reason}", path.display()))
 }
 
-fn load(certificate: &Path, key: PathBuf, is_fallback: bool) -> Result<Held, Failure> {
+fn load(certificate: &Path, key: PathBuf, is_fallback: bool) -> Result<LoadedCertificate, Failure> {
     let files = CertificateFiles {
         section: "http",
         unusable: "HTTP_CERTIFICATE",
@@ -138,13 +138,15 @@ fn load(certificate: &Path, key: PathBuf, is_fallback: bool) -> Result<Held, Fai
         certificate: certificate.to_owned(),
         key,
     };
-    let held = files.load().and_then(|key| Held::new(key, Source::File).map_err(|why| unusable(certificate, &why)));
-    match held {
-        Ok(held) if !is_fallback && held.names.is_empty() => {
+    let loaded = files
+        .load()
+        .and_then(|key| LoadedCertificate::new(key, Source::File).map_err(|reason| unusable(certificate, &reason)));
+    match loaded {
+        Ok(loaded) if !is_fallback && loaded.names.is_empty() => {
             Err(unusable(certificate, &"it has no subject alternative name, so no client would accept it").hint(LAYOUT))
         }
         Err(failure) if !is_fallback && failure.code == files.unusable => Err(failure.hint(LAYOUT)),
-        held => held,
+        loaded => loaded,
     }
 }
 

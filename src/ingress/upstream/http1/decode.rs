@@ -194,10 +194,10 @@ mod tests {
 
     /// Decodes a response that arrives `step` bytes at a time. Returns the body with its trailers, and whether the
     /// connection can be reused.
-    fn read(answer: &str, step: usize) -> Result<(String, bool), Invalid> {
+    fn read(response: &str, step: usize) -> Result<(String, bool), Invalid> {
         let (mut unread, mut known, mut body) = (Bytes::new(), None, String::new());
-        for piece in answer.as_bytes().chunks(step) {
-            unread = [&unread[..], piece].concat().into();
+        for chunk in response.as_bytes().chunks(step) {
+            unread = [&unread[..], chunk].concat().into();
             if known.is_none() {
                 known = head(&mut unread, &Method::GET)?;
             }

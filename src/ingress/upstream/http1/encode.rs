@@ -24,7 +24,7 @@ use crate::{
 const HEAD_BYTES: usize = 1 << 10;
 
 /// The first bytes of a request.
-pub(super) struct Beginning {
+pub(super) struct RequestStart {
     /// The head, followed by the part of the body that has already arrived.
     pub(super) bytes: Vec<u8>,
     pub(super) is_chunked: bool,
@@ -32,7 +32,7 @@ pub(super) struct Beginning {
     pub(super) is_last: bool,
 }
 
-pub(super) fn beginning(head: &Parts, upload: &Upload, may_reuse: bool) -> Beginning {
+pub(super) fn request_start(head: &Parts, upload: &Upload, may_reuse: bool) -> RequestStart {
     let has_trailers = upload.trailers.is_some() || !upload.is_held() && head.headers.contains_key(header::TRAILER);
     let length = upload.size_hint().exact().filter(|_| !has_trailers);
     let mut bytes = Vec::with_capacity(HEAD_BYTES + upload.data.len());
@@ -76,16 +76,16 @@ pub(super) fn beginning(head: &Parts, upload: &Upload, may_reuse: bool) -> Begin
             last_chunk(&mut bytes, upload.trailers.as_deref());
         }
     }
-    Beginning { bytes, is_chunked: length.is_none(), is_last }
+    RequestStart { bytes, is_chunked: length.is_none(), is_last }
 }
 
-pub(crate) fn interim_answer(bytes: &mut Vec<u8>, answer: &Response<()>) {
-    let status = answer.status();
+pub(crate) fn interim_response(bytes: &mut Vec<u8>, response: &Response<()>) {
+    let status = response.status();
     for part in ["HTTP/1.1 ", status.as_str(), " ", status.canonical_reason().unwrap_or_default(), "\r\n"] {
         bytes.extend_from_slice(part.as_bytes());
     }
-    for (name, value) in answer.headers() {
-        field(bytes, Spelling::spell(answer.extensions().get(), name), value.as_bytes());
+    for (name, value) in response.headers() {
+        field(bytes, Spelling::spell(response.extensions().get(), name), value.as_bytes());
     }
     bytes.extend_from_slice(b"\r\n");
 }
@@ -156,7 +156,7 @@ mod tests {
             let request = named.into_iter().fold(request, |request, (name, value)| request.header(name, value));
             let mut upload = Upload::default();
             (upload.data, upload.trailers) = (data.into(), trailers);
-            let written = beginning(&request.body(()).unwrap().into_parts().0, &upload, true);
+            let written = request_start(&request.body(()).unwrap().into_parts().0, &upload, true);
             let text = str::from_utf8(&written.bytes).unwrap();
             assert_eq!(text, format!("{method} /a?b HTTP/1.1\r\nhost: c\r\n{expected}"));
             assert_eq!(written.is_last, is_last, "{text}");

@@ -28,7 +28,7 @@ const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 
 /// How long later probes keep reusing a queued attempt. The limit exists because the attempt's connection may have died
 /// silently.
-const ATTEMPT_KEPT_FOR: Duration = Duration::from_secs(30);
+const ATTEMPT_RETENTION: Duration = Duration::from_secs(30);
 
 /// A login and its queries, which may outlive the probe that started them.
 pub(super) struct Attempt {
@@ -51,7 +51,7 @@ pub(super) struct Queued(Mutex<Vec<Attempt>>);
 impl Queued {
     pub(super) fn take(&self, address: SocketAddr) -> Option<Attempt> {
         let mut all = lock(&self.0);
-        all.retain(|attempt| attempt.address == address && attempt.began.elapsed() < ATTEMPT_KEPT_FOR);
+        all.retain(|attempt| attempt.address == address && attempt.began.elapsed() < ATTEMPT_RETENTION);
         all.pop()
     }
 
@@ -68,22 +68,22 @@ impl Queued {
 /// Runs alongside a probe, and completes shortly before the probe's timeout if the node responds to a handshake.
 /// `may_log_in` is false during the backoff after a rejected login.
 pub(super) async fn watch(login: &Login, may_log_in: bool) -> ProbeError {
-    let began = Instant::now();
+    let started = Instant::now();
     let timeout = login.settings.timeout;
-    sleep_until(began + timeout * SLOW_PERCENT / 100).await;
-    let answers = match login.settings.engine.protocol() {
-        Protocol::Postgres => postgres_answers(login).await,
+    sleep_until(started + timeout * SLOW_PERCENT / 100).await;
+    let responses = match login.settings.engine.protocol() {
+        Protocol::Postgres => postgres_responds(login).await,
         // MySQL and MariaDB count each incomplete handshake against the client's address, so perform a full login.
         Protocol::Mysql => may_log_in && Session::open(login).await.err().is_none_or(|error| error.cause.is_refusal()),
     };
-    if !answers {
+    if !responses {
         return pending().await;
     }
-    sleep_until(began + timeout * BUSY_PERCENT / 100).await;
+    sleep_until(started + timeout * BUSY_PERCENT / 100).await;
     ProbeError::new(ProbeErrorKind::Busy, "")
 }
 
-async fn postgres_answers(login: &Login) -> bool {
+async fn postgres_responds(login: &Login) -> bool {
     let Ok(mut stream) = connect::tcp(&login.settings, login.address).await else { return false };
     stream.write_all(&GSS_REQUEST).await.is_ok() && matches!(stream.read_u8().await, Ok(b'G' | b'N'))
 }

@@ -21,7 +21,7 @@ use tokio::{
 use super::settings::ProbeSettings;
 
 /// How long a dropped connection has to shut down cleanly. Servers log connections that end abruptly.
-const GOODBYE: Duration = Duration::from_secs(1);
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// Connects to `address` and sends the PROXY header if it is enabled. The probe's overall timeout limits the wait.
 pub(super) async fn tcp(settings: &ProbeSettings, address: SocketAddr) -> Result<TcpStream, ProbeError> {
@@ -68,18 +68,18 @@ fn refused(address: SocketAddr, error: &io::Error) -> ProbeError {
 }
 
 /// The task that drives a connection's I/O. It stops shortly after this value is dropped.
-pub(super) struct Carrier {
+pub(super) struct ConnectionTask {
     _alive: oneshot::Sender<()>,
 }
 
-impl Carrier {
+impl ConnectionTask {
     /// Spawns `work`. Its result is discarded, because the running query receives any error.
     pub(super) fn spawn(work: impl Future + Send + 'static) -> Self {
         let (alive, dropped) = oneshot::channel();
         let ended = async {
             // Nothing is ever sent.
             let _ = dropped.await;
-            sleep(GOODBYE).await;
+            sleep(CLOSE_GRACE).await;
         };
         tokio::spawn(async move {
             let work = async { drop(work.await) };

@@ -41,7 +41,7 @@ impl Columns {
     /// Converts the query result to a probe response.
     ///
     /// # Errors Fails if a column is missing or invalid.
-    pub(super) fn answer(&self, address: SocketAddr, rows: &[Row]) -> Result<ProbeAnswer, ProbeError> {
+    pub(super) fn parse_rows(&self, address: SocketAddr, rows: &[Row]) -> Result<ProbeAnswer, ProbeError> {
         let row = only(rows.to_vec())?;
         let role = self.role(text(&row, &self.role)?)?;
         let optional = |column: &Option<String>| column.as_ref().map(|column| number(&row, column)).transpose();
@@ -82,8 +82,8 @@ impl Columns {
         ];
         let known = words.iter().find(|(known, _)| known.eq_ignore_ascii_case(word.trim()));
         known.map(|(_, role)| *role).ok_or_else(|| {
-            let wanted = format!("{}, {} or {}", self.role_primary, self.role_secondary, self.role_none);
-            ProbeError::new(ProbeErrorKind::Answer, format_args!("its role is {word:?}, expected {wanted}"))
+            let expected = format!("{}, {} or {}", self.role_primary, self.role_secondary, self.role_none);
+            ProbeError::new(ProbeErrorKind::Answer, format_args!("its role is {word:?}, expected {expected}"))
         })
     }
 }
@@ -124,13 +124,13 @@ mod tests {
     #[test]
     fn reads_the_configured_columns() {
         let address = "10.0.0.1:3306".parse().unwrap();
-        let answer = columns().answer(address, &[row("Leader", "7")]).unwrap();
+        let response = columns().parse_rows(address, &[row("Leader", "7")]).unwrap();
         assert_eq!(
-            (answer.identity.as_deref(), answer.role, answer.epoch, answer.writable),
+            (response.identity.as_deref(), response.role, response.epoch, response.writable),
             (Some("n1"), Role::Primary, 7, true)
         );
-        assert_eq!(answer.replicas, [Replica::Identity("n2".into()), Replica::Identity("n3".into())]);
-        let refused = |rows: &[Row]| columns().answer(address, rows).unwrap_err().detail;
+        assert_eq!(response.replicas, [Replica::Identity("n2".into()), Replica::Identity("n3".into())]);
+        let refused = |rows: &[Row]| columns().parse_rows(address, rows).unwrap_err().detail;
         assert_eq!(refused(&[row("boss", "7")]), "its role is \"boss\", expected leader, follower or single");
         assert_eq!(refused(&[row("leader", "x")]), "column term is \"x\", not an integer");
         assert_eq!(refused(&[]), "the query returned no rows");

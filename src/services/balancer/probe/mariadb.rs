@@ -92,7 +92,7 @@ fn release(version: &str) -> (u32, u32, u32) {
 }
 
 /// Probes a MariaDB or MySQL node.
-pub(super) async fn ask(
+pub(super) async fn run_probe(
     session: &mut Session,
     settings: &ProbeSettings,
     address: SocketAddr,
@@ -136,11 +136,11 @@ pub(super) async fn ask(
     if let Some(sources) = dialect.sources {
         match session.rows(sources(version)).await {
             // Without either privilege, a replica would look like a primary.
-            Err(failure) if failure.cause.is_refusal() && sees_sessions(session).await? => {
+            Err(failure) if failure.cause.is_refusal() && can_list_sessions(session).await? => {
                 refused = Some(failure);
                 gaps.streams = source.replicates;
             }
-            rows => source = Source::of_channels(&rows?),
+            rows => source = Source::from_channels(&rows?),
         }
     }
     let role = match () {
@@ -153,7 +153,7 @@ pub(super) async fn ask(
 
     let epoch = match epoch(session, settings).await {
         // A secondary is reported even if it rejects the epoch query. All other roles need an epoch.
-        outcome if role == Role::Secondary => unless_refused(outcome, &mut refused)?,
+        outcome if role == Role::Secondary => skip_if_rejected(outcome, &mut refused)?,
         outcome => Some(outcome?),
     };
     gaps.epoch = epoch.is_none();
@@ -161,12 +161,12 @@ pub(super) async fn ask(
     gaps.gtids = text(&row, "counts").is_ok_and(|mode| !mode.starts_with("ON"));
     let mut file = None;
     if leads && followed {
-        file = unless_refused(log_file(session, (dialect.log)(version)).await, &mut refused)?.flatten();
+        file = skip_if_rejected(log_file(session, (dialect.log)(version)).await, &mut refused)?.flatten();
     }
     let gtids = (dialect.gtids)(&row, text(&row, if leads { "written" } else { "replayed" })?);
     let mut listed = Some(Vec::new());
     if followed {
-        listed = unless_refused(replicas(session, dialect, version, identity).await, &mut refused)?;
+        listed = skip_if_rejected(replicas(session, dialect, version, identity).await, &mut refused)?;
     }
     gaps.streams |= listed.is_none();
     let mut position = None;
@@ -198,7 +198,7 @@ pub(super) async fn ask(
 }
 
 /// Lets the probe continue without a query that the node rejects, and records the first such rejection.
-fn unless_refused<T>(
+fn skip_if_rejected<T>(
     outcome: Result<T, ProbeError>,
     refused: &mut Option<ProbeError>,
 ) -> Result<Option<T>, ProbeError> {
@@ -252,7 +252,7 @@ struct Source {
 
 impl Source {
     /// Parses MySQL's replica status, whose columns were renamed in 8.0.22.
-    fn of_channels(rows: &[Row]) -> Self {
+    fn from_channels(rows: &[Row]) -> Self {
         let mut source = Self { replicates: false, streams_as: None };
         for row in rows {
             let column = |new, old| text(row, new).or_else(|_| text(row, old)).unwrap_or_default();
@@ -277,7 +277,7 @@ fn source_name(server_id: &str) -> String {
 
 /// Whether the account has the PROCESS privilege. The process list does not reveal this, because it silently omits
 /// other accounts' sessions.
-async fn sees_sessions(session: &mut Session) -> Result<bool, ProbeError> {
+async fn can_list_sessions(session: &mut Session) -> Result<bool, ProbeError> {
     match session.rows("SELECT COUNT(*) FROM information_schema.innodb_cmp").await {
         Err(failure) if !failure.cause.is_refusal() => Err(failure),
         outcome => Ok(!outcome.is_err_and(|failure| failure.cause == ProbeErrorKind::Rights)),
@@ -320,7 +320,7 @@ async fn replicas(
     }
     let rows =
         session.rows("SELECT host FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'").await?;
-    if rows.is_empty() && !sees_sessions(session).await? {
+    if rows.is_empty() && !can_list_sessions(session).await? {
         return Err(ProbeError::new(
             ProbeErrorKind::Rights,
             "the account needs the PROCESS privilege to see replicas and sessions",
@@ -341,12 +341,12 @@ mod tests {
 
     #[test]
     fn mysql_statements_depend_on_server_version() {
-        let asked = |version| ((MYSQL_DIALECT.log)(version), (MYSQL_DIALECT.list)(version));
-        assert_eq!(asked("5.7.44-log"), ("SHOW MASTER STATUS", "SHOW SLAVE HOSTS"));
-        assert_eq!(asked("8.0.21"), ("SHOW MASTER STATUS", "SHOW SLAVE HOSTS"));
-        assert_eq!(asked("8.0.36-28.1"), ("SHOW MASTER STATUS", "SHOW REPLICAS"));
-        assert_eq!(asked("8.4.3"), ("SHOW BINARY LOG STATUS", "SHOW REPLICAS"));
-        assert_eq!(asked("9.1.0-commercial"), ("SHOW BINARY LOG STATUS", "SHOW REPLICAS"));
-        assert_eq!(asked("8.0.mysql_aurora.3.05"), ("SHOW MASTER STATUS", "SHOW SLAVE HOSTS"));
+        let requested = |version| ((MYSQL_DIALECT.log)(version), (MYSQL_DIALECT.list)(version));
+        assert_eq!(requested("5.7.44-log"), ("SHOW MASTER STATUS", "SHOW SLAVE HOSTS"));
+        assert_eq!(requested("8.0.21"), ("SHOW MASTER STATUS", "SHOW SLAVE HOSTS"));
+        assert_eq!(requested("8.0.36-28.1"), ("SHOW MASTER STATUS", "SHOW REPLICAS"));
+        assert_eq!(requested("8.4.3"), ("SHOW BINARY LOG STATUS", "SHOW REPLICAS"));
+        assert_eq!(requested("9.1.0-commercial"), ("SHOW BINARY LOG STATUS", "SHOW REPLICAS"));
+        assert_eq!(requested("8.0.mysql_aurora.3.05"), ("SHOW MASTER STATUS", "SHOW SLAVE HOSTS"));
     }
 }

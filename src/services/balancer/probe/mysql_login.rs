@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    connect::{self, Carrier, lost},
+    connect::{self, ConnectionTask, lost},
     settings::{ProbeSettings, Tls},
     tls,
 };
@@ -52,12 +52,12 @@ pub(super) async fn open(
     settings: &ProbeSettings,
     password: Option<&str>,
     address: SocketAddr,
-) -> Result<(Conn, Carrier), ProbeError> {
+) -> Result<(Conn, ConnectionTask), ProbeError> {
     let mut far = connect::tcp(settings, address).await?;
     // Until the greeting arrives, make a close reset the connection. A stalled server does not count a connection that
     // was reset in its backlog as an abandoned handshake.
     SockRef::from(&far).set_linger(Some(Duration::ZERO)).map_err(lost)?;
-    let (_, greeting) = read(&mut far).await.map_err(broken)?;
+    let (_, greeting) = read(&mut far).await.map_err(io_failure)?;
     SockRef::from(&far).set_linger(None).map_err(lost)?;
     check(&greeting)?;
     let offers_tls = offers_tls(&greeting).ok_or_else(|| {
@@ -70,9 +70,10 @@ pub(super) async fn open(
         // Set these explicitly so that the driver does not query them.
         .max_allowed_packet(Some(PACKET_BYTES_MAX))
         .wait_timeout(Some(28_800));
-    let (door, options) = Door::open(offers_tls && settings.tls != Tls::Disabled, options).await.map_err(lost)?;
+    let (local_listener, options) =
+        LocalListener::open(offers_tls && settings.tls != Tls::Disabled, options).await.map_err(lost)?;
     let driver = async { Conn::new(options).await.map_err(|error| driver_failure(&error, true)) };
-    match tokio::try_join!(biased; pass_login(door, far, &greeting, &settings.tls, address), driver) {
+    match tokio::try_join!(biased; forward_login(local_listener, far, &greeting, &settings.tls, address), driver) {
         Ok((carrier, connection)) => Ok((connection, carrier)),
         Err(failure) if settings.proxy_protocol && failure.cause == ProbeErrorKind::HandshakeClosed => {
             Err(ProbeError { cause: ProbeErrorKind::Header, ..failure })
@@ -83,13 +84,13 @@ pub(super) async fn open(
 
 /// The local socket that accepts the driver's single connection. If another local process connects first, one probe
 /// fails, but that process gains nothing because it still has to log in itself.
-enum Door {
+enum LocalListener {
     Plain(TcpListener),
     /// Some authentication methods send the plain password over TLS. The driver does the same over a Unix socket.
     Encrypted(UnixListener),
 }
 
-impl Door {
+impl LocalListener {
     async fn open(encrypts: bool, options: OptsBuilder) -> io::Result<(Self, OptsBuilder)> {
         if encrypts {
             // An abstract name, which leaves no file.
@@ -114,15 +115,15 @@ impl Door {
 }
 
 /// Forwards the driver's login to the server, then forwards all later traffic.
-async fn pass_login(
-    door: Door,
+async fn forward_login(
+    local_listener: LocalListener,
     mut far: TcpStream,
     greeting: &[u8],
-    wanted: &Tls,
+    requested: &Tls,
     address: SocketAddr,
-) -> Result<Carrier, ProbeError> {
-    let encrypts = matches!(door, Door::Encrypted(_));
-    let mut near = door.accept().await.map_err(lost)?;
+) -> Result<ConnectionTask, ProbeError> {
+    let encrypts = matches!(local_listener, LocalListener::Encrypted(_));
+    let mut near = local_listener.accept().await.map_err(lost)?;
     write(&mut near, 0, greeting).await.map_err(lost)?;
     let (_, mut login) = read(&mut near).await.map_err(lost)?;
     if login.len() < LOGIN_HEAD_BYTES {
@@ -130,46 +131,46 @@ async fn pass_login(
     }
     let (mut far, trusted): (Box<dyn Stream>, _) = if encrypts {
         login[1] |= TLS_BIT;
-        write(&mut far, 1, &login[..LOGIN_HEAD_BYTES]).await.map_err(broken)?;
-        let (stream, trusted) = tls::encrypt_then_check(far, wanted, address).await.map_err(broken)?;
+        write(&mut far, 1, &login[..LOGIN_HEAD_BYTES]).await.map_err(io_failure)?;
+        let (stream, trusted) = tls::encrypt_then_check(far, requested, address).await.map_err(io_failure)?;
         (Box::new(stream), trusted)
     } else {
         (
             Box::new(far),
-            if matches!(wanted, Tls::Required { .. }) { Err("the node does not support TLS") } else { Ok(()) },
+            if matches!(requested, Tls::Required { .. }) { Err("the node does not support TLS") } else { Ok(()) },
         )
     };
     // The TLS request uses a sequence number that the driver does not know about, so later packets are renumbered.
     let shift = u8::from(encrypts);
-    if let Err(why) = trusted {
+    if let Err(reason) = trusted {
         // Log in with a dummy user name and no password.
         let nobody = [&login[..LOGIN_HEAD_BYTES], b"postroad-declined\0\0mysql_native_password\0\0"].concat();
-        get_refused(&mut far, 1 + shift, &nobody).await;
-        return Err(ProbeError::new(ProbeErrorKind::Tls, why));
+        finish_login(&mut far, 1 + shift, &nobody).await;
+        return Err(ProbeError::new(ProbeErrorKind::Tls, reason));
     }
-    write(&mut far, 1 + shift, &login).await.map_err(broken)?;
+    write(&mut far, 1 + shift, &login).await.map_err(io_failure)?;
     for _ in 0..ROUNDS_MAX {
-        let (number, packet) = read(&mut far).await.map_err(broken)?;
+        let (number, packet) = read(&mut far).await.map_err(io_failure)?;
         check(&packet)?;
         if let Some(method) = unknown_method(&packet) {
-            get_refused(&mut far, number.wrapping_add(1), &[]).await;
-            let why = format!("probes support mysql_native_password and caching_sha2_password, but not {method:?}");
-            return Err(ProbeError::new(ProbeErrorKind::Authentication, why));
+            finish_login(&mut far, number.wrapping_add(1), &[]).await;
+            let reason = format!("probes support mysql_native_password and caching_sha2_password, but not {method:?}");
+            return Err(ProbeError::new(ProbeErrorKind::Authentication, reason));
         }
         write(&mut near, number.wrapping_sub(shift), &packet).await.map_err(lost)?;
         if packet.first() == Some(&OK) {
-            return Ok(Carrier::spawn(async move { copy_bidirectional(&mut near, &mut far).await }));
+            return Ok(ConnectionTask::spawn(async move { copy_bidirectional(&mut near, &mut far).await }));
         }
         if packet != FAST_SUCCESS {
             let (_, reply) = read(&mut near).await.map_err(lost)?;
-            write(&mut far, number.wrapping_add(1), &reply).await.map_err(broken)?;
+            write(&mut far, number.wrapping_add(1), &reply).await.map_err(io_failure)?;
         }
     }
     Err(ProbeError::new(ProbeErrorKind::Answer, "the login handshake did not complete"))
 }
 
 /// Sends `first`, and then empty replies until the server accepts or rejects the login.
-async fn get_refused(far: &mut impl Stream, mut number: u8, first: &[u8]) {
+async fn finish_login(far: &mut impl Stream, mut number: u8, first: &[u8]) {
     for round in 0..ROUNDS_MAX {
         let exchange = async {
             write(far, number, if round == 0 { first } else { &[] }).await?;
@@ -219,7 +220,7 @@ async fn write(stream: &mut impl Stream, number: u8, packet: &[u8]) -> io::Resul
     stream.flush().await
 }
 
-fn broken(error: io::Error) -> ProbeError {
+fn io_failure(error: io::Error) -> ProbeError {
     ProbeError::new(if tls::is_refusal(&error) { ProbeErrorKind::Tls } else { ProbeErrorKind::HandshakeClosed }, error)
 }
 
@@ -234,7 +235,7 @@ fn check(packet: &[u8]) -> Result<(), ProbeError> {
 /// Classifies a driver error. `handshake` is true if the connection was still being opened.
 pub(super) fn driver_failure(error: &mysql_async::Error, handshake: bool) -> ProbeError {
     match error {
-        mysql_async::Error::Server(said) => server_failure(said.code, &said.message, handshake),
+        mysql_async::Error::Server(payload) => server_failure(payload.code, &payload.message, handshake),
         _ => ProbeError::new(ProbeErrorKind::Connection, error),
     }
 }

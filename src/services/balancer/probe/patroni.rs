@@ -16,7 +16,7 @@ use super::{
 };
 
 /// The maximum response size. A response lists the node's replicas, at a few hundred bytes each.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Queries the agent on `host`. `has_tls` remembers whether the last response used TLS, and that mode is tried first.
 pub(super) async fn leader_lock(
@@ -25,35 +25,35 @@ pub(super) async fn leader_lock(
     host: IpAddr,
     has_tls: &AtomicBool,
 ) -> LeaderLock {
-    let ask = |encrypted| ask(patroni, source, SocketAddr::new(host, patroni.port), encrypted);
-    let asking = async {
+    let attempt = |encrypted| run_probe(patroni, source, SocketAddr::new(host, patroni.port), encrypted);
+    let request = async {
         if patroni.tls != Tls::Preferred {
-            return ask(patroni.tls != Tls::Disabled).await;
+            return attempt(patroni.tls != Tls::Disabled).await;
         }
         let first = has_tls.load(Ordering::Relaxed);
-        let why = match ask(first).await {
+        let reason = match attempt(first).await {
             Ok(lock) => return Ok(lock),
-            Err(why) => why,
+            Err(reason) => reason,
         };
-        match ask(!first).await {
+        match attempt(!first).await {
             Ok(lock) => {
                 has_tls.store(!first, Ordering::Relaxed);
                 Ok(lock)
             }
-            Err(other) if other == why => Err(why),
-            Err(other) => Err(format!("{why}; {} TLS: {other}", if first { "without" } else { "with" })),
+            Err(other) if other == reason => Err(reason),
+            Err(other) => Err(format!("{reason}; {} TLS: {other}", if first { "without" } else { "with" })),
         }
     };
-    match timeout(patroni.timeout, asking).await {
+    match timeout(patroni.timeout, request).await {
         Ok(Ok(lock)) => lock,
-        Ok(Err(why)) => LeaderLock::Unknown { why },
+        Ok(Err(reason)) => LeaderLock::Unknown { why: reason },
         Err(_) => LeaderLock::Unknown { why: format!("no response within {} ms", patroni.timeout.as_millis()) },
     }
 }
 
 /// Sends `GET /primary`. The lock holder returns 200 and all other nodes return 503. Each response includes the node's
 /// state and tags.
-async fn ask(
+async fn run_probe(
     patroni: &Patroni,
     source: Option<IpAddr>,
     address: SocketAddr,
@@ -61,15 +61,15 @@ async fn ask(
 ) -> Result<LeaderLock, String> {
     let client = web::client(tls::client_config(&patroni.tls), patroni.timeout).no_proxy().local_address(source);
     let url = format!("{}://{address}/primary", if encrypted { "https" } else { "http" });
-    let mut answer = client.build().map_err(web::explain)?.get(url).send().await.map_err(web::explain)?;
+    let mut response = client.build().map_err(web::explain)?.get(url).send().await.map_err(web::explain)?;
     let mut body = Vec::new();
     // Patroni closes TLS abruptly, which causes an error after the last byte.
-    while body.len() < ANSWER_BYTES_MAX
-        && let Ok(Some(chunk)) = answer.chunk().await
+    while body.len() < RESPONSE_BYTES_MAX
+        && let Ok(Some(chunk)) = response.chunk().await
     {
         body.extend_from_slice(&chunk);
     }
-    match answer.status() {
+    match response.status() {
         StatusCode::OK => Ok(LeaderLock::Held),
         StatusCode::SERVICE_UNAVAILABLE if has_no_load_balance(&body) => Ok(LeaderLock::NoLoadBalance),
         StatusCode::SERVICE_UNAVAILABLE => Ok(LeaderLock::NotHeld),

@@ -46,7 +46,7 @@ SELECT extract(epoch FROM pg_postmaster_start_time()) || ' ' || current_setting(
        current_setting('server_version') AS version";
 
 /// Probes the node behind `session`.
-pub(super) async fn ask(session: &mut Session, address: SocketAddr) -> Result<ProbeAnswer, ProbeError> {
+pub(super) async fn run_probe(session: &mut Session, address: SocketAddr) -> Result<ProbeAnswer, ProbeError> {
     let row = only(session.rows(QUERY).await?)?;
     let standby = yes(&row, "standby")?;
     // Without the privilege, the views return empty columns instead of an error.

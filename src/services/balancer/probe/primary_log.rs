@@ -14,7 +14,7 @@ use super::gtids::Gtids;
 
 /// After a handover, all nodes are probed concurrently and a replica may respond before its primary. The replica's
 /// probe then waits at most the probe timeout divided by this number, so that it does not time out itself.
-const FIRST_ANSWER_SHARE: u32 = 4;
+const FIRST_RESPONSE_SHARE: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct PrimaryLog {
@@ -58,7 +58,7 @@ impl PrimaryLog {
                 if let Some(written) = state.written.get(primary) {
                     return gtids.count_shared_with(written);
                 }
-                *since + timeout / FIRST_ANSWER_SHARE
+                *since + timeout / FIRST_RESPONSE_SHARE
             };
             if timeout_at(deadline, answered).await.is_err() {
                 return all;

@@ -63,7 +63,7 @@ impl Refusal {
     }
 
     /// Returns the last rejection if it is still too early to retry `login`.
-    pub(super) fn standing(&self, login: &Login, now: Instant) -> Option<ProbeError> {
+    pub(super) fn active_rejection(&self, login: &Login, now: Instant) -> Option<ProbeError> {
         (now < self.until && self.login.is_same(login)).then(|| self.failure.clone())
     }
 }
@@ -80,18 +80,18 @@ mod tests {
         let text = "[proxy]\nrw = '127.0.0.1:1'\n[monitor]\nuser = 'a'";
         let settings = parse(Path::new("proxy.toml"), text, NodeSource::Either, None).unwrap().probe;
         let login = Login::new("10.0.0.1:3306".parse().unwrap(), Arc::new(settings));
-        let (began, wrong) = (Instant::now(), ProbeError::new(ProbeErrorKind::Authentication, ""));
-        let (mut refusal, mut logins, mut now): (Option<Refusal>, _, _) = (None, 0, began);
+        let (started, wrong) = (Instant::now(), ProbeError::new(ProbeErrorKind::Authentication, ""));
+        let (mut refusal, mut logins, mut now): (Option<Refusal>, _, _) = (None, 0, started);
         for second in 0..3_600 {
-            now = began + Duration::from_secs(second);
-            if refusal.as_ref().and_then(|refusal| refusal.standing(&login, now)).is_none() {
+            now = started + Duration::from_secs(second);
+            if refusal.as_ref().and_then(|refusal| refusal.active_rejection(&login, now)).is_none() {
                 logins += 1;
                 refusal = Refusal::after(refusal, &login, &wrong, now);
             }
         }
         assert!((12..30).contains(&logins), "{logins} in the first hour");
         let changed = Login { password: Ok(Some("new".into())), ..login.clone() };
-        assert_eq!(refusal.as_ref().unwrap().standing(&changed, now), None);
+        assert_eq!(refusal.as_ref().unwrap().active_rejection(&changed, now), None);
         assert!(Refusal::after(refusal, &login, &ProbeError::new(ProbeErrorKind::Refused, ""), now).is_none());
     }
 }

@@ -11,7 +11,7 @@ use postroad_core::collect::Collect;
 use tokio_postgres::{Client, SimpleQueryMessage, config::SslMode, error::SqlState};
 
 use super::{
-    connect::{self, Carrier},
+    connect::{self, ConnectionTask},
     mysql_login,
     refusal::Login,
     row::Row,
@@ -21,8 +21,8 @@ use super::{
 
 /// A connection.
 pub(super) enum Session {
-    Postgres { client: Client, _carrier: Carrier },
-    Mysql { connection: Box<Conn>, _carrier: Carrier },
+    Postgres { client: Client, _carrier: ConnectionTask },
+    Mysql { connection: Box<Conn>, _carrier: ConnectionTask },
 }
 
 impl Session {
@@ -35,8 +35,8 @@ impl Session {
             Protocol::Mysql => mysql(login, password).await,
         };
         opened.map_err(|failure| match &login.password {
-            Err(why) if failure.cause == ProbeErrorKind::Authentication => {
-                ProbeError::new(failure.cause, format_args!("{why}; {}", failure.detail))
+            Err(reason) if failure.cause == ProbeErrorKind::Authentication => {
+                ProbeError::new(failure.cause, format_args!("{reason}; {}", failure.detail))
             }
             _ => failure,
         })
@@ -89,22 +89,22 @@ async fn mysql(login: &Login, password: Option<&str>) -> Result<Session, ProbeEr
 
 async fn postgres(login: &Login, password: Option<&str>) -> Result<Session, ProbeError> {
     match login.settings.tls {
-        Tls::Disabled => postgres_by(login, password, SslMode::Disable).await,
-        Tls::Required { .. } => postgres_by(login, password, SslMode::Require).await,
+        Tls::Disabled => connect_postgres(login, password, SslMode::Disable).await,
+        Tls::Required { .. } => connect_postgres(login, password, SslMode::Require).await,
         // Like libpq, retry without TLS if TLS fails or the server has no matching rule.
-        Tls::Preferred => match postgres_by(login, password, SslMode::Prefer).await {
+        Tls::Preferred => match connect_postgres(login, password, SslMode::Prefer).await {
             Err(failure) if failure.cause == ProbeErrorKind::Tls => {
-                postgres_by(login, password, SslMode::Disable).await
+                connect_postgres(login, password, SslMode::Disable).await
             }
             Err(failure) if failure.detail.contains("pg_hba.conf") => {
-                postgres_by(login, password, SslMode::Disable).await.map_err(|_| failure)
+                connect_postgres(login, password, SslMode::Disable).await.map_err(|_| failure)
             }
             outcome => outcome,
         },
     }
 }
 
-async fn postgres_by(login: &Login, password: Option<&str>, mode: SslMode) -> Result<Session, ProbeError> {
+async fn connect_postgres(login: &Login, password: Option<&str>, mode: SslMode) -> Result<Session, ProbeError> {
     let settings = &login.settings;
     let mut config = tokio_postgres::Config::new();
     config.user(&settings.user).dbname(&settings.database).application_name("postroad").ssl_mode(mode);
@@ -115,14 +115,17 @@ async fn postgres_by(login: &Login, password: Option<&str>, mode: SslMode) -> Re
     let stream = connect::tcp(settings, login.address).await?;
     let connected = config.connect_raw(stream, connector).await;
     let (client, connection) = connected.map_err(|error| postgres_failure(&error, true))?;
-    Ok(Session::Postgres { client, _carrier: Carrier::spawn(connection) })
+    Ok(Session::Postgres { client, _carrier: ConnectionTask::spawn(connection) })
 }
 
 /// Classifies a driver error. `handshake` is true if the connection was still being opened.
 fn postgres_failure(error: &tokio_postgres::Error, handshake: bool) -> ProbeError {
-    if let Some(said) = error.as_db_error() {
-        let detail = format_args!("{} {}", said.code().code(), said.message());
-        return ProbeError::new(postgres_cause(said.code(), said.message(), said.routine(), handshake), detail);
+    if let Some(db_error) = error.as_db_error() {
+        let detail = format_args!("{} {}", db_error.code().code(), db_error.message());
+        return ProbeError::new(
+            postgres_cause(db_error.code(), db_error.message(), db_error.routine(), handshake),
+            detail,
+        );
     }
     let text = match error.source() {
         Some(source) => format!("{error}: {source}"),

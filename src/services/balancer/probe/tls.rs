@@ -128,7 +128,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if !self.is_chain_checked_later {
-            self.check_chain(certificate, intermediates, now).map_err(|why| Error::General(why.to_owned()))?;
+            self.check_chain(certificate, intermediates, now).map_err(|reason| Error::General(reason.to_owned()))?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -31,7 +31,7 @@ use postroad_runtime::{
 use tokio::net::TcpListener;
 
 use super::{
-    queries::{Current, answer_tcp, answer_udp},
+    queries::{Current, serve_tcp, serve_udp},
     zone::{Server, Zone},
 };
 
@@ -113,8 +113,8 @@ impl EffectHandler<Responder> for Handler {
             Effect::Answer => {
                 let udp = self.clone();
                 let tcp = self.clone();
-                me.spawn(async move { answer_udp(&udp.sockets.udp, udp.current).await });
-                me.spawn(async move { answer_tcp(&tcp.sockets.tcp, tcp.current).await });
+                me.spawn(async move { serve_udp(&udp.sockets.udp, udp.current).await });
+                me.spawn(async move { serve_tcp(&tcp.sockets.tcp, tcp.current).await });
             }
             Effect::Resolve { host } => {
                 let expired = Event::Resolved { host: host.clone(), found: Err(dial::NO_ANSWER.to_owned()) };
@@ -130,8 +130,8 @@ impl EffectHandler<Responder> for Handler {
             Effect::RefreshAfter { after_ms } => {
                 me.set_timer_after(Duration::from_millis(after_ms), 0, Event::RefreshTimer);
             }
-            Effect::WarnUnresolved { host, why } => {
-                tracing::warn!(address = %host, %why, "could not resolve a server's host name for DNS");
+            Effect::WarnUnresolved { host, why: reason } => {
+                tracing::warn!(address = %host, why = %reason, "could not resolve a server's host name for DNS");
             }
             Effect::WarnShadowed { servers: shadowed } => {
                 tracing::warn!(?shadowed, "in DNS, these servers are shadowed by routes with the same names");

@@ -26,10 +26,10 @@ use super::zone::{Room, Zone};
 /// so this is enough for thousands of resolvers. A higher rate is probably an amplification attack with spoofed source
 /// addresses. Further responses are truncated to the size of the query, which sends the client to TCP, where addresses
 /// cannot be spoofed.
-const ANSWERS_PER_SECOND: u32 = 2_000;
+const RESPONSES_PER_SECOND: u32 = 2_000;
 
 /// The per-network share of that limit, so that a single client cannot force all others onto TCP.
-const ANSWERS_PER_NETWORK: u32 = 200;
+const RESPONSES_PER_NETWORK: u32 = 200;
 
 /// The maximum number of concurrent TCP clients. Further clients wait in the backlog. Each request and response is at
 /// most 64 KiB.
@@ -42,7 +42,7 @@ const CLIENTS_PER_NETWORK: usize = 16;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// After this time, a busy connection is closed after its next response, so that it cannot starve other clients.
-const CLIENT_STAY_MAX: Duration = Duration::from_mins(2);
+const CONNECTION_TIME_MAX: Duration = Duration::from_mins(2);
 
 /// The largest UDP request that is read completely. A question takes up to 300 bytes, plus some more for options.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
@@ -54,13 +54,13 @@ pub(super) type Current = Arc<Mutex<Arc<Zone>>>;
 
 /// Answers a query and catches panics. Anyone can send a query, and if queries could crash the actor, a few of them
 /// would exhaust its restarts and stop the node.
-fn answer(current: &Current, request: &[u8], room: Room) -> Option<Vec<u8>> {
+fn respond(current: &Current, request: &[u8], room: Room) -> Option<Vec<u8>> {
     let zone = Arc::clone(&lock(current));
     catch_unwind(|| zone.answer(request, room)).ok()?
 }
 
 /// Serves UDP in a single task. A response takes microseconds, and the kernel buffers requests in the meantime.
-pub(super) async fn answer_udp(socket: &AnsweringSocket, current: Current) {
+pub(super) async fn serve_udp(socket: &AnsweringSocket, current: Current) {
     let mut request = vec![0; REQUEST_BYTES_MAX];
     let mut second = Instant::now();
     let mut answered = 0;
@@ -79,22 +79,22 @@ pub(super) async fn answer_udp(socket: &AnsweringSocket, current: Current) {
             answered = 0;
             by_network.clear();
         }
-        let room = if answered >= ANSWERS_PER_SECOND {
+        let room = if answered >= RESPONSES_PER_SECOND {
             Room::Question
         } else {
             let of_network = by_network.entry(network(from.ip())).or_insert(0);
             *of_network += 1;
-            if *of_network > ANSWERS_PER_NETWORK { Room::Question } else { Room::Udp }
+            if *of_network > RESPONSES_PER_NETWORK { Room::Question } else { Room::Udp }
         };
         answered += u32::from(room == Room::Udp);
-        if let Some(answer) = answer(&current, &request[..length], room) {
+        if let Some(response) = respond(&current, &request[..length], room) {
             // If the response is lost, the client retries.
-            let _ = socket.send_to(&answer, from).await;
+            let _ = socket.send_to(&response, from).await;
         }
     }
 }
 
-pub(super) async fn answer_tcp(listener: &TcpListener, current: Current) {
+pub(super) async fn serve_tcp(listener: &TcpListener, current: Current) {
     let places = Arc::new(Semaphore::new(CLIENTS_MAX));
     let mut by_network = BTreeMap::<IpAddr, Arc<Semaphore>>::new();
     // The client tasks are aborted when this task ends.
@@ -111,7 +111,7 @@ pub(super) async fn answer_tcp(listener: &TcpListener, current: Current) {
                 clients.spawn(async move {
                     let _places = (place, of_network);
                     // A client that disconnects or is too slow is not an error.
-                    let _ = answer_client(stream, current).await;
+                    let _ = serve_client(stream, current).await;
                 });
             }
             Err(error) => {
@@ -132,19 +132,19 @@ fn network(client: IpAddr) -> IpAddr {
 }
 
 /// Answers the requests of one client.
-async fn answer_client(mut stream: TcpStream, current: Current) -> io::Result<()> {
-    let began = Instant::now();
-    while began.elapsed() < CLIENT_STAY_MAX {
-        timeout(CLIENT_TIMEOUT, answer_request(&mut stream, &current)).await??;
+async fn serve_client(mut stream: TcpStream, current: Current) -> io::Result<()> {
+    let started = Instant::now();
+    while started.elapsed() < CONNECTION_TIME_MAX {
+        timeout(CLIENT_TIMEOUT, serve_request(&mut stream, &current)).await??;
     }
     Ok(())
 }
 
 /// Answers one request. Each message is prefixed with its length.
-async fn answer_request(stream: &mut TcpStream, current: &Current) -> io::Result<()> {
+async fn serve_request(stream: &mut TcpStream, current: &Current) -> io::Result<()> {
     let mut request = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut request).await?;
-    let answer = answer(current, &request, Room::Tcp).ok_or(io::ErrorKind::InvalidData)?;
-    let length = (answer.len() as u16).to_be_bytes();
-    stream.write_all(&[&length[..], &answer].concat()).await
+    let response = respond(current, &request, Room::Tcp).ok_or(io::ErrorKind::InvalidData)?;
+    let length = (response.len() as u16).to_be_bytes();
+    stream.write_all(&[&length[..], &response].concat()).await
 }

@@ -127,11 +127,11 @@ impl Zone {
         }
         let mut response = Message::response(request.metadata.id, request.metadata.op_code);
         response.metadata = Metadata::response_from_request(&request.metadata);
-        if let Some(asked) = &request.edns {
+        if let Some(requested) = &request.edns {
             let mut edns = Edns::new();
             edns.set_max_payload(UDP_BYTES_MAX);
             // RFC 3225 requires copying this bit even if the zone is unsigned.
-            edns.set_dnssec_ok(asked.flags().dnssec_ok);
+            edns.set_dnssec_ok(requested.flags().dnssec_ok);
             response.set_edns(edns);
         }
         response.metadata.response_code = self.respond(&request, &mut response);
@@ -152,8 +152,8 @@ impl Zone {
         if request.version() > 0 {
             return ResponseCode::BADVERS;
         }
-        let wanted = query.query_type();
-        let is_transfer = matches!(wanted, RecordType::AXFR | RecordType::IXFR);
+        let query_type = query.query_type();
+        let is_transfer = matches!(query_type, RecordType::AXFR | RecordType::IXFR);
         if query.query_class() != DNSClass::IN || is_transfer || !self.name.zone_of(query.name()) {
             return ResponseCode::Refused;
         }
@@ -162,7 +162,8 @@ impl Zone {
             Ok(found) => (ResponseCode::NoError, found),
             Err(code) => (code, Vec::new()),
         };
-        let fitting = found.into_iter().filter(|data| wanted == RecordType::ANY || data.record_type() == wanted);
+        let fitting =
+            found.into_iter().filter(|data| query_type == RecordType::ANY || data.record_type() == query_type);
         response.add_answers(fitting.map(|data| Record::from_rdata(query.name().clone(), TTL, data)));
         if response.answers.is_empty() && code != ResponseCode::ServFail {
             response.add_authority(Record::from_rdata(self.name.clone(), TTL, self.authority()));
@@ -190,8 +191,8 @@ impl Zone {
     /// Returns the records of an ingress host name. The name is either inside the zone, or is queried as an alias with
     /// the zone's name appended.
     fn find_ingress(&self, relative: &str) -> Result<Vec<RData>, ResponseCode> {
-        let whole = format!("{relative}.{}", self.host_name());
-        let names = [whole.as_str(), relative];
+        let full = format!("{relative}.{}", self.host_name());
+        let names = [full.as_str(), relative];
         let exact = names.iter().find_map(|name| self.ingress.get(*name));
         let wildcard = |name: &&str| self.ingress.get(&format!("*.{}", name.split_once('.')?.1));
         if let Some(addresses) = exact.or_else(|| names.iter().find_map(wildcard)) {

@@ -13,8 +13,8 @@ use tokio::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Login {
     /// It accepted the login or asked for a password. Neither is logged.
-    Quiet,
-    Refused,
+    Unlogged,
+    Rejected,
 }
 
 /// PostgreSQL's 8-byte GSSAPI encryption request. The server replies with one byte, and logs nothing if the connection
@@ -47,7 +47,7 @@ pub(super) enum LoginError {
 const MESSAGES_MAX: usize = 100;
 
 /// Sends an encryption request, to which PostgreSQL responds even while it rejects sessions.
-pub(super) async fn postgres_answers(mut stream: TcpStream) -> Result<(), LoginError> {
+pub(super) async fn postgres_responds(mut stream: TcpStream) -> Result<(), LoginError> {
     stream.write_all(&GSS_REQUEST).await?;
     match stream.read_u8().await? {
         // Yes, no, or an error from an old server.
@@ -77,14 +77,14 @@ pub(super) async fn postgres(mut stream: TcpStream) -> Result<Login, LoginError>
         match kind {
             // The server asks for a password. It logs nothing if the client disconnects now, because psql does the same
             // to prompt its user.
-            b'R' if body != [0; 4] => return Ok(Login::Quiet),
+            b'R' if body != [0; 4] => return Ok(Login::Unlogged),
             b'R' | b'S' | b'K' | b'N' => {}
-            b'Z' => return stream.write_all(TERMINATE).await.map(|()| Login::Quiet).map_err(LoginError::Io),
+            b'Z' => return stream.write_all(TERMINATE).await.map(|()| Login::Unlogged).map_err(LoginError::Io),
             b'E' => {
                 let field = |name: &[u8]| body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(name));
                 // `cannot_connect_now`
                 if field(b"C") != Some(b"57P03") {
-                    return Ok(Login::Refused);
+                    return Ok(Login::Rejected);
                 }
                 let message = String::from_utf8_lossy(field(b"M").unwrap_or_default());
                 return Err(LoginError::CannotConnectNow(message.into_owned()));
@@ -120,29 +120,29 @@ pub(super) async fn mysql(mut stream: TcpStream) -> Result<Login, LoginError> {
     match greeting.first() {
         Some(10) => {}
         // The server has too many connections or rejects this host, but it is alive.
-        Some(0xff) => return Ok(Login::Refused),
+        Some(0xff) => return Ok(Login::Rejected),
         _ => return Err(LoginError::NotMysqlGreeting),
     }
-    let mut answer = [&CAPABILITIES.to_le_bytes()[..], &(PACKET_BYTES_MAX as u32).to_le_bytes()].concat();
+    let mut response = [&CAPABILITIES.to_le_bytes()[..], &(PACKET_BYTES_MAX as u32).to_le_bytes()].concat();
     // The utf8mb4 character set, followed by the reserved bytes.
-    answer.push(45);
-    answer.extend([0; 23]);
+    response.push(45);
+    response.extend([0; 23]);
     // An empty password.
-    answer.extend([ACCOUNT, b"\0\0mysql_native_password\0"].concat());
+    response.extend([ACCOUNT, b"\0\0mysql_native_password\0"].concat());
     for _ in 0..PACKETS_MAX {
-        send(&mut stream, number.wrapping_add(1), &answer).await?;
-        let said;
-        (number, said) = packet(&mut stream).await?;
-        match said.first() {
-            _ if said.starts_with(&OFFLINE) => return Err(LoginError::Offline),
-            Some(0xff) => return Ok(Login::Refused),
+        send(&mut stream, number.wrapping_add(1), &response).await?;
+        let payload;
+        (number, payload) = packet(&mut stream).await?;
+        match payload.first() {
+            _ if payload.starts_with(&OFFLINE) => return Err(LoginError::Offline),
+            Some(0xff) => return Ok(Login::Rejected),
             Some(0) => {
                 const QUIT: u8 = 1;
-                return send(&mut stream, 0, &[QUIT]).await.map(|()| Login::Quiet);
+                return send(&mut stream, 0, &[QUIT]).await.map(|()| Login::Unlogged);
             }
             // A signature has a fixed length. All other methods accept an empty reply for an empty password.
-            _ if said.starts_with(b"\xfeclient_ed25519") => answer = vec![0; 64],
-            _ => answer = Vec::new(),
+            _ if payload.starts_with(b"\xfeclient_ed25519") => response = vec![0; 64],
+            _ => response = Vec::new(),
         }
     }
     Err(LoginError::IncompleteHandshake)

@@ -66,27 +66,27 @@ pub(super) async fn get(stream: impl Stream, host: &str, expected: &ProbeSpec) -
         .header(header::CONNECTION, "close")
         .body(Full::default())
         .map_err(|error| HttpProbeError::InvalidPath { path: path.to_owned(), error })?;
-    let answer = postroad_http::send(stream, request).await.map_err(HttpProbeError::NoResponse)?;
-    let status = answer.status().as_u16();
+    let response = postroad_http::send(stream, request).await.map_err(HttpProbeError::NoResponse)?;
+    let status = response.status().as_u16();
     match expected.status {
         Some(expected) if status != expected => return Err(HttpProbeError::UnexpectedStatus { status, expected }),
         None if status >= 400 => return Err(HttpProbeError::ErrorStatus(status)),
         _ => {}
     }
     let Some(text) = &expected.text else { return Ok(()) };
-    search(answer, text).await.map_err(|error| HttpProbeError::Body { status, error })
+    search(response, text).await.map_err(|error| HttpProbeError::Body { status, error })
 }
 
 /// Reads a response until the text is found. Some servers compress without being asked, and such a response is read
 /// completely first.
-async fn search(mut answer: Answer, text: &str) -> Result<(), SearchError> {
+async fn search(mut response: Answer, text: &str) -> Result<(), SearchError> {
     let has_text = |bytes: &[u8]| bytes.windows(text.len().max(1)).any(|part| part == text.as_bytes());
-    let encoding = answer.headers().get(header::CONTENT_ENCODING);
+    let encoding = response.headers().get(header::CONTENT_ENCODING);
     let encoding = encoding.map(|value| String::from_utf8_lossy(value.as_bytes()).trim().to_ascii_lowercase());
     let encoding = encoding.filter(|encoding| COMPRESSIONS.iter().any(|known| encoding.contains(known)));
     let mut body = Vec::new();
     while body.len() < SEARCHED_BYTES_MAX
-        && let Some(chunk) = answer.chunk().await.map_err(SearchError::Truncated)?
+        && let Some(chunk) = response.chunk().await.map_err(SearchError::Truncated)?
     {
         // Rescan only the tail of the earlier data, where the text may start.
         let searched = body.len().saturating_sub(text.len());
@@ -165,7 +165,7 @@ mod tests {
                 get(client, "web", &ProbeSpec { text: Some("all is well".into()), ..ProbeSpec::default() }).await;
             match (&found, expected) {
                 (Ok(()), Ok(())) => {}
-                (Err(why), Err(words)) if why.to_string().contains(words) => {}
+                (Err(reason), Err(words)) if reason.to_string().contains(words) => {}
                 _ => panic!("{encoding}: {found:?} is not {expected:?}"),
             }
         }

@@ -21,7 +21,7 @@ const QUIET_PROBES: u32 = 9;
 
 /// How long the server process is certain not to see a half-open connection. This is half of the 200 ms for which Linux
 /// delays the final ACK of the handshake.
-const UNSEEN_FOR: Duration = Duration::from_millis(100);
+const HALF_OPEN_WINDOW: Duration = Duration::from_millis(100);
 
 /// The servers that rejected the last login, by address.
 #[derive(Debug, Default)]
@@ -75,9 +75,9 @@ pub(super) async fn half_open(
         }
         set_tcp_quickack(&socket, false)?;
         set_socket_linger(&socket, Some(Duration::ZERO))?;
-        let began = Instant::now();
+        let started = Instant::now();
         let stream = socket.connect(address).await?;
-        if began.elapsed() < pause.round_trip + UNSEEN_FOR {
+        if started.elapsed() < pause.round_trip + HALF_OPEN_WINDOW {
             return Ok(None);
         }
         set_socket_linger(&stream, None)?;

@@ -103,19 +103,19 @@ fn updates_are_merged_into_their_request() {
 fn streams_are_prioritized_by_subscriber_then_publisher_then_group() {
     for (draft, urgent) in [(18, SUBSCRIBE_18), (22, SUBSCRIBE_22)] {
         let [urgent, plain] = [urgent, SUBSCRIBE_PLAIN].map(|hex| request(hex, draft).priority());
-        let (mut updated, mut answered) = (plain, plain);
+        let (mut updated, mut relay_response) = (plain, plain);
         updated.update(&message(UPDATE), draft);
         // The track has the priority 9, and its newest group comes first.
-        answered.update(&message("04000c 04 02080001812c01 0e091402"), draft);
+        relay_response.update(&message("04000c 04 02080001812c01 0e091402"), draft);
         let order = [
             0,
             urgent.of_stream(Some(255), 2),
             urgent.of_stream(Some(255), 1),
             updated.of_stream(Some(0), 0),
             plain.of_stream(Some(8), 900),
-            answered.of_stream(None, 2),
-            answered.of_stream(None, 1),
-            answered.of_stream(Some(10), 3),
+            relay_response.of_stream(None, 2),
+            relay_response.of_stream(None, 1),
+            relay_response.of_stream(Some(10), 3),
             plain.of_stream(None, 1),
             plain.of_stream(None, 2),
         ];

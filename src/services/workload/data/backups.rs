@@ -115,7 +115,7 @@ impl SystemData {
     async fn exclusive_restic(&self, repository: &Repository) -> Result<Restic, BackupError> {
         let restic = self.restic(repository, Purpose::Write).await?;
         let Some(workload) = &repository.workload else { return Ok(restic) };
-        Ok(restic.holding(self.scratches.take(workload).await.turn))
+        Ok(restic.with_lock(self.scratches.take(workload).await.scratch_lock))
     }
 
     async fn open_repository(&self, repository: &Repository, may_create: bool) -> Result<(), BackupError> {

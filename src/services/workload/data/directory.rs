@@ -12,14 +12,16 @@ use postroad_actors::ports::data::WantedData;
 use postroad_copier::{Error, files::Files};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
-use super::{Found, SystemData, fitness, layout, make_directory, on_disk, overflow::OverflowFiles, staging::Disks};
+use super::{
+    LocatedRoot, SystemData, fitness, layout, make_directory, on_disk, overflow::OverflowFiles, staging::Disks,
+};
 
 /// The maximum number of empty directories that the target may already contain. An earlier attempt leaves the roots'
 /// parent directories behind.
 const EMPTY_DIRECTORIES_MAX: usize = 1_000;
 
-fn refusal(directory: &str, why: &str) -> Error {
-    Error::Unsound(format!("{directory} {why}"))
+fn refusal(directory: &str, reason: &str) -> Error {
+    Error::Unsound(format!("{directory} {reason}"))
 }
 
 fn cannot_write(directory: &str, error: &io::Error, user: Option<u32>) -> Error {
@@ -72,8 +74,8 @@ fn prepare(top: &Path, roots: &[PathBuf]) -> io::Result<bool> {
     }
     make_private(top)?;
     accessat(CWD, top, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)?;
-    let Some(present) = empty_directories(top)? else { return Ok(false) };
-    for directory in present.iter().rev() {
+    let Some(existing) = empty_directories(top)? else { return Ok(false) };
+    for directory in existing.iter().rev() {
         if roots.iter().any(|root| directory.starts_with(root)) {
             fs::remove_dir(directory)?;
         }
@@ -86,9 +88,9 @@ fn prepare(top: &Path, roots: &[PathBuf]) -> io::Result<bool> {
 
 /// Checks that a restore may write to `directory`, and returns it with symbolic links resolved. `data` holds the
 /// workload's own roots.
-fn judge(directory: &str, node: &Path, data: &[Found]) -> Result<PathBuf, Error> {
+fn check_restore_target(directory: &str, node: &Path, data: &[LocatedRoot]) -> Result<PathBuf, Error> {
     let refuse =
-        |why: &str| Err(refusal(directory, &format!("{why}. Choose another directory, such as /srv/restored")));
+        |reason: &str| Err(refusal(directory, &format!("{reason}. Choose another directory, such as /srv/restored")));
     if !directory.starts_with('/') || directory.split('/').any(|part| part == "..") {
         return refuse("must be an absolute path and must not contain \"..\"");
     }
@@ -112,11 +114,11 @@ fn judge(directory: &str, node: &Path, data: &[Found]) -> Result<PathBuf, Error>
 impl SystemData {
     pub(super) async fn open_directory_now(
         &self,
-        wanted: WantedData,
+        request: WantedData,
         directory: String,
     ) -> Result<Arc<dyn Files>, Error> {
         self.require_host()?;
-        let WantedData { workload, roots, program, .. } = wanted;
+        let WantedData { workload, roots, program, .. } = request;
         let user = self.user_for(&program).await?;
         let places = layout::places(&roots)?;
         let mut data = Vec::new();
@@ -131,7 +133,7 @@ impl SystemData {
         let mut disks = Disks { node: node.clone(), workload: workload.clone(), paths: Vec::new() };
         disks.paths.extend(data.iter().map(|found| found.path.clone()));
         let make_room = move || -> Result<(PathBuf, Vec<PathBuf>), Error> {
-            let top = judge(&directory, &node, &data)?;
+            let top = check_restore_target(&directory, &node, &data)?;
             let paths: Vec<PathBuf> = places.iter().map(|place| top.join(place)).collect();
             let prepared = match &rights {
                 Some(user) => user.act(|| prepare(&top, &paths)),
@@ -145,8 +147,8 @@ impl SystemData {
         };
         let (top, paths) = on_disk(move || Ok(make_room())).await??;
         disks.paths.push(top);
-        let own = self.own(workload.as_str());
-        let files = self.files(Some(own.clone()), Found::at(roots, paths), user).await?;
+        let own = self.own_path(workload.as_str());
+        let files = self.files(Some(own.clone()), LocatedRoot::at(roots, paths), user).await?;
         Ok(OverflowFiles::wrap(files, &own, disks, Vec::new()))
     }
 }
@@ -176,10 +178,10 @@ mod tests {
 
     #[test]
     fn rejects_restore_into_system_node_or_data_directories() {
-        let data = Found::at(vec![DataRoot::of_path("/harbour/shop")], vec![PathBuf::from("/harbour/shop")]);
-        let judged = |directory: &str| judge(directory, Path::new("/harbour/node"), &data);
+        let data = LocatedRoot::at(vec![DataRoot::of_path("/harbour/shop")], vec![PathBuf::from("/harbour/shop")]);
+        let judged = |directory: &str| check_restore_target(directory, Path::new("/harbour/node"), &data);
         assert_eq!(judged("/harbour/restored/"), Ok(PathBuf::from("/harbour/restored")));
-        for (directory, why) in [
+        for (directory, reason) in [
             ("restored", "absolute"),
             ("/harbour/../etc", "absolute"),
             ("/", "system"),
@@ -187,7 +189,7 @@ mod tests {
             ("/harbour/node/new", "keys"),
             ("/harbour/shop/old", "workload's data"),
         ] {
-            assert!(judged(directory).unwrap_err().to_string().contains(why), "{directory}");
+            assert!(judged(directory).unwrap_err().to_string().contains(reason), "{directory}");
         }
     }
 }

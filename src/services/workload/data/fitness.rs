@@ -26,7 +26,7 @@ const SYSTEM_TREES: &str = "/bin /boot /dev /etc/postroad /etc/ssh /etc/ssl/cert
     /sbin /sys /usr/bin /usr/lib /usr/lib64 /usr/sbin /usr/share/zoneinfo /var/lib/containerd \
     /var/lib/docker/containers /var/log/journal";
 
-const PROVIDE: &str =
+const PROVIDE_HINT: &str =
     "or provide it on each host and either declare it with --mount NAME=host or omit it from --data-in";
 
 /// Resolves the symbolic links in a path whose last components may not exist.
@@ -47,10 +47,10 @@ pub(super) fn is_system(path: &Path) -> bool {
 }
 
 /// Returns the reason that data cannot be kept at `path`, if any. `node` is the node's data directory.
-pub(super) fn of_place(path: &Path, node: &Path, workload: &Name) -> Option<String> {
+pub(super) fn check_location(path: &Path, node: &Path, workload: &Name) -> Option<String> {
     let is_bound = path.starts_with(node.join(storage::DIRECTORY).join(workload.as_str()));
     if is_system(path) {
-        Some(format!("is a system path. Use a directory that holds only the workload's data, {PROVIDE}"))
+        Some(format!("is a system path. Use a directory that holds only the workload's data, {PROVIDE_HINT}"))
     } else if node.starts_with(path) || path.starts_with(node) && !is_bound {
         Some(format!("overlaps {}, which holds the node's own keys and state. Move the data elsewhere", node.display()))
     } else {
@@ -58,17 +58,17 @@ pub(super) fn of_place(path: &Path, node: &Path, workload: &Name) -> Option<Stri
     }
 }
 
-pub(super) fn elsewhere(what: &str) -> String {
+pub(super) fn move_elsewhere_message(what: &str) -> String {
     format!(
         "is on {what}, which cannot be copied consistently. Move it to a local ext4, XFS or btrfs file system, \
-         {PROVIDE}"
+         {PROVIDE_HINT}"
     )
 }
 
-pub(super) fn of_file_system(path: &Path) -> io::Result<Option<String>> {
+pub(super) fn check_file_system(path: &Path) -> io::Result<Option<String>> {
     // If the disk is not mounted, a missing path would be created on the disk underneath the mount point.
     let kind = if path.exists() { MountKind::Data } else { MountKind::Host };
-    if let Some(point) = unmounted::point_of(path, kind) {
+    if let Some(point) = unmounted::unmounted_point(path, kind) {
         return Ok(Some(format!(
             "needs {}, which is not mounted. Mount it, or remove it from /etc/fstab",
             point.display()
@@ -76,7 +76,7 @@ pub(super) fn of_file_system(path: &Path) -> io::Result<Option<String>> {
     }
     let mounts = String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned();
     let kind = file_system(&mounts, path).unwrap_or("an unknown file system");
-    Ok((!LOCAL.contains(&kind)).then(|| elsewhere(kind)))
+    Ok((!LOCAL.contains(&kind)).then(|| move_elsewhere_message(kind)))
 }
 
 /// Whether the node's systemd unit hides the host's directory behind a private or inaccessible one.
@@ -95,10 +95,10 @@ fn file_system<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
 
 pub(super) fn mount_point(path: &Path) -> Option<PathBuf> {
     let mounts = fs::read("/proc/self/mountinfo").ok()?;
-    point_of(mount(&String::from_utf8_lossy(&mounts), path)?).map(PathBuf::from)
+    parse_mount_point(mount(&String::from_utf8_lossy(&mounts), path)?).map(PathBuf::from)
 }
 
-fn point_of(line: &str) -> Option<String> {
+fn parse_mount_point(line: &str) -> Option<String> {
     Some(line.split(' ').nth(4)?.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", r"\"))
 }
 
@@ -106,7 +106,7 @@ fn point_of(line: &str) -> Option<String> {
 /// top.
 fn mount<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
     let entry = |line: &'a str| {
-        let point = point_of(line)?;
+        let point = parse_mount_point(line)?;
         path.starts_with(&point).then_some((point.len(), line))
     };
     mounts.lines().filter_map(entry).max_by_key(|(depth, _)| *depth).map(|(_, line)| line)
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn rejects_data_paths_in_system_or_node_directories() {
-        let refusal = |path| of_place(Path::new(path), Path::new("/opt/road/node"), &"shop".parse().unwrap());
+        let refusal = |path| check_location(Path::new(path), Path::new("/opt/road/node"), &"shop".parse().unwrap());
         for path in ["/srv", "/home/me/db", "/etc/letsencrypt", "/var/lib/mysql", "/opt/road/node/mounts/shop/project"]
         {
             assert_eq!(refusal(path), None, "{path}");

@@ -8,7 +8,7 @@ use postroad_cluster::workload::{archivist::view::StrayLink, data::DataRoot};
 use postroad_copier::{Error, estimate};
 use postroad_host::system::{clock::BootClock, files::FileUser};
 
-use super::{Found, NOWHERE, SystemData, in_time, on_disk, rights};
+use super::{LocatedRoot, MISSING_PLACEHOLDER, SystemData, on_disk, rights, with_timeout};
 use crate::workload::docker::mounts::users::Access;
 
 impl SystemData {
@@ -27,13 +27,13 @@ impl SystemData {
             let mut all = self.find_all(&workload, &roots).await?;
             let needs_engine = !original.is_empty() || roots.iter().any(|root| matches!(root, DataRoot::Volume(_)));
             self.check_users(&workload, &mut all, &original, needs_engine, Access::Writes).await?;
-            let nowhere = self.own(NOWHERE);
+            let nowhere = self.own_path(MISSING_PLACEHOLDER);
             on_disk(move || {
                 Ok(all.into_iter().map(|found| (found.path != nowhere && found.path.exists(), found)).collect())
             })
             .await
         };
-        let all: Vec<(bool, Found)> = in_time(finding).await?;
+        let all: Vec<(bool, LocatedRoot)> = with_timeout(finding).await?;
         let mut fit = Vec::new();
         for (is_there, found) in all {
             measured.roots.push(MeasuredRoot { is_there, refusal: found.refusal.clone(), ..MeasuredRoot::default() });
@@ -50,7 +50,7 @@ impl SystemData {
         match estimated {
             Ok(found) => {
                 for link in found.outward_links {
-                    let Some(Found { root, .. }) = fit.get(link.root) else { continue };
+                    let Some(LocatedRoot { root, .. }) = fit.get(link.root) else { continue };
                     measured.outward_links.push(StrayLink { root: root.clone(), path: link.path, target: link.target });
                 }
                 let fit = measured.roots.iter_mut().filter(|root| root.is_there && root.refusal.is_none());
@@ -60,7 +60,7 @@ impl SystemData {
                 measured.busy_bytes = found.busy_bytes;
                 measured.pause_ms = found.pause.as_millis() as u64;
             }
-            Err(Error::Unsound(why)) => measured.refusal = Some(why),
+            Err(Error::Unsound(reason)) => measured.refusal = Some(reason),
             Err(error) => return Err(error),
         }
         Ok(measured)

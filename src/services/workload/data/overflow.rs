@@ -69,7 +69,7 @@ impl OverflowFiles {
     }
 
     /// Returns the other disk if `place` is a pack that exists only there.
-    fn holder_of(&self, place: Place<'_>) -> Option<SystemFiles> {
+    fn disk_for_pack(&self, place: Place<'_>) -> Option<SystemFiles> {
         if !is_pack(place) {
             return None;
         }
@@ -100,7 +100,7 @@ impl Files for OverflowFiles {
     }
 
     fn about(&self, place: Place<'_>) -> io::Result<Option<About>> {
-        self.holder_of(place).map_or_else(|| self.files.about(place), |other| other.about(below_top(place)))
+        self.disk_for_pack(place).map_or_else(|| self.files.about(place), |other| other.about(below_top(place)))
     }
 
     fn list(&self, place: Place<'_>) -> io::Result<Vec<(Vec<u8>, About)>> {
@@ -112,11 +112,11 @@ impl Files for OverflowFiles {
     }
 
     fn open(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
-        self.holder_of(place).map_or_else(|| self.files.open(place), |other| other.open(below_top(place)))
+        self.disk_for_pack(place).map_or_else(|| self.files.open(place), |other| other.open(below_top(place)))
     }
 
     fn open_to_write(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
-        if let Some(other) = self.holder_of(place) {
+        if let Some(other) = self.disk_for_pack(place) {
             return other.open_to_write(below_top(place));
         }
         if !is_pack(place) || !self.is_overflowing.load(Ordering::Relaxed) || self.files.about(place)?.is_some() {
@@ -130,7 +130,7 @@ impl Files for OverflowFiles {
     }
 
     fn remove(&self, place: Place<'_>) -> io::Result<()> {
-        let Some(other) = self.holder_of(place) else { return self.files.remove(place) };
+        let Some(other) = self.disk_for_pack(place) else { return self.files.remove(place) };
         other.remove(below_top(place))?;
         if self.is_overflowing.load(Ordering::Relaxed) { Ok(()) } else { remove_linked_if_empty(&self.link) }
     }

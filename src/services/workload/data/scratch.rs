@@ -14,7 +14,7 @@ use postroad_cluster::id::Name;
 use postroad_runtime::locks::lock;
 
 use super::staging;
-use crate::workload::restic::Turn;
+use crate::workload::restic::ScratchLock;
 
 /// The subdirectory of the data directory that holds each workload's scratch directory, or a symbolic link to it.
 pub(super) const DIRECTORY: &str = "scratch";
@@ -23,26 +23,26 @@ pub(super) const DIRECTORY: &str = "scratch";
 pub(super) struct Scratches {
     directory: PathBuf,
     /// A lock for each scratch directory that this process has used.
-    turns: Arc<Mutex<BTreeMap<Name, Arc<tokio::sync::Mutex<()>>>>>,
+    directory_locks: Arc<Mutex<BTreeMap<Name, Arc<tokio::sync::Mutex<()>>>>>,
 }
 
-/// Exclusive access to one workload's scratch directory. It lasts as long as this value or a clone of its `turn`
-/// exists, so the files of a cancelled call are not deleted while restic is still exiting.
+/// Exclusive access to one workload's scratch directory. It lasts as long as this value or a clone of its
+/// `scratch_lock` exists, so the files of a cancelled call are not deleted while restic is still exiting.
 #[derive(Clone, Debug)]
 pub(super) struct Scratch {
     pub(super) path: PathBuf,
-    pub(super) turn: Turn,
+    pub(super) scratch_lock: ScratchLock,
 }
 
 impl Scratches {
     /// `node` is the node's data directory.
     pub(super) fn new(node: &Path) -> Self {
-        Self { directory: node.join(DIRECTORY), turns: Arc::default() }
+        Self { directory: node.join(DIRECTORY), directory_locks: Arc::default() }
     }
 
     pub(super) async fn take(&self, workload: &Name) -> Scratch {
-        let mutex = Arc::clone(lock(&self.turns).entry(workload.clone()).or_default());
-        Scratch { path: self.directory.join(workload.as_str()), turn: Arc::new(mutex.lock_owned().await) }
+        let mutex = Arc::clone(lock(&self.directory_locks).entry(workload.clone()).or_default());
+        Scratch { path: self.directory.join(workload.as_str()), scratch_lock: Arc::new(mutex.lock_owned().await) }
     }
 
     /// Locks and returns the directories that an earlier process left behind and that this process has not used.
@@ -52,12 +52,12 @@ impl Scratches {
             let Some(workload) = entry.file_name().to_str().and_then(|name| name.parse::<Name>().ok()) else {
                 continue;
             };
-            let mut turns = lock(&self.turns);
-            if turns.contains_key(&workload) {
+            let mut directory_locks = lock(&self.directory_locks);
+            if directory_locks.contains_key(&workload) {
                 continue;
             }
-            if let Ok(turn) = Arc::clone(turns.entry(workload).or_default()).try_lock_owned() {
-                abandoned.push(Scratch { path: entry.path(), turn: Arc::new(turn) });
+            if let Ok(scratch_lock) = Arc::clone(directory_locks.entry(workload).or_default()).try_lock_owned() {
+                abandoned.push(Scratch { path: entry.path(), scratch_lock: Arc::new(scratch_lock) });
             }
         }
         abandoned
@@ -97,7 +97,7 @@ impl Scratch {
     }
 
     /// The number of bytes that may still be written to the directory's disk.
-    pub(super) fn room(&self) -> io::Result<u64> {
+    pub(super) fn available_bytes(&self) -> io::Result<u64> {
         staging::free_bytes(&self.path)
     }
 }

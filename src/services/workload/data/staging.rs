@@ -19,7 +19,10 @@ use postroad_cluster::{
 use postroad_copier::{Error, files::Root};
 use rustix::fs::{Access, AtFlags, CWD, accessat, statvfs};
 
-use super::{Found, NOWHERE, SystemData, engine_failed, fitness, in_time, make_directory, on_disk, scratch};
+use super::{
+    LocatedRoot, MISSING_PLACEHOLDER, SystemData, engine_failed, fitness, make_directory, on_disk, scratch,
+    with_timeout,
+};
 
 /// The prefix of the directory's name. The path of the node's data directory is appended, because nodes may share a
 /// disk.
@@ -105,18 +108,21 @@ impl Disks {
             let is_writable = accessat(CWD, *base, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS).is_ok();
             is_writable && base.ancestors().all(is_protected) && !self.paths.iter().any(|data| base.starts_with(data))
         })?;
-        let is_usable = fitness::of_file_system(base).ok()?.is_none() && !is_same_disk(base, &self.node).ok()?;
+        let is_usable = fitness::check_file_system(base).ok()?.is_none() && !is_same_disk(base, &self.node).ok()?;
         is_usable.then(|| base.to_owned())
     }
 
     /// Returns the base directory with the most free space, and the amount of that space.
-    fn roomiest_base(&self) -> Option<(PathBuf, u64)> {
+    fn base_with_most_space(&self) -> Option<(PathBuf, u64)> {
         let bases = self.paths.iter().filter_map(|path| self.base_for(path));
         bases.filter_map(|base| free_bytes(&base).ok().map(|free| (base, free))).max_by_key(|(_, free)| *free)
     }
 
     pub(super) fn space(&self) -> io::Result<RestoreSpace> {
-        Ok(RestoreSpace { node: free_bytes(&self.node)?, other: self.roomiest_base().map_or(0, |(_, free)| free) })
+        Ok(RestoreSpace {
+            node: free_bytes(&self.node)?,
+            other: self.base_with_most_space().map_or(0, |(_, free)| free),
+        })
     }
 
     /// Returns the directory for `bytes` of files, or `None` to use the node's data directory. `kind` is the suffix of
@@ -126,7 +132,7 @@ impl Disks {
         if is_ample(node, bytes) {
             return Ok(None);
         }
-        let Some((base, other)) = self.roomiest_base() else { return Ok(None) };
+        let Some((base, other)) = self.base_with_most_space() else { return Ok(None) };
         let top = format!("{PREFIX}{}", self.node.to_string_lossy().replace('/', "-"));
         let directory = base.join(top).join(format!("{}.{kind}", self.workload));
         Ok(prefers_other(RestoreSpace { node, other }, bytes).then_some(directory))
@@ -134,7 +140,7 @@ impl Disks {
 
     /// Like [`Self::choose`], for a copy of the data. The data is measured only if another disk is available.
     pub(super) fn choose_for_data(&self, kind: &str) -> io::Result<Option<PathBuf>> {
-        if self.roomiest_base().is_none() { Ok(None) } else { self.choose(kind, self.data_bytes()) }
+        if self.base_with_most_space().is_none() { Ok(None) } else { self.choose(kind, self.data_bytes()) }
     }
 
     /// The approximate disk usage of the data. The workload may be running, so files that vanish are skipped.
@@ -158,7 +164,7 @@ impl SystemData {
     pub(super) async fn disks(&self, workload: &Name, roots: &[DataRoot]) -> Disks {
         let mut paths = Vec::new();
         for root in roots {
-            paths.extend(in_time(self.current_or_future_path(workload, root)).await);
+            paths.extend(with_timeout(self.current_or_future_path(workload, root)).await);
         }
         Disks { node: self.node.clone(), workload: workload.clone(), paths }
     }
@@ -168,7 +174,7 @@ impl SystemData {
     async fn current_or_future_path(&self, workload: &Name, root: &DataRoot) -> Result<PathBuf, Error> {
         let found = self.find(workload, root).await?;
         match root {
-            DataRoot::Volume(name) if found.path == self.own(NOWHERE) => {
+            DataRoot::Volume(name) if found.path == self.own_path(MISSING_PLACEHOLDER) => {
                 let path = self.engine()?.path_of_new_volume(name).await.map_err(engine_failed)?;
                 on_disk(move || fitness::resolve(&path)).await
             }
@@ -177,11 +183,11 @@ impl SystemData {
     }
 
     /// Where the engine will create each missing volume, so that the right disk is checked for free space.
-    pub(super) async fn paths_of_new_volumes(&self, workload: &Name, all: &[Found]) -> Vec<(Root, PathBuf)> {
+    pub(super) async fn paths_of_new_volumes(&self, workload: &Name, all: &[LocatedRoot]) -> Vec<(Root, PathBuf)> {
         let mut paths = Vec::new();
         for (position, found) in all.iter().enumerate() {
-            if found.path == self.own(NOWHERE)
-                && let Ok(path) = in_time(self.current_or_future_path(workload, &found.root)).await
+            if found.path == self.own_path(MISSING_PLACEHOLDER)
+                && let Ok(path) = with_timeout(self.current_or_future_path(workload, &found.root)).await
             {
                 paths.push((Root::Data(position), path));
             }
@@ -189,22 +195,22 @@ impl SystemData {
         paths
     }
 
-    pub(super) async fn measure_restore_space(&self, wanted: WantedData) -> Option<RestoreSpace> {
-        let disks = self.disks(&wanted.workload, &wanted.roots).await;
-        if disks.paths.len() < wanted.roots.len() {
+    pub(super) async fn measure_restore_space(&self, request: WantedData) -> Option<RestoreSpace> {
+        let disks = self.disks(&request.workload, &request.roots).await;
+        if disks.paths.len() < request.roots.len() {
             return None;
         }
-        let scratch = self.node.join(scratch::DIRECTORY).join(wanted.workload.as_str());
+        let scratch = self.node.join(scratch::DIRECTORY).join(request.workload.as_str());
         // Do not measure while a scratch directory exists, because its space is about to be freed.
         let measuring = on_disk(move || if scratch.exists() { Ok(None) } else { disks.space().map(Some) });
-        in_time(measuring).await.ok()?
+        with_timeout(measuring).await.ok()?
     }
 
-    pub(super) async fn fits_twice(&self, wanted: WantedData) -> bool {
-        let disks = self.disks(&wanted.workload, &wanted.roots).await;
+    pub(super) async fn fits_twice(&self, request: WantedData) -> bool {
+        let disks = self.disks(&request.workload, &request.roots).await;
         let measuring =
             on_disk(move || disks.space().map(|space| is_ample(space.node.max(space.other), disks.data_bytes())));
-        in_time(measuring).await.unwrap_or(false)
+        with_timeout(measuring).await.unwrap_or(false)
     }
 }
 

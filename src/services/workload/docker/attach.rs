@@ -28,40 +28,40 @@ const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
 pub(super) const DETACH_KEYS: &str = "ctrl-@,ctrl-_,ctrl-^,ctrl-],ctrl-@,ctrl-^,ctrl-_,ctrl-]";
 
 /// Sends `request`, which is `POST /exec/ID/start` or `POST /containers/ID/attach`, and returns the streams. `exited`
-/// must complete as soon as the command's process exits (see [`exit_of`]).
+/// must complete as soon as the command's process exits (see [`wait_for_process_exit`]).
 pub(super) async fn attach(
     client: &Client,
     request: Request,
-    wanted: &CommandRequest,
+    requested: &CommandRequest,
     exited: WakeFuture,
 ) -> Result<(CommandInput, CommandOutput), EngineError> {
     let (reader, writer) = split(TokioIo::new(client.upgrade(request).await?));
     let (sender, output) = mpsc::channel(1);
-    tokio::spawn(pass_output(reader, wanted.terminal.is_some(), exited, sender));
+    tokio::spawn(forward_output(reader, requested.terminal.is_some(), exited, sender));
     // If the command has no input, the engine would treat a shutdown as a client disconnect.
-    let input: CommandInput = if wanted.has_input { Box::pin(writer) } else { Box::pin(sink()) };
+    let input: CommandInput = if requested.has_input { Box::pin(writer) } else { Box::pin(sink()) };
     Ok((input, output))
 }
 
 /// Completes when a container's process exits. The engine reports the exit only after it has dropped unread output.
-pub(super) async fn exit_of(pid: Pid, container: &str) {
+pub(super) async fn wait_for_process_exit(pid: Pid, container: &str) {
     let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { return };
     #[allow(deprecated, reason = "safe for an OwnedFd, while the replacement needs an unsafe block")]
     let process = AsyncFd::with_interest(process, Interest::READABLE);
     if let Ok(process) = process
-        && is_in(pid, container)
+        && is_in_container(pid, container)
     {
         let _ = process.readable().await;
     }
 }
 
 /// Returns whether a process belongs to a container. A PID that the engine reported may have been reused since.
-pub(super) fn is_in(pid: Pid, container: &str) -> bool {
+pub(super) fn is_in_container(pid: Pid, container: &str) -> bool {
     let groups = fs::read_to_string(format!("/proc/{}/cgroup", pid.as_raw_nonzero())).unwrap_or_default();
     !container.is_empty() && groups.contains(container)
 }
 
-async fn pass_output(
+async fn forward_output(
     mut reader: impl AsyncRead + Unpin,
     has_terminal: bool,
     mut exited: WakeFuture,

@@ -37,7 +37,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const INFO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The size limit for a buffered response. A list of a thousand containers is 2 MiB.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// The length to which the engine's error messages are truncated.
 const MESSAGE_CHARS_MAX: usize = 600;
@@ -123,9 +123,9 @@ impl Answer {
 /// Converts an error response into an [`EngineError`].
 fn refusal(status: StatusCode, message: &str) -> EngineError {
     /// Messages with which dockerd reports that containerd is unavailable, or that dockerd is shutting down.
-    const AWAY: [&str; 5] =
+    const UNAVAILABLE_MESSAGES: [&str; 5] =
         ["transport is closing", "connection error", "context deadline exceeded", "context canceled", "shutting down"];
-    let is_away = status.is_server_error() && AWAY.iter().any(|words| message.contains(words));
+    let is_away = status.is_server_error() && UNAVAILABLE_MESSAGES.iter().any(|words| message.contains(words));
     let kind = match status {
         StatusCode::NOT_FOUND => EngineErrorKind::Missing,
         StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
@@ -138,8 +138,8 @@ fn refusal(status: StatusCode, message: &str) -> EngineError {
     let cause = |text, wrapper| str::rsplit_once(text, wrapper).map_or(text, |(_, cause)| cause);
     let message = ["create failed: ", "unable to start container process: "].into_iter().fold(message, cause);
     let message: String = message.trim().chars().take(MESSAGE_CHARS_MAX).collect();
-    let said = if message.is_empty() { status.to_string() } else { message };
-    EngineError::new(kind, format!("the container engine reported: {said}"))
+    let detail = if message.is_empty() { status.to_string() } else { message };
+    EngineError::new(kind, format!("the container engine reported: {detail}"))
 }
 
 /// Percent-encodes a query value or a path segment.
@@ -148,9 +148,9 @@ pub fn escaped(text: &str) -> String {
 }
 
 /// Builds the `filters` query parameter for a list request. Keys may be repeated.
-pub fn filters(wanted: &[(&str, &str)]) -> String {
+pub fn filters(requested: &[(&str, &str)]) -> String {
     let mut keys = std::collections::BTreeMap::<&str, Vec<&str>>::new();
-    for (key, value) in wanted {
+    for (key, value) in requested {
         keys.entry(key).or_default().push(value);
     }
     format!("filters={}", escaped(&serde_json::json!(keys).to_string()))
@@ -190,21 +190,21 @@ impl Client {
     ///
     /// # Errors Fails if the engine is unreachable or times out.
     pub async fn send(&self, request: Request) -> Result<Answer, EngineError> {
-        let answer = async {
+        let reply = async {
             match self.exchange(&request).await? {
                 Ok(response) => self.read(response).await,
                 Err(refusal) => Ok(refusal),
             }
         };
-        self.within(request.timeout, answer).await
+        self.with_timeout(request.timeout, reply).await
     }
 
     /// Sends a request and returns a successful response. The caller reads the body and applies its own deadlines.
     ///
     /// # Errors See [`Self::call`].
     pub async fn open(&self, request: Request) -> Result<Response<Incoming>, EngineError> {
-        let answer = self.within(request.timeout, self.exchange(&request)).await?;
-        answer.map_err(|answer| refusal(answer.status, answer.message()))
+        let response = self.with_timeout(request.timeout, self.exchange(&request)).await?;
+        response.map_err(|response| refusal(response.status, response.message()))
     }
 
     /// Sends a request and streams the successful response. The request's timeout applies to each chunk separately.
@@ -226,15 +226,15 @@ impl Client {
         let built = built.map_err(|error| EngineError::refused(format!("{path} is not a valid request: {error}")))?;
         let socket = UnixStream::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
         let (mut sender, connection) =
-            http1::handshake(TokioIo::new(socket)).await.map_err(|error| self.broken(&error))?;
+            http1::handshake(TokioIo::new(socket)).await.map_err(|error| self.connection_error(&error))?;
         // Dropping the set closes the connection if the caller cancels before the response arrives.
         let mut task = JoinSet::new();
         task.spawn(connection);
-        let response = sender.send_request(built).await.map_err(|error| self.broken(&error))?;
+        let response = sender.send_request(built).await.map_err(|error| self.connection_error(&error))?;
         task.detach_all();
         if response.status().as_u16() >= 400 {
-            let answer = self.read(response).await?;
-            return Err(refusal(answer.status, answer.message()));
+            let reply = self.read(response).await?;
+            return Err(refusal(reply.status, reply.message()));
         }
         Ok(Stream::new(self.clone(), response.into_body(), Duration::MAX))
     }
@@ -242,14 +242,14 @@ impl Client {
     /// Sends a request and returns the upgraded connection, which carries a command's input and output.
     pub(super) async fn upgrade(&self, request: Request) -> Result<Upgraded, EngineError> {
         let request = request.header("connection", "Upgrade".to_owned()).header("upgrade", "tcp".to_owned());
-        hyper::upgrade::on(self.open(request).await?).await.map_err(|error| self.broken(&error))
+        hyper::upgrade::on(self.open(request).await?).await.map_err(|error| self.connection_error(&error))
     }
 
     /// Describes the engine, and renegotiates the API version.
     ///
     /// # Errors Fails like [`Self::call`], and also if the engine is too old or its containers cannot be fenced.
     pub async fn info(&self) -> Result<EngineInfo, EngineError> {
-        let (_, about) = self.within(INFO_TIMEOUT, self.negotiate()).await?;
+        let (_, about) = self.with_timeout(INFO_TIMEOUT, self.negotiate()).await?;
         let info = self.call(Request::get("/info").timeout(INFO_TIMEOUT)).await?;
         let is_rootless =
             info["SecurityOptions"].as_array().is_some_and(|all| all.iter().any(|option| option == "name=rootless"));
@@ -271,12 +271,12 @@ impl Client {
         })
     }
 
-    pub(super) async fn within<T>(
+    pub(super) async fn with_timeout<T>(
         &self,
         limit: Duration,
         call: impl Future<Output = Result<T, EngineError>>,
     ) -> Result<T, EngineError> {
-        timeout(limit, call).await.unwrap_or_else(|_| Err(self.silent(limit)))
+        timeout(limit, call).await.unwrap_or_else(|_| Err(self.timeout_error(limit)))
     }
 
     /// Sends a request. Returns a successful response with its body unread, or an error response with its body read.
@@ -289,10 +289,9 @@ impl Client {
             if response.status().as_u16() < 400 {
                 return Ok(Ok(response));
             }
-            let answer = self.read(response).await?;
-            if !(may_negotiate && answer.status == StatusCode::BAD_REQUEST && answer.message().contains("API version"))
-            {
-                return Ok(Err(answer));
+            let reply = self.read(response).await?;
+            if !(may_negotiate && reply.status == StatusCode::BAD_REQUEST && reply.message().contains("API version")) {
+                return Ok(Err(reply));
             }
             version = self.negotiate().await?.0;
             may_negotiate = false;
@@ -332,14 +331,15 @@ impl Client {
         let built = built.map_err(|error| EngineError::refused(format!("{path} is not a valid request: {error}")))?;
         let socket = UnixStream::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
         // Boxed, because the connection state would otherwise enlarge every caller's future.
-        let answer = Box::pin(postroad_http::send(socket, built)).await.map_err(|error| self.broken(&error))?;
-        Ok(answer.into_response())
+        let response =
+            Box::pin(postroad_http::send(socket, built)).await.map_err(|error| self.connection_error(&error))?;
+        Ok(response.into_response())
     }
 
     async fn read(&self, response: Response<Incoming>) -> Result<Answer, EngineError> {
         let status = response.status();
-        let whole = postroad_http::read_whole(response, ANSWER_BYTES_MAX).await;
-        let bytes = whole.map_err(|error| self.broken(&error))?.into_body();
+        let full = postroad_http::read_whole(response, RESPONSE_BYTES_MAX).await;
+        let bytes = full.map_err(|error| self.connection_error(&error))?.into_body();
         let text = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
         let body =
             if bytes.is_empty() { Value::Null } else { serde_json::from_slice(&bytes).unwrap_or_else(|_| text()) };
@@ -372,7 +372,7 @@ impl Client {
         })
     }
 
-    fn silent(&self, limit: Duration) -> EngineError {
+    fn timeout_error(&self, limit: Duration) -> EngineError {
         let socket = self.socket.display();
         let seconds = limit.as_secs_f64();
         let message =
@@ -380,7 +380,7 @@ impl Client {
         EngineError::new(EngineErrorKind::Unanswered, message)
     }
 
-    fn broken(&self, error: &dyn std::fmt::Display) -> EngineError {
+    fn connection_error(&self, error: &dyn std::fmt::Display) -> EngineError {
         *lock(&self.version) = None;
         let message = format!("lost the connection to the container engine on {}: {error}", self.socket.display());
         EngineError::new(EngineErrorKind::Unanswered, message)

@@ -18,7 +18,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::{
-    attach::{DETACH_KEYS, attach, exit_of},
+    attach::{DETACH_KEYS, attach, wait_for_process_exit},
     client::{Client, Request},
     exec::Exec,
 };
@@ -53,12 +53,16 @@ impl Commands {
         });
     }
 
-    pub(super) async fn start(&self, container: String, wanted: CommandRequest) -> Result<StartedCommand, EngineError> {
+    pub(super) async fn start(
+        &self,
+        container: String,
+        request: CommandRequest,
+    ) -> Result<StartedCommand, EngineError> {
         self.end_abandoned();
-        let has_terminal = wanted.terminal.is_some();
-        let size = wanted.terminal.map(|size| [size.rows, size.columns]);
+        let has_terminal = request.terminal.is_some();
+        let size = request.terminal.map(|size| [size.rows, size.columns]);
         let body = json!({
-            "Cmd": wanted.words, "AttachStdin": wanted.has_input, "AttachStdout": true, "AttachStderr": true,
+            "Cmd": request.words, "AttachStdin": request.has_input, "AttachStdout": true, "AttachStderr": true,
             "Tty": has_terminal, "ConsoleSize": size, "DetachKeys": DETACH_KEYS,
         });
         let exec = Exec::create(&self.client, container, &body).await?;
@@ -67,14 +71,14 @@ impl Commands {
         let _ = fs::create_dir_all(&self.directory).and_then(|()| fs::write(&command.file, &exec.container));
         let start = Request::post(format!("/exec/{}/start", exec.id));
         let start = start.json(&json!({ "Detach": false, "Tty": has_terminal, "ConsoleSize": size }));
-        let (input, output) = match attach(&self.client, start, &wanted, Box::pin(exited(exec))).await {
+        let (input, output) = match attach(&self.client, start, &request, Box::pin(exited(exec))).await {
             Ok(streams) => streams,
             Err(error) => {
                 tokio::spawn(command.abandon());
                 return Err(error);
             }
         };
-        if let Some(size) = wanted.terminal {
+        if let Some(size) = request.terminal {
             // Docker 20.10 ignores the initial size. The resize fails harmlessly if the command has already exited.
             let _ = command.resize(size).await;
         }
@@ -84,7 +88,7 @@ impl Commands {
 
 async fn exited(exec: Exec) {
     if let Ok(Some(pid)) = exec.process().await {
-        exit_of(pid, &exec.container).await;
+        wait_for_process_exit(pid, &exec.container).await;
     }
 }
 

@@ -43,7 +43,7 @@ use super::{
 ///
 /// # Errors Fails with the reason if no host would run the definition.
 pub fn privileges(definition: &Definition) -> Result<Vec<String>, String> {
-    stored::judge(&Contents::decode(definition)?)
+    stored::validate(&Contents::decode(definition)?)
 }
 
 /// Like [`privileges`], but omits the settings that do not give a container's program access to the host.
@@ -61,7 +61,7 @@ pub fn host_access(definition: &Definition) -> Result<Vec<String>, String> {
             items(member(settings, options)).iter().all(|option| text(option).starts_with("no-new-privileges"));
         settings.retain(|key, _| key != log && key != parameters && !(key == options && only_restricts));
     }
-    stored::judge(&contents)
+    stored::validate(&contents)
 }
 
 /// Returns the first service of a project that lists this container port in `ports` or `expose`.
@@ -114,10 +114,10 @@ pub fn published(definition: &Definition) -> Vec<(SocketAddr, bool)> {
 #[doc(hidden)]
 pub fn without_ports(definition: &Definition, taken: &[SocketAddr]) -> Option<(Definition, BTreeSet<u16>)> {
     let Ok(Contents::Project(mut project)) = Contents::decode(definition) else { return None };
-    let clashes = |wanted: SocketAddr| {
+    let clashes = |requested: SocketAddr| {
         taken.iter().any(|address| {
-            let is_any = address.ip().is_unspecified() || wanted.ip().is_unspecified();
-            address.port() == wanted.port() && (is_any || address.ip() == wanted.ip())
+            let is_any = address.ip().is_unspecified() || requested.ip().is_unspecified();
+            address.port() == requested.port() && (is_any || address.ip() == requested.ip())
         })
     };
     let mut left_out = BTreeSet::new();
@@ -125,7 +125,9 @@ pub fn without_ports(definition: &Definition, taken: &[SocketAddr]) -> Option<(D
         let Some(Value::Array(listed)) = service.get_mut("ports") else { continue };
         for port in std::mem::take(listed) {
             match ports::address(&port["host_ip"], &port["published"]) {
-                Some(wanted) if port["protocol"] != "udp" && clashes(wanted) => _ = left_out.insert(wanted.port()),
+                Some(requested) if port["protocol"] != "udp" && clashes(requested) => {
+                    _ = left_out.insert(requested.port());
+                }
                 _ => listed.push(port),
             }
         }

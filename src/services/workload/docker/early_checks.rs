@@ -32,14 +32,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How long to postpone checks for a container that exposes a port but is not listening yet. This matches the engine's
 /// default interval. Common database images initialize a new volume with a temporary server that has only a local
 /// socket but passes their usual checks. A broker's check may also create files that its server then cannot read.
-const UNLISTENING_FOR: Duration = HEALTH_DEFAULT;
+const LISTEN_WAIT: Duration = HEALTH_DEFAULT;
 
 /// How long to postpone checks for a container that is waiting for its pins. Without them, a check that calls the
 /// service by name may reach the old container. Pins normally arrive within milliseconds.
-const UNPINNED_FOR: Duration = Duration::from_secs(5);
+const PIN_WAIT: Duration = Duration::from_secs(5);
 
 /// How often a container that has passed is polled to see whether the engine has its own result.
-const VERDICT_INTERVAL: Duration = Duration::from_secs(30);
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A container's ID and the start time of its current run.
 type Run = (String, String);
@@ -86,25 +86,25 @@ impl EarlyChecks {
     }
 
     async fn check(self: Arc<Self>, run: Run, pid: u32, hosts: Option<PathBuf>) {
-        let began = Instant::now();
-        while let Some(config) = self.awaiting_verdict(&run).await {
-            let is_due = !is_set(&config["ExposedPorts"]) || listens(pid) || began.elapsed() >= UNLISTENING_FOR;
-            let is_pinned = hosts.as_deref().is_none_or(pins::are_written) || began.elapsed() >= UNPINNED_FOR;
+        let started = Instant::now();
+        while let Some(config) = self.config_if_health_pending(&run).await {
+            let is_due = !is_set(&config["ExposedPorts"]) || listens(pid) || started.elapsed() >= LISTEN_WAIT;
+            let is_pinned = hosts.as_deref().is_none_or(pins::are_written) || started.elapsed() >= PIN_WAIT;
             if is_due && is_pinned && self.passes_now(&run.0, &config).await {
                 lock(&self.runs).insert(run.clone(), true);
                 self.passes.send_replace(());
                 break;
             }
-            sleep((began.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            sleep((started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         }
-        while self.awaiting_verdict(&run).await.is_some() {
-            sleep(VERDICT_INTERVAL).await;
+        while self.config_if_health_pending(&run).await.is_some() {
+            sleep(HEALTH_POLL_INTERVAL).await;
         }
         lock(&self.runs).remove(&run);
     }
 
     /// Returns the container's `Config` if this run is still going and the engine has no health result yet.
-    async fn awaiting_verdict(&self, (id, started): &Run) -> Option<Value> {
+    async fn config_if_health_pending(&self, (id, started): &Run) -> Option<Value> {
         loop {
             match self.client.get(&format!("/containers/{}/json", escaped(id))).await {
                 Ok(inspected) => {
@@ -134,8 +134,8 @@ pub(super) async fn run_check(client: &Client, container: &str, config: &Value) 
 
 /// Returns the hosts file of a container that probably overlaps with its predecessor, which still has its name.
 fn hosts_to_be_pinned(container: &Container) -> Option<PathBuf> {
-    let lacks_name = !container.wanted_name.is_empty() && container.name != container.wanted_name;
-    (lacks_name && !container.endpoints.is_empty()).then(|| PathBuf::from(&container.hosts_path))
+    let is_name_missing = !container.wanted_name.is_empty() && container.name != container.wanted_name;
+    (is_name_missing && !container.endpoints.is_empty()).then(|| PathBuf::from(&container.hosts_path))
 }
 
 /// Returns the command that the engine runs for the health check in a container's `Config`.

@@ -187,7 +187,7 @@ impl SystemEngine {
 }
 
 impl Shared {
-    async fn ask_info(&self) -> Result<EngineInfo, EngineError> {
+    async fn query_info(&self) -> Result<EngineInfo, EngineError> {
         let info = self.client.info().await?;
         *lock(&self.info) = Some(info.clone());
         self.commands.end_abandoned();
@@ -195,22 +195,22 @@ impl Shared {
     }
 
     /// Ensures that a plan's images are present, and returns their engine names along with the engine info.
-    async fn ingredients(
+    async fn ensure_images(
         &self,
         plan: &ContainerPlan,
         peers: Option<&dyn ImagePeers>,
     ) -> Result<(BTreeMap<String, String>, EngineInfo), EngineError> {
         let spec = plan.program.containers.as_ref().ok_or_else(|| EngineError::refused("the workload is a process"))?;
         let images = self.images.ensure(&spec.images, peers).await?;
-        Ok((images, self.known_info().await?))
+        Ok((images, self.cached_info().await?))
     }
 
     /// Returns the cached engine info, or fetches it if there is none.
-    async fn known_info(&self) -> Result<EngineInfo, EngineError> {
+    async fn cached_info(&self) -> Result<EngineInfo, EngineError> {
         let known = lock(&self.info).clone();
         match known {
             Some(info) => Ok(info),
-            None => self.ask_info().await,
+            None => self.query_info().await,
         }
     }
 
@@ -236,11 +236,11 @@ impl Shared {
     async fn prepare(&self, plan: &ContainerPlan, peers: Option<&dyn ImagePeers>) -> Result<(), EngineError> {
         // Check the ports before pulling, because this host may become the owner during the pull.
         let has_ports = ports::check(plan).await;
-        let ingredients = self.ingredients(plan, peers).await?;
+        let ensure_images = self.ensure_images(plan, peers).await?;
         has_ports?;
         // A dry run that passed is no longer valid if the host has since lost a mount or a network.
         let missing = provided::find_missing(&self.client, plan).await?;
-        let described = json!([plan.workload, plan.program, ingredients.1.version, missing]).to_string();
+        let described = json!([plan.workload, plan.program, ensure_images.1.version, missing]).to_string();
         let definition = plan.definition.as_ref().map_or(&[][..], |definition| &definition.0);
         let digest = postroad_trust::sha256(&[described.as_bytes(), definition]);
         if lock(&self.passed).contains(&digest) {
@@ -250,13 +250,13 @@ impl Shared {
         let trial = ReplicaId { workload: plan.workload.clone(), epoch: TRIAL };
         self.remove(&trial).await?;
         // A container that never starts creates no cgroup, but the engine still validates the parent's format.
-        let cgroup_parent = match ingredients.1.cgroup_driver {
+        let cgroup_parent = match ensure_images.1.cgroup_driver {
             CgroupDriver::Cgroupfs => "/postroad/trial".to_owned(),
             CgroupDriver::Systemd => "postroad-trial.slice".to_owned(),
         };
         let gate = Gate { directory: self.trial_gate.clone(), cgroup_parent, cgroup: String::new() };
         let plan = data::for_trial(plan);
-        let created = create(&self.client, &self.tool, &self.setup(&plan, TRIAL, Some(&gate), &ingredients)).await;
+        let created = create(&self.client, &self.tool, &self.setup(&plan, TRIAL, Some(&gate), &ensure_images)).await;
         // If the engine is unresponsive, leave the containers for the next dry run or cleanup.
         if !created.as_ref().is_err_and(EngineError::is_transient) {
             self.remove(&trial).await?;
@@ -272,24 +272,25 @@ impl Shared {
 
     async fn start(&self, plan: &ContainerPlan, epoch: Epoch, gate: &Gate) -> Result<(), EngineError> {
         if plan.program.workload_kind().has_services() {
-            let ingredients = self.ingredients(plan, None).await?;
-            return compose::start(&self.client, &self.names, &self.setup(plan, epoch, Some(gate), &ingredients)).await;
+            let ensure_images = self.ensure_images(plan, None).await?;
+            return compose::start(&self.client, &self.names, &self.setup(plan, epoch, Some(gate), &ensure_images))
+                .await;
         }
         let replica = Selection::Replica(ReplicaId { workload: plan.workload.clone(), epoch });
         for container in inspect::containers(&self.client, &self.names, replica).await? {
             if container.state == ContainerState::Created {
-                self.act(&container.id, "start", &Value::Null).await?;
+                self.post_action(&container.id, "start", &Value::Null).await?;
             }
         }
         Ok(())
     }
 
-    async fn act(&self, container: &str, action: &str, body: &Value) -> Result<(), EngineError> {
+    async fn post_action(&self, container: &str, action: &str, body: &Value) -> Result<(), EngineError> {
         self.client.post(&format!("/containers/{}/{action}", escaped(container)), body).await.map(drop)
     }
 
     async fn remove(&self, replica: &ReplicaId) -> Result<(), EngineError> {
-        for id in inspect::of_replica(&self.client, &self.names, CONTAINERS, replica).await? {
+        for id in inspect::list_for_replica(&self.client, &self.names, CONTAINERS, replica).await? {
             // Never pass `v=1`, which can delete an anonymous volume that the container inherited.
             self.delete(format!("/containers/{}?force=1", escaped(&id))).await?;
             self.outputs.forget(&id);
@@ -305,19 +306,19 @@ impl Shared {
     }
 
     async fn delete(&self, path: String) -> Result<(), EngineError> {
-        let answer = self.client.send(Request::delete(path)).await?;
-        if answer.status == StatusCode::NOT_FOUND {
+        let response = self.client.send(Request::delete(path)).await?;
+        if response.status == StatusCode::NOT_FOUND {
             return Ok(());
         }
         // Another call from this node may already be removing it.
-        let kind = answer.message().contains("in progress").then_some(EngineErrorKind::Unanswered);
-        answer.success().map(drop).map_err(|error| EngineError { kind: kind.unwrap_or(error.kind), ..error })
+        let kind = response.message().contains("in progress").then_some(EngineErrorKind::Unanswered);
+        response.success().map(drop).map_err(|error| EngineError { kind: kind.unwrap_or(error.kind), ..error })
     }
 }
 
 impl Engine for SystemEngine {
     fn info(&self) -> EngineFuture<EngineInfo> {
-        self.with(|shared| async move { shared.ask_info().await })
+        self.with(|shared| async move { shared.query_info().await })
     }
 
     fn describe(&self, query: OriginalQuery) -> EngineFuture<Option<Description>> {
@@ -368,8 +369,8 @@ impl Engine for SystemEngine {
 
     fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate) -> EngineFuture<()> {
         self.with(|shared| async move {
-            let ingredients = shared.ingredients(&plan, None).await?;
-            create(&shared.client, &shared.tool, &shared.setup(&plan, epoch, Some(&gate), &ingredients)).await
+            let ensure_images = shared.ensure_images(&plan, None).await?;
+            create(&shared.client, &shared.tool, &shared.setup(&plan, epoch, Some(&gate), &ensure_images)).await
         })
     }
 
@@ -380,12 +381,12 @@ impl Engine for SystemEngine {
     fn start_one_off(
         &self,
         plan: Arc<ContainerPlan>,
-        wanted: OneOffContainer,
+        requested: OneOffContainer,
     ) -> EngineFuture<(String, StartedCommand)> {
         self.with(|shared| async move {
-            let ingredients = shared.ingredients(&plan, None).await?;
-            let setup = shared.setup(&plan, wanted.name, Some(&wanted.gate), &ingredients);
-            super::one_off::start(&shared.client, &shared.tool, setup, &wanted).await
+            let ensure_images = shared.ensure_images(&plan, None).await?;
+            let setup = shared.setup(&plan, requested.name, Some(&requested.gate), &ensure_images);
+            super::one_off::start(&shared.client, &shared.tool, setup, &requested).await
         })
     }
 
@@ -429,7 +430,7 @@ impl Engine for SystemEngine {
         let retries: u32 = retries.parse().unwrap_or_default();
         let body = json!({ "RestartPolicy": { "Name": name, "MaximumRetryCount": retries } });
         self.with(|shared| async move {
-            match shared.act(&container, "update", &body).await {
+            match shared.post_action(&container, "update", &body).await {
                 // Podman 4 does not have this endpoint, and returns the same error as for a missing container.
                 Err(error) if error.kind == EngineErrorKind::Missing => {
                     shared.client.get(&format!("/containers/{}/json", escaped(&container))).await?;
@@ -444,12 +445,12 @@ impl Engine for SystemEngine {
     }
 
     fn start_original(&self, container: String) -> EngineFuture<()> {
-        self.with(|shared| async move { shared.act(&container, "start", &Value::Null).await })
+        self.with(|shared| async move { shared.post_action(&container, "start", &Value::Null).await })
     }
 
     fn stop(&self, container: String) -> EngineFuture<()> {
         let action = format!("stop?t={STOP_SECONDS}");
-        self.with(|shared| async move { shared.act(&container, &action, &Value::Null).await })
+        self.with(|shared| async move { shared.post_action(&container, &action, &Value::Null).await })
     }
 
     fn exec(&self, container: String, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {

@@ -13,7 +13,7 @@ use tokio::{sync::watch, time::sleep};
 use super::client::{Client, Request, filters};
 
 /// The delay before resubscribing after the stream breaks. An engine restart takes a few seconds.
-const SUBSCRIBE_AGAIN: Duration = Duration::from_secs(1);
+const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct Events {
@@ -54,13 +54,13 @@ async fn follow(client: &Client, wake: &watch::Sender<()>) -> Infallible {
     loop {
         let Err(error) = listen(client, wake).await;
         tracing::debug!(%error, "not receiving events from the container engine");
-        sleep(SUBSCRIBE_AGAIN).await;
+        sleep(RESUBSCRIBE_DELAY).await;
     }
 }
 
 async fn listen(client: &Client, wake: &watch::Sender<()>) -> Result<Infallible, EngineError> {
     // Without the filter, every health check of any container would produce three events.
-    let wanted = filters(&[
+    let filter = filters(&[
         ("type", "container"),
         ("event", "create"),
         ("event", "start"),
@@ -68,7 +68,7 @@ async fn listen(client: &Client, wake: &watch::Sender<()>) -> Result<Infallible,
         ("event", "destroy"),
         ("event", "health_status"),
     ]);
-    let mut events = client.stream(Request::get(format!("/events?{wanted}"))).await?.patient();
+    let mut events = client.stream(Request::get(format!("/events?{filter}"))).await?.patient();
     // Wake the waiters, because events may have been missed while there was no subscription.
     wake.send_replace(());
     loop {

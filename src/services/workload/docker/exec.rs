@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    attach::is_in,
+    attach::is_in_container,
     client::{Client, Request, escaped},
 };
 
 /// The polling interval for a command that has closed its output, or that has no process yet.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long to wait for a command's process in order to signal it. On a busy host, the engine may start it this late.
 const SIGNAL_WITHIN: Duration = Duration::from_secs(5);
@@ -34,10 +34,10 @@ pub(super) async fn run(
     command: Vec<String>,
     limit: Duration,
 ) -> Result<ExecOutput, EngineError> {
-    let wanted = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
-    let exec = Exec::create(client, container.to_owned(), &wanted).await?;
+    let body = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
+    let exec = Exec::create(client, container.to_owned(), &body).await?;
     let mut kept = KeptOutput::default();
-    let exit_code = if let Ok(exited) = timeout(limit, exec.attend(&mut kept)).await {
+    let exit_code = if let Ok(exited) = timeout(limit, exec.wait_for_exit(&mut kept)).await {
         Some(exited?)
     } else {
         exec.signal(Signal::KILL).await?;
@@ -47,13 +47,13 @@ pub(super) async fn run(
 }
 
 impl Exec {
-    pub(super) async fn create(client: &Client, container: String, wanted: &Value) -> Result<Self, EngineError> {
-        let created = client.post(&format!("/containers/{}/exec", escaped(&container)), wanted).await?;
+    pub(super) async fn create(client: &Client, container: String, body: &Value) -> Result<Self, EngineError> {
+        let created = client.post(&format!("/containers/{}/exec", escaped(&container)), body).await?;
         Ok(Self { client: client.clone(), id: escaped(created["Id"].as_str().unwrap_or_default()), container })
     }
 
     /// Starts the command, and returns its exit code.
-    async fn attend(&self, kept: &mut KeptOutput) -> Result<i32, EngineError> {
+    async fn wait_for_exit(&self, kept: &mut KeptOutput) -> Result<i32, EngineError> {
         // The connection's input stays open, because the engine treats EOF as a client disconnect.
         let start = Request::post(format!("/exec/{}/start", self.id)).json(&json!({ "Detach": false, "Tty": false }));
         let mut output = self.client.stream(start).await?.patient();
@@ -78,7 +78,7 @@ impl Exec {
             if let Some(code) = exit_code(&self.inspect().await?) {
                 return Ok(code);
             }
-            sleep(ASK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -93,14 +93,14 @@ impl Exec {
             {
                 return Ok(Pid::from_raw(pid));
             }
-            sleep(ASK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Signals the command's process group directly, because the API cannot stop a command.
     pub(super) async fn signal(&self, signal: Signal) -> Result<(), EngineError> {
-        let pid = self.client.within(SIGNAL_WITHIN, self.process()).await?;
-        if let Some(pid) = pid.filter(|pid| is_in(*pid, &self.container))
+        let pid = self.client.with_timeout(SIGNAL_WITHIN, self.process()).await?;
+        if let Some(pid) = pid.filter(|pid| is_in_container(*pid, &self.container))
             && kill_process_group(pid, signal).is_err()
         {
             // The process is not a group leader, or has just exited.

@@ -49,7 +49,7 @@ use crate::workload::{
     cgroup,
     message::{ContainerRecord, ReplicaEnd, StartError},
     process::OWN_PROGRAM,
-    replicas::{ANSWER_MAX, Replicas, RunningReplica},
+    replicas::{RESPONSE_TIMEOUT, Replicas, RunningReplica},
 };
 
 /// The subdirectory of the data directory for container keepers' files. Earlier releases do not look there.
@@ -78,13 +78,13 @@ impl SystemFence {
             let message = format!("could not create the directory {}: {error}", directory.display());
             Failure::failed("COPIES", message).hint("Check the directory's owner and the disk")
         })?;
-        Ok(Self { replicas, originals: Originals::within(&directory) })
+        Ok(Self { replicas, originals: Originals::in_directory(&directory) })
     }
 }
 
 /// Returns the recorded cgroups of a workload's original. Each cgroup's name contains its container's ID.
 pub(crate) fn original_groups(data: &Path, workload: &Name) -> Result<Vec<PathBuf>, String> {
-    Originals::within(&data.join(DIRECTORY)).groups(workload).map_err(|error| error.to_string())
+    Originals::in_directory(&data.join(DIRECTORY)).groups(workload).map_err(|error| error.to_string())
 }
 
 /// Returns a reason and a hint if the host cannot fence containers.
@@ -181,13 +181,13 @@ impl Handle {
     /// Wraps a replica, and spawns a task that manages its cgroups until shortly after it stops.
     fn follow(replica: RunningReplica) -> Arc<dyn FenceHandle> {
         let replica = Arc::new(replica);
-        tokio::spawn(housekeeping::accompany(Arc::clone(&replica)));
+        tokio::spawn(housekeeping::supervise(Arc::clone(&replica)));
         Arc::new(Self(replica))
     }
 
     fn request(&self, action: Action) -> OutcomeFuture {
         let replica = Arc::clone(&self.0);
-        Box::pin(async move { replica.request(action, ANSWER_MAX).await })
+        Box::pin(async move { replica.request(action, RESPONSE_TIMEOUT).await })
     }
 }
 
@@ -245,8 +245,10 @@ impl FenceHandle for Handle {
 
     fn gap(&self) -> Option<String> {
         let record = self.0.containers()?;
-        if let Some(why) = &record.untied {
-            Some(format!("its containers will keep running if both the node and the keeper are killed, because {why}"))
+        if let Some(reason) = &record.untied {
+            Some(format!(
+                "its containers will keep running if both the node and the keeper are killed, because {reason}"
+            ))
         } else if !record.original.is_empty() && cgroup::is_hybrid() {
             Some(
                 "the original container can be started manually after it stops, because this host also has cgroup v1"
@@ -278,12 +280,12 @@ mod tests {
 
     #[test]
     fn explains_why_a_host_cannot_fence_containers() {
-        let why = |is_root, has_cgroups, kernel| obstacle(is_root, has_cgroups, kernel).map(|(error, _)| error);
+        let reason = |is_root, has_cgroups, kernel| obstacle(is_root, has_cgroups, kernel).map(|(error, _)| error);
         for kernel in ["5.14.0-427.el9.x86_64", "6.1.0-18-amd64", "10.0"] {
-            assert_eq!(why(true, true, kernel), None, "{kernel}");
+            assert_eq!(reason(true, true, kernel), None, "{kernel}");
         }
-        assert_eq!(why(true, true, "5.4.0-1").unwrap(), "containers require Linux 5.14, but this host runs 5.4.0-1");
-        assert!(why(true, false, "6.1").unwrap().contains("cgroup v2"));
-        assert!(why(false, true, "6.1").unwrap().contains("only root"));
+        assert_eq!(reason(true, true, "5.4.0-1").unwrap(), "containers require Linux 5.14, but this host runs 5.4.0-1");
+        assert!(reason(true, false, "6.1").unwrap().contains("cgroup v2"));
+        assert!(reason(false, true, "6.1").unwrap().contains("only root"));
     }
 }

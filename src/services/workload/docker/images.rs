@@ -50,7 +50,7 @@ use postroad_cluster::{
 };
 use postroad_core::collect::{Collect, StableSort};
 use postroad_runtime::locks::lock;
-use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 pub use self::credentials::Credentials;
 pub(super) use self::described::inspect_image;
@@ -62,14 +62,14 @@ use self::{
     reference::{OWN_REGISTRY, Reference},
     spool::Spools,
     store::Store,
-    tags::{Arrival, Tags},
+    tags::{Tags, UntaggedImage},
     transfer::Sender,
 };
 use super::client::Client;
 
 /// The reply when a host knows that an image belongs to the workload but does not have it. The transfer protocol has no
 /// error codes, so other hosts, including those on old releases, match this exact text.
-const LACKING: &str = "its engine does not have the image";
+const IMAGE_MISSING: &str = "its engine does not have the image";
 
 /// Limits on the length and the number of per-source reasons in an error message.
 const REASON_CHARS_MAX: usize = 400;
@@ -85,9 +85,9 @@ struct Shared {
     spools: Spools,
     tags: Tags,
     /// One lock for each name that is being pulled or prepared.
-    turns: Mutex<BTreeMap<String, Weak<Turn<()>>>>,
+    name_locks: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
     /// The tags whose upstream image turned out to be for another platform. Rediscovering this would cost a pull.
-    unsuited: Mutex<BTreeSet<String>>,
+    wrong_platform: Mutex<BTreeSet<String>>,
 }
 
 /// Returns the local name of a pinned image. It is the same on every host, and containers are created from it.
@@ -107,8 +107,8 @@ impl Images {
             spools: Spools::new(store.clone(), directory),
             store,
             credentials,
-            turns: Mutex::default(),
-            unsuited: Mutex::default(),
+            name_locks: Mutex::default(),
+            wrong_platform: Mutex::default(),
         }))
     }
 
@@ -147,7 +147,7 @@ impl Images {
     pub async fn serve(&self, stream: Box<dyn PeerStream>, allowed: &[PinnedImage]) {
         let mut sender = Sender(stream);
         let sending = async {
-            let digest = sender.wanted().await?;
+            let digest = sender.read_request().await?;
             match self.spool(digest, allowed).await {
                 Ok(image) => {
                     let bytes = sender.send(&image).await?;
@@ -167,7 +167,7 @@ impl Images {
     /// # Errors Fails if the engine is unreachable.
     pub async fn clean_up(&self, needed: &BTreeSet<PinnedImage>) -> Result<(), EngineError> {
         let named: BTreeSet<String> = needed.iter().map(local_name).collect_set();
-        lock(&self.0.unsuited).retain(|tag| named.contains(tag));
+        lock(&self.0.wrong_platform).retain(|tag| named.contains(tag));
         self.0.tags.clean_up(&named).await
     }
 
@@ -193,17 +193,17 @@ impl Images {
                 self.0.tags.restore(&tag).await?;
             }
             let Some(image) = self.0.store.find(&tag).await? else { continue };
-            let whole = self.0.spools.spool(&image.id).await?;
-            if whole.manifest.digest() == digest {
-                return Ok(whole);
+            let full = self.0.spools.spool(&image.id).await?;
+            if full.manifest.digest() == digest {
+                return Ok(full);
             }
             return Err(EngineError::refused("its image is for a different platform or in a different format"));
         }
-        Err(EngineError::refused(LACKING))
+        Err(EngineError::refused(IMAGE_MISSING))
     }
 
     async fn fetch(&self, image: &PinnedImage, tag: &str, peers: &dyn ImagePeers) -> Result<(), EngineError> {
-        let _turn = self.turn(tag).await;
+        let _guard = self.lock_name(tag).await;
         if self.0.store.find(tag).await?.is_some() {
             return Ok(());
         }
@@ -214,12 +214,12 @@ impl Images {
         let mut may_exist = false;
         let mut unreachable = Vec::new();
         if let Some(upstream) = upstream_of(image)
-            && !lock(&self.0.unsuited).contains(tag)
+            && !lock(&self.0.wrong_platform).contains(tag)
         {
             match self.fetch_upstream(&upstream, tag, &info, is_native).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {
-                    lock(&self.0.unsuited).insert(tag.to_owned());
+                    lock(&self.0.wrong_platform).insert(tag.to_owned());
                 }
                 Err(error) => {
                     may_exist = !is_unknown_to_registry(&error);
@@ -251,17 +251,17 @@ impl Images {
                 }
             };
             match receive(&self.0.store, &self.0.spools, &self.0.tags, stream, (digest, image.size), &info).await {
-                Ok(Received { arrival, bytes, is_exportable }) => {
+                Ok(Received { untagged, bytes, is_exportable }) => {
                     tracing::info!(image = image.reference, from = %name, bytes, "received an image from another host");
                     let content = Content { digest, size: image.size, is_from_docker_hub: false };
-                    return self.0.tags.keep(&arrival, tag, is_exportable.then_some(content), None).await;
+                    return self.0.tags.keep(&untagged, tag, is_exportable.then_some(content), None).await;
                 }
                 Err(error @ ReceiveError::ZstdUnsupported) => {
                     let message = format!("{} cannot run here: {error}. {ZSTD_HINT}", image.reference);
                     return Err(EngineError::refused(message));
                 }
                 Err(ReceiveError::Engine(error)) => {
-                    may_exist |= error.message != LACKING;
+                    may_exist |= error.message != IMAGE_MISSING;
                     reasons.push(format!("from {name}: {error}"));
                 }
             }
@@ -294,9 +294,9 @@ impl Images {
         /// The messages with which Docker's two stores and Podman report that an index does not include their platform.
         const NO_PLATFORM: [&str; 3] = ["no matching manifest", "no match for platform", "no image found in"];
         let name = upstream.to_string();
-        let _turn = self.turn(&name).await;
-        let arrival = match self.0.store.find(&name).await? {
-            Some(image) => Arrival::found(image),
+        let _guard = self.lock_name(&name).await;
+        let untagged = match self.0.store.find(&name).await? {
+            Some(image) => UntaggedImage::existing(image),
             None => match self.pull(upstream, info.is_podman).await {
                 Err(error) if !is_native && NO_PLATFORM.iter().any(|words| error.message.contains(words)) => {
                     return Ok(false);
@@ -304,16 +304,16 @@ impl Images {
                 pulled => pulled?,
             },
         };
-        let platforms = match &arrival.image.platform {
+        let platforms = match &untagged.image.platform {
             Some(platform) => Ok(vec![platform.clone()]),
             None if is_native => Ok(vec![info.platform.clone()]),
             None => self.platforms(upstream).await,
         };
         if !platforms.iter().flatten().any(|platform| is_same_platform(platform, &info.platform)) {
-            self.0.tags.discard(&arrival).await;
+            self.0.tags.discard(&untagged).await;
             return platforms.map(|_| false);
         }
-        self.0.tags.keep(&arrival, tag, None, None).await.map(|()| true)
+        self.0.tags.keep(&untagged, tag, None, None).await.map(|()| true)
     }
 
     /// Asks the registry which platforms it has an image for.
@@ -323,20 +323,20 @@ impl Images {
     }
 
     /// Pulls an image from its registry with the operator's credentials.
-    async fn pull(&self, name: &Reference, is_podman: bool) -> Result<Arrival, EngineError> {
+    async fn pull(&self, name: &Reference, is_podman: bool) -> Result<UntaggedImage, EngineError> {
         // A public image needs no credentials, so unreadable credentials only matter if the pull fails.
         let login = self.0.credentials.header(&name.registry).await;
-        if let Err(why) = &login {
-            tracing::warn!(registry = name.registry, why = why.to_string(), "pulling without credentials");
+        if let Err(reason) = &login {
+            tracing::warn!(registry = name.registry, why = reason.to_string(), "pulling without credentials");
         }
         let pull = self.0.store.pull(name, login.as_ref().ok().cloned().flatten(), is_podman);
-        Arrival::by(&self.0.store, name, pull).await.map_err(|error| {
+        UntaggedImage::from_transfer(&self.0.store, name, pull).await.map_err(|error| {
             const DENIED: [&str; 5] =
                 ["unauthorized", "denied", "authorization failed", "credentials", "authentication"];
-            let said = error.message.to_lowercase();
+            let message = error.message.to_lowercase();
             let advice = match login {
-                Err(why) => format!(". No credentials were sent, because {why}"),
-                Ok(_) if error.is_transient() || !DENIED.iter().any(|word| said.contains(word)) => String::new(),
+                Err(reason) => format!(". No credentials were sent, because {reason}"),
+                Ok(_) if error.is_transient() || !DENIED.iter().any(|word| message.contains(word)) => String::new(),
                 Ok(_) => format!(
                     ". If the image is private, run `docker login {}` on this host; the node reads {}",
                     name.registry,
@@ -349,12 +349,12 @@ impl Images {
 
     /// Takes the lock for an image name. A pulled name is removed afterwards, so concurrent pulls would interfere with
     /// each other.
-    async fn turn(&self, name: &str) -> OwnedMutexGuard<()> {
+    async fn lock_name(&self, name: &str) -> OwnedMutexGuard<()> {
         let turn = {
-            let mut turns = lock(&self.0.turns);
-            turns.retain(|_, turn| turn.strong_count() > 0);
-            let turn = turns.get(name).and_then(Weak::upgrade).unwrap_or_default();
-            turns.insert(name.to_owned(), Arc::downgrade(&turn));
+            let mut name_locks = lock(&self.0.name_locks);
+            name_locks.retain(|_, turn| turn.strong_count() > 0);
+            let turn = name_locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
+            name_locks.insert(name.to_owned(), Arc::downgrade(&turn));
             turn
         };
         turn.lock_owned().await
@@ -385,7 +385,8 @@ fn is_unknown_to_registry(error: &EngineError) -> bool {
 }
 
 fn unavailable(image: &PinnedImage, reasons: &[String]) -> EngineError {
-    let shown: Vec<String> = reasons.iter().take(REASONS_MAX).map(|why| cleaned(why, 2 * REASON_CHARS_MAX)).collect();
+    let shown: Vec<String> =
+        reasons.iter().take(REASONS_MAX).map(|reason| cleaned(reason, 2 * REASON_CHARS_MAX)).collect();
     EngineError::unavailable(format!("this host cannot get the image {} {}", image.reference, shown.join("; nor ")))
 }
 
@@ -394,7 +395,7 @@ mod tests {
     use super::*;
 
     fn pinned(reference: &str, upstream: &str) -> PinnedImage {
-        let digest = Digest::of(b"").to_string();
+        let digest = Digest::from_content(b"").to_string();
         let upstream = Some(upstream.replace("DIGEST", &digest));
         PinnedImage { reference: reference.to_owned(), digest, upstream, ..PinnedImage::default() }
     }
@@ -406,7 +407,7 @@ mod tests {
             [("registry.invalid:5000/shop/web:2", "web"), ("0123456789ab", "image"), (&long, "image")]
         {
             let name = local_name(&pinned(reference, ""));
-            assert_eq!(name, format!("postroad.invalid/{base}:{}", Digest::of(b"").hex()));
+            assert_eq!(name, format!("postroad.invalid/{base}:{}", Digest::from_content(b"").hex()));
             assert!(Reference::parse(&name).is_some(), "{name}");
         }
     }

@@ -14,7 +14,7 @@ use super::{
     client::{Client, escaped, filters},
     names::{
         COMPOSE_HASH, COMPOSE_NEEDS, COMPOSE_NUMBER, COMPOSE_PROJECT, COMPOSE_RUN, COMPOSE_SERVICE, NAME, Names,
-        ONE_OFF, OWNER, SETTINGS, lasting_gate,
+        ONE_OFF, OWNER, SETTINGS, persistent_gate,
     },
 };
 
@@ -34,7 +34,7 @@ pub(super) async fn containers(
 ) -> Result<Vec<Container>, EngineError> {
     let ids = match selection {
         Selection::Ids(ids) => ids,
-        Selection::Replica(replica) => of_replica(client, names, CONTAINERS, &replica).await?,
+        Selection::Replica(replica) => list_for_replica(client, names, CONTAINERS, &replica).await?,
         Selection::Named(name) => {
             let is_named = |names: &Value| items(names).iter().any(|other| text(other).trim_start_matches('/') == name);
             running(client, |listed| is_named(&listed["Names"])).await?
@@ -74,7 +74,7 @@ pub(super) async fn owned(client: &Client, names: &Names, list: &str) -> Result<
     Ok(items(&listed).iter().filter_map(own).collect())
 }
 
-pub(super) async fn of_replica(
+pub(super) async fn list_for_replica(
     client: &Client,
     names: &Names,
     list: &str,
@@ -125,7 +125,7 @@ fn read(inspected: &Value, now: OffsetDateTime) -> Container {
         settings: text(&config["Labels"][SETTINGS]).to_owned(),
         needs: text(&config["Labels"][COMPOSE_NEEDS]).split(',').filter_map(need).collect(),
         run: text(&inspected["State"]["StartedAt"]).to_owned(),
-        lasting_gate: lasting_gate(&config["Labels"]).unwrap_or_default().to_owned(),
+        lasting_gate: persistent_gate(&config["Labels"]).unwrap_or_default().to_owned(),
         wanted_name: if is_clone { text(&config["Labels"][NAME]).to_owned() } else { String::new() },
         project: text(&config["Labels"][COMPOSE_PROJECT]).to_owned(),
         number: text(&config["Labels"][COMPOSE_NUMBER]).parse().unwrap_or_default(),

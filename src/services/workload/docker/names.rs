@@ -34,7 +34,7 @@ pub(super) const NAME: &str = "postroad.name";
 /// Marks a persistent object, which outlives its replica. The value is the epoch, a space, and the gate's cgroup
 /// parent. An image that is committed from such a container inherits the label, so it is valid only if the epoch label
 /// matches.
-pub(super) const LASTING: &str = "postroad.lasting";
+pub(super) const PERSISTENT: &str = "postroad.lasting";
 
 /// The suffix after the replica's name in the names of containers that are still being set up.
 pub(super) const DRAFT: &str = "_draft";
@@ -112,7 +112,7 @@ impl Names {
     /// Returns the replica that a container or network with these labels belongs to, if it is one of this node's.
     pub(super) fn replica_of(&self, labels: &Value) -> Option<ReplicaId> {
         let creator = self.creator(labels)?;
-        Some(if lasting_gate(labels).is_some() { ReplicaId::lasting(creator.workload) } else { creator })
+        Some(if persistent_gate(labels).is_some() { ReplicaId::lasting(creator.workload) } else { creator })
     }
 
     /// Returns the replica that created a container or network with these labels, if it is one of this node's.
@@ -139,13 +139,13 @@ pub(super) fn is_blocked(container: &Value) -> bool {
 }
 
 /// Returns the label for a persistent object that a replica with this epoch creates.
-pub(super) fn lasting_label(epoch: Epoch, gate: &Gate) -> (String, String) {
-    (LASTING.to_owned(), format!("{} {}", epoch.0, gate.cgroup_parent))
+pub(super) fn persistent_label(epoch: Epoch, gate: &Gate) -> (String, String) {
+    (PERSISTENT.to_owned(), format!("{} {}", epoch.0, gate.cgroup_parent))
 }
 
 /// Returns the cgroup parent from the label of a persistent object.
-pub(super) fn lasting_gate(labels: &Value) -> Option<&str> {
-    let (epoch, cgroup_parent) = labels[LASTING].as_str()?.split_once(' ')?;
+pub(super) fn persistent_gate(labels: &Value) -> Option<&str> {
+    let (epoch, cgroup_parent) = labels[PERSISTENT].as_str()?.split_once(' ')?;
     (labels[EPOCH] == epoch).then_some(cgroup_parent)
 }
 
@@ -162,7 +162,7 @@ mod tests {
         let lasting = ReplicaId::lasting(replica.workload.clone());
         for (label, expected) in [(Value::Null, &replica), (json!("7 /a"), &lasting), (json!("6 /a"), &replica)] {
             let mut labels = json!(names.labels(&replica));
-            labels[LASTING] = label;
+            labels[PERSISTENT] = label;
             assert_eq!(names.replica_of(&labels).as_ref(), Some(expected));
             assert!(names.is_draft("/shop-7-owner_draft-web-1", &labels) && !names.is_draft("/my_draft-1", &labels));
         }

@@ -55,15 +55,15 @@ pub struct ContainerNetwork(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     workload: Name,
-    wanted: Mutex<Wanted>,
-    /// Held while files are written, so connections must never wait for it. Lock it before `wanted`.
+    desired: Mutex<DesiredState>,
+    /// Held while files are written, so connections must never wait for it. Lock it before `desired`.
     listeners: Mutex<Listeners>,
     /// Whether a call to [`Shared::apply`] is already queued.
     is_queued: AtomicBool,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Wanted {
+struct DesiredState {
     links: ReplicaLinks,
     running: Vec<Arc<Running>>,
     /// The namespaces that were discovered during startup, before the engine reported their containers.
@@ -87,21 +87,21 @@ struct Running {
 impl ContainerNetwork {
     #[must_use]
     pub fn new(workload: Name) -> Self {
-        let (wanted, listeners, is_queued) = Default::default();
-        Self(Arc::new(Shared { workload, wanted, listeners, is_queued }))
+        let (desired, listeners, is_queued) = Default::default();
+        Self(Arc::new(Shared { workload, desired, listeners, is_queued }))
     }
 
     /// Updates the desired state, and then opens and closes listeners to match it on a blocking thread.
-    fn change(&self, change: impl FnOnce(&mut Wanted)) {
-        let mut wanted = lock(&self.0.wanted);
-        if wanted.is_closed {
+    fn change(&self, change: impl FnOnce(&mut DesiredState)) {
+        let mut desired = lock(&self.0.desired);
+        if desired.is_closed {
             return;
         }
-        let before = wanted.links.clone();
-        change(&mut wanted);
-        let with_ports = [&wanted.links, &before].into_iter().find(|links| !links.ports.is_empty());
+        let before = desired.links.clone();
+        change(&mut desired);
+        let with_ports = [&desired.links, &before].into_iter().find(|links| !links.ports.is_empty());
         let Some(gateway) = with_ports.and_then(|links| links.gateway.clone()) else { return };
-        drop(wanted);
+        drop(desired);
         if !self.0.is_queued.swap(true, Ordering::AcqRel) {
             let shared = Arc::clone(&self.0);
             gateway.runtime().spawn_blocking(move || shared.apply());
@@ -111,15 +111,15 @@ impl ContainerNetwork {
 
 impl ReplicaNetwork for ContainerNetwork {
     fn expect(&self, gate: &Gate) {
-        let mut wanted = lock(&self.0.wanted);
-        if wanted.is_closed || wanted.links.ports.is_empty() || gate.cgroup.is_empty() {
+        let mut desired = lock(&self.0.desired);
+        if desired.is_closed || desired.links.ports.is_empty() || gate.cgroup.is_empty() {
             return;
         }
-        wanted.watch += 1;
+        desired.watch += 1;
         let shared = Arc::downgrade(&self.0);
-        let number = wanted.watch;
+        let number = desired.watch;
         let cgroup = PathBuf::from(&gate.cgroup);
-        drop(wanted);
+        drop(desired);
         let watching = move || watch(&shared, number, &cgroup);
         if let Err(error) = thread::Builder::new().name("container-start".to_owned()).spawn(watching) {
             tracing::warn!(workload = %self.0.workload, %error, "the replica's links will not open until after it has \
@@ -128,7 +128,7 @@ impl ReplicaNetwork for ContainerNetwork {
     }
 
     fn enter(&self, containers: &[Container]) {
-        let known = lock(&self.0.wanted).running.clone();
+        let known = lock(&self.0.desired).running.clone();
         let running = containers.iter().filter_map(|container| {
             let pid = container.pid()?;
             let entered = known
@@ -139,11 +139,11 @@ impl ReplicaNetwork for ContainerNetwork {
         let running = running.collect();
         let has_started =
             !containers.is_empty() && containers.iter().all(|container| container.state != ContainerState::Created);
-        self.change(|wanted| {
-            wanted.running = running;
+        self.change(|desired| {
+            desired.running = running;
             if has_started {
-                wanted.starting.clear();
-                wanted.watch += 1;
+                desired.starting.clear();
+                desired.watch += 1;
             }
         });
     }
@@ -160,7 +160,7 @@ impl ReplicaNetwork for ContainerNetwork {
         avoids_loopback: bool,
         is_chosen: &dyn Fn(&str, &str) -> bool,
     ) -> Pending<TcpStream> {
-        let mut running = lock(&self.0.wanted).running.clone();
+        let mut running = lock(&self.0.desired).running.clone();
         running.retain(|container| service.is_empty() || container.service == service);
         running.retain(|container| is_chosen(&container.service, &container.id));
         Box::pin(async move {
@@ -196,13 +196,13 @@ impl ReplicaNetwork for ContainerNetwork {
     }
 
     fn set_links(&self, links: ReplicaLinks) {
-        self.change(|wanted| wanted.links = links);
+        self.change(|desired| desired.links = links);
     }
 
     fn close(&self) {
-        self.change(|wanted| {
-            let links = ReplicaLinks { gateway: wanted.links.gateway.take(), ..ReplicaLinks::default() };
-            *wanted = Wanted { links, watch: wanted.watch + 1, is_closed: true, ..Wanted::default() };
+        self.change(|desired| {
+            let links = ReplicaLinks { gateway: desired.links.gateway.take(), ..ReplicaLinks::default() };
+            *desired = DesiredState { links, watch: desired.watch + 1, is_closed: true, ..DesiredState::default() };
         });
     }
 }
@@ -262,7 +262,7 @@ impl Shared {
     fn apply(&self) {
         let mut listeners = lock(&self.listeners);
         self.is_queued.store(false, Ordering::Release);
-        let Wanted { links, running, starting, .. } = lock(&self.wanted).clone();
+        let DesiredState { links, running, starting, .. } = lock(&self.desired).clone();
         let entered = running.iter().filter_map(|container| container.namespace.as_ref().ok());
         // A listener in the host's namespace would expose the link to every program on the host.
         let namespaces = entered.chain(&starting).filter(|namespace| !namespace.is_own());
@@ -279,18 +279,18 @@ impl Shared {
 /// Opens listeners in each namespace that appears under a cgroup, so that a program's first connection to a link
 /// succeeds.
 fn watch(shared: &Weak<Shared>, number: u64, cgroup: &Path) {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut entered = BTreeSet::new();
-    while began.elapsed() < WATCH_MAX {
+    while started.elapsed() < WATCH_MAX {
         let found = process::new_namespaces(cgroup, &mut entered);
         let Some(shared) = shared.upgrade() else { return };
-        let mut wanted = lock(&shared.wanted);
-        if wanted.watch != number {
+        let mut desired = lock(&shared.desired);
+        if desired.watch != number {
             return;
         }
         let has_found = !found.is_empty();
-        wanted.starting.extend(found.into_iter().map(Arc::new));
-        drop(wanted);
+        desired.starting.extend(found.into_iter().map(Arc::new));
+        drop(desired);
         if has_found {
             shared.apply();
         }

@@ -53,7 +53,7 @@ pub(super) const STOP_SECONDS_DEFAULT: u64 = 10;
 
 /// Adds findings to a description.
 pub(super) trait Findings {
-    fn refuse(&mut self, code: &str, message: impl AsRef<str>, hint: impl AsRef<str>);
+    fn add_obstacle(&mut self, code: &str, message: impl AsRef<str>, hint: impl AsRef<str>);
 
     fn warn(&mut self, code: &str, message: impl AsRef<str>, hint: impl AsRef<str>);
 
@@ -65,7 +65,7 @@ pub(super) trait Findings {
 }
 
 impl Findings for Description {
-    fn refuse(&mut self, code: &str, message: impl AsRef<str>, hint: impl AsRef<str>) {
+    fn add_obstacle(&mut self, code: &str, message: impl AsRef<str>, hint: impl AsRef<str>) {
         add(&mut self.obstacles, code, message.as_ref(), hint.as_ref());
     }
 
@@ -97,7 +97,11 @@ impl Findings for Description {
                 let name = &self.name;
                 let limit = VALUE_BYTES_MAX >> 10;
                 let message = format!("the settings and files of {name} exceed {limit} KiB after compression");
-                self.refuse(TOO_LARGE, message, "Put large files into the image, or pass them with --secret-file");
+                self.add_obstacle(
+                    TOO_LARGE,
+                    message,
+                    "Put large files into the image, or pass them with --secret-file",
+                );
             }
         }
         self

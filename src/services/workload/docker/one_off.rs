@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::{sync::oneshot, time::sleep};
 
 use super::{
-    attach::{DETACH_KEYS, attach, exit_of},
+    attach::{DETACH_KEYS, attach, wait_for_process_exit},
     client::{Client, Request, escaped},
     compose::Tool,
     definition::{
@@ -34,11 +34,11 @@ const SHARED: [(&str, &str); 3] = [("network_mode", "NetworkMode"), ("ipc", "Ipc
 
 /// How long the engine may take to notice that a process has exited, and how often it is polled.
 const EXIT_NOTICED_MAX: Duration = Duration::from_secs(30);
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A service's references to other services, resolved to the running containers.
 #[derive(Debug, Default, PartialEq)]
-struct Ties {
+struct ServiceReferences {
     /// Settings to merge into `HostConfig`.
     host: Object,
     /// The Compose keys of the service's networks.
@@ -53,20 +53,20 @@ pub(super) async fn start(
     client: &Client,
     tool: &Tool,
     setup: Setup<'_>,
-    wanted: &OneOffContainer,
+    requested: &OneOffContainer,
 ) -> Result<(String, StartedCommand), EngineError> {
     let mut plan = ContainerPlan::clone(setup.plan);
-    let mut ties = Ties::default();
+    let mut references = ServiceReferences::default();
     let mut networks = Vec::new();
     match setup.contents()? {
         Contents::Project(mut project) => {
             let main = plan.program.containers.as_ref().map_or("", |spec| spec.service.as_str());
-            let service = wanted.request.service.as_deref().unwrap_or(main);
-            ties = isolate(&mut project, service, &wanted.neighbors).map_err(EngineError::refused)?;
-            networks = running_networks(client, &project, &ties.networks, &wanted.neighbors).await?;
+            let service = requested.request.service.as_deref().unwrap_or(main);
+            references = isolate(&mut project, service, &requested.neighbors).map_err(EngineError::refused)?;
+            networks = running_networks(client, &project, &references.networks, &requested.neighbors).await?;
             plan.definition = Contents::Project(project).encode();
         }
-        Contents::Container(_) if wanted.request.service.is_some() => {
+        Contents::Container(_) if requested.request.service.is_some() => {
             return Err(EngineError::refused("the workload is a single container, so it has no services"));
         }
         Contents::Container(_) => {}
@@ -77,21 +77,21 @@ pub(super) async fn start(
     let template = items(&listed).iter().find(|container| setup.owns(&container["Labels"]));
     let template = template.ok_or_else(|| EngineError::unavailable("the engine did not create the container"))?;
     let template = client.get(&format!("/containers/{}/json", escaped(text(&template["Id"])))).await?;
-    if ties.networks.is_empty() && !ties.host.contains_key("NetworkMode") {
-        networks = further_networks(&template);
+    if references.networks.is_empty() && !references.host.contains_key("NetworkMode") {
+        networks = extra_networks(&template);
     }
 
-    let body = request(&template, &ties, networks.first().map(String::as_str), wanted);
-    let endpoint = json!({ "Links": ties.links });
+    let body = request(&template, &references, networks.first().map(String::as_str), requested);
+    let endpoint = json!({ "Links": references.links });
     let further: Vec<(String, Value)> =
         networks.into_iter().skip(1).map(|network| (network, endpoint.clone())).collect();
     let id = template::create(client, &format!("{}-run", setup.name), &body, &further).await?;
-    let started = run(client, &id, &wanted.request).await?;
+    let started = run(client, &id, &requested.request).await?;
     Ok((id, started))
 }
 
 /// Reduces a project to one container of one service, with no dependencies on other services or networks.
-fn isolate(project: &mut Project, name: &str, neighbors: &[Container]) -> Result<Ties, String> {
+fn isolate(project: &mut Project, name: &str, neighbors: &[Container]) -> Result<ServiceReferences, String> {
     let names: Vec<String> = project.services.keys().cloned().collect();
     let name = match &names[..] {
         [only] if name.is_empty() => only.as_str(),
@@ -108,16 +108,16 @@ fn isolate(project: &mut Project, name: &str, neighbors: &[Container]) -> Result
         found.ok_or_else(|| format!("the service {name} needs the service {other}, which has no container"))
     };
     let networks = members(member(&service, "networks")).map(|(key, _)| key.clone()).collect();
-    let mut ties = Ties { networks, ..Ties::default() };
+    let mut references = ServiceReferences { networks, ..ServiceReferences::default() };
     for (key, engines) in SHARED {
         if let Some(other) = text(member(&service, key)).strip_prefix("service:") {
-            ties.host.insert(engines.to_owned(), json!(format!("container:{}", neighbor(other)?.id)));
+            references.host.insert(engines.to_owned(), json!(format!("container:{}", neighbor(other)?.id)));
             service.remove(key);
         }
     }
     for link in items(member(&service, "links")).iter().map(text) {
         let (other, alias) = link.split_once(':').unwrap_or((link, link));
-        ties.links.push(format!("{}:{alias}", neighbor(other)?.name));
+        references.links.push(format!("{}:{alias}", neighbor(other)?.name));
     }
     for source in items(member(&service, "volumes_from")).iter().map(text) {
         let (other, mode) = source.split_at(source.find(':').unwrap_or(source.len()));
@@ -126,7 +126,7 @@ fn isolate(project: &mut Project, name: &str, neighbors: &[Container]) -> Result
         } else {
             format!("{}{mode}", neighbor(other)?.id)
         };
-        list_at(&mut ties.host, "VolumesFrom").push(source.into());
+        list_at(&mut references.host, "VolumesFrom").push(source.into());
     }
     for key in ["depends_on", "links", "networks", "ports", "scale", "volumes_from"] {
         service.remove(key);
@@ -137,7 +137,7 @@ fn isolate(project: &mut Project, name: &str, neighbors: &[Container]) -> Result
     service.entry("network_mode").or_insert_with(|| json!("none"));
     project.services = [(name.to_owned(), service)].into();
     project.own_networks.clear();
-    Ok(ties)
+    Ok(references)
 }
 
 /// Resolves a project's network keys to engine names. The running containers may be originals or clones, so they are
@@ -170,15 +170,15 @@ async fn running_networks(
 }
 
 /// Returns a container's networks if it has more than one, starting with its `NetworkMode`.
-fn further_networks(template: &Value) -> Vec<String> {
+fn extra_networks(template: &Value) -> Vec<String> {
     let all = template::networks(template);
     if all.len() > 1 { all } else { Vec::new() }
 }
 
 /// Builds the body of `POST /containers/create`. It includes only the first network, because API 1.41 accepts no more.
-fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOffContainer) -> Value {
+fn request(template: &Value, references: &ServiceReferences, network: Option<&str>, spec: &OneOffContainer) -> Value {
     let (mut config, mut host) = template::settings(template);
-    let CommandRequest { words, has_input, terminal, .. } = &wanted.request;
+    let CommandRequest { words, has_input, terminal, .. } = &spec.request;
     // Remove the hostname too, because the engine's DNS would resolve it.
     for key in ["ExposedPorts", "Hostname", "MacAddress"] {
         config.remove(key);
@@ -190,7 +190,7 @@ fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOff
     let variables = list_at(&mut config, "Env");
     let start = format!("{EPOCH_VARIABLE}=");
     variables.retain(|line| !text(line).starts_with(&start));
-    variables.push(format!("{start}{}", wanted.epoch.0).into());
+    variables.push(format!("{start}{}", spec.epoch.0).into());
     let labels = object_at(&mut config, "Labels");
     labels.extend([(COMPOSE_PROJECT, ""), (COMPOSE_RUN, "True")].map(|(key, value)| (key.to_owned(), json!(value))));
 
@@ -205,13 +205,13 @@ fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOff
     }
     // Disable logging, so that a database dump cannot fill the engine's disk or be sent to a log server.
     host.insert("LogConfig".to_owned(), json!({ "Type": "none" }));
-    host.extend(ties.host.clone());
-    if ties.host.contains_key("NetworkMode") {
+    host.extend(references.host.clone());
+    if references.host.contains_key("NetworkMode") {
         host.remove("ExtraHosts");
     }
     if let Some(network) = network {
         host.insert("NetworkMode".to_owned(), json!(network));
-        let endpoints = json!({ "EndpointsConfig": { network: { "Links": ties.links } } });
+        let endpoints = json!({ "EndpointsConfig": { network: { "Links": references.links } } });
         config.insert("NetworkingConfig".to_owned(), endpoints);
     }
     config.insert("HostConfig".to_owned(), host.into());
@@ -219,7 +219,7 @@ fn request(template: &Value, ties: &Ties, network: Option<&str>, wanted: &OneOff
 }
 
 /// Attaches to a created container and then starts it, so that no output is lost.
-async fn run(client: &Client, id: &str, wanted: &CommandRequest) -> Result<StartedCommand, EngineError> {
+async fn run(client: &Client, id: &str, spec: &CommandRequest) -> Result<StartedCommand, EngineError> {
     let path = format!("/containers/{}", escaped(id));
     let (found, process) = oneshot::channel::<Control>();
     let exited = Box::pin(async move {
@@ -227,16 +227,16 @@ async fn run(client: &Client, id: &str, wanted: &CommandRequest) -> Result<Start
             control.exit().await;
         }
     });
-    let query = format!("stream=1&stdout=1&stderr=1&stdin={}&detachKeys={}", wanted.has_input, escaped(DETACH_KEYS));
+    let query = format!("stream=1&stdout=1&stderr=1&stdin={}&detachKeys={}", spec.has_input, escaped(DETACH_KEYS));
     let attaching = Request::post(format!("{path}/attach?{query}"));
-    let (input, output) = attach(client, attaching, wanted, exited).await?;
+    let (input, output) = attach(client, attaching, spec, exited).await?;
     client.post(&format!("{path}/start"), &Value::Null).await?;
     let pid = client.get(&format!("{path}/json")).await?["State"]["Pid"].as_i64();
     let pid = pid.and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 1).and_then(Pid::from_raw);
     let control = Control { client: client.clone(), id: id.to_owned(), pid };
     // The receiver is gone if the output has already ended.
     let _ = found.send(control.clone());
-    if let Some(size) = wanted.terminal {
+    if let Some(size) = spec.terminal {
         // Ignore errors, because the container may have exited.
         let _ = control.resize(size).await;
     }
@@ -254,7 +254,7 @@ struct Control {
 impl Control {
     async fn exit(&self) {
         if let Some(pid) = self.pid {
-            exit_of(pid, &self.id).await;
+            wait_for_process_exit(pid, &self.id).await;
         }
     }
 
@@ -266,13 +266,13 @@ impl Control {
             {
                 return Ok(i32::try_from(code).unwrap_or(-1));
             }
-            sleep(ASK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Performs an action on the container. The error that the engine returns for a stopped container counts as
     /// success.
-    fn act(&self, action: String) -> CommandFuture<()> {
+    fn post_action(&self, action: String) -> CommandFuture<()> {
         let client = self.client.clone();
         let path = format!("/containers/{}", escaped(&self.id));
         Box::pin(async move {
@@ -288,22 +288,22 @@ impl Control {
 
 impl CommandControl for Control {
     fn resize(&self, size: TerminalSize) -> CommandFuture<()> {
-        self.act(format!("resize?h={}&w={}", size.rows, size.columns))
+        self.post_action(format!("resize?h={}&w={}", size.rows, size.columns))
     }
 
     fn hang_up(&self) -> CommandFuture<()> {
-        self.act("kill?signal=HUP".to_owned())
+        self.post_action("kill?signal=HUP".to_owned())
     }
 
     fn kill(&self) -> CommandFuture<()> {
-        self.act("kill".to_owned())
+        self.post_action("kill".to_owned())
     }
 
     fn ended(&self) -> CommandFuture<i32> {
         let this = self.clone();
         Box::pin(async move {
             this.exit().await;
-            this.client.within(EXIT_NOTICED_MAX, this.status()).await.map_err(|error| match error.kind {
+            this.client.with_timeout(EXIT_NOTICED_MAX, this.status()).await.map_err(|error| match error.kind {
                 EngineErrorKind::Missing => {
                     "its container was stopped with the replica and has been removed".to_owned()
                 }
@@ -342,13 +342,16 @@ mod tests {
         });
         let services = json!({ "web": web, "db": {}, "inner": { "network_mode": "service:vpn" } });
         let mut one = project(&services);
-        let ties = isolate(&mut one, "web", &neighbors()).unwrap();
+        let references = isolate(&mut one, "web", &neighbors()).unwrap();
         assert_eq!(json!(one.services), json!({ "web": { "deploy": {}, "network_mode": "none", "user": "33" } }));
-        assert_eq!((ties.networks, ties.links), (vec!["default".to_owned()], vec!["shop-db-1:database".to_owned()]));
-        assert_eq!((json!(ties.host), one.own_networks.len()), (json!({ "VolumesFrom": ["id-db:ro"] }), 0));
+        assert_eq!(
+            (references.networks, references.links),
+            (vec!["default".to_owned()], vec!["shop-db-1:database".to_owned()])
+        );
+        assert_eq!((json!(references.host), one.own_networks.len()), (json!({ "VolumesFrom": ["id-db:ro"] }), 0));
 
-        let ties = isolate(&mut project(&services), "inner", &neighbors()).unwrap();
-        assert_eq!(json!(ties.host), json!({ "NetworkMode": "container:id-vpn" }));
+        let references = isolate(&mut project(&services), "inner", &neighbors()).unwrap();
+        assert_eq!(json!(references.host), json!({ "NetworkMode": "container:id-vpn" }));
         for (name, running, expected) in [
             ("", neighbors(), "multiple services"),
             ("wbe", neighbors(), "no service wbe"),
@@ -368,8 +371,13 @@ mod tests {
         let config = json!({ "Hostname": "db", "Entrypoint": ["/init"], "Env": ["A=1", "POSTROAD_EPOCH=5"] });
         let request_for = CommandRequest { words: vec!["sh".to_owned()], has_input: true, ..CommandRequest::default() };
         let (name, epoch, gate, neighbors) = (Epoch(5), Epoch(99), Gate::default(), Vec::new());
-        let wanted = OneOffContainer { name, epoch, gate, neighbors, request: request_for };
-        let body = request(&json!({ "Config": config, "HostConfig": host }), &Ties::default(), Some("net"), &wanted);
+        let spec = OneOffContainer { name, epoch, gate, neighbors, request: request_for };
+        let body = request(
+            &json!({ "Config": config, "HostConfig": host }),
+            &ServiceReferences::default(),
+            Some("net"),
+            &spec,
+        );
         let expected = json!({
             "Mounts": [{ "Source": "uploads" }], "CgroupParent": "/postroad/a", "LogConfig": { "Type": "none" },
             "NetworkMode": "net", "Binds": ["/Z:/Z:rw,z"],

@@ -30,7 +30,7 @@ use crate::workload::{
 const BACKLOG_LINES_MAX: &str = "10000";
 
 /// The delay before the stream is reopened while the container may still be running.
-const OPEN_AGAIN: Duration = Duration::from_secs(1);
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
 /// The time and size limits for batching lines into one write. The engine sends each line separately, and a write that
 /// also saves the position takes milliseconds.
@@ -76,7 +76,7 @@ impl Outputs {
                     let _ = spawn_blocking(move || lock(&sink).write(line.as_bytes())).await;
                     return;
                 }
-                Ok(true) | Err(_) => sleep(OPEN_AGAIN).await,
+                Ok(true) | Err(_) => sleep(REOPEN_DELAY).await,
             }
         }
     }

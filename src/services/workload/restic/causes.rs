@@ -28,9 +28,9 @@ pub(super) enum Outcome {
     /// restic was killed by a signal that did not come from this node.
     Killed,
     /// restic was aborted while it was retrying a request.
-    GivenUp,
+    Aborted,
     /// A brief call timed out after this time.
-    Unanswered(Duration),
+    Unresponsive(Duration),
     /// A long call timed out after this time.
     Unfinished(Duration),
     /// A long call was aborted because it moved no data for this time.
@@ -43,13 +43,13 @@ impl Outcome {
 }
 
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct RunResult {
     pub(super) outcome: Outcome,
     /// The last lines of standard error.
     pub(super) errors: Vec<String>,
 }
 
-impl Ended {
+impl RunResult {
     /// Whether the call succeeded. The exit status is not enough, because some versions exit with 0 even though the
     /// storage refused to remove a snapshot.
     pub(super) fn has_succeeded(&self) -> bool {
@@ -71,7 +71,7 @@ impl Ended {
 }
 
 /// A failure that is recognized by its message.
-struct Known {
+struct KnownFailure {
     /// The phrases to match, in lower case.
     phrases: &'static [&'static str],
     cause: BackupCause,
@@ -82,45 +82,45 @@ struct Known {
 const CHECK_NETWORK: &str = "Check the location's address, and this host's network, proxy and certificates";
 
 /// The known failures. The first entry that matches a line is used.
-const KNOWN: &[Known] = &[
-    Known {
+const KNOWN_FAILURES: &[KnownFailure] = &[
+    KnownFailure {
         phrases: &["wrong password or no key found"],
         cause: BackupCause::WrongPassword,
         what: "the key does not open the repository",
         advice: "Run postroad backups set with the key file that created the repository, or with another location",
     },
-    Known {
+    KnownFailure {
         phrases: &["repository is already locked"],
         cause: BackupCause::Locked,
         what: "the repository is locked by another restic process",
         advice: "Wait for it to finish. A stale lock is removed after 30 minutes",
     },
-    Known {
+    KnownFailure {
         phrases: &["unsupported repository version"],
         cause: BackupCause::NoRestic,
         what: "the repository requires a newer restic than this host has",
         advice: "Install the same version of restic on all hosts",
     },
-    Known {
+    KnownFailure {
         // Hosts only accept backends that the official restic build supports. Debian 13 builds it without Azure.
         phrases: &["invalid backend"],
         cause: BackupCause::NoRestic,
         what: "this host's restic was built without support for this kind of storage",
         advice: "Install restic's official binary on every host: https://github.com/restic/restic/releases",
     },
-    Known {
+    KnownFailure {
         phrases: &["is damaged: ciphertext verification failed", "repository already contains keys"],
         cause: BackupCause::Other,
         what: "the repository is damaged, or was never fully initialized",
         advice: "If it has no backups yet, delete it; otherwise run restic check on it",
     },
-    Known {
+    KnownFailure {
         phrases: &["no matching id found"],
         cause: BackupCause::Absent,
         what: "that backup is not in the repository",
         advice: "Choose another restore point from the list",
     },
-    Known {
+    KnownFailure {
         // The messages from disks and shares, MinIO, Ceph, Backblaze and the REST server.
         phrases: &[
             "no space left",
@@ -134,13 +134,13 @@ const KNOWN: &[Known] = &[
         what: "the backup storage is full",
         advice: "Free some space there, or raise its quota",
     },
-    Known {
+    KnownFailure {
         phrases: &["read-only file system", "permission denied"],
         cause: BackupCause::Denied,
         what: "the node does not have permission to use the repository's files",
         advice: "Give the node's user read and write access. If the nodes run as different users, use a bucket",
     },
-    Known {
+    KnownFailure {
         phrases: &[
             "access denied",
             "signature we calculated does not match",
@@ -158,7 +158,7 @@ const KNOWN: &[Known] = &[
         what: "the storage rejected the credentials",
         advice: "Run postroad backups set with an --env-file whose credentials can list, read, write and delete there",
     },
-    Known {
+    KnownFailure {
         phrases: &[
             "dial tcp",
             "proxyconnect tcp",
@@ -182,7 +182,7 @@ const KNOWN: &[Known] = &[
 ];
 
 /// These phrases only count in a line about opening the repository. Elsewhere they refer to one of its files.
-const ABSENT: &Known = &Known {
+const ABSENT: &KnownFailure = &KnownFailure {
     phrases: &["does not exist", "no such file or directory", "not found", ": 404:"],
     cause: BackupCause::Absent,
     what: "the repository is missing",
@@ -216,7 +216,7 @@ pub(super) fn is_about_opening(line: &str) -> bool {
 }
 
 /// Whether a line reports a retry that is certain to fail again.
-pub(super) fn is_retry_in_vain(line: &str) -> bool {
+pub(super) fn is_futile_retry(line: &str) -> bool {
     // Before 0.17, restic spends most of a minute retrying each missing pack file.
     is_retry(line)
         && (is_pack_missing(line) || recognize(line).is_some_and(|known| known.cause != BackupCause::Unreachable))
@@ -226,10 +226,10 @@ pub(super) fn is_pack_missing(line: &str) -> bool {
     line.contains("Load(<data/") && ABSENT.phrases.iter().any(|phrase| line.contains(phrase))
 }
 
-fn recognize(line: &str) -> Option<&'static Known> {
+fn recognize(line: &str) -> Option<&'static KnownFailure> {
     let lower = line.to_lowercase();
-    let fits = |known: &Known| known.phrases.iter().any(|phrase| lower.contains(phrase));
-    if let Some(known) = KNOWN.iter().find(|known| fits(known)) {
+    let fits = |known: &KnownFailure| known.phrases.iter().any(|phrase| lower.contains(phrase));
+    if let Some(known) = KNOWN_FAILURES.iter().find(|known| fits(known)) {
         return Some(known);
     }
     (is_about_opening(line) && fits(ABSENT)).then_some(ABSENT)
@@ -237,14 +237,14 @@ fn recognize(line: &str) -> Option<&'static Known> {
 
 /// Extracts the message from a line, which newer versions wrap in JSON. For an unreadable file, older versions give
 /// only its name and no reason.
-pub(super) fn words(line: &str) -> String {
+pub(super) fn extract_message(line: &str) -> String {
     let json: Value = serde_json::from_str(line).unwrap_or_default();
     let text = json["message"].as_str().or(json["error"]["message"].as_str()).or(json["item"].as_str());
     text.unwrap_or(line).trim().replace('\n', "; ")
 }
 
 /// Formats a line for display, without restic's prefixes and with secrets redacted.
-fn shown(line: &str, secrets: &[String]) -> String {
+fn format_line(line: &str, secrets: &[String]) -> String {
     let after_retry = line.split_once(RETRY).and_then(|(_, rest)| rest.split_once(": "));
     let line = after_retry.map_or(line, |(_, error)| error).replace("Fatal: ", "");
     let mut kept = Vec::new();
@@ -261,23 +261,24 @@ fn shown(line: &str, secrets: &[String]) -> String {
 }
 
 /// The secrets to redact, longest first, because one may contain another.
-fn to_hide(mut secrets: Vec<String>) -> Vec<String> {
+fn redaction_list(mut secrets: Vec<String>) -> Vec<String> {
     secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
     secrets.stable_sort_by_key(|secret| Reverse(secret.len()));
     secrets
 }
 
 pub(super) fn redacted(line: &str, secrets: Vec<String>) -> String {
-    shown(line, &to_hide(secrets))
+    format_line(line, &redaction_list(secrets))
 }
 
 /// Converts a failed run into an error. `node` is the node's data directory, where restic keeps its cache and writes
 /// downloads.
-pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> BackupError {
-    let secrets = to_hide(secrets);
-    let lines: Vec<String> = ended.errors.iter().map(|line| words(line)).filter(|line| !line.is_empty()).collect();
+pub(super) fn explain(ended: &RunResult, node: &Path, secrets: Vec<String>) -> BackupError {
+    let secrets = redaction_list(secrets);
+    let lines: Vec<String> =
+        ended.errors.iter().map(|line| extract_message(line)).filter(|line| !line.is_empty()).collect();
     let quote = |what: &str, line: Option<&String>| match line {
-        Some(line) => format!("{what}: {}", shown(line, &secrets)),
+        Some(line) => format!("{what}: {}", format_line(line, &secrets)),
         None => what.to_owned(),
     };
     if ended.has_left_snapshot() {
@@ -306,7 +307,7 @@ pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> Backu
     let is_error = |line: &&String| line.contains(": ") && !line.contains("There were ");
     let last = lines.iter().rfind(is_error).or(lines.last());
     match ended.outcome {
-        Outcome::Unanswered(time) => {
+        Outcome::Unresponsive(time) => {
             let what = format!("restic got no response from the storage within {}", duration(time));
             failure(BackupCause::Unreachable, &quote(&what, last), CHECK_NETWORK)
         }
@@ -321,7 +322,7 @@ pub(super) fn explain(ended: &Ended, node: &Path, secrets: Vec<String>) -> Backu
         Outcome::Killed => {
             failure(BackupCause::Other, "restic was killed", "Check whether this host has run out of memory")
         }
-        Outcome::Exited(_) | Outcome::GivenUp => {
+        Outcome::Exited(_) | Outcome::Aborted => {
             let advice = "Check the location, and the storage's log, free space and quota";
             failure(BackupCause::Other, &quote("restic failed", last), advice)
         }
@@ -333,7 +334,7 @@ mod tests {
     use super::*;
 
     fn explained(outcome: Outcome, errors: &str) -> BackupError {
-        let ended = Ended { outcome, errors: errors.lines().map(str::to_owned).collect() };
+        let ended = RunResult { outcome, errors: errors.lines().map(str::to_owned).collect() };
         let secrets = ["hunter2", "hunter2-long", "a"].map(str::to_owned).into();
         explain(&ended, Path::new("/var/lib/postroad"), secrets)
     }
@@ -390,7 +391,7 @@ mod tests {
             assert!(error.cause == cause && error.reason.contains(quoted), "{errors}: {error:?}");
             assert!(error.reason.len() < DATA_REASON_BYTES_MAX && !error.reason.ends_with('.'), "{error:?}");
             if is_retry(&errors) {
-                assert_eq!(is_retry_in_vain(&errors), ![Unreachable, Other].contains(&cause), "{errors}");
+                assert_eq!(is_futile_retry(&errors), ![Unreachable, Other].contains(&cause), "{errors}");
             }
         }
     }
@@ -411,7 +412,7 @@ Warning: at least one source file could not be read"#;
     fn failed_snapshot_removal_is_an_error_regardless_of_exit_status() {
         for status in [0, 3] {
             let errors = vec!["unable to remove snapshot/9c0614de from the repository\n".to_owned()];
-            let ended = Ended { outcome: Outcome::Exited(status), errors };
+            let ended = RunResult { outcome: Outcome::Exited(status), errors };
             assert!(!ended.has_succeeded());
             assert_eq!(explain(&ended, Path::new("/var/lib/postroad"), Vec::new()).cause, BackupCause::Denied);
         }
@@ -419,7 +420,7 @@ Warning: at least one source file could not be read"#;
 
     #[test]
     fn storage_timeout_is_reported_as_unreachable() {
-        let error = explained(Outcome::Unanswered(Duration::from_mins(1)), "");
+        let error = explained(Outcome::Unresponsive(Duration::from_mins(1)), "");
         assert_eq!(error.cause, BackupCause::Unreachable);
     }
 

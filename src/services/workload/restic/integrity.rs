@@ -9,8 +9,8 @@ use postroad_cluster::{
 };
 
 use super::{
-    Call, Pace, Restic,
-    causes::{self, Ended, Outcome, failure},
+    Call, Restic, WorkKind,
+    causes::{self, Outcome, RunResult, failure},
     checked_id,
     output::Release,
 };
@@ -48,22 +48,22 @@ fn has_any(line: &str, phrases: &[&str]) -> bool {
 }
 
 /// The lines in which restic reports an error that it did not overcome by retrying.
-fn final_errors(ended: &Ended) -> Vec<String> {
+fn final_errors(ended: &RunResult) -> Vec<String> {
     let lines = ended.errors.iter().filter(|line| !causes::is_about_retry(line));
-    lines.map(|line| causes::words(line)).filter(|line| !line.is_empty()).collect()
+    lines.map(|line| causes::extract_message(line)).filter(|line| !line.is_empty()).collect()
 }
 
 /// Whether a run failed because of the repository's content. restic also reports "repository contains errors" when the
 /// storage goes down during a check.
-fn shows_damage(ended: &Ended) -> bool {
+fn shows_damage(ended: &RunResult) -> bool {
     let lines = final_errors(ended);
-    matches!(ended.outcome, Outcome::Exited(_) | Outcome::GivenUp)
+    matches!(ended.outcome, Outcome::Exited(_) | Outcome::Aborted)
         && lines.iter().any(|line| has_any(line, DAMAGE))
         && !lines.iter().any(|line| causes::is_about_access(line))
 }
 
 /// What a failed check found, or `None` if it could not run.
-fn found_damage(ended: &Ended, secrets: Vec<String>) -> Option<Damage> {
+fn found_damage(ended: &RunResult, secrets: Vec<String>) -> Option<Damage> {
     if !shows_damage(ended) {
         return None;
     }
@@ -86,7 +86,7 @@ fn found_damage(ended: &Ended, secrets: Vec<String>) -> Option<Damage> {
 }
 
 /// Whether a snapshot could not be read because the repository has lost or corrupted some of its data.
-fn shows_damaged_snapshot(ended: &Ended) -> bool {
+fn shows_damaged_snapshot(ended: &RunResult) -> bool {
     // Once the index is rebuilt, restic no longer looks for the pack file.
     let is_loss = |line: &String| causes::is_pack_missing(line) || line.contains("Unknown blob ");
     shows_damage(ended) || ended.errors.iter().any(is_loss)
@@ -94,7 +94,7 @@ fn shows_damaged_snapshot(ended: &Ended) -> bool {
 
 impl Restic {
     /// Like [`Self::require_success`], for a call that reads a snapshot in order to restore it.
-    pub(super) fn require_readable(&self, ended: &Ended) -> Result<(), BackupError> {
+    pub(super) fn require_readable(&self, ended: &RunResult) -> Result<(), BackupError> {
         if ended.has_succeeded() || !shows_damaged_snapshot(ended) {
             return self.require_success(ended);
         }
@@ -108,7 +108,7 @@ impl Restic {
 
     /// Checks the repository's structure, and reads one part of its data.
     pub(in crate::workload) async fn verify(&self, part: Option<DataPart>) -> Result<Option<Damage>, BackupError> {
-        let mut call = Call::new(Pace::Background, &["check", "--quiet"]);
+        let mut call = Call::new(WorkKind::Background, &["check", "--quiet"]);
         if let Some(DataPart { number, count }) = part {
             call = call.with(format!("--read-data-subset={number}/{count}"));
         }
@@ -121,7 +121,7 @@ impl Restic {
 
     pub(in crate::workload) async fn rebuild_index(&self) -> Result<(), BackupError> {
         let words: &[&str] = if self.release >= REPAIRS_INDEX { &["repair", "index"] } else { &["rebuild-index"] };
-        self.ask(Call::new(Pace::Background, words).with("--quiet")).await.map(drop)
+        self.run_and_read(Call::new(WorkKind::Background, words).with("--quiet")).await.map(drop)
     }
 
     /// Salvages the intact blobs of these pack files, and deletes the files. restic leaves a copy of each in its working
@@ -135,7 +135,7 @@ impl Restic {
                 existing.push(id);
             }
         };
-        let ended = self.run(&Call::new(Pace::Background, &["list", "packs", "--no-lock"]), keep_listed).await?;
+        let ended = self.run(&Call::new(WorkKind::Background, &["list", "packs", "--no-lock"]), keep_listed).await?;
         self.require_success(&ended)?;
         let Some(first) = existing.first() else { return Ok(()) };
         if self.release < REPAIRS_PACKS {
@@ -145,15 +145,15 @@ impl Restic {
             );
             return Err(failure(BackupCause::Other, &what, &advice));
         }
-        let mut call = Call::new(Pace::Background, &["repair", "packs", "--quiet"]);
+        let mut call = Call::new(WorkKind::Background, &["repair", "packs", "--quiet"]);
         call.words.extend(existing.into_iter().map(Into::into));
-        self.ask(call).await.map(drop)
+        self.run_and_read(call).await.map(drop)
     }
 
     /// Whether the index has every tree and blob of a snapshot. `restic stats` fails if one is missing.
     pub(in crate::workload) async fn is_complete(&self, snapshot: &str) -> Result<bool, BackupError> {
         let words = ["stats", "--json", "--no-lock", "--mode=raw-data", checked_id(snapshot)?];
-        let (ended, _) = self.run_for_answer(&Call::new(Pace::Background, &words)).await?;
+        let (ended, _) = self.run_for_json(&Call::new(WorkKind::Background, &words)).await?;
         if ended.has_succeeded() {
             Ok(true)
         } else if shows_damage(&ended) {
@@ -201,7 +201,7 @@ mod tests {
             ("unable to create lock in backend: repository is already locked by PID 3879".to_owned(), None),
             ("Fatal: unable to open config file: <config/> does not exist".to_owned(), None),
         ] {
-            let ended = Ended { outcome: Outcome::Exited(1), errors: errors.lines().map(str::to_owned).collect() };
+            let ended = RunResult { outcome: Outcome::Exited(1), errors: errors.lines().map(str::to_owned).collect() };
             let found =
                 found_damage(&ended, Vec::new()).map(|damage| (damage.is_located, damage.corrupt_packs.concat()));
             assert_eq!(found.as_ref().map(|(is_located, packs)| (*is_located, packs.as_str())), expected, "{errors}");

@@ -48,7 +48,7 @@ pub(super) fn time_argument(moment: WallTime) -> String {
 }
 
 /// Whether a line is a JSON document, other than the progress messages that the oldest supported version always prints.
-pub(super) fn is_answer(line: &[u8]) -> bool {
+pub(super) fn is_result_document(line: &[u8]) -> bool {
     let is_json = line.starts_with(b"{") || line.starts_with(b"[{") || matches!(line.trim_ascii(), b"[]" | b"null");
     is_json && !line.starts_with(br#"{"message_type":"status""#)
 }
@@ -64,8 +64,8 @@ struct Summary {
     data_added_packed: Option<u64>,
 }
 
-pub(super) fn made_backup(answer: &[u8], taken: WallTime) -> Option<MadeBackup> {
-    let summary: Summary = serde_json::from_slice(answer).ok()?;
+pub(super) fn parse_backup(response: &[u8], taken: WallTime) -> Option<MadeBackup> {
+    let summary: Summary = serde_json::from_slice(response).ok()?;
     is_snapshot_id(&summary.snapshot_id).then_some(MadeBackup {
         snapshot: summary.snapshot_id,
         taken,
@@ -109,8 +109,8 @@ impl ListedSnapshot {
 
 /// Parses the output of `restic snapshots --json`, and sorts the snapshots oldest first.
 #[must_use]
-pub fn parse_snapshots(answer: &[u8]) -> Option<Vec<Snapshot>> {
-    let listed: Option<Vec<ListedSnapshot>> = serde_json::from_slice(answer).ok()?;
+pub fn parse_snapshots(response: &[u8]) -> Option<Vec<Snapshot>> {
+    let listed: Option<Vec<ListedSnapshot>> = serde_json::from_slice(response).ok()?;
     let mut snapshots: Vec<Snapshot> = listed.into_iter().flatten().filter_map(ListedSnapshot::into_snapshot).collect();
     snapshots.stable_sort_by_key(|snapshot| snapshot.taken);
     Some(snapshots)
@@ -208,21 +208,24 @@ mod tests {
             "total_duration":0.602823997,"snapshot_id":"fd4a5470"}"#;
         let new = br#"{"message_type":"summary","data_added":4213,"data_added_packed":3114,
             "total_bytes_processed":8388625,"snapshot_id":"35d13602ee4d6b09d9b75b2a32ba08eb"}"#;
-        let figures = |answer: &[u8]| made_backup(answer, TAKEN).map(|made| (made.bytes, made.added_bytes));
+        let figures = |response: &[u8]| parse_backup(response, TAKEN).map(|made| (made.bytes, made.added_bytes));
         assert_eq!(figures(old), Some((8_388_625, 4_204)));
         assert_eq!(figures(new), Some((8_388_625, 3_114)));
         assert_eq!(figures(b""), None);
-        assert!(is_answer(old) && is_answer(b"[]\n"));
-        assert!(!is_answer(br#"{"message_type":"status","percent_done":0}"#) && !is_answer(b"[0:00] 100.00%\n"));
+        assert!(is_result_document(old) && is_result_document(b"[]\n"));
+        assert!(
+            !is_result_document(br#"{"message_type":"status","percent_done":0}"#)
+                && !is_result_document(b"[0:00] 100.00%\n")
+        );
     }
 
     #[test]
     fn snapshots_keep_millisecond_precision_and_are_sorted() {
-        let answer = br#"[
+        let response = br#"[
             {"time":"2026-01-03T03:04:05.678Z","tags":["postroad"],"summary":{"total_bytes_processed":9},"id":"35c0d3d2"},
             {"time":"2026-01-02T04:04:05.678+01:00","hostname":"shop","tags":["postroad"],"id":"fd4a5470"},
             {"time":"0001-01-01T00:00:00Z","id":"7d22991e"}]"#;
-        let listed = parse_snapshots(answer).unwrap();
+        let listed = parse_snapshots(response).unwrap();
         assert_eq!(listed[0], Snapshot { id: "fd4a5470".to_owned(), taken: TAKEN, ..Snapshot::default() });
         assert_eq!((listed.len(), listed[1].bytes), (2, Some(9)));
         assert_eq!(parse_snapshots(b"[]\n"), Some(Vec::new()));
@@ -233,9 +236,9 @@ mod tests {
 
     #[test]
     fn size_in_tags_takes_precedence_over_summary() {
-        let answer = br#"[{"time":"2026-01-03T03:04:05Z","tags":["postroad","bytes:7","files:2"],"id":"9c0614de",
+        let response = br#"[{"time":"2026-01-03T03:04:05Z","tags":["postroad","bytes:7","files:2"],"id":"9c0614de",
             "summary":{"total_bytes_processed":9}}]"#;
-        let listed = parse_snapshots(answer).unwrap();
+        let listed = parse_snapshots(response).unwrap();
         assert_eq!([listed[0].bytes, listed[0].files], [Some(7), Some(2)]);
     }
 

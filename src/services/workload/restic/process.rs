@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    causes::{self, Ended, Outcome},
+    causes::{self, Outcome, RunResult},
     progress,
 };
 
@@ -61,11 +61,11 @@ const FIRST_ERROR_LINES: usize = 16;
 const NICENESS: i32 = 10;
 
 /// The lock on a scratch directory, which is released when the last clone is dropped.
-pub(in crate::workload) type Turn = Arc<OwnedMutexGuard<()>>;
+pub(in crate::workload) type ScratchLock = Arc<OwnedMutexGuard<()>>;
 
 /// The kind of work that a call does, which determines its timeout and priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::workload) enum Pace {
+pub(in crate::workload) enum WorkKind {
     /// Takes about a second. It runs at normal priority, because it could otherwise time out on a busy host.
     Brief,
     /// May take hours, and runs at a lower priority than the workloads.
@@ -77,7 +77,7 @@ pub(in crate::workload) enum Pace {
 /// A guard that stops the process when dropped.
 struct Running {
     child: Option<Child>,
-    turn: Option<Turn>,
+    scratch_lock: Option<ScratchLock>,
 }
 
 impl Drop for Running {
@@ -85,10 +85,10 @@ impl Drop for Running {
         let Some(mut child) = self.child.take().filter(|child| child.id().is_some()) else { return };
         // Without a runtime, dropping the child kills it.
         let Ok(runtime) = Handle::try_current() else { return };
-        let turn = self.turn.take();
+        let scratch_lock = self.scratch_lock.take();
         runtime.spawn(async move {
             end(&mut child).await;
-            drop(turn);
+            drop(scratch_lock);
         });
     }
 }
@@ -97,13 +97,13 @@ impl Drop for Running {
 pub(super) async fn run(
     mut command: Command,
     input: &[u8],
-    pace: Pace,
-    turn: Option<Turn>,
+    work_kind: WorkKind,
+    scratch_lock: Option<ScratchLock>,
     mut on_line: impl FnMut(&[u8]) + Send,
-) -> io::Result<Ended> {
+) -> io::Result<RunResult> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    tie_to_worker(&mut command, pace);
-    let mut running = Running { child: None, turn };
+    tie_to_worker(&mut command, work_kind);
+    let mut running = Running { child: None, scratch_lock };
     let child = running.child.insert(command.spawn()?);
     let pid = child.id();
     if let Some(pid) = pid {
@@ -111,9 +111,9 @@ pub(super) async fn run(
         // killer.
         let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "500");
     }
-    let (time_max, late) = match pace {
-        Pace::Brief => (BRIEF_TIME_MAX, Outcome::Unanswered(BRIEF_TIME_MAX)),
-        Pace::Background | Pace::Awaited => (LONG_TIME_MAX, Outcome::Unfinished(LONG_TIME_MAX)),
+    let (time_max, late) = match work_kind {
+        WorkKind::Brief => (BRIEF_TIME_MAX, Outcome::Unresponsive(BRIEF_TIME_MAX)),
+        WorkKind::Background | WorkKind::Awaited => (LONG_TIME_MAX, Outcome::Unfinished(LONG_TIME_MAX)),
     };
     let mut errors = VecDeque::new();
     let printed = AtomicU64::new(0);
@@ -123,28 +123,30 @@ pub(super) async fn run(
     };
     let stalled = async {
         match pid {
-            Some(pid) if pace != Pace::Brief => progress::stalled(pid, &printed, STALL_TIME_MAX).await,
+            Some(pid) if work_kind != WorkKind::Brief => progress::stalled(pid, &printed, STALL_TIME_MAX).await,
             _ => std::future::pending().await,
         }
     };
     let outcome = tokio::select! {
         biased;
-        outcome = timeout(time_max, converse(child, input, pace, count_line, &mut errors)) => outcome.unwrap_or(late),
+        outcome = timeout(time_max, communicate(child, input, work_kind, count_line, &mut errors)) => {
+            outcome.unwrap_or(late)
+        }
         () = stalled => Outcome::Stalled(STALL_TIME_MAX),
     };
     end(child).await;
-    Ok(Ended { outcome, errors: errors.into() })
+    Ok(RunResult { outcome, errors: errors.into() })
 }
 
 /// Makes the kernel kill restic when the thread that started it exits. A runtime's threads live as long as the worker.
-fn tie_to_worker(command: &mut Command, pace: Pace) {
+fn tie_to_worker(command: &mut Command, work_kind: WorkKind) {
     let worker = getpid();
     let prepare = move || -> io::Result<()> {
         set_parent_process_death_signal(Some(Signal::KILL))?;
         if getppid() != Some(worker) {
             return Err(Errno::SRCH.into());
         }
-        if pace == Pace::Background {
+        if work_kind == WorkKind::Background {
             let _ = nice(NICENESS);
         }
         Ok(())
@@ -163,10 +165,10 @@ async fn next_line(reader: &mut BufReader<impl AsyncRead + Unpin>, bytes_max: u6
 
 /// Writes the input, reads the output, and waits for the process to exit. The pipes remain owned by `child`, so that
 /// cancelling this does not close them.
-async fn converse(
+async fn communicate(
     child: &mut Child,
     input: &[u8],
-    pace: Pace,
+    work_kind: WorkKind,
     mut on_line: impl FnMut(&[u8]) + Send,
     errors: &mut VecDeque<String>,
 ) -> Outcome {
@@ -193,16 +195,16 @@ async fn converse(
             let line = String::from_utf8_lossy(&line).into_owned();
             // Once a long call has opened the repository, let restic retry as often as it wants, because hours of work
             // may be at stake.
-            if causes::is_retry(&line) && (pace == Pace::Brief || causes::is_about_opening(&line)) {
+            if causes::is_retry(&line) && (work_kind == WorkKind::Brief || causes::is_about_opening(&line)) {
                 retries += 1;
             }
-            let is_hopeless = retries >= RETRIES_MAX || causes::is_retry_in_vain(&line);
+            let is_hopeless = retries >= RETRIES_MAX || causes::is_futile_retry(&line);
             if errors.len() == ERROR_LINES_MAX {
                 errors.remove(FIRST_ERROR_LINES);
             }
             errors.push_back(line);
             if is_hopeless {
-                return Err(Outcome::GivenUp);
+                return Err(Outcome::Aborted);
             }
         }
         Ok(())
@@ -253,7 +255,7 @@ mod tests {
         let mut output = Vec::new();
         let command = shell("cat; seq 100 >&2; exit 3");
         let keep = |line: &[u8]| output.push(line.to_vec());
-        let ended = run(command, b"one\ntwo", Pace::Background, None, keep).await.unwrap();
+        let ended = run(command, b"one\ntwo", WorkKind::Background, None, keep).await.unwrap();
         assert_eq!(output, [b"one\n".to_vec(), b"two".to_vec()]);
         assert_eq!(ended.outcome, Outcome::INCOMPLETE);
         assert_eq!(ended.errors.len(), ERROR_LINES_MAX);
@@ -265,8 +267,8 @@ mod tests {
         let denied =
             "Save(<lock/974e4dc1f5>) returned error, retrying after 552.330144ms: client.PutObject: Access Denied.";
         let command = shell(&format!("echo '{denied}' >&2; exec sleep 600"));
-        let ended = run(command, &[], Pace::Background, None, |_: &[u8]| ()).await.unwrap();
-        assert_eq!(ended.outcome, Outcome::GivenUp);
+        let ended = run(command, &[], WorkKind::Background, None, |_: &[u8]| ()).await.unwrap();
+        assert_eq!(ended.outcome, Outcome::Aborted);
     }
 
     #[tokio::test]
@@ -276,16 +278,18 @@ mod tests {
             shell("trap 'echo bye >&2; touch unlocked; exit' INT; echo ready; while :; do sleep 0.1; done");
         command.current_dir(directory.path());
         let scratch = Arc::new(Mutex::new(()));
-        let turn = Arc::new(Arc::clone(&scratch).lock_owned().await);
+        let scratch_lock = Arc::new(Arc::clone(&scratch).lock_owned().await);
         // A shell cannot trap a signal that was ignored when it started, and a handler is not inherited.
         let _handler = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()).unwrap();
         let ready = Notify::new();
         tokio::select! {
             biased;
             () = ready.notified() => {}
-            ended = run(command, &[], Pace::Brief, Some(turn), |_: &[u8]| ready.notify_one()) => panic!("{ended:?}"),
+            ended = run(command, &[], WorkKind::Brief, Some(scratch_lock), |_: &[u8]| ready.notify_one()) => {
+                panic!("{ended:?}")
+            }
         }
-        let _turn = scratch.lock().await;
+        let _lock = scratch.lock().await;
         assert!(directory.path().join("unlocked").exists());
     }
 }

@@ -64,7 +64,7 @@ impl Counters {
 }
 
 /// Returns a process and its descendants, because `restic` may be a wrapper script that starts the real program.
-fn family_of(pid: u32) -> Vec<u32> {
+fn process_tree(pid: u32) -> Vec<u32> {
     let mut parents = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(process) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
@@ -81,8 +81,8 @@ fn family_of(pid: u32) -> Vec<u32> {
     family
 }
 
-fn counters_of_family(pid: u32) -> Option<Counters> {
-    Some(family_of(pid).into_iter().skip(1).filter_map(Counters::read).fold(Counters::read(pid)?, Counters::plus))
+fn process_tree_counters(pid: u32) -> Option<Counters> {
+    Some(process_tree(pid).into_iter().skip(1).filter_map(Counters::read).fold(Counters::read(pid)?, Counters::plus))
 }
 
 /// Returns once the process has made no progress for `limit`. `printed` counts its output, which is not progress.
@@ -92,7 +92,7 @@ pub(super) async fn stalled(pid: u32, printed: &AtomicU64, limit: Duration) {
     let mut idle_samples = 0;
     while idle_samples < SAMPLES {
         sleep(limit / SAMPLES).await;
-        let Ok(Some(mut counters)) = spawn_blocking(move || counters_of_family(pid)).await else {
+        let Ok(Some(mut counters)) = spawn_blocking(move || process_tree_counters(pid)).await else {
             tracing::warn!(pid, "restic's I/O counters are unreadable, so this run is not aborted if it stalls");
             return pending().await;
         };

@@ -13,7 +13,7 @@ use super::Listener;
 
 /// The sizes of `nlmsghdr`, `inet_diag_req_v2` and `inet_diag_msg`.
 const HEADER_BYTES: usize = 16;
-const QUESTION_BYTES: usize = 56;
+const REQUEST_BYTES: usize = 56;
 const SOCKET_BYTES: usize = 72;
 
 /// The largest response datagram that the kernel sends.
@@ -33,7 +33,7 @@ pub(super) fn listeners_on(port: u16) -> io::Result<Vec<Listener>> {
     let mut part = vec![0; PART_BYTES];
     let mut listeners = Vec::new();
     for family in [AddressFamily::INET, AddressFamily::INET6] {
-        socket.write_all(&question(family, port))?;
+        socket.write_all(&request(family, port))?;
         let mut is_done = false;
         while !is_done {
             let length = socket.read(&mut part)?;
@@ -43,8 +43,8 @@ pub(super) fn listeners_on(port: u16) -> io::Result<Vec<Listener>> {
     Ok(listeners)
 }
 
-fn question(family: AddressFamily, port: u16) -> Vec<u8> {
-    let length = HEADER_BYTES + QUESTION_BYTES;
+fn request(family: AddressFamily, port: u16) -> Vec<u8> {
+    let length = HEADER_BYTES + REQUEST_BYTES;
     let mut bytes = Vec::new();
     bytes.extend((length as u32).to_ne_bytes());
     bytes.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());

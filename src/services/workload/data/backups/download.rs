@@ -37,7 +37,7 @@ use super::{
 };
 use crate::workload::{
     data::{
-        Found, NOWHERE, SystemData, layout,
+        LocatedRoot, MISSING_PLACEHOLDER, SystemData, layout,
         scratch::{self, Scratch},
         staging::{Disks, is_ample},
     },
@@ -45,12 +45,13 @@ use crate::workload::{
 };
 
 /// How often free disk space is checked during a download. A fast disk writes a few hundred MiB in that time.
-const ROOM_INTERVAL: Duration = Duration::from_millis(200);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The most roots that a manifest may list. This is far more than a workload can have.
 const ROOTS_MAX: usize = 1_000;
 
-const MAKE_ROOM: &str = "Free that space. Without --to, a restore also needs space for the files that it replaces";
+const FREE_SPACE_HINT: &str =
+    "Free that space. Without --to, a restore also needs space for the files that it replaces";
 
 /// Resolves a path in a snapshot that was restored to `top`. Returns `None` unless it exists and is one of `kinds`.
 fn locate(top: &Path, path: &str, kinds: &[Kind]) -> Option<PathBuf> {
@@ -109,9 +110,9 @@ fn paths_of(top: &Path, manifest: &Manifest, roots: &[DataRoot], nowhere: &Path)
     Ok(paths)
 }
 
-async fn room(scratch: &Scratch) -> Result<u64, BackupError> {
+async fn available_bytes(scratch: &Scratch) -> Result<u64, BackupError> {
     let scratch = scratch.clone();
-    on_own_disk(move || scratch.room()).await
+    on_own_disk(move || scratch.available_bytes()).await
 }
 
 /// Moves the empty scratch directory to the disk that is best for the download, and checks that the download fits.
@@ -120,7 +121,7 @@ async fn choose_disk(restic: &Restic, contents: &Contents, scratch: &Scratch, di
     let space = on_own_disk(move || measured.space()).await?;
     let free = space.node.max(space.other);
     let mut needed = contents.bytes;
-    let mut advice = MAKE_ROOM;
+    let mut advice = FREE_SPACE_HINT;
     if needed > free {
         // Only the manifest records the size without holes and duplicate hard links.
         let text = restic.read(contents, &format!("/{}", manifest::FILE), manifest::BYTES_MAX).await?;
@@ -148,8 +149,8 @@ async fn choose_disk(restic: &Restic, contents: &Contents, scratch: &Scratch, di
 /// and other programs also write to the disk.
 async fn wait_until_full(scratch: &Scratch, contents: &Contents) -> BackupError {
     loop {
-        sleep(ROOM_INTERVAL).await;
-        if room(scratch).await == Ok(0) {
+        sleep(SPACE_CHECK_INTERVAL).await;
+        if available_bytes(scratch).await == Ok(0) {
             let size = bytes(contents.bytes);
             let what = format!("the disk that holds {} filled up during a download of {size}", scratch.path.display());
             return failure(BackupCause::Full, &what, "Free some space on that disk");
@@ -167,11 +168,11 @@ impl SystemData {
         roots: &[DataRoot],
     ) -> Result<Scratch, BackupError> {
         let scratch = self.scratches.take(workload).await;
-        let restic = self.restic(repository, Purpose::Read).await?.holding(scratch.turn.clone());
+        let restic = self.restic(repository, Purpose::Read).await?.with_lock(scratch.scratch_lock.clone());
         let renewed = scratch.clone();
         on_own_disk(move || renewed.renew()).await?;
         let contents = restic.contents(snapshot).await?;
-        if !is_ample(room(&scratch).await?, contents.bytes) {
+        if !is_ample(available_bytes(&scratch).await?, contents.bytes) {
             choose_disk(&restic, &contents, &scratch, self.disks(workload, roots).await).await?;
         }
         let top = scratch.files();
@@ -190,7 +191,7 @@ impl SystemData {
         roots: Vec<DataRoot>,
         paths: Vec<PathBuf>,
     ) -> Result<Arc<dyn Files>, BackupError> {
-        let files = self.files(Some(self.own(workload.as_str())), Found::at(roots, paths), None).await;
+        let files = self.files(Some(self.own_path(workload.as_str())), LocatedRoot::at(roots, paths), None).await;
         files.map_err(|error| failure(BackupCause::Other, &error.to_string(), "Check the node's data directory"))
     }
 
@@ -221,7 +222,7 @@ impl SystemData {
         let top = scratch.files();
         let searched = top.clone();
         let roots = data.roots.clone();
-        let nowhere = self.own(NOWHERE);
+        let nowhere = self.own_path(MISSING_PLACEHOLDER);
         let (manifest, paths) = on_own_disk(move || Ok(find_roots(&searched, &roots, &nowhere))).await??;
         for image in manifest.images {
             let Err(reason) = self.import_image(&image, &top).await else { continue };

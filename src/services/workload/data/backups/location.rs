@@ -8,11 +8,11 @@ use postroad_cluster::workload::backup::{BackupCause, BackupError, location};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use crate::workload::{
-    data::{Found, fitness},
+    data::{LocatedRoot, fitness},
     restic::failure,
 };
 
-const CHOOSE_ANOTHER: &str = "Run postroad backups set with another directory, such as a network share under /mnt";
+const CHOOSE_ANOTHER_HINT: &str = "Run postroad backups set with another directory, such as a network share under /mnt";
 const MOUNT: &str = "Mount the same directory at that path on every control node and every host, or use a bucket";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ fn unusable(directory: &str, error: &io::Error) -> BackupError {
 /// Checks that this host can use the repository's directory for `purpose`. `node` is the node's data directory.
 pub(super) fn check(repository: &Repository, node: &Path, purpose: Purpose) -> Result<(), BackupError> {
     let directory = repository.location.as_str();
-    let refuse = |why: &str| Err(failure(BackupCause::Other, &format!("{directory} {why}"), CHOOSE_ANOTHER));
+    let refuse = |reason: &str| Err(failure(BackupCause::Other, &format!("{directory} {reason}"), CHOOSE_ANOTHER_HINT));
     let failed = |error: io::Error| unusable(directory, &error);
     if fitness::is_hidden_by_unit(Path::new(directory)) {
         return refuse("is hidden from the node by ProtectHome= or PrivateTmp= in its systemd unit");
@@ -86,14 +86,14 @@ pub(super) fn check(repository: &Repository, node: &Path, purpose: Purpose) -> R
 
 /// Rejects a repository that overlaps the data. It would be lost with the data, and included in each of its own
 /// backups.
-pub(super) fn check_apart(repository: &Repository, data: &[Found]) -> Result<(), BackupError> {
+pub(super) fn check_no_overlap(repository: &Repository, data: &[LocatedRoot]) -> Result<(), BackupError> {
     let directory = repository.location.as_str();
     let own = fitness::resolve(Path::new(&path(repository))).map_err(|error| unusable(directory, &error))?;
     let Some(found) = data.iter().find(|found| own.starts_with(&found.path) || found.path.starts_with(&own)) else {
         return Ok(());
     };
     let what = format!("{directory} overlaps {}, which holds the workload's data", found.root);
-    Err(failure(BackupCause::Other, &what, CHOOSE_ANOTHER))
+    Err(failure(BackupCause::Other, &what, CHOOSE_ANOTHER_HINT))
 }
 
 #[cfg(test)]
@@ -137,8 +137,8 @@ mod tests {
         assert_eq!(cause(&share, Some("blog")), Some(BackupCause::Other));
 
         let shop = repository(&share, Some("shop"));
-        let data = |path: &Path| Found::at(vec![DataRoot::Volume("db".to_owned())], vec![path.to_owned()]);
-        assert!(check_apart(&shop, &data(&top)).is_err());
-        assert_eq!(check_apart(&shop, &data(&top.join("shop"))), Ok(()));
+        let data = |path: &Path| LocatedRoot::at(vec![DataRoot::Volume("db".to_owned())], vec![path.to_owned()]);
+        assert!(check_no_overlap(&shop, &data(&top)).is_err());
+        assert_eq!(check_no_overlap(&shop, &data(&top.join("shop"))), Ok(()));
     }
 }

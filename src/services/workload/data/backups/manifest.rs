@@ -62,9 +62,9 @@ pub(super) fn image_file(image: &PinnedImage) -> Option<String> {
     is_digest.then(|| format!("{DIRECTORY}/image-{digits}.tar"))
 }
 
-pub(super) fn damaged(why: &str) -> BackupError {
+pub(super) fn damaged(reason: &str) -> BackupError {
     let advice = "Choose another backup, or extract its files with restic restore";
-    failure(BackupCause::Other, &format!("that backup {why}"), advice)
+    failure(BackupCause::Other, &format!("that backup {reason}"), advice)
 }
 
 impl Manifest {

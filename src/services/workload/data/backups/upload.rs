@@ -30,12 +30,12 @@ use super::{
     survey::{Survey, read_last_run, write_last_run},
 };
 use crate::workload::{
-    data::{Found, SystemData, in_time, layout, on_disk, refuse_unfit, scratch::Scratch},
-    restic::{Pace, Tags, failure},
+    data::{LocatedRoot, SystemData, layout, on_disk, reject_unsuitable, scratch::Scratch, with_timeout},
+    restic::{Tags, WorkKind, failure},
 };
 
 #[expect(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
-fn of_data(error: Error) -> BackupError {
+fn data_error(error: Error) -> BackupError {
     BackupError::new(BackupCause::Data, shortened(&error.to_string(), DATA_REASON_BYTES_MAX - 1))
 }
 
@@ -61,24 +61,28 @@ async fn survey(
         survey.contents.previous_run = read_last_run(&last_run);
         Ok(survey)
     });
-    surveying.await.map_err(of_data)
+    surveying.await.map_err(data_error)
 }
 
 impl SystemData {
     /// Locates the data's own roots, and checks that they do not overlap the repository.
-    async fn find_for_backup(&self, repository: &Repository, data: &WantedData) -> Result<Vec<Found>, BackupError> {
-        let all = in_time(self.find_all(&data.workload, &data.roots)).await.map_err(of_data)?;
+    async fn find_for_backup(
+        &self,
+        repository: &Repository,
+        data: &WantedData,
+    ) -> Result<Vec<LocatedRoot>, BackupError> {
+        let all = with_timeout(self.find_all(&data.workload, &data.roots)).await.map_err(data_error)?;
         if location::is_directory(repository) {
             let repository = repository.clone();
             let all = all.clone();
-            on_share(move || location::check_apart(&repository, &all)).await?;
+            on_share(move || location::check_no_overlap(&repository, &all)).await?;
         }
         Ok(all)
     }
 
     /// Returns the paths of the data's own roots, provided that restic may read them with the node's privileges.
-    async fn paths_in_place(&self, data: &WantedData, all: Vec<Found>) -> Result<Vec<PathBuf>, Error> {
-        refuse_unfit(&all)?;
+    async fn paths_in_place(&self, data: &WantedData, all: Vec<LocatedRoot>) -> Result<Vec<PathBuf>, Error> {
+        reject_unsuitable(&all)?;
         if self.user_for(&data.program).await?.is_some() {
             return Err(Error::Unsound("workload.users prevents restic from reading the data in place".to_owned()));
         }
@@ -88,14 +92,14 @@ impl SystemData {
     pub(super) async fn upload_ahead(&self, repository: &Repository, data: &WantedData) -> Result<(), BackupError> {
         let restic = self.restic(repository, Purpose::Write).await?;
         let all = self.find_for_backup(repository, data).await?;
-        let paths = self.paths_in_place(data, all).await.map_err(of_data)?;
+        let paths = self.paths_in_place(data, all).await.map_err(data_error)?;
         restic.warm_up(&paths).await
     }
 
     pub(super) async fn upload(&self, repository: &Repository, content: &BackupContent) -> BackupResult {
         let data = &content.data;
         let scratch = self.scratches.take(&data.workload).await;
-        let restic = self.restic(repository, Purpose::Write).await?.holding(scratch.turn.clone());
+        let restic = self.restic(repository, Purpose::Write).await?.with_lock(scratch.scratch_lock.clone());
         let all = self.find_for_backup(repository, data).await?;
         let originals: Vec<PathBuf> = all.iter().map(|found| found.path.clone()).collect();
         let has_only_images = data.roots.is_empty();
@@ -104,7 +108,7 @@ impl SystemData {
         } else {
             self.paths_in_place(data, all).await
         };
-        let mut paths = paths.map_err(of_data)?;
+        let mut paths = paths.map_err(data_error)?;
 
         let mut manifest = Manifest::new();
         for (root, path) in data.roots.iter().zip(&paths) {
@@ -143,7 +147,7 @@ impl SystemData {
 
         // A staging copy shares its host with the running workload and blocks nothing, so it gets a low priority.
         // Reading a standby's files blocks new copies.
-        let pace = if content.is_staged || has_only_images { Pace::Background } else { Pace::Awaited };
+        let work_kind = if content.is_staged || has_only_images { WorkKind::Background } else { WorkKind::Awaited };
         let total = contents.total();
         let tags = Tags {
             bytes: Some(if has_only_images { stored_bytes } else { total.bytes }),
@@ -151,7 +155,7 @@ impl SystemData {
             run: Some(content.run),
             cluster: repository.cluster.clone(),
         };
-        let mut made = restic.back_up(&scratch.files(), &paths, content.taken, &tags, pace).await?;
+        let mut made = restic.back_up(&scratch.files(), &paths, content.taken, &tags, work_kind).await?;
         let run = content.run;
         on_own_disk(move || write_last_run(&last_run, run)).await?;
         made.warning = warning;
@@ -191,7 +195,8 @@ impl SystemData {
         let size = image.size;
         let scratch = scratch.clone();
         let created = path.clone();
-        let file = on_disk(move || if scratch.room()? < size { Ok(None) } else { File::create(created).map(Some) });
+        let file =
+            on_disk(move || if scratch.available_bytes()? < size { Ok(None) } else { File::create(created).map(Some) });
         let file =
             file.await?.ok_or_else(|| Error::NoRoom("not enough space in the node's data directory".to_owned()))?;
         if let Err(error) = engine.export_image(image, file).await {

@@ -41,13 +41,13 @@ impl Stream {
         let body = &mut self.body;
         let next = async {
             while let Some(frame) = body.frame().await {
-                if let Ok(data) = frame.map_err(|error| client.broken(&error))?.into_data() {
+                if let Ok(data) = frame.map_err(|error| client.connection_error(&error))?.into_data() {
                     return Ok(Some(data));
                 }
             }
             Ok(None)
         };
-        client.within(self.pause_max, next).await
+        client.with_timeout(self.pause_max, next).await
     }
 
     /// Returns all output messages that have arrived, waiting for at least one. The list is empty at the end of the
@@ -59,7 +59,7 @@ impl Stream {
             let has_ended = chunk.is_none();
             self.rest.extend_from_slice(&chunk.unwrap_or_default());
             while let Some(message) =
-                multiplexed::take(&mut self.rest, has_ended).map_err(|error| self.client.broken(&error))?
+                multiplexed::take(&mut self.rest, has_ended).map_err(|error| self.client.connection_error(&error))?
             {
                 messages.push(message);
             }
@@ -76,7 +76,9 @@ impl Stream {
         loop {
             let line = match self.rest.iter().position(|byte| *byte == b'\n') {
                 Some(end) => self.rest.split_to(end + 1),
-                None if self.rest.len() > LINE_BYTES_MAX => return Err(self.client.broken(&"a line is too long")),
+                None if self.rest.len() > LINE_BYTES_MAX => {
+                    return Err(self.client.connection_error(&"a line is too long"));
+                }
                 None => match self.chunk().await? {
                     Some(chunk) => {
                         self.rest.extend_from_slice(&chunk);
@@ -87,7 +89,7 @@ impl Stream {
                 },
             };
             if !line.trim_ascii().is_empty() {
-                return serde_json::from_slice(&line).map(Some).map_err(|error| self.client.broken(&error));
+                return serde_json::from_slice(&line).map(Some).map_err(|error| self.client.connection_error(&error));
             }
         }
     }

@@ -10,7 +10,7 @@ use tokio::{
 use super::*;
 
 /// Starts a mock engine that maps each request line, such as `GET /version`, to a status and a body.
-fn scripted(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> (TempDir, Client) {
+fn scripted(reply: impl Fn(&str) -> (u16, String) + Send + 'static) -> (TempDir, Client) {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("engine.sock");
     let listener = UnixListener::bind(&socket).unwrap();
@@ -18,7 +18,7 @@ fn scripted(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> (TempDir
         while let Ok((stream, _)) = listener.accept().await {
             let (mut stream, mut head) = (BufReader::new(stream), String::new());
             while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.unwrap() > 0 {}
-            let (status, body) = answer(head.split(" HTTP/").next().unwrap());
+            let (status, body) = reply(head.split(" HTTP/").next().unwrap());
             let response = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
             stream.write_all(response.as_bytes()).await.unwrap();
         }
@@ -107,9 +107,9 @@ async fn an_engine_whose_containers_cannot_be_fenced_is_not_used() {
 
 #[test]
 fn start_failure_omits_runtime_boilerplate() {
-    let said = "failed to create task for container: failed to create shim task: OCI runtime create failed: runc \
+    let text = "failed to create task for container: failed to create shim task: OCI runtime create failed: runc \
                 create failed: unable to start container process: exec: \"/app\": permission denied";
-    let message = refusal(StatusCode::BAD_REQUEST, said).message;
+    let message = refusal(StatusCode::BAD_REQUEST, text).message;
     assert_eq!(message, "the container engine reported: exec: \"/app\": permission denied");
 }
 

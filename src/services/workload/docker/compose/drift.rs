@@ -24,11 +24,11 @@ pub(super) fn keys(model: &Value, name: &str, container: &Value, image: &Value) 
         !key.starts_with("com.docker.")
             && service["labels"].get(key.as_str()).unwrap_or(&image["Labels"][key.as_str()]) != *value
     };
-    let is_lacking = |(key, _): &(&String, &Value)| config["Labels"].get(key.as_str()).is_none();
-    let labels = members(&config["Labels"]).filter(is_stale).chain(members(&service["labels"]).filter(is_lacking));
+    let is_missing = |(key, _): &(&String, &Value)| config["Labels"].get(key.as_str()).is_none();
+    let labels = members(&config["Labels"]).filter(is_stale).chain(members(&service["labels"]).filter(is_missing));
     keys.extend(labels.map(|(key, _)| format!("labels.{key}")));
 
-    let same = |wanted: &Value, actual: &Value| wanted == actual || !is_set(wanted) && !is_set(actual);
+    let same = |expected: &Value, actual: &Value| expected == actual || !is_set(expected) && !is_set(actual);
     let inherits = |key: &str, theirs: &str| {
         same(if service[key].is_null() { &image[theirs] } else { &service[key] }, &config[theirs])
     };
@@ -74,28 +74,29 @@ pub(super) fn keys(model: &Value, name: &str, container: &Value, image: &Value) 
 }
 
 fn environment(service: &Value, config: &Value, image: &Value) -> Vec<String> {
-    let mut wanted = variables(&image["Env"]);
+    let mut expected = variables(&image["Env"]);
     let actual = variables(&config["Env"]);
-    wanted.extend(members(&service["environment"]).map(|(name, value)| (name.clone(), value.as_str().map(Into::into))));
+    expected
+        .extend(members(&service["environment"]).map(|(name, value)| (name.clone(), value.as_str().map(Into::into))));
     let differs = |name: &&String| {
         let lower = name.to_lowercase();
         // The `docker` command adds proxy variables from its own configuration.
         let is_added =
-            !wanted.contains_key(*name) && (lower.ends_with("_proxy") || ENGINES_VARIABLES.contains(&&*lower));
-        !is_added && wanted.get(*name).and_then(Option::as_ref) != actual.get(*name).and_then(Option::as_ref)
+            !expected.contains_key(*name) && (lower.ends_with("_proxy") || ENGINES_VARIABLES.contains(&&*lower));
+        !is_added && expected.get(*name).and_then(Option::as_ref) != actual.get(*name).and_then(Option::as_ref)
     };
-    let names: BTreeSet<&String> = wanted.keys().chain(actual.keys()).collect_set();
+    let names: BTreeSet<&String> = expected.keys().chain(actual.keys()).collect_set();
     names.into_iter().filter(differs).map(|name| format!("environment.{name}")).collect()
 }
 
 fn has_networks(model: &Value, service: &Value, container: &Value) -> bool {
-    let wanted = members(&service["networks"]).map(|(key, _)| text(&model["networks"][key.as_str()]["name"]));
+    let expected = members(&service["networks"]).map(|(key, _)| text(&model["networks"][key.as_str()]["name"]));
     let actual = members(&container["NetworkSettings"]["Networks"]).map(|(name, _)| name.as_str());
-    is_set(&service["network_mode"]) || wanted.collect_set() == actual.collect_set()
+    is_set(&service["network_mode"]) || expected.collect_set() == actual.collect_set()
 }
 
 fn has_ports(service: &Value, host: &Value) -> bool {
-    let wanted = |port: &Value| {
+    let expected = |port: &Value| {
         let protocol = port["protocol"].as_str().unwrap_or("tcp");
         (format!("{}/{protocol}", port["target"]), text(&port["published"]).to_owned())
     };
@@ -103,5 +104,5 @@ fn has_ports(service: &Value, host: &Value) -> bool {
     for (port, bindings) in members(&host["PortBindings"]) {
         actual.extend(items(bindings).iter().map(|binding| (port.clone(), text(&binding["HostPort"]).to_owned())));
     }
-    items(&service["ports"]).iter().map(wanted).collect_set() == actual
+    items(&service["ports"]).iter().map(expected).collect_set() == actual
 }

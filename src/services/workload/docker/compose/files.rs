@@ -69,9 +69,9 @@ impl Tool {
     /// creates a container, but `config --hash` uses the unresolved model.
     pub(super) async fn resolved_hashes(&self, options: &[&str], model: &Value) -> Option<BTreeMap<String, String>> {
         let asking = ["--project-directory=/", "--env-file=/dev/null", "--file=-", "config", "--hash", "*"];
-        let words: Vec<OsString> = options.iter().chain(&asking).map(OsString::from).collect();
-        let said = self.read(&words, &model.to_string().replace('$', "$$"), false).await.ok()?;
-        Some(read_hashes(&said.output))
+        let arguments: Vec<OsString> = options.iter().chain(&asking).map(OsString::from).collect();
+        let result = self.read(&arguments, &model.to_string().replace('$', "$$"), false).await.ok()?;
+        Some(read_hashes(&result.output))
     }
 }
 
@@ -83,8 +83,8 @@ fn read_hashes(output: &[u8]) -> BTreeMap<String, String> {
 impl Source<'_> {
     /// Returns the project in Compose's canonical form. `options` are passed before the subcommand.
     pub(super) async fn model(&self, found: &mut Description, options: &[&str]) -> Option<Value> {
-        let read = self.canonical(self.words(&self.files, options), "").await;
-        let (model, warnings) = read.map_err(|error| self.refuse(found, error)).ok()?;
+        let read = self.canonical(self.arguments(&self.files, options), "").await;
+        let (model, warnings) = read.map_err(|error| self.add_tool_error(found, error)).ok()?;
         let mut unset = Vec::new();
         for warning in &warnings {
             if let Some(name) = messages::unset_variable(warning) {
@@ -111,8 +111,8 @@ impl Source<'_> {
         let mut origin = if env::var_os(PROFILES).is_some() { Origin::default() } else { before.clone() };
         if members(&model["services"]).any(|(_, service)| !service["profiles"].is_null()) {
             // Ask the tool, because it also reads this variable from the project's .env file.
-            let asked = self.values(&[PROFILES]).await.map_err(|error| self.refuse(found, error)).ok()?;
-            let profiles = text(&asked[PROFILES]).split(',').map(str::trim).filter(|profile| !profile.is_empty());
+            let requested = self.values(&[PROFILES]).await.map_err(|error| self.add_tool_error(found, error)).ok()?;
+            let profiles = text(&requested[PROFILES]).split(',').map(str::trim).filter(|profile| !profile.is_empty());
             origin.profiles.extend(profiles.map(str::to_owned));
         }
         origin.services.retain(|service| model["services"].get(service).is_none());
@@ -136,16 +136,16 @@ impl Source<'_> {
 
     /// Converts a model into a definition that includes the values of its secrets and configs.
     pub(super) async fn project(&self, found: &mut Description, model: &Value, lines: &Lines) -> Option<Project> {
-        let variables = self.variables(model).await.map_err(|error| self.refuse(found, error)).ok()?;
+        let variables = self.variables(model).await.map_err(|error| self.add_tool_error(found, error)).ok()?;
         Some(project::read(found, model, lines, &variables))
     }
 
     /// Returns the config hash that Compose would put in a label on each service's containers.
     pub(super) async fn hashes(&self, options: &[&str]) -> Result<BTreeMap<String, String>, ToolError> {
-        let mut words = self.words(&self.files, options);
-        words.extend(["config", "--hash", "*"].map(OsString::from));
-        let said = self.tool.read(&words, "", false).await?;
-        Ok(read_hashes(&said.output))
+        let mut arguments = self.arguments(&self.files, options);
+        arguments.extend(["config", "--hash", "*"].map(OsString::from));
+        let result = self.tool.read(&arguments, "", false).await?;
+        Ok(read_hashes(&result.output))
     }
 
     /// Resolves the environment variables that supply the values of secrets and configs.
@@ -158,51 +158,51 @@ impl Source<'_> {
     /// Resolves environment variables. A model does not contain their values, so the tool is given a dummy service that
     /// references them.
     async fn values(&self, names: &[&str]) -> Result<Value, ToolError> {
-        let wanted: Object = names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
-        if wanted.is_empty() {
+        let requested: Object = names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
+        if requested.is_empty() {
             return Ok(Value::Null);
         }
-        let asking = json!({ "name": "a", "services": { "a": { "image": "a", "environment": wanted } } });
-        let mut words = self.words(&[PathBuf::from("-")], &[]);
+        let asking = json!({ "name": "a", "services": { "a": { "image": "a", "environment": requested } } });
+        let mut arguments = self.arguments(&[PathBuf::from("-")], &[]);
         if self.running.is_none() {
             let directory = self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new(""));
-            words.push(option("--project-directory", &Path::new(".").join(directory)));
+            arguments.push(option("--project-directory", &Path::new(".").join(directory)));
         }
-        let (mut answer, _) = self.canonical(words, &asking.to_string()).await?;
-        Ok(answer.pointer_mut("/services/a/environment").map(Value::take).unwrap_or_default())
+        let (mut response, _) = self.canonical(arguments, &asking.to_string()).await?;
+        Ok(response.pointer_mut("/services/a/environment").map(Value::take).unwrap_or_default())
     }
 
-    async fn canonical(&self, mut words: Vec<OsString>, input: &str) -> Result<(Value, Vec<String>), ToolError> {
-        words.extend(["config", "--format", "json"].map(OsString::from));
-        let said = self.tool.read(&words, input, self.running.is_none()).await?;
+    async fn canonical(&self, mut arguments: Vec<OsString>, input: &str) -> Result<(Value, Vec<String>), ToolError> {
+        arguments.extend(["config", "--format", "json"].map(OsString::from));
+        let result = self.tool.read(&arguments, input, self.running.is_none()).await?;
         // The tool escapes each `$` as `$$`, so that its output is valid input.
-        let literal = String::from_utf8_lossy(&said.output).replace("$$", "$");
+        let literal = String::from_utf8_lossy(&result.output).replace("$$", "$");
         let model = serde_json::from_str(&literal).ok().filter(Value::is_object);
-        Ok((model.ok_or_else(|| ToolError::Failed("its output is not valid JSON".to_owned()))?, said.warnings))
+        Ok((model.ok_or_else(|| ToolError::Failed("its output is not valid JSON".to_owned()))?, result.warnings))
     }
 
-    fn words(&self, files: &[PathBuf], options: &[&str]) -> Vec<OsString> {
-        let mut words: Vec<OsString> = options.iter().map(OsString::from).collect();
+    fn arguments(&self, files: &[PathBuf], options: &[&str]) -> Vec<OsString> {
+        let mut arguments: Vec<OsString> = options.iter().map(OsString::from).collect();
         if let Some((name, directory)) = &self.running {
-            words.extend([format!("--project-name={name}").into(), option("--project-directory", directory)]);
+            arguments.extend([format!("--project-name={name}").into(), option("--project-directory", directory)]);
         }
-        words.extend(self.env_files.iter().map(|file| option("--env-file", file)));
-        words.extend(files.iter().map(|file| option("--file", file)));
-        words
+        arguments.extend(self.env_files.iter().map(|file| option("--env-file", file)));
+        arguments.extend(files.iter().map(|file| option("--file", file)));
+        arguments
     }
 
-    fn refuse(&self, found: &mut Description, error: ToolError) {
+    fn add_tool_error(&self, found: &mut Description, error: ToolError) {
         match error {
-            ToolError::Missing(why) if self.tool.is_afar => {
+            ToolError::Missing(reason) if self.tool.is_remote => {
                 let hint = "Install Docker Compose 2 or later on this machine. Docker itself is needed only for \
                             --build and --push";
-                found.refuse(COMPOSE_MISSING, why, hint);
+                found.add_obstacle(COMPOSE_MISSING, reason, hint);
             }
-            ToolError::Missing(why) => found.refuse(COMPOSE_MISSING, why, INSTALL),
-            ToolError::Failed(why) | ToolError::TimedOut(why) => {
+            ToolError::Missing(reason) => found.add_obstacle(COMPOSE_MISSING, reason, INSTALL),
+            ToolError::Failed(reason) | ToolError::TimedOut(reason) => {
                 let files: Vec<String> = self.files.iter().map(|file| file.display().to_string()).collect();
-                let message = format!("Compose could not read {}: {why}", files.join(" with "));
-                found.refuse(COMPOSE_INVALID, message, "Fix the project so that docker compose config succeeds");
+                let message = format!("Compose could not read {}: {reason}", files.join(" with "));
+                found.add_obstacle(COMPOSE_INVALID, message, "Fix the project so that docker compose config succeeds");
             }
         }
     }

@@ -35,9 +35,9 @@ pub(super) fn error(errors: &str) -> Option<String> {
     let mut lines = errors.lines().map(str::trim).filter(is_error);
     let first = lines.next()?;
     // A line that ends in a colon only introduces a list of errors.
-    let whole =
+    let full =
         if first.ends_with(':') { format!("{first} {}", lines.next().unwrap_or_default()) } else { first.into() };
-    Some(without_values(whole.trim_end_matches('.')))
+    Some(without_values(full.trim_end_matches('.')))
 }
 
 /// Extracts warnings, such as unset variables, from the tool's standard error. They are sorted and deduplicated,
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn error_keeps_names_and_redacts_values() {
-        for (said, expected) in [
+        for (message, expected) in [
             (
                 "invalid interpolation format for services.a.environment.P.\nYou may need to escape any $\nhush${",
                 "invalid interpolation format for services.a.environment.P",
@@ -115,7 +115,7 @@ mod tests {
                 "Error response from daemon: Conflict. The container name …",
             ),
         ] {
-            assert_eq!(error(&format!("{UNSET}\n{said}\n")).unwrap(), expected);
+            assert_eq!(error(&format!("{UNSET}\n{message}\n")).unwrap(), expected);
         }
         assert_eq!(error(UNSET), None);
     }

@@ -22,15 +22,15 @@ fn profiles(service: &Value) -> impl Iterator<Item = &str> {
     items(&service["profiles"]).iter().map(text)
 }
 
-/// Infers the origin of a running project. `whole` contains all services in its files, and `kept` contains the adopted
+/// Infers the origin of a running project. `full` contains all services in its files, and `kept` contains the adopted
 /// services.
 ///
 /// No label records which profiles were enabled. A profile counts as enabled only if all of its services are running,
 /// so that an update does not start a utility that merely shares a profile with a running service.
-pub(super) fn of_running(files: &[PathBuf], whole: &Value, kept: &Value) -> Origin {
-    let left_out = members(&whole["services"]).filter(|(name, _)| kept["services"].get(name.as_str()).is_none());
+pub(super) fn from_running(files: &[PathBuf], full: &Value, kept: &Value) -> Origin {
+    let left_out = members(&full["services"]).filter(|(name, _)| kept["services"].get(name.as_str()).is_none());
     let off: BTreeSet<&str> = left_out.flat_map(|(_, service)| profiles(service)).collect_set();
-    let mut origin = Origin { files: names(files), project: text(&whole["name"]).to_owned(), ..Origin::default() };
+    let mut origin = Origin { files: names(files), project: text(&full["name"]).to_owned(), ..Origin::default() };
     for (name, service) in members(&kept["services"]).filter(|(_, service)| profiles(service).next().is_some()) {
         let on: Vec<String> = profiles(service).filter(|profile| !off.contains(profile)).map(Into::into).collect();
         if on.is_empty() {
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn adoption_enables_running_services_but_not_others_in_their_profile() {
-        let whole = json!({ "services": {
+        let full = json!({ "services": {
             "web": { "depends_on": { "debug": { "required": false } } },
             "backup": { "profiles": ["tools"] },
             "restore": { "profiles": ["tools"] },
@@ -101,10 +101,10 @@ mod tests {
             ("web backup restore", "backup restore web"),
             ("web metrics", "alerts metrics web"),
         ] {
-            let kept: Value = running.split(' ').map(|name| (name, whole["services"][name].clone())).collect();
-            let mut origin = of_running(&["/srv/compose.yaml".into()], &whole, &json!({ "services": kept }));
+            let kept: Value = running.split(' ').map(|name| (name, full["services"][name].clone())).collect();
+            let mut origin = from_running(&["/srv/compose.yaml".into()], &full, &json!({ "services": kept }));
             assert_eq!(origin.files, ["compose.yaml"]);
-            let mut later = whole.clone();
+            let mut later = full.clone();
             later["services"]["alerts"] = json!({ "profiles": ["watch"] });
             select(&mut later, &mut origin);
             let on: Vec<&str> = members(&later["services"]).map(|(name, _)| name.as_str()).collect();

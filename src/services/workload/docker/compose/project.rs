@@ -40,17 +40,17 @@ const MODE_DEFAULT: u32 = 0o444;
 /// Converts a model into a project. `variables` holds the environment values that its secrets and configs use.
 pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variables: &Value) -> Project {
     let mut project = Project::default();
-    keys::judge(found, model);
+    keys::validate(found, model);
     let container_name =
         |(name, service): (&String, &Value)| Some((name.clone(), service["container_name"].as_str()?.to_owned()));
     project.origin.container_names = Some(members(&model["services"]).filter_map(container_name).collect_map());
     for (name, service) in members(&model["services"]) {
         let Some(settings) = service.as_object() else { continue };
         if !is_engine_name(name) {
-            found.refuse(COMPOSE_UNSUPPORTED, format!("{name:?} is not a valid service name"), "Rename it");
+            found.add_obstacle(COMPOSE_UNSUPPORTED, format!("{name:?} is not a valid service name"), "Rename it");
         }
-        service::judge(found, lines, name, settings);
-        described::of_service(found, model, name);
+        service::validate(found, lines, name, settings);
+        described::add_service_mounts(found, model, name);
         found.mounted.scaled.extend((scale(service) > 1).then(|| name.clone()));
         // A service without `image` gets a local name for its built image, which must not be pulled from a registry.
         let pulls = if service["image"].is_null() { Some(false) } else { service::pulls(settings) };
@@ -77,10 +77,10 @@ pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variab
                             ..file
                         });
                     }
-                    Err(why) => {
-                        let message = format!("{kind}.{source} has no value for the service {name}: {why}");
+                    Err(reason) => {
+                        let message = format!("{kind}.{source} has no value for the service {name}: {reason}");
                         let hint = format!("Correct {kind}.{source}, or remove it from {}", lines.place(name, kind));
-                        found.refuse(COMPOSE_INVALID, message, hint);
+                        found.add_obstacle(COMPOSE_INVALID, message, hint);
                     }
                 }
             }
@@ -91,11 +91,15 @@ pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variab
     }
     let services = || members(&model["services"]);
     if services().map(|(_, service)| scale(service).max(1)).fold(0, usize::saturating_add) > SERVICES_MAX {
-        found.refuse(TOO_LARGE, format!("the project has more than {SERVICES_MAX} containers"), "Split the project");
+        found.add_obstacle(
+            TOO_LARGE,
+            format!("the project has more than {SERVICES_MAX} containers"),
+            "Split the project",
+        );
     }
     if services().all(|(name, service)| scale(service) == 0 || is_one_off(model, name)) {
         let hint = "Add a service, or activate a profile in COMPOSE_PROFILES";
-        found.refuse(COMPOSE_INVALID, "the project has no long-running service", hint);
+        found.add_obstacle(COMPOSE_INVALID, "the project has no long-running service", hint);
     }
     if services().any(|(_, service)| is_set(&service["depends_on"])) {
         found.stop_timeout_seconds = Some(longest_stop(model).try_into().unwrap_or(u32::MAX));

@@ -61,7 +61,7 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
         let network = text(member(stored, "network_mode"));
         let uts = text(member(stored, "uts"));
         let is_single = scale(&stored.clone().into()) == 1;
-        if let Some(host_name) = setup.lasting_host_name(name, network, uts)
+        if let Some(host_name) = setup.stable_host_name(name, network, uts)
             && is_single
         {
             service.entry("hostname").or_insert_with(|| json!(host_name));

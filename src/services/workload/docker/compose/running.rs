@@ -22,7 +22,7 @@ use super::{
 use crate::workload::docker::{
     definition::contents::{Contents, Project, members},
     inspect::text,
-    mounts::described::{cleaned_path, present},
+    mounts::described::{cleaned_path, existing_mounts},
     names::{COMPOSE_HASH, COMPOSE_SERVICE, ONE_OFF, OWNER},
     obstacles::{
         COMPOSE_DRIFTED, COMPOSE_INVALID, COMPOSE_WARNING, Findings as _, NOT_RUNNING, container, lines::Lines,
@@ -86,7 +86,7 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     if lost.is_some() || files.is_empty() {
         let which = lost.map_or_else(|| "its files".to_owned(), |file| file.display().to_string());
         let message = format!("the project {name} was started from {which}, which this node cannot find");
-        found.refuse(
+        found.add_obstacle(
             COMPOSE_INVALID,
             message,
             "Restore the file, or run docker compose up in the project's current directory",
@@ -100,8 +100,8 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
     let mut options: &[&str] = &[];
     if all.iter().any(|member| member.is_alive() && model["services"].get(member.service()).is_none()) {
         options = &["--profile", "*"];
-        let Some(whole) = source.model(&mut found, options).await else { return found };
-        model = whole;
+        let Some(full) = source.model(&mut found, options).await else { return found };
+        model = full;
     }
     // Without the hashes, every container is compared key by key.
     let mut hashes: Hashes = source.hashes(options).await.unwrap_or_default().into_iter().collect_set();
@@ -115,16 +115,17 @@ pub(crate) async fn describe(tool: &Tool, name: &str, all: &[Member], is_podman:
         shell::keep_proxies(&mut model, member.service(), &member.container, &member.image);
     }
     let finished = mark_finished(&mut found, &mut model, all);
-    let whole = model.clone();
+    let full = model.clone();
     select(&mut found, &mut model, all);
-    let origin = Origin { finished, ..origin::of_running(&source.files, &whole, &model) };
+    let origin = Origin { finished, ..origin::from_running(&source.files, &full, &model) };
     let Some(project) = source.project(&mut found, &model, &lines).await else { return found };
     // The project directory is on this host, so the sources that Compose resolved are correct.
-    for wanted in found.mounted.mounts.iter_mut().filter(|wanted| wanted.mount.origin != MountOrigin::Anonymous) {
-        wanted.state = SourceState::Fixed;
+    for entry in found.mounted.mounts.iter_mut().filter(|entry| entry.mount.origin != MountOrigin::Anonymous) {
+        entry.state = SourceState::Fixed;
     }
     for member in all {
-        Comparison { model: &model, project: &project, hashes: &hashes, lines: &lines }.judge(&mut found, member, all);
+        Comparison { model: &model, project: &project, hashes: &hashes, lines: &lines }
+            .check_member(&mut found, member, all);
         if member.is_alive() {
             container::state(&mut found, &member.container, is_podman);
         }
@@ -148,8 +149,9 @@ pub(super) fn mark_finished(found: &mut Description, model: &mut Value, all: &[M
     let has_finished = |name: &&str| all.iter().filter(|member| member.service() == *name).all(has_ended_well);
     let mut finished = all.iter().map(Member::service).filter(has_finished).map(str::to_owned).collect_set();
     keep_finished(model, &mut finished);
-    let is_unsaid = |name: &&String| ["restart", "profiles"].iter().all(|key| model["services"][*name][key].is_null());
-    for name in finished.iter().filter(is_unsaid) {
+    let is_unspecified =
+        |name: &&String| ["restart", "profiles"].iter().all(|key| model["services"][*name][key].is_null());
+    for name in finished.iter().filter(is_unspecified) {
         let message = format!("the service {name} is adopted as a one-off, because it exited with status 0");
         found.warn(
             COMPOSE_WARNING,
@@ -166,11 +168,11 @@ fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provide
     let mounted = &mut found.mounted;
     let givers = mounted.inherited.iter().filter(|(taker, ..)| taker == service);
     let givers = givers.flat_map(|(_, giver, _)| all.iter().filter(move |other| other.service() == giver));
-    let inherited: Vec<Mount> = givers.flat_map(|giver| present(&giver.container, service)).collect();
-    let actual = present(&member.container, service);
+    let inherited: Vec<Mount> = givers.flat_map(|giver| existing_mounts(&giver.container, service)).collect();
+    let actual = existing_mounts(&member.container, service);
     let mut is_same = true;
-    for wanted in mounted.mounts.iter_mut().filter(|wanted| wanted.mount.service == service) {
-        let mount = &mut wanted.mount;
+    for entry in mounted.mounts.iter_mut().filter(|entry| entry.mount.service == service) {
+        let mount = &mut entry.mount;
         let is_it = |actual: &&Mount| {
             let is_anonymous = mount.origin == MountOrigin::Anonymous && actual.origin != MountOrigin::Bind;
             actual.target == mount.target
@@ -180,7 +182,7 @@ fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provide
         match actual.iter().find(is_it) {
             Some(actual) => {
                 mount.source.clone_from(&actual.source);
-                wanted.state = SourceState::Present;
+                entry.state = SourceState::Present;
             }
             None => is_same = false,
         }
@@ -188,10 +190,7 @@ fn take_mounts(found: &mut Description, member: &Member, all: &[Member], provide
     for mount in actual {
         let is_known = provided.iter().any(|path| cleaned_path(path) == mount.target)
             || inherited.iter().any(|actual| actual.target == mount.target && actual.source == mount.source)
-            || mounted
-                .mounts
-                .iter()
-                .any(|wanted| wanted.mount.service == service && wanted.mount.target == mount.target);
+            || mounted.mounts.iter().any(|entry| entry.mount.service == service && entry.mount.target == mount.target);
         // Compose carries an image's volume over to the next container, even if the files once gave it a name.
         let is_of_image = mount.origin == MountOrigin::Anonymous
             || mount.origin == MountOrigin::Volume
@@ -242,14 +241,14 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    fn judge(&self, found: &mut Description, member: &Member, all: &[Member]) {
+    fn check_member(&self, found: &mut Description, member: &Member, all: &[Member]) {
         let name = member.name();
         let service = member.service();
         let inspected = &member.container;
         if self.model["services"].get(service).is_none() {
             if member.is_alive() {
                 let message = format!("{name} runs the service {service}, which is not defined in the project's files");
-                found.refuse(
+                found.add_obstacle(
                     COMPOSE_DRIFTED,
                     message,
                     "Add the service back, or run: docker compose up -d --remove-orphans",
@@ -267,14 +266,14 @@ impl Comparison<'_> {
             (true, false) => {}
             (true, true) => {
                 let message = format!("the one-off service {service} has not finished");
-                found.refuse(NOT_RUNNING, message, format!("Wait for it: docker wait {name}"));
+                found.add_obstacle(NOT_RUNNING, message, format!("Wait for it: docker wait {name}"));
             }
             (false, false) => {
                 let hint = format!(
                     "Start it or remove it. If it is meant to exit, add {ONE_OFF}=true to {}",
                     self.lines.place(service, "labels")
                 );
-                found.refuse(NOT_RUNNING, format!("{name} is not running"), hint);
+                found.add_obstacle(NOT_RUNNING, format!("{name} is not running"), hint);
             }
             (false, true) => {
                 container::written(found, inspected, member.changes.as_ref(), &provided);
@@ -301,7 +300,7 @@ impl Comparison<'_> {
                 "Correct {place}, or apply the files with docker compose up -d. Put any shell variables that they use \
                  in the project's .env file"
             );
-            found.refuse(COMPOSE_DRIFTED, message, hint);
+            found.add_obstacle(COMPOSE_DRIFTED, message, hint);
         } else if !has_hash {
             let message = format!(
                 "the configuration hash of the service {service} does not match its Compose files, although its main \

@@ -95,7 +95,7 @@ fn read(name: &str, service: &Value, settings: String, work: String) -> Service 
 
 /// Reduces a replica's model to the services in `part`. References to other services are replaced with references to
 /// their containers, because the Compose tool would otherwise create those services too.
-pub(crate) fn narrow(model: &mut Value, part: &Part, all: &[Service]) {
+pub(crate) fn retain_services(model: &mut Value, part: &Part, all: &[Service]) {
     let Some(services) = model["services"].as_object_mut() else { return };
     services.retain(|name, _| part.counts.contains_key(name));
     for (name, service) in services.iter_mut().filter_map(|(name, service)| Some((name, service.as_object_mut()?))) {
@@ -153,7 +153,11 @@ mod tests {
             others: [("db".to_owned(), "d1".to_owned()), ("vpn".to_owned(), "v1".to_owned())].into(),
             ..Part::default()
         };
-        narrow(&mut model, &part, &[Service { name: "web".into(), settings: "abc".into(), ..Service::default() }]);
+        retain_services(
+            &mut model,
+            &part,
+            &[Service { name: "web".into(), settings: "abc".into(), ..Service::default() }],
+        );
         let expected = json!({
             "network_mode": "container:v1", "ipc": "service:app", "links": ["app"], "external_links": ["db:sql"],
             "deploy": {}, "scale": 2, "labels": { "postroad.settings": "abc" },

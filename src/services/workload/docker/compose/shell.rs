@@ -20,7 +20,7 @@ use crate::workload::docker::{
 /// An alias for the root directory. If the project directory is given with this prefix, relative paths resolve to paths
 /// with the prefix and absolute paths do not. The tool's `--no-path-resolution` is no alternative, because it fails to
 /// find `env_file` files.
-const DETOUR: &str = "/proc/self/root";
+const ROOT_ALIAS: &str = "/proc/self/root";
 
 /// The proxy keys in the `docker` command's configuration, and the corresponding environment variables.
 const PROXIES: [(&str, &str); 5] = [
@@ -38,7 +38,7 @@ impl Source<'_> {
     /// Adds the proxy settings and relative paths to a model. If the tool fails, records an obstacle and returns
     /// `None`.
     pub(super) async fn complete(&self, found: &mut Description, options: &[&str], model: &mut Value) -> Option<()> {
-        if self.running.is_none() && !self.tool.is_afar {
+        if self.running.is_none() && !self.tool.is_remote {
             add_proxies(model, &own_proxies());
         }
         if binds(model).next().is_none() {
@@ -47,13 +47,13 @@ impl Source<'_> {
         let beside = || Path::new(".").join(self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new("")));
         let directory = self.running.as_ref().map_or_else(beside, |(_, directory)| directory.clone());
         let directory = cleaned_path(&path::absolute(&directory).unwrap_or(directory).to_string_lossy());
-        let detour = format!("{DETOUR}{directory}");
-        let option = format!("--project-directory={DETOUR}{directory}");
+        let detour = format!("{ROOT_ALIAS}{directory}");
+        let option = format!("--project-directory={ROOT_ALIAS}{directory}");
         let running = self.running.as_ref().map(|(name, _)| (*name, PathBuf::from(&detour)));
         let again = Source { tool: self.tool, files: self.files.clone(), running, env_files: self.env_files.clone() };
         let other = again.model(found, &[options, &[option.as_str()]].concat()).await?;
         for (service, volume) in binds(&other) {
-            if let Some(path) = text(&volume["source"]).strip_prefix(DETOUR) {
+            if let Some(path) = text(&volume["source"]).strip_prefix(ROOT_ALIAS) {
                 model[RELATIVE][service][text(&volume["target"])] = json!(relative(&directory, path));
             }
         }

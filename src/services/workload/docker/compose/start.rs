@@ -45,7 +45,7 @@ pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<
     let mut pause = PAUSE_MIN;
     loop {
         let containers = inspect::containers(client, names, Selection::Replica(replica.clone())).await?;
-        let due = due(&project, &containers).map_err(EngineError::refused)?;
+        let due = startable(&project, &containers).map_err(EngineError::refused)?;
         let waiting: Vec<&Container> =
             containers.iter().filter(|container| container.state == ContainerState::Created).collect();
         let paths: Vec<String> =
@@ -71,7 +71,7 @@ pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<
 }
 
 /// Returns the containers that can start now, or the reason why one of them can never start.
-pub(super) fn due<'a>(project: &Project, containers: &'a [Container]) -> Result<Vec<&'a Container>, String> {
+pub(super) fn startable<'a>(project: &Project, containers: &'a [Container]) -> Result<Vec<&'a Container>, String> {
     let mut due = Vec::new();
     for container in containers.iter().filter(|container| container.state == ContainerState::Created) {
         let needs =
@@ -82,8 +82,8 @@ pub(super) fn due<'a>(project: &Project, containers: &'a [Container]) -> Result<
                 match Condition::parse(need["condition"].as_str().unwrap_or_default()).is_met(other) {
                     Ok(is_met) => is_due &= is_met,
                     Err(_) if need["required"] == false => {}
-                    Err(why) => {
-                        return Err(format!("the service {service} {why}, so {} cannot start", container.service));
+                    Err(reason) => {
+                        return Err(format!("the service {service} {reason}, so {} cannot start", container.service));
                     }
                 }
             }

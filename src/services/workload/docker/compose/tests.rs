@@ -12,7 +12,7 @@ use postroad_cluster::workload::container::{ContainerKind, PinnedImage};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Tool, drift, project, replica, running, services, shell, start::due};
+use super::{Tool, drift, project, replica, running, services, shell, start::startable};
 use crate::workload::docker::{
     definition::{
         contents::{Contents, Project},
@@ -80,10 +80,10 @@ fn start_first_is_kept_and_does_not_force_container_recreation() {
         replica.plan.definition = Some(definition);
         services::services(&replica.plan).unwrap().into_iter().find(|service| service.name == "cache").unwrap()
     };
-    let asked = cache(definition);
+    let requested = cache(definition);
     let ignored = cache(without);
-    assert!(asked.starts_first && !ignored.starts_first);
-    assert_eq!([asked.settings, asked.work], [ignored.settings, ignored.work]);
+    assert!(requested.starts_first && !ignored.starts_first);
+    assert_eq!([requested.settings, requested.work], [ignored.settings, ignored.work]);
 }
 
 // Each obstacle has a stable code, and names the line to change.
@@ -105,9 +105,9 @@ fn unsupported_service_setting_is_reported_with_its_line() {
         ("secrets", json!([{ "source": "tok", "uid": "www" }]), "COMPOSE_INVALID", "its uid is not a number"),
     ] {
         let (found, _) = read(&[(&format!("/services/web/{key}"), value)]);
-        let said = lines(&found.obstacles);
-        assert!(said.starts_with(code) && said.contains(words), "{key}: {said}");
-        assert_eq!((found.obstacles.len(), found.definition), (1, None), "{key}: {said}");
+        let message = lines(&found.obstacles);
+        assert!(message.starts_with(code) && message.contains(words), "{key}: {message}");
+        assert_eq!((found.obstacles.len(), found.definition), (1, None), "{key}: {message}");
     }
     let (unset, _) = read(&[("/secrets/tok/environment", json!("OTHER"))]);
     assert!(lines(&unset.obstacles).contains("the variable OTHER is not set"), "{unset:?}");
@@ -285,7 +285,7 @@ fn a_service_starts_once_and_after_its_dependencies() {
         });
         let names =
             |due: Vec<&Container>| due.iter().map(|container| container.service.as_str()).collect::<Vec<_>>().join(" ");
-        assert_eq!(due(&project, &containers).map_or_else(|why| why, names), expected);
+        assert_eq!(startable(&project, &containers).map_or_else(|reason| reason, names), expected);
     }
 }
 
@@ -294,8 +294,8 @@ async fn reports_missing_compose_tool() {
     let directory = TempDir::new().unwrap();
     let tool = Tool::new(Some(directory.path().join("docker-compose")));
     let (found, _) = tool.read_project(&[directory.path().join("compose.yaml")], &Origin::default()).await;
-    let said = lines(&found.obstacles);
-    assert!(said.starts_with("COMPOSE_MISSING: could not run") && said.contains("Install"), "{said}");
+    let message = lines(&found.obstacles);
+    assert!(message.starts_with("COMPOSE_MISSING: could not run") && message.contains("Install"), "{message}");
 }
 
 /// The keys of the Compose specification as of Compose 5.5, and how each is handled:

@@ -43,7 +43,7 @@ const OUTPUT_BYTES_MAX: u64 = 8 << 20;
 
 /// Messages that indicate a transient error: a broken connection, or an engine that is still busy with an earlier
 /// request.
-const PASSING: [&str; 6] =
+const TRANSIENT_MESSAGES: [&str; 6] =
     ["Conflict.", "already exists", "Cannot connect", "connection reset", "during connect", "failed to connect"];
 
 /// This host's Compose tool. It is located on each use, so it can be installed while the node is running.
@@ -51,7 +51,7 @@ const PASSING: [&str; 6] =
 pub struct Tool {
     configured: Option<PathBuf>,
     /// Whether the containers will run on a different machine.
-    pub(super) is_afar: bool,
+    pub(super) is_remote: bool,
 }
 
 /// An error from running the tool. The messages never contain values from a project's files.
@@ -62,7 +62,7 @@ pub(super) enum ToolError {
 }
 
 /// The output of a successful run.
-pub(super) struct Said {
+pub(super) struct ToolOutput {
     pub(super) output: Vec<u8>,
     pub(super) warnings: Vec<String>,
 }
@@ -72,24 +72,25 @@ pub(super) const INSTALL: &str = "Install Docker Compose 2 or later, or set work
 
 impl Tool {
     pub const fn new(configured: Option<PathBuf>) -> Self {
-        Self { configured, is_afar: false }
+        Self { configured, is_remote: false }
     }
 
     /// Sets whether the tool runs on a machine outside the cluster, whose proxy settings do not apply to the
     /// containers.
     #[doc(hidden)]
     #[must_use]
-    pub fn afar(self, is_afar: bool) -> Self {
-        Self { is_afar, ..self }
+    pub fn afar(self, is_remote: bool) -> Self {
+        Self { is_remote, ..self }
     }
 
     /// Builds the images of these services with this machine's engine.
     #[doc(hidden)]
     pub fn build(&self, files: &[PathBuf], services: &BTreeSet<String>, platform: Option<&str>) -> Result<(), Failure> {
-        let program =
-            self.find().map_err(|(ToolError::Missing(why) | ToolError::Failed(why) | ToolError::TimedOut(why))| {
-                Failure::failed("BUILD_FAILED", why).hint(INSTALL)
-            })?;
+        let program = self.find().map_err(
+            |(ToolError::Missing(reason) | ToolError::Failed(reason) | ToolError::TimedOut(reason))| {
+                Failure::failed("BUILD_FAILED", reason).hint(INSTALL)
+            },
+        )?;
         let mut command = std::process::Command::new(program);
         command.args(files.iter().map(|file| option("--file", file))).arg("build").args(services);
         run_build(command, platform)
@@ -106,13 +107,13 @@ impl Tool {
         let path = variable("PATH").unwrap_or_default();
         let directories = plugins.chain(env::split_paths(&path)).filter(|directory| directory.is_absolute());
         let found = directories.map(|directory| directory.join(PROGRAM)).find(|program| program.is_file());
-        let place = if self.is_afar { "this machine, which reads the project's files" } else { "this host" };
+        let place = if self.is_remote { "this machine, which reads the project's files" } else { "this host" };
         found.ok_or_else(|| ToolError::Missing(format!("Docker Compose is not installed on {place}")))
     }
 
     /// Runs a command that does not need the engine. If `has_shell` is set, the tool inherits this process's
     /// environment.
-    pub(super) async fn read(&self, words: &[OsString], input: &str, has_shell: bool) -> Result<Said, ToolError> {
+    pub(super) async fn read(&self, words: &[OsString], input: &str, has_shell: bool) -> Result<ToolOutput, ToolError> {
         let mut command = Command::new(self.find()?);
         if !has_shell {
             let kept = ["HOME", "PATH"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
@@ -147,25 +148,25 @@ impl Tool {
         let unanswered = |message| EngineError::new(EngineErrorKind::Unanswered, message);
         match created.await {
             Ok(_) => Ok(()),
-            Err(ToolError::Missing(why)) => Err(EngineError::refused(format!("{why}. {INSTALL}"))),
-            Err(ToolError::TimedOut(why)) => Err(unanswered(why)),
-            Err(ToolError::Failed(why)) => {
+            Err(ToolError::Missing(reason)) => Err(EngineError::refused(format!("{reason}. {INSTALL}"))),
+            Err(ToolError::TimedOut(reason)) => Err(unanswered(reason)),
+            Err(ToolError::Failed(reason)) => {
                 // If the engine is down, report that instead, because the project is not at fault.
                 client.info().await?;
-                let message = format!("Compose could not create the containers: {why}");
-                let is_passing = PASSING.iter().any(|words| why.contains(words));
+                let message = format!("Compose could not create the containers: {reason}");
+                let is_passing = TRANSIENT_MESSAGES.iter().any(|words| reason.contains(words));
                 Err(if is_passing { unanswered(message) } else { EngineError::refused(message) })
             }
         }
     }
 
-    async fn finish(&self, command: Command, input: &str, limit: Duration) -> Result<Said, ToolError> {
+    async fn finish(&self, command: Command, input: &str, limit: Duration) -> Result<ToolOutput, ToolError> {
         let result = run(command, input, limit).await;
         if let Err(ToolError::Failed(_)) = result {
             let program = self.find()?;
             let mut version = Command::new(&program);
             version.args(["version", "--short"]);
-            if run(version, "", READ_TIMEOUT).await.is_ok_and(|said| said.output.starts_with(b"1.")) {
+            if run(version, "", READ_TIMEOUT).await.is_ok_and(|printed| printed.output.starts_with(b"1.")) {
                 return Err(ToolError::Missing(format!("{} is Compose version 1", program.display())));
             }
         }
@@ -180,7 +181,7 @@ pub(super) fn option(name: &str, path: &Path) -> OsString {
     word
 }
 
-async fn run(mut command: Command, input: &str, limit: Duration) -> Result<Said, ToolError> {
+async fn run(mut command: Command, input: &str, limit: Duration) -> Result<ToolOutput, ToolError> {
     let program = Path::new(command.as_std().get_program()).display().to_string();
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let spawned = command.spawn();
@@ -201,7 +202,7 @@ async fn run(mut command: Command, input: &str, limit: Duration) -> Result<Said,
     let ((), output, errors, status) = ended.map_err(|error| ToolError::Failed(error.to_string()))?;
     let errors = String::from_utf8_lossy(&errors);
     if status.success() {
-        return Ok(Said { output, warnings: messages::warnings(&errors) });
+        return Ok(ToolOutput { output, warnings: messages::warnings(&errors) });
     }
     Err(ToolError::Failed(messages::error(&errors).unwrap_or_else(|| format!("{program} failed with {status}"))))
 }

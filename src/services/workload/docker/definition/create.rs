@@ -51,7 +51,7 @@ pub(crate) async fn reserve_subnets(client: &Client, setup: &Setup<'_>) -> Resul
 pub(crate) async fn find(client: &Client, path: &str) -> Result<Option<Value>, EngineError> {
     match client.get(path).await {
         Err(error) if error.kind == EngineErrorKind::Missing => Ok(None),
-        answer => answer.map(Some),
+        response => response.map(Some),
     }
 }
 
@@ -63,23 +63,23 @@ async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Resul
     }
     let request = request::container(cloned, setup, text(&image["Config"]["User"]))?;
     let host = &request["HostConfig"];
-    let asked = items(&host["Mounts"]).iter().map(|mount| text(&mount["Target"]));
-    let asked = asked.chain(items(&host["Binds"]).iter().filter_map(|bind| text(bind).split(':').nth(1)));
-    let asked: Vec<&str> = asked.chain(members(&host["Tmpfs"]).map(|(path, _)| path.as_str())).collect();
-    mounts::check_image(client, setup, ONLY_SERVICE, &asked).await?;
+    let requested = items(&host["Mounts"]).iter().map(|mount| text(&mount["Target"]));
+    let requested = requested.chain(items(&host["Binds"]).iter().filter_map(|bind| text(bind).split(':').nth(1)));
+    let requested: Vec<&str> = requested.chain(members(&host["Tmpfs"]).map(|(path, _)| path.as_str())).collect();
+    mounts::check_image(client, setup, ONLY_SERVICE, &requested).await?;
     mounts::prepare(client, setup, ONLY_SERVICE, &cloned.mounted_files).await?;
     add_networks(client, &cloned.networks, setup).await?;
     let name = escaped(&setup.name);
-    let answer = client.send(Request::post(format!("/containers/create?name={name}")).json(&request)).await?;
+    let response = client.send(Request::post(format!("/containers/create?name={name}")).json(&request)).await?;
     // Podman reports a name conflict with a different status.
-    if answer.status != StatusCode::CONFLICT && !answer.message().contains("already in use") {
-        answer.success()?;
+    if response.status != StatusCode::CONFLICT && !response.message().contains("already in use") {
+        response.success()?;
     }
     let created = find(client, &format!("/containers/{name}/json")).await?.ok_or_else(|| {
         EngineError::new(EngineErrorKind::Unanswered, format!("the engine is still creating {}", setup.name))
     })?;
     if !setup.owns(&created["Config"]["Labels"]) {
-        return Err(stranger(&setup.name));
+        return Err(foreign_container_error(&setup.name));
     }
     check(&created, setup)?;
     let ignored = request::ignored(&request, &created);
@@ -112,9 +112,9 @@ pub(crate) async fn project(
     // Check for unrelated containers first, because Compose takes over any container that has the project's label.
     listed_project(client, name, setup).await?;
     for (name, service) in members(&model["services"]) {
-        let asked = items(&service["volumes"]).iter().map(|volume| text(&volume["target"]));
+        let requested = items(&service["volumes"]).iter().map(|volume| text(&volume["target"]));
         let memory = service["tmpfs"].as_str().into_iter().chain(items(&service["tmpfs"]).iter().map(text));
-        mounts::check_image(client, setup, name, &asked.chain(memory).collect::<Vec<_>>()).await?;
+        mounts::check_image(client, setup, name, &requested.chain(memory).collect::<Vec<_>>()).await?;
         mounts::prepare(client, setup, name, &project.mounted_files).await?;
     }
     add_networks(client, &project.networks, setup).await?;
@@ -148,7 +148,7 @@ async fn listed_project(client: &Client, project: &str, setup: &Setup<'_>) -> Re
         let labels = &container["Labels"];
         if labels[COMPOSE_PROJECT] == project || name.starts_with(&start) {
             if !setup.owns(labels) {
-                return Err(stranger(name));
+                return Err(foreign_container_error(name));
             }
             ids.push(text(&container["Id"]).to_owned());
         }
@@ -156,7 +156,7 @@ async fn listed_project(client: &Client, project: &str, setup: &Setup<'_>) -> Re
     Ok(ids)
 }
 
-fn stranger(name: &str) -> EngineError {
+fn foreign_container_error(name: &str) -> EngineError {
     EngineError::refused(format!(
         "the replica needs the name {name}, which is taken by a container that this node did not create. Rename or \
          remove that container"

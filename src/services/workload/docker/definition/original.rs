@@ -57,29 +57,29 @@ pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Res
     // The leftovers of a stopped project must not shadow a container with the same name.
     if !matches!(query, OriginalQuery::Project(_))
         && !listed.iter().any(|container| container["State"] == "running")
-        && let Some(container) = named(client, name).await?
+        && let Some(container) = find_by_name(client, name).await?
     {
-        return single(client, container, is_podman).await.map(guarded).map(Some);
+        return describe_single(client, container, is_podman).await.map(block_old_cli).map(Some);
     }
     if listed.is_empty() {
         return Ok(None);
     }
-    project(client, tool, name, &listed, is_podman).await.map(guarded).map(Some)
+    project(client, tool, name, &listed, is_podman).await.map(block_old_cli).map(Some)
 }
 
 /// Adds an obstacle to a description that has mounts, because the CLI of an earlier release would adopt the definition
 /// without them. Newer CLIs ignore this obstacle if there is a definition.
-fn guarded(mut found: Description) -> Description {
+fn block_old_cli(mut found: Description) -> Description {
     if found.definition.is_some() && !found.mounted.mounts.is_empty() {
         let message = format!("{} has mounts, which this release of the CLI cannot adopt", found.name);
-        found.refuse(HAS_MOUNTS, message, "Upgrade all nodes. To see their releases, run: postroad node list");
+        found.add_obstacle(HAS_MOUNTS, message, "Upgrade all nodes. To see their releases, run: postroad node list");
     }
     found
 }
 
 /// Finds a container by name, or by an ID prefix that is at least as long as a short ID. The engine matches any ID
 /// prefix, and a name such as `db` or `cafe` could be a prefix of another container's ID.
-async fn named(client: &Client, name: &str) -> Result<Option<Value>, EngineError> {
+async fn find_by_name(client: &Client, name: &str) -> Result<Option<Value>, EngineError> {
     let is_meant = |container: &Value| {
         text(&container["Name"]).trim_start_matches('/') == name
             || name.len() >= SHORT_ID && text(&container["Id"]).starts_with(name)
@@ -87,7 +87,7 @@ async fn named(client: &Client, name: &str) -> Result<Option<Value>, EngineError
     Ok(find(client, &format!("/containers/{}/json", escaped(name))).await?.filter(is_meant))
 }
 
-async fn single(client: &Client, container: Value, is_podman: bool) -> Result<Description, EngineError> {
+async fn describe_single(client: &Client, container: Value, is_podman: bool) -> Result<Description, EngineError> {
     let Member { container, image, changes } = complete(client, container).await?;
     let mut networks = Vec::new();
     for (network, _) in members(&container["NetworkSettings"]["Networks"]) {
@@ -96,10 +96,10 @@ async fn single(client: &Client, container: Value, is_podman: bool) -> Result<De
         }
     }
     let inspected = Inspected { container, image, networks, engine: client.get("/info").await?, is_podman };
-    Ok(of_container(&inspected, changes.as_ref()))
+    Ok(describe_container(&inspected, changes.as_ref()))
 }
 
-pub(super) fn of_container(inspected: &Inspected, changes: Option<&Value>) -> Description {
+pub(super) fn describe_container(inspected: &Inspected, changes: Option<&Value>) -> Description {
     let name = inspected.name();
     let container = &inspected.container;
     let cloned = inspected.cloned();
@@ -116,7 +116,7 @@ pub(super) fn of_container(inspected: &Inspected, changes: Option<&Value>) -> De
     container::state(&mut found, container, inspected.is_podman);
     container::settings(&mut found, container);
     container::written(&mut found, container, changes, &[]);
-    described::of_container(&mut found, container);
+    described::add_container_mounts(&mut found, container);
     if inspected.image.is_null() {
         let message = format!(
             "clones will keep the defaults of {reference} after updates, because the engine does not report them"
@@ -159,7 +159,11 @@ async fn project(
 ) -> Result<Description, EngineError> {
     if listed.len() > SERVICES_MAX {
         let mut found = Description { name: name.to_owned(), is_project: true, ..Description::default() };
-        found.refuse(TOO_LARGE, format!("the project has more than {SERVICES_MAX} containers"), "Split the project");
+        found.add_obstacle(
+            TOO_LARGE,
+            format!("the project has more than {SERVICES_MAX} containers"),
+            "Split the project",
+        );
         return Ok(found);
     }
     let mut all = try_join_all(listed.iter().map(|container| listed_member(client, container))).await?;

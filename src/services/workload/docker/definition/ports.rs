@@ -71,7 +71,8 @@ pub(super) fn published(contents: &Contents) -> Vec<(SocketAddr, bool)> {
     }
 }
 
-/// Tries to bind an address, and returns the error on failure. The socket never listens, so it cannot steal connections.
+/// Tries to bind an address, and returns the error on failure. The socket never listens, so it cannot steal
+/// connections.
 fn try_bind(address: SocketAddr, is_udp: bool) -> Option<BindError> {
     let socket =
         Socket::new(Domain::for_address(address), if is_udp { Type::DGRAM } else { Type::STREAM }, None).ok()?;
@@ -118,13 +119,13 @@ fn list_busy(containers: &Value, workload: &Name, ports: &[(SocketAddr, bool)]) 
         {
             continue;
         }
-        let why = match holders.first() {
+        let reason = match holders.first() {
             Some(holder) => {
                 format!("the container {} is using that port", text(&holder["Names"][0]).trim_start_matches('/'))
             }
             None => error.to_string(),
         };
-        busy.push((address, why));
+        busy.push((address, reason));
     }
     busy
 }
@@ -139,7 +140,7 @@ pub(crate) async fn check(plan: &ContainerPlan) -> Result<(), EngineError> {
         return Ok(());
     }
     tokio::time::sleep(RELEASE_WAIT).await;
-    ports.iter().find_map(obstacle).map_or(Ok(()), |why| Err(EngineError::refused(why)))
+    ports.iter().find_map(obstacle).map_or(Ok(()), |reason| Err(EngineError::refused(reason)))
 }
 
 #[cfg(test)]
@@ -168,7 +169,7 @@ mod tests {
             (held_by("shop"), None),
         ] {
             let busy = list_busy(&containers, &"shop".parse().unwrap(), &[(address, false)]);
-            assert_eq!(busy.first().map(|(_, why)| why.as_str()), expected);
+            assert_eq!(busy.first().map(|(_, reason)| reason.as_str()), expected);
         }
     }
 }

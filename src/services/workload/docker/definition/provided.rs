@@ -17,10 +17,10 @@ use crate::workload::docker::{
 };
 
 /// The timeout for checking a path. On a network share, the check may hang forever.
-const LOOK_MAX: Duration = Duration::from_secs(5);
+const PATH_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Limits concurrent path checks, because each hung check ties up a thread.
-static LOOKS: Semaphore = Semaphore::const_new(8);
+static PATH_CHECKS: Semaphore = Semaphore::const_new(8);
 
 /// Lists the sources and networks that appear to be missing. Only a dry run is conclusive, because the engine may see
 /// different paths than the node.
@@ -61,11 +61,11 @@ fn shared_networks(plan: &ContainerPlan) -> Networks {
 
 /// Returns whether a path is missing. A path that cannot be checked in time counts as present.
 async fn is_path_missing(path: String) -> bool {
-    let Ok(permit) = LOOKS.try_acquire() else { return false };
-    let look = spawn_blocking(move || {
+    let Ok(permit) = PATH_CHECKS.try_acquire() else { return false };
+    let check = spawn_blocking(move || {
         let _permit = permit;
         let path = Path::new(&path);
-        unmounted::point_of(path, MountKind::Host).is_some() || matches!(path.try_exists(), Ok(false))
+        unmounted::unmounted_point(path, MountKind::Host).is_some() || matches!(path.try_exists(), Ok(false))
     });
-    matches!(timeout(LOOK_MAX, look).await, Ok(Ok(true)))
+    matches!(timeout(PATH_CHECK_TIMEOUT, check).await, Ok(Ok(true)))
 }

@@ -47,7 +47,7 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
 
     let network = text(member(&host, "NetworkMode"));
     let uts = text(member(&host, "UTSMode"));
-    if let Some(host_name) = setup.lasting_host_name(ONLY_SERVICE, network, uts) {
+    if let Some(host_name) = setup.stable_host_name(ONLY_SERVICE, network, uts) {
         config.entry("Hostname").or_insert_with(|| json!(host_name));
     }
 
@@ -136,11 +136,11 @@ pub(super) fn ignored(request: &Value, created: &Value) -> Vec<String> {
         (&request["Healthcheck"], &created["Config"]["Healthcheck"]),
     ];
     let mounts = items(&request["HostConfig"]["Mounts"]).iter().zip(items(&created["HostConfig"]["Mounts"]));
-    let options = mounts.map(|(asked, made)| (&asked["TmpfsOptions"], &made["TmpfsOptions"]));
-    let mut lacking = Vec::new();
-    for (asked, made) in parts.into_iter().chain(options) {
-        let is_lacking = |(key, value): &(&String, &Value)| is_set(value) && made.get(key.as_str()).is_none();
-        lacking.extend(members(asked).filter(is_lacking).map(|(key, _)| key.clone()));
+    let options = mounts.map(|(requested, made)| (&requested["TmpfsOptions"], &made["TmpfsOptions"]));
+    let mut missing = Vec::new();
+    for (requested, made) in parts.into_iter().chain(options) {
+        let is_missing = |(key, value): &(&String, &Value)| is_set(value) && made.get(key.as_str()).is_none();
+        missing.extend(members(requested).filter(is_missing).map(|(key, _)| key.clone()));
     }
-    lacking
+    missing
 }

@@ -61,7 +61,7 @@ impl Setup<'_> {
             Some(definition) => Contents::decode(definition).map_err(EngineError::refused)?,
             None => Contents::Container(Cloned::default()),
         };
-        stored::judge(&contents).map_err(EngineError::refused)?;
+        stored::validate(&contents).map_err(EngineError::refused)?;
         if stored::host_uses(&contents).into_iter().any(|used| used != HostUse::Ports && !self.may_use(used)) {
             return Err(EngineError::refused(
                 "the container definition uses a device or a shared PID namespace that is not recorded in the workload",
@@ -92,7 +92,7 @@ impl Setup<'_> {
     /// Returns a stable hostname for a service that has data and does not set a hostname. Docker keeps a container and
     /// its hostname across crashes and reboots, and some message brokers locate their data by hostname. If there is an
     /// original, its hostname is used on every host.
-    pub(crate) fn lasting_host_name(&self, service: &str, network_mode: &str, uts_mode: &str) -> Option<String> {
+    pub(crate) fn stable_host_name(&self, service: &str, network_mode: &str, uts_mode: &str) -> Option<String> {
         let mut mounts = self.plan.program.containers.iter().flat_map(|containers| &containers.mounts);
         let has_data = mounts.any(|mount| mount.service == service && mount.kind == MountKind::Data);
         let is_shared = network_mode == "host" || network_mode.contains(':') || !uts_mode.is_empty();

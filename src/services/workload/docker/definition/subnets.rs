@@ -11,7 +11,7 @@ use crate::workload::docker::obstacles::stored;
 pub(crate) fn fixed(plan: &ContainerPlan) -> Vec<Networks> {
     let mut all = Networks::new();
     let decoded = plan.neighbors.iter().filter_map(|definition| Contents::decode(definition).ok());
-    for contents in decoded.filter(|contents| stored::judge(contents).is_ok()) {
+    for contents in decoded.filter(|contents| stored::validate(contents).is_ok()) {
         all.extend(match contents {
             Contents::Container(cloned) => cloned.networks,
             Contents::Project(project) => project.networks,

@@ -26,7 +26,7 @@ use super::{
     contents::{Cloned, Contents},
     create::check,
     host_uses,
-    original::of_container,
+    original::describe_container,
     privileges, request,
     setup::Setup,
 };
@@ -98,7 +98,7 @@ fn recorded(recording: &str, changes: &[(&str, Value)]) -> Inspected {
 }
 
 fn described(path: &str, value: Value) -> Description {
-    of_container(&recorded(NEW, &[(&format!("/container{path}"), value)]), Some(&Value::Null))
+    describe_container(&recorded(NEW, &[(&format!("/container{path}"), value)]), Some(&Value::Null))
 }
 
 #[test]
@@ -170,13 +170,13 @@ fn rejects_settings_that_cannot_be_cloned() {
         ("/Config/Labels/postroad.owner", json!("x"), "ALREADY_MANAGED", "postroad workload list"),
     ] {
         let found = described(path, value);
-        let said = lines(&found.obstacles);
-        assert!(said.starts_with(&format!("AVAILABILITY_{code}: ")) && said.contains(words), "{path}: {said}");
-        assert_eq!((found.obstacles.len(), found.definition), (1, None), "{path}: {said}");
+        let message = lines(&found.obstacles);
+        assert!(message.starts_with(&format!("AVAILABILITY_{code}: ")) && message.contains(words), "{path}: {message}");
+        assert_eq!((found.obstacles.len(), found.definition), (1, None), "{path}: {message}");
     }
     let memory = described("/Mounts", json!([{ "Type": "tmpfs", "Destination": "/a" }]));
     assert!(memory.definition.is_some(), "{memory:?}");
-    let podman = of_container(&Inspected { is_podman: true, ..recorded(NEW, &[]) }, None);
+    let podman = describe_container(&Inspected { is_podman: true, ..recorded(NEW, &[]) }, None);
     assert!(lines(&podman.obstacles).starts_with("AVAILABILITY_RESTART_POLICY: web has --restart always"));
 }
 
@@ -186,15 +186,15 @@ fn rejects_settings_that_cannot_be_cloned() {
 fn warns_about_what_a_clone_will_not_have() {
     let changed = ["/app", "/app-2", "/app/a", "/run", "/run/a.pid", "/sbin", "/sbin/docker-init", "/scratch"];
     let changes: Value = changed.iter().map(|path| json!({ "Path": path, "Kind": 1 })).collect();
-    let found = of_container(&recorded(OLD, &[("/container/Config/StopTimeout", json!(90))]), Some(&changes));
-    let said = lines(&found.warnings);
+    let found = describe_container(&recorded(OLD, &[("/container/Config/StopTimeout", json!(90))]), Some(&changes));
+    let message = lines(&found.warnings);
     for expected in [
         "AVAILABILITY_HOST_PORTS_NOT_REPLICATED: web publishes ports (8080)",
         "AVAILABILITY_STOP_TIMEOUT: web has 90 s",
         "AVAILABILITY_FILES_NOT_REPLICATED: web has modified /app/a, /app-2, and its",
         "AVAILABILITY_NETWORK_NOT_REPLICATED: web shares the network back with shop-web,",
     ] {
-        assert!(said.contains(expected), "{expected} is not in:\n{said}");
+        assert!(message.contains(expected), "{expected} is not in:\n{message}");
     }
     assert_eq!((found.warnings.len(), found.stop_timeout_seconds), (4, Some(90)));
     assert_eq!(
@@ -301,7 +301,7 @@ fn revalidates_definition_from_another_host() {
         service(json!({ "network_mode": "container:a" })),
         json!({ "project": { "own_networks": { "default": { "name": "host" } } } }),
     ] {
-        assert!(judged(refused.clone()).is_err_and(|why| why.contains("not allowed for replicas")), "{refused}");
+        assert!(judged(refused.clone()).is_err_and(|reason| reason.contains("not allowed for replicas")), "{refused}");
     }
     let expected = [
         "the container is privileged, which is equivalent to root on its host",
@@ -315,7 +315,7 @@ fn revalidates_definition_from_another_host() {
     let options = judged(service(json!({ "security_opt": ["seccomp=unconfined"], "ipc": "private" })));
     assert_eq!(options.unwrap(), ["the service web has the security options seccomp=unconfined"]);
     assert_eq!(privileges(&Contents::Container(recorded(OLD, &[]).cloned()).encode().unwrap()), Ok(Vec::new()));
-    assert!(privileges(&Definition(b"hush".to_vec())).is_err_and(|why| why.contains("corrupt")));
+    assert!(privileges(&Definition(b"hush".to_vec())).is_err_and(|reason| reason.contains("corrupt")));
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn a_clone_gets_its_mounts_from_the_record_and_none_from_its_definition() {
         ("/container/HostConfig/VolumesFrom", json!(["db"])),
         ("/container/HostConfig/Mounts", json!([{ "Type": "volume", "Target": "/data" }])),
     ];
-    let (found, cloned) = (of_container(&recorded(NEW, &changes), None), recorded(NEW, &changes).cloned());
+    let (found, cloned) = (describe_container(&recorded(NEW, &changes), None), recorded(NEW, &changes).cloned());
     assert_eq!(cloned, recorded(NEW, &[]).cloned());
     let mut replica = Replica::new(ContainerKind::Container, &[""]);
     replica.plan.program.containers.as_mut().unwrap().mounts =

@@ -37,7 +37,7 @@ impl SystemEngine {
     pub(crate) async fn volume(&self, name: &str) -> Result<Volume, EngineError> {
         match self.0.client.get(&format!("/volumes/{}", escaped(name))).await {
             // Podman also matches a prefix of a name.
-            Ok(inspected) if inspected["Name"] == name => Ok(Volume::of(&inspected)),
+            Ok(inspected) if inspected["Name"] == name => Ok(Volume::from_inspection(&inspected)),
             Err(error) if error.kind != EngineErrorKind::Missing => Err(error),
             Ok(_) | Err(_) => Ok(Volume::Missing),
         }

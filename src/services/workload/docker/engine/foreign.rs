@@ -22,7 +22,7 @@ use crate::workload::docker::{
 impl SystemEngine {
     /// Disables the restart policies of stopped foreign containers that would write to a standby's copy after a reboot.
     /// They would otherwise count as users of the data. The replica blocks them if the standby is promoted.
-    pub(crate) async fn disarm_leftovers(&self, program: &ProgramSpec) -> Result<(), EngineError> {
+    pub(crate) async fn disable_leftover_restarts(&self, program: &ProgramSpec) -> Result<(), EngineError> {
         let client = &self.0.client;
         for listed in items(&foreign::list_all(client).await?) {
             let is_leftover = foreign::is_foreign(listed)
@@ -40,7 +40,7 @@ impl SystemEngine {
 impl Shared {
     /// Removes a replica's networks. A project network is kept while someone else's container is attached to it.
     pub(super) async fn remove_networks(&self, replica: &ReplicaId) -> Result<(), EngineError> {
-        for id in inspect::of_replica(&self.client, &self.names, NETWORKS, replica).await? {
+        for id in inspect::list_for_replica(&self.client, &self.names, NETWORKS, replica).await? {
             if replica.is_lasting() && foreign::uses_network(&self.client, &id).await? {
                 continue;
             }
@@ -57,7 +57,7 @@ impl Shared {
 impl ForeignEngine for SystemEngine {
     fn list(&self, query: ForeignQuery) -> EngineFuture<Vec<ForeignContainer>> {
         self.with(|shared| async move {
-            let is_podman = shared.known_info().await?.is_podman;
+            let is_podman = shared.cached_info().await?.is_podman;
             foreign::list(&shared.client, &shared.names, &query, is_podman).await
         })
     }
@@ -66,7 +66,7 @@ impl ForeignEngine for SystemEngine {
         self.with(|shared| async move {
             let client = &shared.client;
             let inspected = client.get(&format!("/containers/{}/json", escaped(&container.id))).await?;
-            if foreign::can_block(&inspected, shared.known_info().await?.is_podman) {
+            if foreign::can_block(&inspected, shared.cached_info().await?.is_podman) {
                 foreign::block(client, &shared.names.block(&workload), &container.id).await?;
                 return Ok(ForeignState::Blocked);
             }

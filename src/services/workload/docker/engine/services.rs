@@ -26,8 +26,8 @@ use crate::workload::docker::{
     compose::services::services,
     definition::{fingerprints, setup::Setup},
     early_checks,
-    mounts::{refill, storage::Lasting, volume::Volume},
-    names::lasting_label,
+    mounts::{refill, storage::PersistentDirectory, volume::Volume},
+    names::persistent_label,
     project::{creation::Creation, exits, export::export, naming},
 };
 
@@ -42,11 +42,11 @@ impl Shared {
         &self,
         plan: &'a ContainerPlan,
         site: &'a Site,
-        ingredients: &'a (BTreeMap<String, String>, EngineInfo),
+        ensure_images: &'a (BTreeMap<String, String>, EngineInfo),
     ) -> Setup<'a> {
-        let mut setup = self.setup(plan, site.epoch, Some(&site.gate), ingredients);
+        let mut setup = self.setup(plan, site.epoch, Some(&site.gate), ensure_images);
         if site.is_lasting {
-            setup.labels.extend([lasting_label(site.epoch, &site.gate)]);
+            setup.labels.extend([persistent_label(site.epoch, &site.gate)]);
         }
         setup
     }
@@ -83,10 +83,10 @@ async fn write(workload: Name, work: impl FnOnce(&Name) -> io::Result<()> + Send
 }
 
 /// Restores the files in a plan's relative bind mounts if a later revision replaced them.
-fn follow_deployed_files(lasting: &Lasting, plan: &ContainerPlan) {
-    let wanted = plan.definition.as_ref().map(fingerprints).unwrap_or_default();
+fn follow_deployed_files(lasting: &PersistentDirectory, plan: &ContainerPlan) {
+    let desired = plan.definition.as_ref().map(fingerprints).unwrap_or_default();
     for mount in plan.program.containers.iter().flat_map(|containers| &containers.mounts) {
-        let fingerprint = wanted.get(&mount.source).map(String::as_str);
+        let fingerprint = desired.get(&mount.source).map(String::as_str);
         if let Err(error) = refill::follow(lasting, Path::new(&mount.source), fingerprint) {
             tracing::warn!(workload = %plan.workload, %error, "could not update a mount, so it still has another \
                 revision's files");
@@ -111,18 +111,18 @@ impl ProjectEngine for SystemEngine {
     fn provide(&self, plan: Arc<ContainerPlan>, site: Site) -> EngineFuture<()> {
         self.with(|shared| async move {
             // Existing containers do not need image names.
-            let ingredients = (BTreeMap::new(), shared.known_info().await?);
-            let setup = shared.setup_at(&plan, &site, &ingredients);
+            let ensure_images = (BTreeMap::new(), shared.cached_info().await?);
+            let setup = shared.setup_at(&plan, &site, &ensure_images);
             shared.creation(&setup, &site).provide().await?;
-            let lasting = Lasting { all: shared.mounts.clone(), workload: plan.workload.clone() };
+            let lasting = PersistentDirectory { all: shared.mounts.clone(), workload: plan.workload.clone() };
             read(move || follow_deployed_files(&lasting, &plan)).await
         })
     }
 
     fn create(&self, plan: Arc<ContainerPlan>, site: Site, part: Part) -> EngineFuture<()> {
         self.with(|shared| async move {
-            let ingredients = shared.ingredients(&plan, None).await?;
-            let setup = shared.setup_at(&plan, &site, &ingredients);
+            let ensure_images = shared.ensure_images(&plan, None).await?;
+            let setup = shared.setup_at(&plan, &site, &ensure_images);
             shared.creation(&setup, &site).create(part).await
         })
     }
@@ -137,7 +137,7 @@ impl ProjectEngine for SystemEngine {
 
     fn start(&self, container: String) -> EngineFuture<()> {
         self.with(|shared| async move {
-            match shared.act(&container, "start", &Value::Null).await {
+            match shared.post_action(&container, "start", &Value::Null).await {
                 // Some engine versions report a pruned network with a different status.
                 Err(error) if error.message.contains("network") && error.message.ends_with("not found") => {
                     Err(EngineError { kind: EngineErrorKind::Missing, ..error })
@@ -163,7 +163,7 @@ impl ProjectEngine for SystemEngine {
 
     fn exit_cause(&self, container: Container) -> EngineFuture<ExitCause> {
         self.with(|shared| async move {
-            let is_podman = shared.known_info().await?.is_podman;
+            let is_podman = shared.cached_info().await?.is_podman;
             exits::cause(&shared.client, &container, is_podman).await
         })
     }
@@ -207,7 +207,7 @@ impl ProjectEngine for SystemEngine {
 
     fn export(&self, plan: Arc<ContainerPlan>) -> EngineFuture<String> {
         self.with(|shared| async move {
-            let (images, info) = shared.ingredients(&plan, None).await?;
+            let (images, info) = shared.ensure_images(&plan, None).await?;
             export(&shared.client, &plan, &images, &info, &shared.exports.join(plan.workload.as_str())).await
         })
     }

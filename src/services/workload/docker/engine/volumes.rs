@@ -32,7 +32,7 @@ impl Shared {
     }
 
     async fn renew_holder(&self) -> Result<(), EngineError> {
-        let info = self.known_info().await?;
+        let info = self.cached_info().await?;
         let holders = Holders { client: &self.client, names: &self.names };
         holders.renew(self.claims.latest(), &self.images, info.is_podman).await
     }

@@ -36,7 +36,7 @@ const ID_DIGITS: usize = 64;
 const REAL_TIME_MIN: i32 = 34;
 const REAL_TIME_MAX: i32 = 64;
 
-struct Held {
+struct TrackedContainer {
     container: String,
     pid: Pid,
     pidfd: AsyncFd<OwnedFd>,
@@ -76,7 +76,7 @@ pub(super) enum HoldError {
     Signal(io::Error),
 }
 
-impl Held {
+impl TrackedContainer {
     /// Opens a pidfd for the process. Fails unless the process is running in a cgroup that is named after its
     /// container.
     fn open(process: &FirstProcess) -> Result<Self, HoldError> {
@@ -170,7 +170,7 @@ pub(crate) fn signal_number(text: &str) -> Option<i32> {
 /// The containers of one replica.
 pub(super) struct Containers {
     pub(super) record: ContainerRecord,
-    held: Vec<Held>,
+    held: Vec<TrackedContainer>,
     wants_tie: bool,
     /// Whether the containers have been asked to stop.
     is_stopping: bool,
@@ -186,7 +186,7 @@ impl Containers {
 
     /// Opens containers that are already running, without affecting them yet.
     pub(super) fn original(processes: &[FirstProcess], wants_tie: bool) -> Result<Self, HoldError> {
-        let held = processes.iter().map(Held::open).collect::<Result<Vec<_>, _>>()?;
+        let held = processes.iter().map(TrackedContainer::open).collect::<Result<Vec<_>, _>>()?;
         let groups: Option<Vec<PathBuf>> = held.iter().map(|process| process.group.clone()).collect();
         let groups = groups.filter(|groups| !groups.is_empty()).ok_or(HoldError::OriginalWithoutCgroup)?;
         let mut containers =
@@ -198,7 +198,7 @@ impl Containers {
 
     /// Turns this into the containers of a project, of which `originals` are already running. If none are running, the
     /// node may restart the originals whose cgroups are in `earlier`.
-    pub(super) fn of_project(
+    pub(super) fn into_project(
         mut self,
         originals: &[FirstProcess],
         earlier: Vec<PathBuf>,
@@ -214,7 +214,7 @@ impl Containers {
             let Self { record, held, .. } = Self::original(originals, self.wants_tie)?;
             self.record.enclosure.groups.extend(record.enclosure.groups);
             self.record.original = record.original;
-            self.held = held.into_iter().map(|held| Held { is_one_off: true, ..held }).collect();
+            self.held = held.into_iter().map(|held| TrackedContainer { is_one_off: true, ..held }).collect();
         }
         self.record.is_started = true;
         self.record.project = Some(project);
@@ -225,13 +225,15 @@ impl Containers {
     pub(super) fn hold(&mut self, process: &FirstProcess, rule: Option<StopRule>) -> Result<(), HoldError> {
         // Forget exited processes, because a service may restart indefinitely.
         self.held.retain(|held| !held.has_exited || !held.is_one_off);
-        let is_same = |held: &Held| held.container == process.container && held.pid.as_raw_pid() as u32 == process.pid;
+        let is_same = |held: &TrackedContainer| {
+            held.container == process.container && held.pid.as_raw_pid() as u32 == process.pid
+        };
         let rule = rule.unwrap_or_default();
         if let Some(held) = self.held.iter_mut().find(|held| is_same(held)) {
             held.rule = rule;
             return Ok(());
         }
-        let held = Held { rule, ..Held::open(process)? };
+        let held = TrackedContainer { rule, ..TrackedContainer::open(process)? };
         let is_inside = |group: &PathBuf| self.record.enclosure.groups.iter().any(|own| group.starts_with(own));
         if !held.group.as_ref().is_some_and(is_inside) {
             return Err(HoldError::OutsideCgroup);
@@ -298,7 +300,7 @@ impl Containers {
         }
     }
 
-    /// Starts to untie all containers. [`Self::look`] finishes the job.
+    /// Starts to untie all containers. [`Self::poll_processes`] finishes the job.
     pub(super) fn untie_all(&mut self) {
         for tie in self.held.iter_mut().filter_map(|held| held.tie.as_mut()) {
             tie.release();
@@ -330,11 +332,11 @@ impl Containers {
     }
 
     /// Forwards pending signals to tied processes, and records which processes have exited.
-    pub(super) fn look(&mut self) {
+    pub(super) fn poll_processes(&mut self) {
         for held in self.held.iter_mut().filter(|held| !held.has_exited) {
             // Check for the exit first, so that the tie has the status of every process that is seen to have exited.
             held.has_exited = has_exited(held.pidfd.get_ref());
-            let Some(end) = held.tie.as_ref().and_then(Tie::pass_on) else { continue };
+            let Some(end) = held.tie.as_ref().and_then(Tie::resume_if_stopped) else { continue };
             held.tie = None;
             match end {
                 TieEnd::Exited(status) => {
@@ -351,7 +353,7 @@ impl Containers {
 }
 
 impl Subject for Containers {
-    fn own_end(&self) -> Option<ReplicaEnd> {
+    fn exit_reason(&self) -> Option<ReplicaEnd> {
         let exited = self.held.iter().find(|held| held.has_exited && !held.is_one_off)?;
         let was_killed = exited.status.is_none_or(|status| status == KILLED);
         if was_killed && self.record.enclosure.cgroups().any(|group| group.has_oom_kill()) {
@@ -376,7 +378,7 @@ impl Subject for Containers {
             // A privileged program may have escaped its cgroup.
             let _ = held.signal(libc::SIGKILL);
         }
-        self.look();
+        self.poll_processes();
         is_empty && !self.is_running()
     }
 }

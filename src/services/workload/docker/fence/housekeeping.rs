@@ -29,7 +29,7 @@ const ENGINE_WAIT: Duration = Duration::from_secs(2);
 const SYSTEMCTL_MAX: Duration = Duration::from_secs(30);
 
 /// Sets the limits on a replica's slice, and cleans up after the replica stops.
-pub(super) async fn accompany(replica: Arc<RunningReplica>) {
+pub(super) async fn supervise(replica: Arc<RunningReplica>) {
     let Some(record) = replica.containers() else { return };
     let limited = record.enclosure.slice().filter(|_| record.limits != Limits::default());
     if let Some(slice) = limited {

@@ -49,10 +49,10 @@ use crate::workload::{
 };
 
 const STOPPING: &str = "the replica is already stopping";
-const GIVEN_BACK: &str = "the original container is being released";
+const RELEASING: &str = "the original container is being released";
 
 /// How often the keeper checks for expired grace periods during a stop.
-const STOP_LOOK: Duration = Duration::from_millis(50);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The first message that the keeper receives. A keeper from an earlier release cannot parse it, and starts nothing.
 /// Fields may only be added, and each new field needs a default.
@@ -128,14 +128,14 @@ pub(crate) async fn serve(order: &str, mut node: Node) -> io::Result<()> {
     forbid_core_dumps()?;
     let spec: FenceSpec = read(order).ok_or(io::ErrorKind::InvalidData)?;
     let mut kill_timer = KillTimer::new()?;
-    let end = keep(&spec, &mut node, &mut kill_timer).await.unwrap_or_else(ReplicaEnd::NotStarted);
-    node.tell(&Report::Gone(end));
+    let end = run_replica(&spec, &mut node, &mut kill_timer).await.unwrap_or_else(ReplicaEnd::NotStarted);
+    node.send_report(&Report::Gone(end));
     withdraw(&spec.label());
     Ok(())
 }
 
 /// Runs the replica's life cycle. On error, no gate is left behind and an original is unaffected.
-async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> Result<ReplicaEnd, StartError> {
+async fn run_replica(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> Result<ReplicaEnd, StartError> {
     let signals = (signal(SignalKind::child())?, signal(SignalKind::terminate())?);
     let root = cgroup::root().ok_or_else(|| io::Error::other("cgroup v2 is not mounted"))?;
     let not_held = |error: HoldError| {
@@ -158,12 +158,12 @@ async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> 
                 Enclosure::lasting(&spec.replica, &identity, *cgroup_driver, &root)
             };
             // If the record cannot be read, clones replace the stopped originals.
-            let earlier = Originals::within(Path::new(".")).groups(&spec.replica.workload).unwrap_or_default();
+            let earlier = Originals::in_directory(Path::new(".")).groups(&spec.replica.workload).unwrap_or_default();
             let gated = Containers::gated(enclosure, *limits, spec.is_tied);
-            gated.of_project(originals, earlier, held.clone()).map_err(not_held)?
+            gated.into_project(originals, earlier, held.clone()).map_err(not_held)?
         }
     };
-    let keeper = ProcessIdentity::of(getpid())?;
+    let keeper = ProcessIdentity::from_pid(getpid())?;
     let record = KeeperRecord {
         label: spec.label(),
         boot: boot(),
@@ -215,7 +215,7 @@ fn start<'a>(
         Subject::Original(_) => {}
     }
     if !enclosure.originals().is_empty() {
-        Originals::within(Path::new(".")).remember(&spec.replica.workload, enclosure.originals())?;
+        Originals::in_directory(Path::new(".")).remember(&spec.replica.workload, enclosure.originals())?;
     }
     Ok((listener, Countdown::start(spec.deadline, node, kill_timer)?))
 }
@@ -225,7 +225,7 @@ fn start<'a>(
 fn leave_original(label: &ReplicaLabel) {
     withdraw(label);
     // If this fails, the node forgets the original when it removes the seal itself.
-    let _ = Originals::within(Path::new(".")).unseal(&label.policy);
+    let _ = Originals::in_directory(Path::new(".")).unseal(&label.policy);
 }
 
 /// The state of the keeper's main loop, which runs until the replica is proven gone or is detached.
@@ -251,8 +251,8 @@ impl Watch<'_> {
             let event = select! {
                 biased;
                 () = &mut self.countdown.timer => Some(Event::Timer),
-                answer = self.countdown.freezer.next() => {
-                    self.node.tell(&Report::Answer(answer));
+                response = self.countdown.freezer.next() => {
+                    self.node.send_report(&Report::Answer(response));
                     None
                 }
                 _ = terminated.recv() => Some(Event::Stop),
@@ -261,7 +261,7 @@ impl Watch<'_> {
                     self.report();
                     None
                 }
-                Some(said) = self.node.incoming.next::<FromNode<Action>>() => match said {
+                Some(message) = self.node.incoming.next::<FromNode<Action>>() => match message {
                     FromNode::Order(order) => Some(order.into()),
                     FromNode::Request(request) => {
                         self.on_request(request);
@@ -269,13 +269,13 @@ impl Watch<'_> {
                     }
                     FromNode::Pause(request) => {
                         let groups = Some(self.containers.record.enclosure.in_use()).filter(|_| self.detach.is_none());
-                        self.countdown.on_pause(&request, groups.ok_or(GIVEN_BACK), self.node);
+                        self.countdown.on_pause(&request, groups.ok_or(RELEASING), self.node);
                         None
                     }
                 },
                 _ = traced.recv() => None,
                 () = self.containers.next_exit() => None,
-                () = sleep(STOP_LOOK), if self.countdown.phase() != Phase::Running => None,
+                () = sleep(STOP_POLL_INTERVAL), if self.countdown.phase() != Phase::Running => None,
             };
             self.advance(event);
             if self.has_detached() {
@@ -287,13 +287,13 @@ impl Watch<'_> {
     }
 
     fn advance(&mut self, event: Option<Event>) {
-        self.containers.look();
+        self.containers.poll_processes();
         if let Some(event) = event {
             self.countdown.on(event, &mut self.containers, self.node);
         }
         self.containers.signal_due(self.countdown.has_time());
         let is_over = match self.countdown.phase() {
-            Phase::Running => self.containers.own_end().is_some(),
+            Phase::Running => self.containers.exit_reason().is_some(),
             Phase::Stopping { .. } | Phase::Terminating => !self.containers.is_running(),
             Phase::Killing | Phase::Gone => false,
         };
@@ -321,7 +321,7 @@ impl Watch<'_> {
             Action::Detach if self.countdown.phase() != Phase::Running => Err(STOPPING.to_owned()),
             Action::Detach if !self.containers.has_only_originals() => Err("a clone is still running".to_owned()),
             Action::Detach => {
-                self.countdown.freezer.interrupt(GIVEN_BACK);
+                self.countdown.freezer.interrupt(RELEASING);
                 self.containers.untie_all();
                 self.detach = Some(request);
                 return;
@@ -329,7 +329,7 @@ impl Watch<'_> {
         };
         // Report first, so that the node has the new state by the time it gets the reply.
         self.report_changes();
-        self.node.tell(&Report::Answer(Answer::new(request, outcome)));
+        self.node.send_report(&Report::Answer(Answer::new(request, outcome)));
     }
 
     /// Replies to a detach request once its outcome is known. The deadline stays in force until then.
@@ -341,7 +341,7 @@ impl Watch<'_> {
             leave_original(&self.record.label);
         }
         let outcome = if is_running { Ok(()) } else { Err(STOPPING.to_owned()) };
-        self.node.tell(&Report::Answer(Answer::new(request, outcome)));
+        self.node.send_report(&Report::Answer(Answer::new(request, outcome)));
         is_running
     }
 
@@ -355,6 +355,6 @@ impl Watch<'_> {
     fn report(&mut self) {
         self.containers.note_running();
         self.record.containers = Some(self.containers.record.clone());
-        self.node.tell(&Report::Running(Box::new(self.record.clone())));
+        self.node.send_report(&Report::Running(Box::new(self.record.clone())));
     }
 }

@@ -53,7 +53,7 @@ pub(super) enum SealError {
 
 impl Originals {
     /// Opens the records in the keepers' directory.
-    pub(super) fn within(directory: &Path) -> Self {
+    pub(super) fn in_directory(directory: &Path) -> Self {
         Self(directory.join("originals"))
     }
 
@@ -81,7 +81,7 @@ impl Originals {
     fn read(&self, workload: &Name) -> Result<Original, SealError> {
         let path = self.0.join(workload.as_str());
         match fs::read_to_string(&path) {
-            Ok(text) => read(&text).ok_or_else(|| SealError::CorruptRecord(path)),
+            Ok(text) => read(&text).ok_or(SealError::CorruptRecord(path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Original::default()),
             Err(error) => Err(SealError::Read { path, error }),
         }

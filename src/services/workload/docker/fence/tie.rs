@@ -53,7 +53,7 @@ impl Tie {
         Ok(tie)
     }
 
-    /// Interrupts the process, because [`Self::pass_on`] can untie it only while it is stopped.
+    /// Interrupts the process, because [`Self::resume_if_stopped`] can untie it only while it is stopped.
     pub(super) fn release(&mut self) {
         self.is_releasing = true;
         // If the process has already exited, the tie ends anyway.
@@ -61,7 +61,7 @@ impl Tie {
     }
 
     /// Resumes the process if it is stopped and waiting for the keeper, which gets SIGCHLD at each stop. Never blocks.
-    pub(super) fn pass_on(&self) -> Option<TieEnd> {
+    pub(super) fn resume_if_stopped(&self) -> Option<TieEnd> {
         let status = match waitpid(Some(self.pid), WaitOptions::NOHANG) {
             Ok(Some((_, status))) => status,
             Ok(None) | Err(Errno::INTR) => return None,

@@ -131,8 +131,8 @@ impl Contents {
         // Some file systems report a size of zero.
         if disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
             let spare = FREE_BYTES_MIN >> 20;
-            let why = format!("the node's data directory needs enough free space for the image plus {spare} MiB");
-            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+            let reason = format!("the node's data directory needs enough free space for the image plus {spare} MiB");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
         }
         spool.write_all(chunk)
     }
@@ -177,7 +177,7 @@ pub(super) mod tests {
     use super::{super::manifest::tests::blob, *};
 
     pub(in super::super) fn config(layers: &[&[u8]]) -> Vec<u8> {
-        let digests: Vec<Digest> = layers.iter().map(|layer| Digest::of(layer)).collect();
+        let digests: Vec<Digest> = layers.iter().map(|layer| Digest::from_content(layer)).collect();
         json!({ "rootfs": { "diff_ids": digests } }).to_string().into_bytes()
     }
 
@@ -205,8 +205,8 @@ pub(super) mod tests {
             let spool = Some(tempfile::tempfile().unwrap());
             let archive = Archive::read(&saved(&config, &[&stored])[..], spool).unwrap().unwrap();
             assert_eq!(archive.manifest, Manifest { config: blob(&config), layers: vec![blob(&layer); 2] });
-            assert_eq!(archive.chunk(Digest::of(&layer), CHUNK_BYTES as u64).unwrap(), [7; 5]);
-            assert_eq!(archive.chunk(Digest::of(&config), 0).unwrap(), config);
+            assert_eq!(archive.chunk(Digest::from_content(&layer), CHUNK_BYTES as u64).unwrap(), [7; 5]);
+            assert_eq!(archive.chunk(Digest::from_content(&config), 0).unwrap(), config);
             assert_eq!(Archive::survey(&saved(&config, &[&stored])[..]).unwrap().unwrap().manifest, archive.manifest);
         }
     }
@@ -224,10 +224,10 @@ pub(super) mod tests {
     fn truncated_archive_or_missing_layer_yields_no_image() {
         assert!(Archive::read(&saved(&config(&[b"first", b"second"]), &[b"first"])[..], None).unwrap().is_none());
         assert!(Archive::survey(&saved(&config(&[b"first", b"second"]), &[b"first"])[..]).unwrap().is_none());
-        let whole = saved(&config(&[b"layer"]), &[b"layer"]);
+        let full = saved(&config(&[b"layer"]), &[b"layer"]);
         for length in [0, 100, 515, 1024, 2048] {
-            assert!(!matches!(Archive::read(&whole[..length], None), Ok(Some(_))), "{length}");
-            assert!(!matches!(Archive::survey(&whole[..length]), Ok(Some(_))), "{length}");
+            assert!(!matches!(Archive::read(&full[..length], None), Ok(Some(_))), "{length}");
+            assert!(!matches!(Archive::survey(&full[..length]), Ok(Some(_))), "{length}");
         }
     }
 }

@@ -29,7 +29,7 @@ impl Images {
     /// the same way.
     pub(crate) async fn import(&self, image: &PinnedImage, file: File) -> Result<(), EngineError> {
         let tag = local_name(image);
-        let _turn = self.turn(&tag).await;
+        let _turn = self.lock_name(&tag).await;
         if self.0.store.find(&tag).await?.is_some() {
             return Ok(());
         }
@@ -38,7 +38,7 @@ impl Images {
         // The receiver reports whatever goes wrong, and its end closes the stream.
         tokio::spawn(async move {
             let mut sender = Sender(Box::new(far));
-            if sender.wanted().await.is_ok() {
+            if sender.read_request().await.is_ok() {
                 let _ = sender.send(&archive).await;
             }
         });

@@ -33,7 +33,7 @@ const CONFIG_BYTES_MAX: u64 = 1 << 20;
 const HELPER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The message that every helper prints for an unknown registry.
-const HELPER_HAS_NONE: &str = "credentials not found";
+const CREDENTIALS_NOT_FOUND: &str = "credentials not found";
 
 /// Why credentials could not be read. No variant quotes the file or a helper's output, because both contain passwords.
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +96,7 @@ impl Credentials {
         let server = if registry == DOCKER_HUB { DOCKER_HUB_SERVER } else { registry };
         let helper = entry(&config["credHelpers"], registry).unwrap_or(&config["credsStore"]);
         let from_helper = match helper.as_str().filter(|name| !name.is_empty()) {
-            Some(name) => self.ask(&format!("docker-credential-{name}"), server).await?,
+            Some(name) => self.run_helper(&format!("docker-credential-{name}"), server).await?,
             None => None,
         };
         let login = match (from_helper, entry(&config["auths"], registry)) {
@@ -124,7 +124,7 @@ impl Credentials {
         }
     }
 
-    async fn ask(&self, helper: &str, server: &str) -> Result<Option<Value>, CredentialsError> {
+    async fn run_helper(&self, helper: &str, server: &str) -> Result<Option<Value>, CredentialsError> {
         let failed = |error| CredentialsError::Helper { helper: helper.to_owned(), error };
         let run = async {
             let mut child = Command::new(helper)
@@ -139,13 +139,13 @@ impl Credentials {
                 // A helper may exit without reading its input. Its exit status shows whether it failed.
                 let _ = input.write_all(server.as_bytes()).await;
             }
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             if let Some(output) = child.stdout.take() {
-                output.take(SECRET_BYTES_MAX).read_to_end(&mut answer).await?;
+                output.take(SECRET_BYTES_MAX).read_to_end(&mut response).await?;
             }
-            io::Result::Ok((child.wait().await?, answer))
+            io::Result::Ok((child.wait().await?, response))
         };
-        let (status, answer) = match timeout(HELPER_TIMEOUT, run).await {
+        let (status, response) = match timeout(HELPER_TIMEOUT, run).await {
             Ok(Ok(ended)) => ended,
             Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(failed(HelperError::NotFound));
@@ -154,11 +154,11 @@ impl Credentials {
             Err(_) => return Err(failed(HelperError::TimedOut)),
         };
         if !status.success() {
-            let has_none = String::from_utf8_lossy(&answer).contains(HELPER_HAS_NONE);
+            let has_none = String::from_utf8_lossy(&response).contains(CREDENTIALS_NOT_FOUND);
             return if has_none { Ok(None) } else { Err(failed(HelperError::Failed(status))) };
         }
-        let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-        match (answer["Username"].as_str(), answer["Secret"].as_str()) {
+        let response: Value = serde_json::from_slice(&response).unwrap_or_default();
+        match (response["Username"].as_str(), response["Secret"].as_str()) {
             (_, Some("")) => Ok(None),
             (Some("<token>"), Some(token)) => Ok(Some(json!({ "identitytoken": token }))),
             (Some(user), Some(password)) => Ok(Some(json!({ "username": user, "password": password }))),

@@ -23,7 +23,7 @@ static PROBE_TURN: Mutex<()> = Mutex::const_new(());
 pub(crate) async fn inspect_image(client: &Client, name: &str) -> Result<Option<Value>, EngineError> {
     let image = match client.get(&format!("/images/{}/json", escaped(name))).await {
         Err(error) if error.kind == EngineErrorKind::Missing => return Ok(None),
-        answer => answer?,
+        response => response?,
     };
     if !text(&image["Os"]).is_empty() {
         return Ok(Some(image));

@@ -54,7 +54,7 @@ impl Destination {
     }
 
     /// Fails if writing `bytes` would nearly fill the disk. Succeeds if the node cannot measure the disk.
-    pub(super) fn check_room(&self, bytes: u64) -> Result<(), EngineError> {
+    pub(super) fn check_space(&self, bytes: u64) -> Result<(), EngineError> {
         let Ok(disk) = rustix::fs::statvfs(self.directory.as_path()) else { return Ok(()) };
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let needed = bytes.saturating_add(FREE_BYTES_MIN);

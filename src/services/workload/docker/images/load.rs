@@ -26,7 +26,7 @@ pub(super) struct Load<'a> {
     /// The blobs to include in the archive, without duplicates.
     pub(super) blobs: Vec<Blob>,
     /// The disk space needed for those blobs and for the layers that the engine has to unpack.
-    pub(super) room: u64,
+    pub(super) required_bytes: u64,
 }
 
 impl<'a> Load<'a> {
@@ -49,10 +49,10 @@ impl<'a> Load<'a> {
                 blobs.push(layer);
             }
         }
-        let room = blobs.iter().chain(new_layers).map(|blob| blob.size).fold(0, u64::saturating_add);
+        let required_bytes = blobs.iter().chain(new_layers).map(|blob| blob.size).fold(0, u64::saturating_add);
         let mut random = [0; 8];
         SystemEntropy.fill(&mut random);
-        Self { kind, manifest, random: HEXLOWER.encode(&random), blobs, room }
+        Self { kind, manifest, random: HEXLOWER.encode(&random), blobs, required_bytes }
     }
 
     /// Returns the image's temporary name, used until the node accepts it. No pinned image's name contains two slashes.

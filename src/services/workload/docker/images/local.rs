@@ -46,7 +46,7 @@ fn docker(words: &[&str]) -> Command {
 }
 
 /// Runs `docker`, and returns its output or its error message.
-fn ask(words: &[&str]) -> Result<String, String> {
+fn run_docker(words: &[&str]) -> Result<String, String> {
     let output = docker(words).output().map_err(|error| format!("could not run docker: {error}"))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
@@ -56,8 +56,8 @@ fn ask(words: &[&str]) -> Result<String, String> {
 
 /// # Errors Fails if this machine has no responding engine.
 pub fn require_engine() -> Result<(), Failure> {
-    ask(&["version"]).map(drop).map_err(|why| {
-        failed(&format!("--push and --build need Docker on this machine: {why}")).hint(
+    run_docker(&["version"]).map(drop).map_err(|reason| {
+        failed(&format!("--push and --build need Docker on this machine: {reason}")).hint(
             "Install and start Docker so that `docker version` succeeds. Alternatively, omit both flags and use images \
              that the hosts can pull from a registry",
         )
@@ -66,17 +66,17 @@ pub fn require_engine() -> Result<(), Failure> {
 
 /// Returns the native platform of this machine's engine, such as `linux/amd64`.
 pub fn platform() -> Option<String> {
-    ask(&["version", "--format", "{{.Server.Os}}/{{.Server.Arch}}"]).ok()
+    run_docker(&["version", "--format", "{{.Server.Os}}/{{.Server.Arch}}"]).ok()
 }
 
 /// Returns whether the engine has this volume, or `false` if there is no engine.
 pub fn has_volume(name: &str) -> bool {
-    ask(&["volume", "inspect", "--", name]).is_ok()
+    run_docker(&["volume", "inspect", "--", name]).is_ok()
 }
 
 /// Returns the name of a running container that mounts this path.
 pub fn user_of(path: &str) -> Option<String> {
-    let names = ask(&["ps", "--format", "{{.Names}}", &format!("--filter=volume={path}")]).ok()?;
+    let names = run_docker(&["ps", "--format", "{{.Names}}", &format!("--filter=volume={path}")]).ok()?;
     names.lines().next().map(str::to_owned)
 }
 
@@ -106,12 +106,12 @@ pub(crate) fn run_build(mut command: Command, platform: Option<&str>) -> Result<
             cleaned(platform, REASON_CHARS_MAX)
         );
     }
-    let why = match command.stdin(Stdio::null()).stdout(io::stderr()).status() {
+    let reason = match command.stdin(Stdio::null()).stdout(io::stderr()).status() {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => format!("the build failed with {status}"),
         Err(error) => format!("could not run {}: {error}", command.get_program().display()),
     };
-    Err(Failure::failed("BUILD_FAILED", why).hint(hint))
+    Err(Failure::failed("BUILD_FAILED", reason).hint(hint))
 }
 
 /// Exports the image with this name, or returns `None` if the engine does not have it. For a multi-platform image, one
@@ -120,12 +120,14 @@ pub(crate) fn run_build(mut command: Command, platform: Option<&str>) -> Result<
 /// # Errors Fails if the name is malformed or the engine cannot export the image.
 pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, Failure> {
     let name = engine_name(reference).map_err(|error| Failure::usage(error.message))?;
-    let about: Value = match ask(&["image", "inspect", &name]) {
-        Ok(said) => serde_json::from_str(&said).unwrap_or_default(),
-        Err(why) if ["no such image", "image not known"].iter().any(|phrase| why.to_lowercase().contains(phrase)) => {
+    let about: Value = match run_docker(&["image", "inspect", &name]) {
+        Ok(message) => serde_json::from_str(&message).unwrap_or_default(),
+        Err(reason)
+            if ["no such image", "image not known"].iter().any(|phrase| reason.to_lowercase().contains(phrase)) =>
+        {
             return Ok(None);
         }
-        Err(why) => return Err(failed(&format!("could not inspect {name} on this machine: {why}"))),
+        Err(reason) => return Err(failed(&format!("could not inspect {name} on this machine: {reason}"))),
     };
     let id = text(&about[0]["Id"]);
     let (mut archive, mut platform) = save(&[id]).map_err(|error| {
@@ -134,13 +136,13 @@ pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, F
         } else {
             format!("Check that `docker save {name}` works. If it fails, pull or build the image again")
         };
-        let why = if error.kind() == io::ErrorKind::StorageFull { error.kind().into() } else { error };
-        failed(&format!("could not export {name} on this machine: {why}")).hint(hint)
+        let reason = if error.kind() == io::ErrorKind::StorageFull { error.kind().into() } else { error };
+        failed(&format!("could not export {name} on this machine: {reason}")).hint(hint)
     })?;
     // Only the containerd store keeps multiple platforms under one name, and supports this option.
-    if let Some(wanted) = platforms.first()
+    if let Some(requested) = platforms.first()
         && !platforms.contains(&platform.as_str())
-        && let Ok(other) = save(&[&format!("--platform={wanted}"), id])
+        && let Ok(other) = save(&[&format!("--platform={requested}"), id])
     {
         (archive, platform) = other;
     }

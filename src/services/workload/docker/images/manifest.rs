@@ -39,7 +39,7 @@ pub(super) const MANIFEST_BYTES_MAX: u64 = 128 << 10;
 pub(super) struct Digest(pub(super) [u8; 32]);
 
 impl Digest {
-    pub(super) fn of(bytes: &[u8]) -> Self {
+    pub(super) fn from_content(bytes: &[u8]) -> Self {
         Self(sha256(&[bytes]))
     }
 
@@ -133,7 +133,7 @@ impl Manifest {
     }
 
     pub(super) fn digest(&self) -> Digest {
-        Digest::of(&self.encode())
+        Digest::from_content(&self.encode())
     }
 
     pub(super) fn media_type(&self) -> &'static str {
@@ -163,7 +163,7 @@ pub(super) mod tests {
     use super::*;
 
     pub(in super::super) fn blob(content: &[u8]) -> Blob {
-        Blob { digest: Digest::of(content), size: content.len() as u64, is_zstd: false }
+        Blob { digest: Digest::from_content(content), size: content.len() as u64, is_zstd: false }
     }
 
     /// Clusters store the digest of these bytes, so no release may change them.

@@ -11,7 +11,7 @@ use super::{
     records::Content,
     reference::{DOCKER_HUB, OWN_REGISTRY, Reference, is_id},
     store::LocalImage,
-    tags::Arrival,
+    tags::UntaggedImage,
 };
 
 /// How much of a malformed name an error shows.
@@ -46,7 +46,7 @@ impl Images {
             return Ok(());
         };
         let is_podman = self.0.store.client.info().await?.is_podman;
-        let _turn = self.turn(&name).await;
+        let _turn = self.lock_name(&name).await;
         self.pull(&parsed, is_podman).await.map(drop).map_err(|error| {
             EngineError::new(error.kind, format!("could not pull {name}, as its pull_policy requires: {error}"))
         })
@@ -56,10 +56,10 @@ impl Images {
         let name = engine_name(reference)?;
         let parsed = Reference::parse(reference);
         let EngineInfo { platform, is_podman, .. } = self.0.store.client.info().await?;
-        let _turn = self.turn(&name).await;
+        let _turn = self.lock_name(&name).await;
         let pullable = parsed.as_ref().filter(|parsed| id.is_none() && parsed.registry != OWN_REGISTRY);
-        let arrival = match (self.0.store.find(id.unwrap_or(&name)).await?, pullable) {
-            (Some(image), _) => Arrival::found(image),
+        let untagged = match (self.0.store.find(id.unwrap_or(&name)).await?, pullable) {
+            (Some(image), _) => UntaggedImage::existing(image),
             (None, Some(parsed)) => self.pull(parsed, is_podman).await.map_err(|error| {
                 let message = format!("the image {name} is not on this host and could not be pulled: {error}");
                 EngineError::new(error.kind, message)
@@ -72,12 +72,12 @@ impl Images {
                 return Err(EngineError::new(EngineErrorKind::Missing, message));
             }
         };
-        let image = &arrival.image;
-        let content = self.content(&arrival.image).await;
+        let image = &untagged.image;
+        let content = self.content(&untagged.image).await;
         // Only a pull can produce an image that the engine cannot export.
         let is_incomplete = content.as_ref().is_err_and(|error| !error.is_transient());
         let is_from_docker_hub = content.as_ref().is_ok_and(|content| content.is_from_docker_hub);
-        let was_pulled = arrival.came_as.is_some() || is_incomplete || is_from_docker_hub;
+        let was_pulled = untagged.source_name.is_some() || is_incomplete || is_from_docker_hub;
         let upstream = parsed.and_then(|parsed| upstream(&parsed, image, was_pulled, is_podman));
         let substitute = if is_incomplete { self.confirmed(upstream.as_deref()).await } else { None };
         let (digest, size) = match (&content, substitute) {
@@ -87,7 +87,7 @@ impl Images {
                 (digest.to_string(), 0)
             }
             (Err(error), None) => {
-                self.0.tags.discard(&arrival).await;
+                self.0.tags.discard(&untagged).await;
                 let message =
                     format!("could not pin the image {name}: {error}. Check that `docker save` can export it");
                 return Err(EngineError::new(error.kind, message));
@@ -95,15 +95,15 @@ impl Images {
         };
         let platform = image.platform.clone().unwrap_or(platform);
         let pinned = PinnedImage { reference: reference.to_owned(), digest, upstream, platform, size };
-        self.0.tags.keep(&arrival, &local_name(&pinned), content.ok(), Some(SystemTime::now())).await?;
+        self.0.tags.keep(&untagged, &local_name(&pinned), content.ok(), Some(SystemTime::now())).await?;
         Ok(pinned)
     }
 
     /// Returns the upstream's digest if its registry currently has it.
     async fn confirmed(&self, upstream: Option<&str>) -> Option<Digest> {
         let upstream = Reference::parse(upstream?)?;
-        let asked = self.platforms(&upstream).await;
-        asked
+        let requested = self.platforms(&upstream).await;
+        requested
             .inspect_err(|error| tracing::warn!(%upstream, %error, "could not verify an image with its registry"))
             .ok()?;
         upstream.digest
@@ -151,8 +151,8 @@ mod tests {
 
     #[test]
     fn an_image_has_an_upstream_only_if_its_registry_may_have_it() {
-        let digest = Digest::of(b"manifest");
-        let (classic, containerd) = (Digest::of(b"configuration"), digest);
+        let digest = Digest::from_content(b"manifest");
+        let (classic, containerd) = (Digest::from_content(b"configuration"), digest);
         for (name, known, id, was_pulled, is_podman, expected) in [
             ("nginx:1", "nginx", classic, false, false, Some("docker.io/library/nginx")),
             ("nginx:1", "nginx", containerd, true, false, Some("docker.io/library/nginx")),

@@ -28,10 +28,10 @@ use super::{
     transfer::Sender,
 };
 
-/// The exit statuses of a push. `WHOLE` means that the host can serve the image to other hosts, and `ONLY_RUNS` means
+/// The exit statuses of a push. `SERVABLE` means that the host can serve the image to other hosts, and `RUN_ONLY` means
 /// that it can only run the image.
-const WHOLE: i32 = 0;
-const ONLY_RUNS: i32 = 1;
+const SERVABLE: i32 = 0;
+const RUN_ONLY: i32 = 1;
 
 pub(super) fn failed(message: &str) -> Failure {
     Failure::failed("PUSH_FAILED", printable(message))
@@ -42,13 +42,13 @@ impl Images {
     pub(crate) async fn accept(&self, client: Box<dyn PeerStream>, image: &PinnedImage) {
         let (mut from_client, mut to_client) = split(client);
         let (inner, outer) = duplex(CHUNK_BYTES);
-        let (mut requests, mut answers) = split(outer);
+        let (mut requests, mut responses) = split(outer);
         let mut stopped = None;
         // Dropping a load could leave an untracked image, so the load is never canceled. Instead, its input is closed
         // and it finishes on its own.
         let up = async {
-            stopped = Some(pass_input(&mut from_client, &mut answers).await);
-            let _ = answers.shutdown().await;
+            stopped = Some(forward_input(&mut from_client, &mut responses).await);
+            let _ = responses.shutdown().await;
             pending().await
         };
         let down = async {
@@ -66,14 +66,14 @@ impl Images {
             Ok(status) => Frame::Exit(status),
             Err(error) => {
                 let input_error = stopped.filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
-                let why = input_error.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
-                tracing::info!(image = image.reference, why, "image push failed");
+                let reason = input_error.as_ref().map_or_else(|| error.to_string(), ToString::to_string);
+                tracing::info!(image = image.reference, why = reason, "image push failed");
                 let hint = if input_error.is_none() && matches!(error, ReceiveError::ZstdUnsupported) {
                     ZSTD_HINT
                 } else {
                     "Check that host's engine and disk, and run the command again"
                 };
-                Frame::Failed(failed(&why).hint(hint))
+                Frame::Failed(failed(&reason).hint(hint))
             }
         };
         // Ignore errors, because a client that has disconnected needs no reply.
@@ -83,22 +83,22 @@ impl Images {
     pub(super) async fn take(&self, stream: Box<dyn PeerStream>, image: &PinnedImage) -> Result<i32, ReceiveError> {
         let digest = Digest::parse(&image.digest).ok_or_else(|| EngineError::refused("the digest is malformed"))?;
         let info = self.0.store.client.info().await?;
-        let Received { arrival, bytes, is_exportable } =
+        let Received { untagged, bytes, is_exportable } =
             receive(&self.0.store, &self.0.spools, &self.0.tags, stream, (digest, image.size), &info).await?;
-        let checked = match &arrival.image.platform {
+        let checked = match &untagged.image.platform {
             Some(platform) if !is_same_platform(platform, &info.platform) => {
                 Err(EngineError::refused(format!("the image is for {platform}, but the host runs {}", info.platform)))
             }
-            _ if is_exportable => self.checked_content(&arrival.image, digest).await.map(Some),
+            _ if is_exportable => self.checked_content(&untagged.image, digest).await.map(Some),
             _ => Ok(None),
         };
         if checked.is_err() {
-            self.0.tags.discard(&arrival).await;
+            self.0.tags.discard(&untagged).await;
         }
         let content = checked?;
-        self.0.tags.keep(&arrival, &local_name(image), content, Some(SystemTime::now())).await?;
+        self.0.tags.keep(&untagged, &local_name(image), content, Some(SystemTime::now())).await?;
         tracing::info!(image = image.reference, bytes, "received a pushed image");
-        Ok(if content.is_some() { WHOLE } else { ONLY_RUNS })
+        Ok(if content.is_some() { SERVABLE } else { RUN_ONLY })
     }
 
     /// Verifies the image's actual content. The engine skips layers that it already has, regardless of what the
@@ -114,14 +114,14 @@ impl Images {
 }
 
 /// Decompresses and forwards the client's input, and returns the error that ended the stream.
-async fn pass_input(client: &mut (impl AsyncRead + Unpin), answers: &mut (impl AsyncWrite + Unpin)) -> io::Error {
+async fn forward_input(client: &mut (impl AsyncRead + Unpin), responses: &mut (impl AsyncWrite + Unpin)) -> io::Error {
     loop {
         let passed = async {
             let Frame::Input(packed) = Frame::read(client).await? else {
                 return Err(io::Error::other("the client sent something other than the image"));
             };
             let bytes = inflate(&packed)?;
-            answers.write_all(&bytes).await
+            responses.write_all(&bytes).await
         };
         if let Err(error) = passed.await {
             return error;
@@ -153,16 +153,16 @@ pub(super) async fn send(
 ) -> Result<bool, Failure> {
     let (mut from_host, mut to_host) = split(host);
     let (inner, outer) = duplex(CHUNK_BYTES);
-    let (mut answers, mut requests) = split(outer);
+    let (mut responses, mut requests) = split(outer);
     let sending = async {
         let mut sender = Sender(Box::new(inner));
-        sender.wanted().await?;
+        sender.read_request().await?;
         sender.send(archive).await?;
         Err(io::Error::other("the host did not confirm that it received the image"))
     };
     let up = async {
         let mut buffer = vec![0; CHUNK_BYTES];
-        while let Ok(length @ 1..) = answers.read(&mut buffer).await {
+        while let Ok(length @ 1..) = responses.read(&mut buffer).await {
             let packed = deflate(&buffer[..length])?;
             sent(packed.len() as u64);
             if Frame::Input(packed.into()).write(&mut to_host).await.is_err() {
@@ -176,7 +176,7 @@ pub(super) async fn send(
         loop {
             match Frame::read(&mut from_host).await? {
                 Frame::Output(bytes) => requests.write_all(&bytes).await?,
-                Frame::Exit(status) => return Ok(Ok(status == WHOLE)),
+                Frame::Exit(status) => return Ok(Ok(status == SERVABLE)),
                 Frame::Failed(failure) => return Ok(Err(failure)),
                 _ => {}
             }
@@ -210,7 +210,7 @@ mod tests {
         ] {
             let (mut input, mut output) = (Vec::new(), Vec::new());
             frame.write(&mut input).await.unwrap();
-            let error = pass_input(&mut &input[..], &mut output).await.to_string();
+            let error = forward_input(&mut &input[..], &mut output).await.to_string();
             assert!(output.len() == passed && error.contains(end), "{end}: {} bytes, {error}", output.len());
         }
     }

@@ -20,12 +20,12 @@ use super::{
     manifest::{Blob, Digest, Manifest},
     spool::{Spools, chunk},
     store::{LocalImage, Store, WORK_PAUSE_MAX},
-    tags::{Arrival, Tags},
+    tags::{Tags, UntaggedImage},
     transfer::Receiver,
 };
 
 /// The smallest layer that is worth spooling a local image for. A smaller layer is faster to get from the sender.
-const LENT_BYTES_MIN: u64 = 1 << 20;
+const REUSED_BYTES_MIN: u64 = 1 << 20;
 
 /// How long the engine may leave a chunk of the archive unread.
 const ENGINE_PAUSE_MAX: Duration = Duration::from_mins(2);
@@ -62,7 +62,7 @@ impl ReceiveError {
 pub(super) const ZSTD_HINT: &str = "Upgrade Docker on that host, or build the image with compression=gzip";
 
 pub(super) struct Received {
-    pub(super) arrival: Arrival,
+    pub(super) untagged: UntaggedImage,
     /// The number of blob bytes that the sender transferred.
     pub(super) bytes: u64,
     /// Whether the engine can export the blobs that it received. Only the containerd store keeps compressed blobs.
@@ -86,16 +86,16 @@ pub(super) async fn receive(
     let is_containerd = destination.kind == StoreKind::Containerd;
     // The other stores identify an image by its configuration digest. Reuse such an image only if no layer is
     // compressed, because the caller could not otherwise verify its layers.
-    let present =
+    let existing =
         if is_containerd || has_zstd { None } else { store.find(&manifest.config.digest.to_string()).await? };
-    let arrival = if let Some(image) = present {
-        Arrival::found(image)
+    let untagged = if let Some(image) = existing {
+        UntaggedImage::existing(image)
     } else {
         Box::pin(load_image(store, spools, tags, &destination, &mut receiver, &manifest)).await?
     };
     let bytes = receiver.received;
     tokio::spawn(receiver.close());
-    Ok(Received { arrival, bytes, is_exportable: is_containerd || !has_zstd })
+    Ok(Received { untagged, bytes, is_exportable: is_containerd || !has_zstd })
 }
 
 async fn load_image(
@@ -105,94 +105,94 @@ async fn load_image(
     destination: &Destination,
     receiver: &mut Receiver,
     manifest: &Manifest,
-) -> Result<Arrival, EngineError> {
+) -> Result<UntaggedImage, EngineError> {
     let layers: Vec<Digest> = manifest.layers.iter().map(|layer| layer.digest).collect();
     let holders = spools.holders(&layers).await?;
     let common_base = |image: &LocalImage| image.layers.iter().zip(&layers).take_while(|(own, new)| own == new).count();
     let unpacked = holders.iter().map(common_base).max().unwrap_or(0);
     let stored = tags.stored_blobs().await?;
     let load = Load::plan(destination.kind, manifest, unpacked, &stored);
-    destination.check_room(load.room)?;
+    destination.check_space(load.required_bytes)?;
 
     let name = load.name();
     let (engine, chunks) = mpsc::channel(1);
-    let feed = Feed { receiver, spools, destination, holders, lent: Vec::new(), engine };
-    let feeding = async {
-        if let Err(error) = feed.write(&load).await {
+    let writer = ArchiveWriter { receiver, spools, destination, holders, spooled: Vec::new(), engine };
+    let writing = async {
+        if let Err(error) = writer.write(&load).await {
             return error;
         }
-        let patience = WORK_PAUSE_MAX + Duration::from_secs(load.room / UNPACKED_BYTES_PER_SECOND);
-        sleep(patience).await;
-        stalled(patience)
+        let time_limit = WORK_PAUSE_MAX + Duration::from_secs(load.required_bytes / UNPACKED_BYTES_PER_SECOND);
+        sleep(time_limit).await;
+        stalled(time_limit)
     };
     let loading = async {
         tokio::select! {
             biased;
-            error = feeding => Err(error),
+            error = writing => Err(error),
             loaded = store.load(&name, chunks) => loaded,
         }
     };
-    let mut arrival = Arrival::by(store, &name, Box::pin(loading)).await?;
+    let mut untagged = UntaggedImage::from_transfer(store, &name, Box::pin(loading)).await?;
     if destination.kind == StoreKind::Containerd {
-        arrival.blobs = layers;
+        untagged.blobs = layers;
     }
-    Ok(arrival)
+    Ok(untagged)
 }
 
 /// Writes the archive that the engine is loading.
-struct Feed<'a> {
+struct ArchiveWriter<'a> {
     receiver: &'a mut Receiver,
     spools: &'a Spools,
     destination: &'a Destination,
     /// Local images that have some of the layers and have not been spooled yet.
     holders: Vec<LocalImage>,
-    lent: Vec<Arc<Archive>>,
+    spooled: Vec<Arc<Archive>>,
     engine: mpsc::Sender<Bytes>,
 }
 
-impl Feed<'_> {
-    /// Writes the archive. This consumes the feed, because the engine sees EOF only when the channel is dropped.
+impl ArchiveWriter<'_> {
+    /// Writes the archive. This consumes `self`, because the engine sees EOF only when the channel is dropped.
     async fn write(mut self, load: &Load<'_>) -> Result<(), EngineError> {
         for blob in load.blobs.iter().copied() {
-            let lender = self.lender(blob).await;
-            pass(&self.engine, load.header(blob).into()).await?;
-            if let Some(archive) = lender {
+            let local_source = self.local_source(blob).await;
+            send_chunk(&self.engine, load.header(blob).into()).await?;
+            if let Some(archive) = local_source {
                 for position in (0..blob.size).step_by(CHUNK_BYTES) {
                     let bytes = chunk(&archive, blob.digest, position).await.map_err(failed)?;
-                    pass(&self.engine, bytes.into()).await?;
+                    send_chunk(&self.engine, bytes.into()).await?;
                 }
             } else {
                 let mut download = self.receiver.download(blob).await.map_err(failed)?;
                 while let Some(bytes) = download.chunk().await.map_err(failed)? {
                     // Other transfers may be filling the same disk.
-                    self.destination.check_room(0)?;
-                    pass(&self.engine, bytes).await?;
+                    self.destination.check_space(0)?;
+                    send_chunk(&self.engine, bytes).await?;
                 }
             }
-            pass(&self.engine, padding(blob.size).into()).await?;
+            send_chunk(&self.engine, padding(blob.size).into()).await?;
         }
-        pass(&self.engine, load.ending().into()).await
+        send_chunk(&self.engine, load.ending().into()).await
     }
 
     /// Returns a spooled local image that contains the layer.
-    async fn lender(&mut self, blob: Blob) -> Option<Arc<Archive>> {
+    async fn local_source(&mut self, blob: Blob) -> Option<Arc<Archive>> {
         let has_blob = |archive: &Arc<Archive>| archive.manifest.blob(blob.digest) == Some(blob);
-        if blob.size >= LENT_BYTES_MIN
-            && !self.lent.iter().any(has_blob)
+        if blob.size >= REUSED_BYTES_MIN
+            && !self.spooled.iter().any(has_blob)
             && let Some(index) = self.holders.iter().position(|image| image.layers.contains(&blob.digest))
         {
             let holder = self.holders.remove(index);
             match self.spools.spool(&holder.id).await {
-                Ok(archive) => self.lent.push(archive),
+                Ok(archive) => self.spooled.push(archive),
                 Err(error) => tracing::warn!(%error, "could not read a local layer, so it will be transferred again"),
             }
         }
-        self.lent.iter().find(|archive| has_blob(archive)).cloned()
+        self.spooled.iter().find(|archive| has_blob(archive)).cloned()
     }
 }
 
 /// Sends the next chunk of the archive to the engine.
-async fn pass(engine: &mpsc::Sender<Bytes>, bytes: Bytes) -> Result<(), EngineError> {
+async fn send_chunk(engine: &mpsc::Sender<Bytes>, bytes: Bytes) -> Result<(), EngineError> {
     let sent = timeout(ENGINE_PAUSE_MAX, engine.send(bytes)).await.map_err(|_| stalled(ENGINE_PAUSE_MAX))?;
     if sent.is_err() {
         // The engine stopped reading. Wait for its response, which contains the reason and ends the load.

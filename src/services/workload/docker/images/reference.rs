@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn parses_references_like_docker() {
-        let digest = Digest::of(b"");
+        let digest = Digest::from_content(b"");
         let (tag_and_digest, by_digest) = (format!("nginx:1.27@{digest}"), format!("nginx@{digest}"));
         for (text, repository, shown) in [
             ("db", "docker.io/library/db", "db:latest"),
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn rejects_malformed_names_and_image_ids() {
-        let id = Digest::of(b"").to_string();
+        let id = Digest::from_content(b"").to_string();
         let malformed =
             ["", "Web", "web:", "web:-1", "a//b", "../containers/x", "a/../b", "web?all=1", "a b", "web@sha256:12"];
         for text in malformed.into_iter().chain(["0123456789ab", &id, &id[7..]]) {

@@ -92,7 +92,7 @@ impl Spools {
     /// Writes an image's archive to a file, exactly as the engine exports it.
     pub(super) async fn save(&self, id: &str, file: File) -> Result<Arc<Archive>, EngineError> {
         let copy = move |chunks: Chunks| -> io::Result<Option<Archive>> {
-            let mut tar = Copying { from: chunks, to: BufWriter::new(file) };
+            let mut tar = TeeReader { from: chunks, to: BufWriter::new(file) };
             let archive = Archive::read(&mut tar, None)?;
             // Copy the trailing padding too.
             io::copy(&mut tar, &mut io::sink())?;
@@ -153,12 +153,12 @@ fn unnamed_file(directory: PathBuf) -> io::Result<File> {
 }
 
 /// A reader that copies everything that it reads to a file.
-struct Copying {
+struct TeeReader {
     from: Chunks,
     to: BufWriter<File>,
 }
 
-impl Read for Copying {
+impl Read for TeeReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.from.read(buffer)?;
         self.to.write_all(&buffer[..length])?;

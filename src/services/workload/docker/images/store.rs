@@ -55,7 +55,7 @@ impl Store {
     pub(super) async fn find(&self, name: &str) -> Result<Option<LocalImage>, EngineError> {
         let image = match self.client.get(&format!("/images/{}/json", escaped(name))).await {
             Err(error) if error.kind == EngineErrorKind::Missing => return Ok(None),
-            answer => answer?,
+            response => response?,
         };
         let text = |key: &str| image[key].as_str().unwrap_or_default();
         Ok(Some(LocalImage {
@@ -127,10 +127,10 @@ impl Store {
     /// Returns the platforms for which the registry has an image. Podman does not have this endpoint.
     pub(super) async fn platforms(&self, image: &Reference, login: Option<String>) -> Result<Vec<String>, EngineError> {
         let request = Request::get(format!("/distribution/{}/json", escaped(&image.to_string())));
-        let answer = self.client.call(with_login(request.timeout(PROGRESS_PAUSE_MAX), login)).await?;
+        let response = self.client.call(with_login(request.timeout(PROGRESS_PAUSE_MAX), login)).await?;
         let name =
             |platform: &Value| Some(format!("{}/{}", platform["os"].as_str()?, platform["architecture"].as_str()?));
-        Ok(answer["Platforms"].as_array().into_iter().flatten().filter_map(name).collect())
+        Ok(response["Platforms"].as_array().into_iter().flatten().filter_map(name).collect())
     }
 
     /// Loads an archive whose image is called `name`. The caller must detect a stalled engine.
@@ -153,9 +153,12 @@ impl Store {
     }
 
     /// Reads a stream of progress reports to the end. A failure after the first report still has HTTP status 200.
-    async fn read_reports(&self, answer: impl Future<Output = Result<Stream, EngineError>>) -> Result<(), EngineError> {
+    async fn read_reports(
+        &self,
+        response: impl Future<Output = Result<Stream, EngineError>>,
+    ) -> Result<(), EngineError> {
         let reports = async {
-            let mut reports = answer.await?;
+            let mut reports = response.await?;
             while let Some(report) = reports.line().await? {
                 // The containerd store reports this failure as ordinary progress.
                 let not_unpacked = report["stream"].as_str().filter(|line| line.starts_with("Error unpacking"));
@@ -166,7 +169,7 @@ impl Store {
             }
             Ok(())
         };
-        self.client.within(PULL_TIME_MAX, Box::pin(reports)).await
+        self.client.with_timeout(PULL_TIME_MAX, Box::pin(reports)).await
     }
 }
 
@@ -183,7 +186,7 @@ fn fingerprint(image: &Value) -> String {
     });
     // An incomplete image reports only its ID.
     let layers = image["RootFS"].get("Layers").unwrap_or(&image["Id"]);
-    Digest::of(json!([image["Architecture"], layers, set]).to_string().as_bytes()).hex()
+    Digest::from_content(json!([image["Architecture"], layers, set]).to_string().as_bytes()).hex()
 }
 
 fn with_login(request: Request, login: Option<String>) -> Request {

@@ -22,23 +22,23 @@ pub(super) struct Tags {
 }
 
 /// An image in the engine that may not have this node's tag yet.
-pub(super) struct Arrival {
+pub(super) struct UntaggedImage {
     pub(super) image: LocalImage,
     /// The name under which this node just pulled or loaded the image.
-    pub(super) came_as: Option<Reference>,
+    pub(super) source_name: Option<Reference>,
     /// Whether the engine did not have the image before.
     pub(super) is_new: bool,
     /// See [`Record::blobs`].
     pub(super) blobs: Vec<Digest>,
 }
 
-impl Arrival {
-    pub(super) fn found(image: LocalImage) -> Self {
-        Self { image, came_as: None, is_new: false, blobs: Vec::new() }
+impl UntaggedImage {
+    pub(super) fn existing(image: LocalImage) -> Self {
+        Self { image, source_name: None, is_new: false, blobs: Vec::new() }
     }
 
     /// Runs a pull or a load that results in an image with this name.
-    pub(super) async fn by(
+    pub(super) async fn from_transfer(
         store: &Store,
         name: &Reference,
         fetch: impl Future<Output = Result<(), EngineError>>,
@@ -47,7 +47,7 @@ impl Arrival {
         fetch.await?;
         let image = store.find(&name.to_string()).await?;
         let image = image.ok_or_else(|| EngineError::unavailable("the engine did not store the image"))?;
-        Ok(Self { is_new: !before.contains(&image.id), image, came_as: Some(name.clone()), blobs: Vec::new() })
+        Ok(Self { is_new: !before.contains(&image.id), image, source_name: Some(name.clone()), blobs: Vec::new() })
     }
 }
 
@@ -70,33 +70,33 @@ impl Tags {
     pub(super) async fn stored_blobs(&self) -> Result<BTreeSet<Digest>, EngineError> {
         let ids = self.store.ids().await?;
         let records = self.records.lock().await;
-        let present = records.by_tag.values().filter(|record| ids.contains(&record.id));
-        Ok(present.flat_map(|record| record.blobs.iter().copied()).collect_set())
+        let existing = records.by_tag.values().filter(|record| ids.contains(&record.id));
+        Ok(existing.flat_map(|record| record.blobs.iter().copied()).collect_set())
     }
 
     /// Tags an image, so that it survives `docker image prune` and a rebuild under its old name.
     pub(super) async fn keep(
         &self,
-        arrival: &Arrival,
+        untagged: &UntaggedImage,
         tag: &str,
         content: Option<Content>,
         unclaimed_since: Option<SystemTime>,
     ) -> Result<(), EngineError> {
-        let image = &arrival.image;
+        let image = &untagged.image;
         let mut records = self.records.lock().await;
         // Ignore a record whose tag is gone, because the operator may have removed the image and loaded it again.
         let was_ours =
             |tag: &String| records.by_tag.get(tag).is_some_and(|known| known.is_ours && known.id == image.id);
-        let is_ours = arrival.is_new || image.tags.iter().any(was_ours);
+        let is_ours = untagged.is_new || image.tags.iter().any(was_ours);
         let blobs = match records.by_tag.get(tag) {
-            Some(known) if known.id == image.id && arrival.blobs.is_empty() => known.blobs.clone(),
-            _ => arrival.blobs.clone(),
+            Some(known) if known.id == image.id && untagged.blobs.is_empty() => known.blobs.clone(),
+            _ => untagged.blobs.clone(),
         };
         let record = Record { id: image.id.clone(), is_ours, content, blobs, unclaimed_since };
         records.by_tag.insert(tag.to_owned(), record);
         records.store().await;
         self.store.tag(&image.id, tag).await?;
-        if let Some(name) = &arrival.came_as {
+        if let Some(name) = &untagged.source_name {
             self.remove_first_name(name, &image.id, is_ours).await;
         }
         Ok(())
@@ -120,16 +120,16 @@ impl Tags {
     pub(super) async fn restore(&self, tag: &str) -> Result<bool, EngineError> {
         let Some(record) = self.records.lock().await.by_tag.get(tag).cloned() else { return Ok(false) };
         let Some(image) = self.store.find(&record.id).await? else { return Ok(false) };
-        self.keep(&Arrival::found(image), tag, record.content, record.unclaimed_since).await.map(|()| true)
+        self.keep(&UntaggedImage::existing(image), tag, record.content, record.unclaimed_since).await.map(|()| true)
     }
 
     /// Removes an image that was fetched but turned out to be unusable. An image that the engine already had only loses
     /// its new tag.
-    pub(super) async fn discard(&self, arrival: &Arrival) {
-        if let Some(name) = &arrival.came_as
-            && (arrival.is_new || name.digest.is_none())
+    pub(super) async fn discard(&self, untagged: &UntaggedImage) {
+        if let Some(name) = &untagged.source_name
+            && (untagged.is_new || name.digest.is_none())
         {
-            self.remove_first_name(name, &arrival.image.id, arrival.is_new).await;
+            self.remove_first_name(name, &untagged.image.id, untagged.is_new).await;
         }
     }
 

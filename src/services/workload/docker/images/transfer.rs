@@ -47,7 +47,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The average number of requests that are allowed per blob, which leaves room for retries.
 const REQUESTS_PER_BLOB_MAX: usize = 3;
 
-async fn within<T>(limit: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_timeout<T>(limit: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("it stalled for {} s", limit.as_secs())));
     timeout(limit, step).await.unwrap_or_else(late)
 }
@@ -57,9 +57,9 @@ pub(super) struct Sender(pub(super) Box<dyn PeerStream>);
 
 impl Sender {
     /// Reads the request, and returns the digest of the image that the receiver wants.
-    pub(super) async fn wanted(&mut self) -> io::Result<Digest> {
+    pub(super) async fn read_request(&mut self) -> io::Result<Digest> {
         let mut request = [0; 33];
-        within(CHUNK_TIMEOUT, self.0.read_exact(&mut request)).await?;
+        with_timeout(CHUNK_TIMEOUT, self.0.read_exact(&mut request)).await?;
         let [protocol, digest @ ..] = request;
         if protocol != PROTOCOL {
             return Err(io::Error::other("the request is in an unknown format"));
@@ -67,10 +67,10 @@ impl Sender {
         Ok(Digest(digest))
     }
 
-    pub(super) async fn refuse(&mut self, why: &str) -> io::Result<()> {
-        let why = &why[..why.floor_char_boundary(REFUSAL_BYTES_MAX as usize)];
-        self.head(REFUSAL, why.len() as u64).await?;
-        self.write(why.as_bytes()).await?;
+    pub(super) async fn refuse(&mut self, reason: &str) -> io::Result<()> {
+        let reason = &reason[..reason.floor_char_boundary(REFUSAL_BYTES_MAX as usize)];
+        self.head(REFUSAL, reason.len() as u64).await?;
+        self.write(reason.as_bytes()).await?;
         self.close().await
     }
 
@@ -82,7 +82,7 @@ impl Sender {
         let mut sent = 0;
         for _ in 0..=(image.manifest.layers.len() + 1) * REQUESTS_PER_BLOB_MAX {
             let mut digest = Digest([0; 32]);
-            match within(RECEIVER_PAUSE_MAX, self.0.read_exact(&mut digest.0)).await {
+            match with_timeout(RECEIVER_PAUSE_MAX, self.0.read_exact(&mut digest.0)).await {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return self.close().await.map(|()| sent),
                 read => read?,
             };
@@ -93,9 +93,9 @@ impl Sender {
             }
             sent += blob.size;
         }
-        let why = "the receiver requested data that is not part of the image";
-        self.refuse(why).await?;
-        Err(io::Error::other(why))
+        let reason = "the receiver requested data that is not part of the image";
+        self.refuse(reason).await?;
+        Err(io::Error::other(reason))
     }
 
     async fn head(&mut self, kind: u8, length: u64) -> io::Result<()> {
@@ -103,7 +103,7 @@ impl Sender {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        within(RECEIVER_PAUSE_MAX, async {
+        with_timeout(RECEIVER_PAUSE_MAX, async {
             self.0.write_all(bytes).await?;
             self.0.flush().await
         })
@@ -111,7 +111,7 @@ impl Sender {
     }
 
     async fn close(&mut self) -> io::Result<()> {
-        within(CHUNK_TIMEOUT, self.0.shutdown()).await
+        with_timeout(CHUNK_TIMEOUT, self.0.shutdown()).await
     }
 }
 
@@ -134,8 +134,8 @@ impl Receiver {
     /// Requests the image with this digest, whose blobs total `size` bytes.
     pub(super) async fn open(stream: Box<dyn PeerStream>, digest: Digest, size: u64) -> io::Result<(Self, Manifest)> {
         let mut receiver = Self { stream, received: 0 };
-        let patience = SPOOL_TIMEOUT + Duration::from_secs(size / SPOOLED_BYTES_PER_SECOND);
-        let length = receiver.ask(&[&[PROTOCOL][..], &digest.0].concat(), patience).await?;
+        let time_limit = SPOOL_TIMEOUT + Duration::from_secs(size / SPOOLED_BYTES_PER_SECOND);
+        let length = receiver.send_request(&[&[PROTOCOL][..], &digest.0].concat(), time_limit).await?;
         let bytes = receiver.read(length.min(MANIFEST_BYTES_MAX)).await?;
         let manifest =
             Manifest::decode(&bytes).filter(|manifest| manifest.digest() == digest && manifest.size() == size);
@@ -146,8 +146,8 @@ impl Receiver {
     }
 
     pub(super) async fn download(&mut self, blob: Blob) -> io::Result<Download<'_>> {
-        if self.ask(&blob.digest.0, CHUNK_TIMEOUT).await? != blob.size {
-            return Err(altered(blob.digest));
+        if self.send_request(&blob.digest.0, CHUNK_TIMEOUT).await? != blob.size {
+            return Err(digest_mismatch(blob.digest));
         }
         Ok(Download { receiver: self, digest: blob.digest, left: blob.size, hash: Sha256::new() })
     }
@@ -163,23 +163,23 @@ impl Receiver {
     }
 
     /// Sends a request, and returns the length of the content that follows.
-    async fn ask(&mut self, request: &[u8], patience: Duration) -> io::Result<u64> {
+    async fn send_request(&mut self, request: &[u8], time_limit: Duration) -> io::Result<u64> {
         let head = async {
             self.stream.write_all(request).await?;
             self.stream.flush().await?;
             Ok((self.stream.read_u8().await?, self.stream.read_u64().await?))
         };
-        let (kind, length) = within(patience, head).await.map_err(broken)?;
+        let (kind, length) = with_timeout(time_limit, head).await.map_err(transfer_error)?;
         if kind == CONTENT {
             return Ok(length);
         }
-        let why = self.read(length.min(REFUSAL_BYTES_MAX)).await?;
-        Err(io::Error::other(printable(&String::from_utf8_lossy(&why)).into_owned()))
+        let reason = self.read(length.min(REFUSAL_BYTES_MAX)).await?;
+        Err(io::Error::other(printable(&String::from_utf8_lossy(&reason)).into_owned()))
     }
 
     async fn read(&mut self, length: u64) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length as usize];
-        within(CHUNK_TIMEOUT, self.stream.read_exact(&mut bytes)).await.map_err(broken)?;
+        with_timeout(CHUNK_TIMEOUT, self.stream.read_exact(&mut bytes)).await.map_err(transfer_error)?;
         Ok(bytes)
     }
 }
@@ -195,18 +195,18 @@ impl Download<'_> {
         self.left -= chunk.len() as u64;
         self.receiver.received += chunk.len() as u64;
         if self.left == 0 && self.hash.clone().finish() != self.digest.0 {
-            return Err(altered(self.digest));
+            return Err(digest_mismatch(self.digest));
         }
         Ok(Some(chunk.into()))
     }
 }
 
-fn altered(blob: Digest) -> io::Error {
+fn digest_mismatch(blob: Digest) -> io::Error {
     io::Error::other(format!("the received data does not match the digest {blob}"))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
-fn broken(error: io::Error) -> io::Error {
+fn transfer_error(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("the transfer was interrupted: {error}"))
 }
 
@@ -239,7 +239,7 @@ mod tests {
         let (near, far) = duplex(4096);
         let sending = tokio::spawn(async move {
             let mut sender = Sender(Box::new(far));
-            assert_eq!(sender.wanted().await?, manifest().digest());
+            assert_eq!(sender.read_request().await?, manifest().digest());
             sender.send(&image).await
         });
         (open(near).await.unwrap(), sending)
@@ -290,7 +290,7 @@ mod tests {
     async fn blob_from_malicious_or_stalled_sender_never_completes() {
         let pinned = answer(CONTENT, &manifest().encode());
         let other = Manifest { config: blob(b"{}"), ..manifest() };
-        for (answers, expected) in [
+        for (responses, expected) in [
             (answer(CONTENT, &other.encode()), "does not match the pinned image"),
             (
                 [&[CONTENT][..], &[0xff; 8], &vec![b' '; MANIFEST_BYTES_MAX as usize]].concat(),
@@ -303,7 +303,7 @@ mod tests {
             ([&pinned[..], &answer(CONTENT, LAYER)[..100]].concat(), "it stalled for 60 s"),
         ] {
             let (near, mut far) = duplex(1 << 20);
-            far.write_all(&answers).await.unwrap();
+            far.write_all(&responses).await.unwrap();
             let (bytes, end) = match open(near).await {
                 Ok(mut receiver) => fetch(&mut receiver, blob(LAYER)).await,
                 Err(error) => (Vec::new(), Err(error)),

@@ -33,7 +33,7 @@ pub(crate) fn is_generated(volume: &str) -> bool {
 }
 
 /// Adds the mounts of one of a model's services.
-pub(crate) fn of_service(found: &mut Description, model: &Value, name: &str) {
+pub(crate) fn add_service_mounts(found: &mut Description, model: &Value, name: &str) {
     let service = &model["services"][name];
     let mounted = &mut found.mounted;
     let memory = service["tmpfs"].as_str().into_iter().chain(items(&service["tmpfs"]).iter().map(text));
@@ -43,7 +43,7 @@ pub(crate) fn of_service(found: &mut Description, model: &Value, name: &str) {
         if volume["type"] == "tmpfs" {
             mounted.covered.insert((name.to_owned(), cleaned_path(text(&volume["target"]))));
         } else {
-            mounted.mounts.push(wanted(model, name, volume));
+            mounted.mounts.push(parse_mount(model, name, volume));
         }
     }
     for giver in items(&service["volumes_from"]).iter().map(text) {
@@ -52,7 +52,7 @@ pub(crate) fn of_service(found: &mut Description, model: &Value, name: &str) {
     }
 }
 
-fn wanted(model: &Value, service: &str, volume: &Value) -> WantedMount {
+fn parse_mount(model: &Value, service: &str, volume: &Value) -> WantedMount {
     let source = text(&volume["source"]);
     let target = text(&volume["target"]);
     let mount = |origin, name: &str, source: &str| Mount {
@@ -94,7 +94,7 @@ fn wanted(model: &Value, service: &str, volume: &Value) -> WantedMount {
 }
 
 /// Returns the volumes and bind mounts of an inspected container, with their sources.
-pub(crate) fn present(container: &Value, service: &str) -> Vec<Mount> {
+pub(crate) fn existing_mounts(container: &Value, service: &str) -> Vec<Mount> {
     let of = |about: &Value| {
         let target = cleaned_path(text(&about["Destination"]));
         let volume = text(&about["Name"]);
@@ -104,9 +104,9 @@ pub(crate) fn present(container: &Value, service: &str) -> Vec<Mount> {
             "volume" => (MountOrigin::Volume, volume.to_owned(), volume.to_owned()),
             _ => return None,
         };
-        let mut asked = items(&container["HostConfig"]["Mounts"]).iter();
-        let asked = asked.find(|asked| cleaned_path(text(&asked["Target"])) == target);
-        let options = asked.map_or(&Value::Null, |asked| &asked["VolumeOptions"]);
+        let mut requested = items(&container["HostConfig"]["Mounts"]).iter();
+        let requested = requested.find(|requested| cleaned_path(text(&requested["Target"])) == target);
+        let options = requested.map_or(&Value::Null, |requested| &requested["VolumeOptions"]);
         let is_own = |propagation: &&str| origin == MountOrigin::Bind && *propagation != "rprivate";
         // The engine labels every volume automatically, so the option only matters for bind mounts.
         let is_label = |mode: &&str| origin == MountOrigin::Bind && ["z", "Z"].contains(mode);
@@ -128,9 +128,9 @@ pub(crate) fn present(container: &Value, service: &str) -> Vec<Mount> {
 }
 
 /// Adds the mounts of a single container, including those from `--volumes-from`.
-pub(crate) fn of_container(found: &mut Description, container: &Value) {
-    let wanted = |mount| WantedMount { mount, state: SourceState::Present, creation: None };
-    found.mounted.mounts.extend(present(container, "").into_iter().map(wanted));
+pub(crate) fn add_container_mounts(found: &mut Description, container: &Value) {
+    let requested = |mount| WantedMount { mount, state: SourceState::Present, creation: None };
+    found.mounted.mounts.extend(existing_mounts(container, "").into_iter().map(requested));
     let memory = items(&container["Mounts"]).iter().filter(|mount| mount["Type"] == "tmpfs");
     let paths = memory.map(|mount| text(&mount["Destination"]));
     let paths = paths.chain(members(&container["HostConfig"]["Tmpfs"]).map(|(path, _)| path.as_str()));

@@ -150,9 +150,9 @@ impl Holders<'_> {
             return self.client.post(&format!("/containers/create?name={name}"), &body).await.map(drop);
         }
         let pod = self.pod();
-        let answer = self.client.send(Request::post("/libpod/pods/create").json(&request::pod(&pod))).await?;
-        if answer.status != StatusCode::CONFLICT {
-            answer.success()?;
+        let response = self.client.send(Request::post("/libpod/pods/create").json(&request::pod(&pod))).await?;
+        if response.status != StatusCode::CONFLICT {
+            response.success()?;
         }
         let body = request::for_podman(self.names, name, &pod, image, volumes);
         self.client.post("/libpod/containers/create", &body).await.map(drop)
@@ -175,7 +175,7 @@ fn choose(listed: &[Value], claims: &VolumeClaims, is_podman: bool) -> BTreeSet<
     let mut chosen = BTreeSet::new();
     for volume in listed {
         let name = text(&volume["Name"]);
-        let is_held = match Volume::of(volume) {
+        let is_held = match Volume::from_inspection(volume) {
             // A single volume whose directory was deleted would keep the holder from starting, leaving all others
             // unprotected.
             Volume::Kept(directory) if claims.names(name) => directory.try_exists().unwrap_or(true),

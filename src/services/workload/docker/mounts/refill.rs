@@ -25,7 +25,7 @@ use rustix::fs::{
 
 use super::{
     archive::{self, ROOT, below},
-    storage::Lasting,
+    storage::PersistentDirectory,
 };
 
 const PLACED: &str = "user.postroad.placed";
@@ -51,7 +51,7 @@ pub(super) fn mark_first(draft: &Path) {
 
 /// Opens a path without following symlinks or blocking, because a container may have replaced a file with a symlink or
 /// a pipe.
-fn open(lasting: &Lasting, path: &Path, access: OFlags) -> io::Result<File> {
+fn open(lasting: &PersistentDirectory, path: &Path, access: OFlags) -> io::Result<File> {
     let (above, name) = lasting.parent(path, false)?;
     let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(File::from(openat(&above, name, flags, Mode::empty())?))
@@ -64,7 +64,7 @@ fn read_mark(root: &File, attribute: &str) -> Option<String> {
 }
 
 /// Describes a copy, or returns `None` if the path is missing or is outside the workload's directory.
-pub(super) fn inspect(lasting: &Lasting, path: &Path) -> Option<Filling> {
+pub(super) fn inspect(lasting: &PersistentDirectory, path: &Path) -> Option<Filling> {
     let root = open(lasting, path, OFlags::RDONLY).ok()?;
     Some(Filling {
         is_directory: root.metadata().ok()?.is_dir(),
@@ -74,7 +74,7 @@ pub(super) fn inspect(lasting: &Lasting, path: &Path) -> Option<Filling> {
     })
 }
 
-pub(super) fn deploy(lasting: &Lasting, path: &Path, packed: &[u8], is_forced: bool) -> io::Result<()> {
+pub(super) fn deploy(lasting: &PersistentDirectory, path: &Path, packed: &[u8], is_forced: bool) -> io::Result<()> {
     with_unpacked(lasting, path, packed, |new| {
         let copy = inspect(lasting, path).unwrap_or_default();
         if !copy.is_untouched() && !is_forced {
@@ -82,35 +82,35 @@ pub(super) fn deploy(lasting: &Lasting, path: &Path, packed: &[u8], is_forced: b
         }
         let fingerprint = archive::fingerprint(new).ok_or_else(too_large)?;
         if copy.present.is_some() {
-            let present = archive::for_node(path, Vec::new())?;
-            keep_version(lasting, path, copy.updated.as_deref().unwrap_or(FIRST), &present)?;
+            let existing = archive::for_node(path, Vec::new())?;
+            keep_version(lasting, path, copy.updated.as_deref().unwrap_or(FIRST), &existing)?;
         }
         keep_version(lasting, path, &fingerprint, packed)?;
         replace_files(lasting, path, new, copy.is_untouched(), Some(&fingerprint))
     })
 }
 
-/// Restores an unmodified copy to the update with the fingerprint `wanted`, or to its state before any update if
-/// `wanted` is `None`. If this host did not deploy those files itself, the copy is left unchanged.
-pub(crate) fn follow(lasting: &Lasting, path: &Path, wanted: Option<&str>) -> io::Result<()> {
+/// Restores an unmodified copy to the update with the fingerprint `desired`, or to its state before any update if
+/// `desired` is `None`. If this host did not deploy those files itself, the copy is left unchanged.
+pub(crate) fn follow(lasting: &PersistentDirectory, path: &Path, desired: Option<&str>) -> io::Result<()> {
     let Some(copy) = inspect(lasting, path) else { return Ok(()) };
-    let is_fingerprint = wanted.is_none_or(|wanted| wanted.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    if copy.updated.as_deref() == wanted || !copy.is_untouched() || !is_fingerprint {
+    let is_fingerprint = desired.is_none_or(|desired| desired.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    if copy.updated.as_deref() == desired || !copy.is_untouched() || !is_fingerprint {
         return Ok(());
     }
-    match fs::read(versions(lasting, path).join(wanted.unwrap_or(FIRST))) {
-        Ok(packed) => with_unpacked(lasting, path, &packed, |files| replace_files(lasting, path, files, true, wanted)),
+    match fs::read(versions(lasting, path).join(desired.unwrap_or(FIRST))) {
+        Ok(packed) => with_unpacked(lasting, path, &packed, |files| replace_files(lasting, path, files, true, desired)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-fn versions(lasting: &Lasting, path: &Path) -> PathBuf {
+fn versions(lasting: &PersistentDirectory, path: &Path) -> PathBuf {
     let digest = postroad_trust::sha256(&[path.as_os_str().as_encoded_bytes()]);
     lasting.all.join(VERSIONS).join(HEXLOWER.encode(&digest[..16]))
 }
 
-fn keep_version(lasting: &Lasting, path: &Path, name: &str, packed: &[u8]) -> io::Result<()> {
+fn keep_version(lasting: &PersistentDirectory, path: &Path, name: &str, packed: &[u8]) -> io::Result<()> {
     // Validate the name, because it comes from an attribute that a container can write.
     if name != FIRST && !name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(());
@@ -134,7 +134,7 @@ fn keep_version(lasting: &Lasting, path: &Path, name: &str, packed: &[u8]) -> io
 
 /// Unpacks an archive into a temporary directory, and runs `work` on the files to update the copy at `path`.
 fn with_unpacked(
-    lasting: &Lasting,
+    lasting: &PersistentDirectory,
     path: &Path,
     packed: &[u8],
     work: impl FnOnce(&Path) -> io::Result<()>,
@@ -150,7 +150,7 @@ fn too_large() -> io::Error {
 }
 
 fn replace_files(
-    lasting: &Lasting,
+    lasting: &PersistentDirectory,
     path: &Path,
     new: &Path,
     is_untouched: bool,
@@ -181,7 +181,7 @@ fn replace_files(
 
 /// Writes a file in place. An existing file keeps its inode, which a container may have bind-mounted, along with its
 /// owner and attributes.
-fn write_file(lasting: &Lasting, from: &Path, to: &Path) -> io::Result<()> {
+fn write_file(lasting: &PersistentDirectory, from: &Path, to: &Path) -> io::Result<()> {
     let mut file = match open(lasting, to, OFlags::WRONLY) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn overwrites_only_unmodified_copy_without_force_and_never_follows_symlinks() {
         let directory = TempDir::new().unwrap();
-        let lasting = Lasting { all: directory.path().join("mounts"), workload: "shop".parse().unwrap() };
+        let lasting = PersistentDirectory { all: directory.path().join("mounts"), workload: "shop".parse().unwrap() };
         let local = directory.path().join("conf");
         let copy = lasting.directory().join("project/conf");
         let pack = || archive::for_node(&local, Vec::new()).unwrap();
@@ -231,13 +231,13 @@ mod tests {
             assert_eq!(["main", "sites/new", "old"].map(read), ["second", "new", ""]);
             let second = archive::fingerprint(&local);
             assert_eq!(inspect(&lasting, &copy).unwrap().updated, second);
-            for (wanted, expected) in [
+            for (desired, expected) in [
                 (Some("0123"), ["second", "new", ""]),
                 (None, ["a long first version", "", "old"]),
                 (second.as_deref(), ["second", "new", ""]),
             ] {
-                follow(&lasting, &copy, wanted).unwrap();
-                assert_eq!(["main", "sites/new", "old"].map(read), expected, "{wanted:?}");
+                follow(&lasting, &copy, desired).unwrap();
+                assert_eq!(["main", "sites/new", "old"].map(read), expected, "{desired:?}");
             }
         }
 

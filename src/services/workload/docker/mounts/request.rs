@@ -72,7 +72,7 @@ fn source(mount: &Mount, setup: &Setup<'_>) -> Source {
     }
 }
 
-fn of<'a>(setup: &'a Setup<'_>, service: &'a str) -> impl Iterator<Item = (&'a Mount, Source)> {
+fn service_mounts<'a>(setup: &'a Setup<'_>, service: &'a str) -> impl Iterator<Item = (&'a Mount, Source)> {
     recorded(setup).filter(move |mount| mount.service == service).map(move |mount| (mount, source(mount, setup)))
 }
 
@@ -96,7 +96,7 @@ fn without_unset(mut options: Value) -> Value {
 
 /// Adds a service's mounts to a Compose model, and declares the volumes that they need in the model's `volumes`.
 pub(crate) fn add_to_service(setup: &Setup<'_>, name: &str, service: &mut Object, volumes: &mut Object) {
-    for (mount, source) in of(setup, name) {
+    for (mount, source) in service_mounts(setup, name) {
         let mut entry = match source {
             Source::Volume(volume) => {
                 volumes.insert(volume.clone(), json!({ "name": volume, "external": true }));
@@ -121,7 +121,7 @@ pub(crate) fn add_to_service(setup: &Setup<'_>, name: &str, service: &mut Object
 
 /// Adds a single container's mounts to its `HostConfig`.
 pub(crate) fn add_to_container(setup: &Setup<'_>, host: &mut Object) {
-    for (mount, source) in of(setup, ONLY_SERVICE) {
+    for (mount, source) in service_mounts(setup, ONLY_SERVICE) {
         // A newer image may declare a volume where the definition has a tmpfs, which the CLI could not see.
         let memory = members(member(host, "Tmpfs")).map(|(path, _)| path.as_str());
         let mut taken = memory.chain(items(member(host, "Mounts")).iter().map(|other| text(&other["Target"])));
@@ -175,7 +175,9 @@ pub(crate) async fn prepare(
             }
             (MountKind::Data | MountKind::Host, Source::Path(path), _) => {
                 let kind = mount.kind;
-                if let Ok(Some(point)) = spawn_blocking(move || unmounted::point_of(Path::new(&path), kind)).await {
+                if let Ok(Some(point)) =
+                    spawn_blocking(move || unmounted::unmounted_point(Path::new(&path), kind)).await
+                {
                     return Err(EngineError::refused(format!(
                         "{} is not mounted, but {} needs it. Mount it, or remove it from /etc/fstab",
                         point.display(),
@@ -187,8 +189,8 @@ pub(crate) async fn prepare(
                 }
             }
             (MountKind::Config, Source::Path(path), Some(gate)) => {
-                let failed = |why: String| {
-                    EngineError::refused(format!("could not provide the files for {}: {why}", mount.place()))
+                let failed = |reason: String| {
+                    EngineError::refused(format!("could not provide the files for {}: {reason}", mount.place()))
                 };
                 let packed = files
                     .get(&mount.source)
@@ -235,7 +237,7 @@ pub(crate) async fn has_volume(client: &Client, name: &str) -> Result<bool, Engi
     match client.get(&format!("/volumes/{}", escaped(name))).await {
         Err(error) if error.kind == EngineErrorKind::Missing => Ok(false),
         // Podman also matches a prefix of a name.
-        answer => answer.map(|volume| volume["Name"] == name),
+        response => response.map(|volume| volume["Name"] == name),
     }
 }
 
@@ -281,22 +283,24 @@ pub(super) fn declared(image: &Value) -> impl Iterator<Item = String> {
     members(&image["Config"]["Volumes"]).map(|(path, _)| cleaned_path(path))
 }
 
-/// Rejects an image for which the engine would create an anonymous volume. `asked` lists the container's mount targets.
+/// Rejects an image for which the engine would create an anonymous volume. `requested` lists the container's mount
+/// targets.
 pub(crate) async fn check_image(
     client: &Client,
     setup: &Setup<'_>,
     service: &str,
-    asked: &[&str],
+    requested: &[&str],
 ) -> Result<(), EngineError> {
     // Checking in the dry run is enough, because one precedes every start.
     if setup.epoch != TRIAL {
         return Ok(());
     }
     let image = client.get(&format!("/images/{}/json", escaped(setup.image(service)?))).await?;
-    let is_asked =
-        |path: &String| asked.iter().any(|volume| cleaned_path(volume.split(':').next().unwrap_or(volume)) == *path);
-    let lacking = declared(&image).find(|path| !is_asked(path));
-    lacking.map_or(Ok(()), |path| Err(undeclared(service, &path)))
+    let is_asked = |path: &String| {
+        requested.iter().any(|volume| cleaned_path(volume.split(':').next().unwrap_or(volume)) == *path)
+    };
+    let missing = declared(&image).find(|path| !is_asked(path));
+    missing.map_or(Ok(()), |path| Err(undeclared(service, &path)))
 }
 
 /// Rejects a created container that has an unrequested volume, or that is missing a requested subpath.
@@ -306,7 +310,7 @@ pub(crate) fn check_created(created: &Value, setup: &Setup<'_>, service: &str) -
         let is_asked = |(mount, source): &(&Mount, Source)| {
             mount.target == path && matches!(source, Source::Volume(name) if volume["Name"] == name.as_str())
         };
-        let (mount, _) = of(setup, service).find(is_asked).ok_or_else(|| undeclared(service, &path))?;
+        let (mount, _) = service_mounts(setup, service).find(is_asked).ok_or_else(|| undeclared(service, &path))?;
         let has_subpath = |made: &Value| made["Target"] == path && made["VolumeOptions"]["Subpath"] == mount.subpath;
         if !subpath(mount).is_empty() && !items(&created["HostConfig"]["Mounts"]).iter().any(has_subpath) {
             let message = format!(

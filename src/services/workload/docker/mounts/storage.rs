@@ -57,7 +57,7 @@ pub(crate) struct Storage<'a> {
 
 impl Storage<'_> {
     pub(crate) async fn run(&self, task: StorageTask) -> Result<Value, EngineError> {
-        let lasting = |workload: Name| Lasting { all: self.directory.to_owned(), workload };
+        let lasting = |workload: Name| PersistentDirectory { all: self.directory.to_owned(), workload };
         match task {
             StorageTask::Pull { reference } => self.images.refresh(&reference).await.map(|()| Value::Null),
             StorageTask::ImageVolumes { images } => {
@@ -108,8 +108,8 @@ impl Storage<'_> {
                 on_disk(move || refill::deploy(&lasting, Path::new(&path), &packed, is_forced).map(|()| Value::Null))
                     .await
             }
-            StorageTask::BusyPorts { workload, ports: wanted } => {
-                ports::find_busy(self.client, &workload, &wanted).await.map(|busy| json!(busy))
+            StorageTask::BusyPorts { workload, ports: requested } => {
+                ports::find_busy(self.client, &workload, &requested).await.map(|busy| json!(busy))
             }
             StorageTask::HasSelinux => {
                 let info = self.client.get("/info").await?;
@@ -209,12 +209,12 @@ fn differing(root: &Path, digests: BTreeMap<String, String>) -> Option<Vec<Strin
 
 /// The persistent directory for a workload's relative bind mounts. Containers can write to it, so symlinks are never
 /// followed.
-pub(crate) struct Lasting {
+pub(crate) struct PersistentDirectory {
     pub(crate) all: PathBuf,
     pub(crate) workload: Name,
 }
 
-impl Lasting {
+impl PersistentDirectory {
     pub(super) fn directory(&self) -> PathBuf {
         self.all.join(self.workload.as_str())
     }

@@ -11,7 +11,7 @@ use postroad_actors::ports::engine::Gate;
 use tar::{Builder, EntryType, Header};
 use tempfile::TempDir;
 
-use super::{archive, request::fill, storage::Lasting};
+use super::{archive, request::fill, storage::PersistentDirectory};
 
 fn local(directory: &Path) -> &Path {
     fs::create_dir_all(directory.join("sub")).unwrap();
@@ -22,7 +22,7 @@ fn local(directory: &Path) -> &Path {
     directory
 }
 
-fn send(lasting: &Lasting, from: &Path) {
+fn send(lasting: &PersistentDirectory, from: &Path) {
     let bytes = archive::for_node(from, Vec::new()).unwrap();
     lasting.upload(0, &bytes[..10]).unwrap();
     lasting.upload(10, &bytes[10..]).unwrap();
@@ -32,7 +32,7 @@ fn send(lasting: &Lasting, from: &Path) {
 fn persistent_directory_is_filled_once_and_paths_cannot_escape_it() {
     let temporary = TempDir::new().unwrap();
     let (from, all) = (temporary.path().join("local"), temporary.path().join("mounts"));
-    let lasting = Lasting { all, workload: "shop".parse().unwrap() };
+    let lasting = PersistentDirectory { all, workload: "shop".parse().unwrap() };
     let path = lasting.directory().join("project/files");
     assert!(!lasting.has(&path).unwrap());
     send(&lasting, local(&from));

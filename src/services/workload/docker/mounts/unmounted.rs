@@ -9,15 +9,15 @@ use std::{
 use postroad_cluster::workload::container::mount::MountKind;
 
 /// Returns the `/etc/fstab` mount point that contains `source`, if nothing is mounted there.
-pub(crate) fn point_of(source: &Path, kind: MountKind) -> Option<PathBuf> {
+pub(crate) fn unmounted_point(source: &Path, kind: MountKind) -> Option<PathBuf> {
     let read = |path| fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     find(&read("/etc/fstab")?, &read("/proc/self/mounts")?, source, kind)
 }
 
-fn find(wanted: &str, mounted: &str, source: &Path, kind: MountKind) -> Option<PathBuf> {
+fn find(fstab: &str, mounted: &str, source: &Path, kind: MountKind) -> Option<PathBuf> {
     let is_mounted = |point: &Path| point.parent().is_none() || points(mounted).any(|other| other == point);
     // Check the tables first, because accessing a network share can hang.
-    let absent = points(wanted).filter(|point| point.is_absolute() && !is_mounted(point));
+    let absent = points(fstab).filter(|point| point.is_absolute() && !is_mounted(point));
     let mut absent = absent.filter_map(|point| point.canonicalize().ok()).filter(|point| !is_mounted(point));
     let point = absent.find(|point| source.canonicalize().unwrap_or_else(|_| source.to_owned()).starts_with(point))?;
     // If data is present, it belongs to the workload, even if an outdated fstab entry says otherwise.
@@ -41,7 +41,7 @@ mod tests {
         fs::create_dir_all(root.join("my disk/films")).unwrap();
         std::os::unix::fs::symlink("my disk", root.join("link")).unwrap();
         let disk = r"nas:/ ROOT/my\040disk/ nfs nofail 0 0";
-        for (wanted, mounted, source, kind, is_found) in [
+        for (fstab, mounted, source, kind, is_found) in [
             (disk, "", "my disk", MountKind::Host, true),
             (disk, "", "my disk/films", MountKind::Data, true),
             (disk, "", "my disk", MountKind::Data, false),
@@ -52,8 +52,8 @@ mod tests {
             ("nas:/ ROOT/link nfs", disk, "link/films", MountKind::Host, false),
             ("nas:/ ROOT/hidden nfs\n/dev/a / ext4\n/dev/b none swap", "", "hidden", MountKind::Host, false),
         ] {
-            let [wanted, mounted] = [wanted, mounted].map(|table| table.replace("ROOT", root.to_str().unwrap()));
-            assert_eq!(find(&wanted, &mounted, &root.join(source), kind).is_some(), is_found, "{wanted} {source}");
+            let [fstab, mounted] = [fstab, mounted].map(|table| table.replace("ROOT", root.to_str().unwrap()));
+            assert_eq!(find(&fstab, &mounted, &root.join(source), kind).is_some(), is_found, "{fstab} {source}");
         }
     }
 }

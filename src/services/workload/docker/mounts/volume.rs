@@ -19,7 +19,7 @@ pub(crate) enum Volume {
 }
 
 impl Volume {
-    pub(crate) fn of(inspected: &Value) -> Self {
+    pub(crate) fn from_inspection(inspected: &Value) -> Self {
         let [kind, device, options] = ["type", "device", "o"].map(|key| text(&inspected["Options"][key]));
         let driver = text(&inspected["Driver"]);
         let directory = text(&inspected["Mountpoint"]);
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn only_a_local_volume_without_a_mount_of_its_own_has_a_directory() {
         let of = |driver: &str, options: Value| {
-            Volume::of(&json!({ "Driver": driver, "Mountpoint": "/v", "Options": options }))
+            Volume::from_inspection(&json!({ "Driver": driver, "Mountpoint": "/v", "Options": options }))
         };
         assert_eq!(of("local", Value::Null), Volume::Kept("/v".into()));
         assert_eq!(of("local", json!({ "o": "uid=5" })), Volume::Kept("/v".into()));

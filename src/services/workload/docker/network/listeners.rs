@@ -20,7 +20,7 @@ use tokio::task::AbortHandle;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
 
 /// The link that receives a listener's connections, and the gateway to that link.
-type Way = Arc<Mutex<(Name, Arc<dyn LinkGateway>)>>;
+type LinkRoute = Arc<Mutex<(Name, Arc<dyn LinkGateway>)>>;
 
 /// The listeners, keyed by namespace and address.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ struct Listener {
     task: AbortHandle,
     /// Updated in place when other links change or the alias points to a new link, so that no connection is refused
     /// meanwhile.
-    way: Way,
+    route: LinkRoute,
 }
 
 impl Drop for Listener {
@@ -60,7 +60,7 @@ impl Listeners {
                 let key = (id, address);
                 match before.remove(&key).map_or_else(|| Listener::open(namespace, link, address, gateway), Ok) {
                     Ok(listener) => {
-                        *lock(&listener.way) = (link.clone(), Arc::clone(gateway));
+                        *lock(&listener.route) = (link.clone(), Arc::clone(gateway));
                         self.0.insert(key, listener);
                     }
                     Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -86,17 +86,17 @@ impl Listener {
         let runtime = gateway.runtime();
         let _entered = runtime.enter();
         let listener = namespace.listen(address)?;
-        let way = Arc::new(Mutex::new((link.clone(), Arc::clone(gateway))));
-        let task = runtime.spawn(accept(listener, Arc::clone(&way))).abort_handle();
-        Ok(Self { task, way })
+        let route = Arc::new(Mutex::new((link.clone(), Arc::clone(gateway))));
+        let task = runtime.spawn(accept(listener, Arc::clone(&route))).abort_handle();
+        Ok(Self { task, route })
     }
 }
 
-async fn accept(listener: Arc<dyn TcpListener>, way: Way) {
+async fn accept(listener: Arc<dyn TcpListener>, route: LinkRoute) {
     loop {
-        let accepting = lock(&way).1.accept(Arc::clone(&listener));
+        let accepting = lock(&route).1.accept(Arc::clone(&listener));
         let accepted = accepting.await;
-        let (link, gateway) = lock(&way).clone();
+        let (link, gateway) = lock(&route).clone();
         match accepted {
             Ok(tcp) => gateway.carry(&link, tcp).await,
             Err(error) => {

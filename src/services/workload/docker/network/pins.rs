@@ -26,7 +26,8 @@ pub(super) fn write(container: &Container, pinned: &[&Container]) -> Result<(), 
         return Ok(());
     }
     let path = Path::new(&container.hosts_path);
-    let failed = |why: String| format!("could not update the addresses in the container {}: {why}", container.name);
+    let failed =
+        |reason: String| format!("could not update the addresses in the container {}: {reason}", container.name);
     let before = hosts::read(path).map_err(|error| failed(error.to_string()))?;
     let after = with_pins(&before, container, pinned);
     if after == before {

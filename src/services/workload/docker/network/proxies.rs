@@ -17,7 +17,7 @@ use super::process;
 
 /// A new worker counts only after it is seen in two polls this far apart. nginx tells the old workers to exit 100 ms
 /// after it starts the new ones, and a new HAProxy worker may still reject its configuration.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The timeout for a reload. A master that cannot use its configuration only logs an error.
 const RELOAD_MAX: Duration = Duration::from_secs(10);
@@ -55,10 +55,10 @@ pub(super) fn reload(container: &Container) -> Result<usize, ReloadError> {
 }
 
 fn await_new_worker(before: &BTreeSet<u32>, workers: impl Fn() -> BTreeSet<u32>) -> bool {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut seen = BTreeSet::new();
-    while began.elapsed() < RELOAD_MAX {
-        sleep(LOOK_INTERVAL);
+    while started.elapsed() < RELOAD_MAX {
+        sleep(POLL_INTERVAL);
         let now = workers();
         if now.intersection(&seen).any(|worker| !before.contains(worker)) {
             return true;

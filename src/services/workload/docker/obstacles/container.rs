@@ -49,7 +49,7 @@ pub(crate) fn managed(found: &mut Description, container: &Value) {
     let labels = &container["Config"]["Labels"];
     if is_set(&labels[OWNER]) {
         let message = format!("{} is a replica of the workload {}", name(container), text(&labels[WORKLOAD]));
-        found.refuse(ALREADY_MANAGED, message, "To see it, run: postroad workload list");
+        found.add_obstacle(ALREADY_MANAGED, message, "To see it, run: postroad workload list");
     }
 }
 
@@ -60,9 +60,9 @@ pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool)
     let host = &container["HostConfig"];
     match text(&container["State"]["Status"]) {
         "running" => {}
-        "paused" => found.refuse(NOT_RUNNING, format!("{name} is paused"), format!("Run: docker unpause {name}")),
+        "paused" => found.add_obstacle(NOT_RUNNING, format!("{name} is paused"), format!("Run: docker unpause {name}")),
         "restarting" => {
-            found.refuse(
+            found.add_obstacle(
                 NOT_RUNNING,
                 format!("{name} keeps restarting"),
                 format!("Check its logs: docker logs {name}"),
@@ -70,7 +70,7 @@ pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool)
         }
         other => {
             let message = format!("{name} is not running: its state is {other}");
-            found.refuse(NOT_RUNNING, message, format!("Start it: docker start {name}"));
+            found.add_obstacle(NOT_RUNNING, message, format!("Start it: docker start {name}"));
         }
     }
     if container["State"]["Health"]["Status"] == "unhealthy" {
@@ -81,18 +81,22 @@ pub(crate) fn state(found: &mut Description, container: &Value, is_podman: bool)
     for (label, manager) in [("com.docker.swarm.task.id", "Swarm"), ("io.kubernetes.pod.uid", "Kubernetes")] {
         if is_set(&labels[label]) {
             let message = format!("{name} is managed by {manager}, which would restart it");
-            found.refuse(ALREADY_MANAGED, message, "Create a workload from its image instead: postroad workload add");
+            found.add_obstacle(
+                ALREADY_MANAGED,
+                message,
+                "Create a workload from its image instead: postroad workload add",
+            );
         }
     }
     if host["AutoRemove"] == true {
         let message = format!("{name} was started with --rm, so stopping it would delete it");
-        found.refuse(AUTO_REMOVE, message, "Recreate it without --rm");
+        found.add_obstacle(AUTO_REMOVE, message, "Recreate it without --rm");
     }
     let policy = text(&host["RestartPolicy"]["Name"]);
     if is_podman && !["", "no"].contains(&policy) {
         let message =
             format!("{name} has --restart {policy}, which Podman cannot turn off while the container is running");
-        found.refuse(RESTART_POLICY, message, "Recreate it with --restart no");
+        found.add_obstacle(RESTART_POLICY, message, "Recreate it with --restart no");
     }
 }
 
@@ -108,18 +112,18 @@ pub(crate) fn settings(found: &mut Description, container: &Value) {
             text(&mount["Type"]),
             text(&mount["Destination"])
         );
-        found.refuse(HAS_MOUNTS, message, "Recreate it with a volume or a bind mount at that path");
+        found.add_obstacle(HAS_MOUNTS, message, "Recreate it with a volume or a bind mount at that path");
     }
     for (key, flag) in MODES.into_iter().filter(|(key, _)| text(&host[*key]).starts_with("container:")) {
         let message = format!("{name} shares a namespace with another container, which would not move with it");
         let hint =
             format!("Recreate it without {flag} {}, or put both containers in a Compose project", text(&host[key]));
-        found.refuse(NEEDS_CONTAINER, message, hint);
+        found.add_obstacle(NEEDS_CONTAINER, message, hint);
     }
     let endpoints = || members(&container["NetworkSettings"]["Networks"]);
     if is_set(&host["Links"]) || endpoints().any(|(_, endpoint)| is_set(&endpoint["Links"])) {
         let message = format!("{name} is linked to another container, which would not move with it");
-        found.refuse(
+        found.add_obstacle(
             NEEDS_CONTAINER,
             message,
             "Recreate it without Docker's --link, or put both containers in a Compose project",

@@ -20,16 +20,16 @@ const SECTIONS: [(&str, &str); 4] = [
 
 const TOP: &str = "configs include name networks secrets services version volumes";
 
-pub(crate) fn judge(found: &mut Description, model: &Value) {
-    let mut unknown = others(model, TOP).map(str::to_owned).collect::<Vec<_>>();
+pub(crate) fn validate(found: &mut Description, model: &Value) {
+    let mut unknown = unknown_keys(model, TOP).map(str::to_owned).collect::<Vec<_>>();
     for (section, known) in SECTIONS {
         for (name, entry) in members(&model[section]) {
-            unknown.extend(others(entry, known).map(|key| format!("{section}.{name}.{key}")));
+            unknown.extend(unknown_keys(entry, known).map(|key| format!("{section}.{name}.{key}")));
         }
     }
     for key in unknown {
         let message = format!("the project uses {key}, which Postroad does not support");
-        found.refuse(COMPOSE_UNSUPPORTED, message, format!("Remove {key}"));
+        found.add_obstacle(COMPOSE_UNSUPPORTED, message, format!("Remove {key}"));
     }
     for (key, network) in members(&model["networks"]) {
         let mut own = network.as_object().cloned().unwrap_or_default();
@@ -62,7 +62,7 @@ pub(crate) fn is_plain(network: &Object) -> bool {
 }
 
 /// Returns the keys of an object that are set, and are neither in `known` nor `x-` extensions.
-pub(super) fn others<'a>(object: &'a Value, known: &'a str) -> impl Iterator<Item = &'a str> {
+pub(super) fn unknown_keys<'a>(object: &'a Value, known: &'a str) -> impl Iterator<Item = &'a str> {
     let set = members(object).filter(|(_, value)| is_set(value)).map(|(key, _)| key.as_str());
     set.filter(move |key| !is_among(known, key) && !key.starts_with("x-"))
 }

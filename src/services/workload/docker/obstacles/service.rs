@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     COMPOSE_UNSUPPORTED, Findings as _, HAS_MOUNTS, HOST_PORTS, NEEDS_CONTAINER, SETTING_DROPPED, advice,
-    keys::{is_among, others},
+    keys::{is_among, unknown_keys},
     lines::Lines,
 };
 use crate::workload::docker::{
@@ -32,15 +32,15 @@ const REPLACED: &str = "attach build configs container_name develop env_file ext
     profiles pull_policy pull_refresh_after restart secrets volumes_from";
 
 /// The `deploy` keys that only Swarm uses, except for `update_config.order`.
-const OF_SWARM: &str = "endpoint_mode labels mode placement rollback_config update_config";
+const SWARM_KEYS: &str = "endpoint_mode labels mode placement rollback_config update_config";
 
-pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service: &Object) {
+pub(crate) fn validate(found: &mut Description, lines: &Lines, name: &str, service: &Object) {
     for (key, value) in service.iter().filter(|(_, value)| is_set(value)) {
         let remove = || format!("Remove {}", lines.place(name, key));
         match key.as_str() {
             "volumes" => {
                 for volume in items(value) {
-                    judge_volume(found, &lines.place(name, key), volume);
+                    check_volume(found, &lines.place(name, key), volume);
                 }
             }
             "use_api_socket" => {
@@ -48,21 +48,25 @@ pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service:
                     "the service {name} sets use_api_socket, which gives it the engine's socket and your registry \
                      credentials"
                 );
-                found.refuse(HAS_MOUNTS, message, format!("{}, and mount the socket under volumes", remove()));
+                found.add_obstacle(HAS_MOUNTS, message, format!("{}, and mount the socket under volumes", remove()));
             }
             "volumes_from" if items(value).iter().any(names_container) => {
                 let message = format!("the service {name} uses the volumes of a container outside the project");
-                found.refuse(NEEDS_CONTAINER, message, format!("{}, and mount them as external volumes", remove()));
+                found.add_obstacle(
+                    NEEDS_CONTAINER,
+                    message,
+                    format!("{}, and mount them as external volumes", remove()),
+                );
             }
             "deploy" => {
-                for setting in others(value, "replicas resources restart_policy") {
+                for setting in unknown_keys(value, "replicas resources restart_policy") {
                     let place = format!("{setting} in {}", lines.place(name, key));
-                    if !is_among(OF_SWARM, setting) {
+                    if !is_among(SWARM_KEYS, setting) {
                         let message =
                             format!("the service {name} uses deploy.{setting}, which Postroad does not support");
-                        found.refuse(COMPOSE_UNSUPPORTED, message, format!("Remove {place}"));
+                        found.add_obstacle(COMPOSE_UNSUPPORTED, message, format!("Remove {place}"));
                     } else if setting == "update_config" && value[setting]["order"].is_string() {
-                        if others(&value[setting], "order").next().is_some() {
+                        if unknown_keys(&value[setting], "order").next().is_some() {
                             let hint = "Use the workload's own flags to set an update's trial period and when it fails";
                             found.warn(SETTING_DROPPED, format!("replicas use only the order of {place}"), hint);
                         }
@@ -76,7 +80,7 @@ pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service:
                 let message = format!("replicas ignore mac_address in {}", lines.place(name, key));
                 found.warn(SETTING_DROPPED, message, "Make sure that the service does not depend on it");
             }
-            "security_opt" => judge_profile(found, &lines.place(name, key), value),
+            "security_opt" => check_profile(found, &lines.place(name, key), value),
             "pull_policy"
                 if *value == "build"
                     || pulls(service).is_none() && !is_among("missing if_not_present", text(value)) =>
@@ -87,7 +91,7 @@ pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service:
             "external_links" | "network_mode" | "ipc" | "uts" | "pid" if names_container(value) => {
                 let message =
                     format!("the service {name} needs a container outside the project, which would not move with it");
-                found.refuse(NEEDS_CONTAINER, message, format!("{}. {}", remove(), advice::LINK));
+                found.add_obstacle(NEEDS_CONTAINER, message, format!("{}. {}", remove(), advice::LINK));
             }
             "ports" => {
                 let ports = some(items(value).iter().map(|port| port["target"].to_string()));
@@ -108,7 +112,7 @@ pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service:
                 let message = format!("the service {name} uses {key}, which Postroad does not support");
                 let hint =
                     format!("{}. To run a step before startup, make it a service that the others depend on", remove());
-                found.refuse(COMPOSE_UNSUPPORTED, message, if key.ends_with("_start") { hint } else { remove() });
+                found.add_obstacle(COMPOSE_UNSUPPORTED, message, if key.ends_with("_start") { hint } else { remove() });
             }
         }
     }
@@ -127,25 +131,25 @@ pub(crate) fn pulls(service: &Object) -> Option<bool> {
     }
 }
 
-fn judge_volume(found: &mut Description, place: &str, volume: &Value) {
+fn check_volume(found: &mut Description, place: &str, volume: &Value) {
     let kind = text(&volume["type"]);
     let path = text(&volume["target"]);
     let bind = &volume["bind"];
-    let unknown = others(volume, "bind consistency read_only source target tmpfs type volume")
-        .chain(others(bind, "create_host_path propagation selinux").filter(|key| bind[*key] != "enabled"))
-        .chain(others(&volume["volume"], "labels nocopy subpath"))
+    let unknown = unknown_keys(volume, "bind consistency read_only source target tmpfs type volume")
+        .chain(unknown_keys(bind, "create_host_path propagation selinux").filter(|key| bind[*key] != "enabled"))
+        .chain(unknown_keys(&volume["volume"], "labels nocopy subpath"))
         .next();
     let unknown =
         if is_among("bind tmpfs volume", kind) { unknown.map(str::to_owned) } else { Some(format!("the type {kind}")) };
     if let Some(what) = unknown {
         let message = format!("the mount at {path} uses {what}, which Postroad does not support");
-        found.refuse(COMPOSE_UNSUPPORTED, message, format!("Change it in {place}"));
+        found.add_obstacle(COMPOSE_UNSUPPORTED, message, format!("Change it in {place}"));
     }
 }
 
 /// Checks seccomp profile paths. The Compose tool reads a profile when it creates a container, and has no project
 /// directory at that point.
-fn judge_profile(found: &mut Description, place: &str, options: &Value) {
+fn check_profile(found: &mut Description, place: &str, options: &Value) {
     let profiles =
         items(options).iter().filter_map(|option| text(option).strip_prefix("seccomp")?.strip_prefix([':', '=']));
     for profile in profiles.filter(|profile| !is_among("builtin unconfined", profile)) {
@@ -153,7 +157,7 @@ fn judge_profile(found: &mut Description, place: &str, options: &Value) {
         if profile.starts_with('/') {
             found.warn(SETTING_DROPPED, "a seccomp profile is not copied, so it must exist on each host", hint);
         } else {
-            found.refuse(
+            found.add_obstacle(
                 COMPOSE_UNSUPPORTED,
                 "a seccomp profile has a relative path, which the hosts cannot resolve",
                 hint,

@@ -71,7 +71,7 @@ const PRIVILEGES: [(&str, &str); 19] = [
 ];
 
 /// Returns a definition's privileges, or the reason why no host will run it.
-pub(crate) fn judge(contents: &Contents) -> Result<Vec<String>, String> {
+pub(crate) fn validate(contents: &Contents) -> Result<Vec<String>, String> {
     let judged = match contents {
         Contents::Container(cloned) => container(cloned),
         Contents::Project(contents) => project(contents),
@@ -129,7 +129,7 @@ fn project(project: &Project) -> Result<Vec<String>, Forbidden> {
     let mut all = Vec::new();
     for (name, service) in &project.services {
         let mut found = Description::default();
-        service::judge(&mut found, &Lines::default(), name, service);
+        service::validate(&mut found, &Lines::default(), name, service);
         // Compose also accepts short forms that differ from the canonical form, and the checks would miss those.
         let is_short = |key: &str, value: &Value| match key {
             // All other mounts belong in the workload's record.

@@ -85,14 +85,14 @@ impl Creation<'_> {
         if setup.info.is_podman {
             // Podman reports settings in a different form than it accepts them, so a copy could lose a setting or its
             // gate.
-            services::narrow(&mut model, &part, &all);
+            services::retain_services(&mut model, &part, &all);
             return create::project(client, tool, &project, &model, &setup.name, setup).await.map(drop);
         }
 
         while !part.numbers.is_empty() {
             let first = Part { counts: first_services(&model, &part), others: part.others.clone(), ..Part::default() };
             let mut narrowed = model.clone();
-            services::narrow(&mut narrowed, &first, &all);
+            services::retain_services(&mut narrowed, &first, &all);
             let draft = format!("{}{DRAFT}", setup.name);
             let templates = create::project(client, tool, &project, &narrowed, &draft, setup).await?;
             try_join_all(templates.iter().map(|template| self.remove(text(&template["Id"])))).await?;
@@ -274,8 +274,8 @@ mod tests {
         let model = json!({ "services": {
             "vpn": {}, "web": { "network_mode": "service:vpn" }, "cron": { "links": ["web:site"] },
         } });
-        for (lacking, expected) in [("cron vpn web", "vpn"), ("cron web", "web"), ("cron vpn", "cron vpn")] {
-            let numbers = lacking.split(' ').map(|name| (name.to_owned(), vec![1])).collect();
+        for (missing, expected) in [("cron vpn web", "vpn"), ("cron web", "web"), ("cron vpn", "cron vpn")] {
+            let numbers = missing.split(' ').map(|name| (name.to_owned(), vec![1])).collect();
             let first = first_services(&model, &Part { numbers, ..Part::default() });
             assert_eq!(first.into_keys().collect::<Vec<_>>().join(" "), expected);
         }

@@ -22,7 +22,7 @@ use crate::workload::docker::{
 };
 
 /// The timeout for listing past events, and for querying systemd's state. Restarting a container waits for both.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 const SIGKILL: i32 = 9;
 
@@ -79,9 +79,9 @@ async fn has_event(
     matches: impl Fn(&Value) -> bool,
 ) -> Result<bool, EngineError> {
     let stamp = |time: OffsetDateTime| format!("{}.{:09}", time.unix_timestamp(), time.nanosecond());
-    let wanted = filters(&[("container", container.id.as_str()), ("event", "kill"), ("event", "stop")]);
-    let path = format!("/events?stream=false&since={}&until={}&{wanted}", stamp(since), stamp(until));
-    let mut events = client.stream(Request::get(path).timeout(ANSWER_MAX)).await?;
+    let filter = filters(&[("container", container.id.as_str()), ("event", "kill"), ("event", "stop")]);
+    let path = format!("/events?stream=false&since={}&until={}&{filter}", stamp(since), stamp(until));
+    let mut events = client.stream(Request::get(path).timeout(RESPONSE_TIMEOUT)).await?;
     while let Some(event) = events.line().await? {
         if matches(&event) {
             return Ok(true);
@@ -111,7 +111,8 @@ async fn is_host_stopping() -> bool {
     let mut command = Command::new("systemctl");
     // Unset `NOTIFY_SOCKET`, or systemctl would report its own exit to the node's service manager.
     command.arg("is-system-running").env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
-    matches!(timeout(ANSWER_MAX, command.output()).await, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
+    let result = timeout(RESPONSE_TIMEOUT, command.output()).await;
+    matches!(result, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
 }
 
 #[cfg(test)]

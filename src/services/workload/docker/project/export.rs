@@ -46,7 +46,7 @@ pub(crate) async fn export(
     directory: &Path,
 ) -> Result<String, EngineError> {
     let failed = |error: io::Error| EngineError::refused(format!("could not write {}: {error}", directory.display()));
-    let name = naming::wanted_project(plan);
+    let name = naming::desired_project(plan);
     let mut images = BTreeMap::new();
     for (service, image) in pinned {
         let repository = format!("{}-{}", plan.workload, service.to_ascii_lowercase());

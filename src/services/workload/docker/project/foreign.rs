@@ -19,7 +19,7 @@ use postroad_cluster::{
 };
 use serde_json::{Value, json};
 
-use super::naming::{listed_name, wanted_project};
+use super::naming::{desired_project, listed_name};
 use crate::workload::docker::{
     client::{Client, Request, escaped, filters},
     definition::{
@@ -98,15 +98,15 @@ fn select<'a>(all: &'a [Value], names: &Names, query: &ForeignQuery) -> Vec<(&'a
             .filter(|listed| label(listed, OWNER) == names.owner() && label(listed, WORKLOAD) == plan.workload.as_str())
     };
     let foreign = || all.iter().filter(|listed| is_foreign(listed));
-    let wanted = wanted_project(plan);
+    let desired = desired_project(plan);
     let mut projects: BTreeSet<&str> = own().map(|listed| label(listed, COMPOSE_PROJECT)).collect();
     projects.extend(query.project.as_deref());
     let uses_mounts = |listed: &Value| {
-        label(listed, COMPOSE_PROJECT) == wanted
+        label(listed, COMPOSE_PROJECT) == desired
             && shares_mount(listed, &plan.program, &[MountKind::Data, MountKind::Host])
     };
     if plan.original.is_some() || foreign().any(uses_mounts) {
-        projects.insert(&wanted);
+        projects.insert(&desired);
     }
 
     let recorded = || plan.original.iter().flat_map(|original| &original.containers);

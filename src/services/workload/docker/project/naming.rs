@@ -25,12 +25,12 @@ pub(super) struct Naming {
     pub(super) project: String,
     /// The project name in the containers' names. It differs from `project` if another project on this host has that
     /// name.
-    wanted_project: String,
+    desired_project: String,
     container_names: BTreeMap<String, String>,
 }
 
 /// Returns the original's project name if this host knows it, and otherwise the workload's name.
-pub(super) fn wanted_project(plan: &ContainerPlan) -> String {
+pub(super) fn desired_project(plan: &ContainerPlan) -> String {
     let original = plan.original.as_ref().or(plan.data.original.as_ref());
     original.map_or_else(|| plan.workload.to_string(), |original| original.name.clone())
 }
@@ -65,22 +65,22 @@ impl Naming {
         earlier: Option<String>,
         listed: &[Value],
     ) -> Self {
-        let wanted_project = wanted_project(setup.plan);
+        let desired_project = desired_project(setup.plan);
         let is_rival = |container: &Value| {
             let labels = &container["Labels"];
             let is_own = labels[OWNER] == names.owner() && labels[WORKLOAD] == setup.plan.workload.as_str();
             let is_in_use = container["State"] == "running" || labels[OWNER].is_string();
-            is_in_project(labels, &wanted_project) && is_in_use && !is_own
+            is_in_project(labels, &desired_project) && is_in_use && !is_own
         };
         let is_free = setup.plan.original.is_some() || !listed.iter().any(is_rival);
-        let first = if is_free { wanted_project.clone() } else { setup.name.clone() };
-        Self { project: earlier.unwrap_or(first), wanted_project, container_names: container_names(project) }
+        let first = if is_free { desired_project.clone() } else { setup.name.clone() };
+        Self { project: earlier.unwrap_or(first), desired_project, container_names: container_names(project) }
     }
 
     pub(super) fn container(&self, service: &Service, number: u32) -> String {
         match self.container_names.get(&service.name) {
             Some(name) if service.scale == 1 => name.clone(),
-            _ => format!("{}-{}-{number}", self.wanted_project, service.name),
+            _ => format!("{}-{}-{number}", self.desired_project, service.name),
         }
     }
 }
@@ -102,7 +102,7 @@ pub(super) async fn rename(client: &Client, id: &str, name: &str) -> Result<(), 
 
 /// Returns whether a listed container is a stopped part of the plan's original. This includes the container of a
 /// service that finished before adoption, which is not in the original's record.
-fn makes_way(plan: &ContainerPlan, listed: &Value) -> bool {
+fn is_stopped_original(plan: &ContainerPlan, listed: &Value) -> bool {
     let Some(original) = &plan.original else { return false };
     let labels = &listed["Labels"];
     let is_recorded = original.containers.iter().any(|container| listed["Id"] == container.id.as_str());
@@ -115,27 +115,27 @@ fn makes_way(plan: &ContainerPlan, listed: &Value) -> bool {
 /// Renames a clone to its desired name. The name is a lock: Compose starts a new container only after it has given that
 /// container the name.
 pub(crate) async fn take_name(client: &Client, plan: &ContainerPlan, container: &Container) -> Result<(), EngineError> {
-    let wanted = &container.wanted_name;
+    let desired = &container.wanted_name;
     let listed = client.get("/containers/json?all=1").await?;
     let holder_of = |name: &str| items(&listed).iter().find(|other| listed_name(other) == name);
-    let as_original = format!("{wanted}{}", suffix(&plan.workload));
-    match holder_of(wanted) {
+    let as_original = format!("{desired}{}", suffix(&plan.workload));
+    match holder_of(desired) {
         None => {}
         Some(holder) if holder["Id"] == container.id.as_str() => return Ok(()),
-        Some(holder) if makes_way(plan, holder) && holder_of(&as_original).is_none() => {
+        Some(holder) if is_stopped_original(plan, holder) && holder_of(&as_original).is_none() => {
             rename(client, text(&holder["Id"]), &as_original).await?;
         }
         Some(holder) if is_blocked(holder) => {
             let id = text(&holder["Id"]);
-            rename(client, id, &format!("{wanted}.blocked-{}", id.get(..SHORT_ID).unwrap_or(id))).await?;
+            rename(client, id, &format!("{desired}.blocked-{}", id.get(..SHORT_ID).unwrap_or(id))).await?;
         }
-        Some(_) => return Err(EngineError::refused(format!("another container is already named {wanted}"))),
+        Some(_) => return Err(EngineError::refused(format!("another container is already named {desired}"))),
     }
-    match rename(client, &container.id, wanted).await {
+    match rename(client, &container.id, desired).await {
         // The engine reserves a name before it lists the container. The clone must not start until it is known whose
         // container that is.
         Err(error) if error.message.contains("already in use") => {
-            Err(EngineError::unavailable(format!("another client is creating a container named {wanted}")))
+            Err(EngineError::unavailable(format!("another client is creating a container named {desired}")))
         }
         renamed => renamed,
     }

@@ -18,7 +18,7 @@ use crate::workload::docker::{
         subnets,
     },
     inspect::{items, text},
-    names::{COMPOSE_NETWORK, COMPOSE_PROJECT, Names, SETTINGS, lasting_label},
+    names::{COMPOSE_NETWORK, COMPOSE_PROJECT, Names, SETTINGS, persistent_label},
 };
 
 /// Creates any missing private networks, and updates the project to refer to them by name like any other network.
@@ -39,7 +39,7 @@ pub(super) async fn create(
             labels.insert(COMPOSE_NETWORK.to_owned(), json!(key));
             labels.insert(SETTINGS.to_owned(), json!(settings(&network)));
             if site.has_project_networks {
-                let (label, value) = lasting_label(site.epoch, &site.gate);
+                let (label, value) = persistent_label(site.epoch, &site.gate);
                 labels.insert(label, value.into());
             }
             let body = json!({
@@ -109,11 +109,11 @@ pub(super) async fn remove_outdated(
         if names.replica_of(labels).as_ref() != Some(&own) {
             continue;
         }
-        let wanted = project.own_networks.get(text(&labels[COMPOSE_NETWORK]));
-        let has_changed = wanted.is_none_or(|wanted| settings(wanted) != text(&labels[SETTINGS]));
-        let is_in_the_way =
+        let desired = project.own_networks.get(text(&labels[COMPOSE_NETWORK]));
+        let has_changed = desired.is_none_or(|desired| settings(desired) != text(&labels[SETTINGS]));
+        let is_conflicting =
             items(&network["IPAM"]["Config"]).iter().any(|range| fixed.iter().any(|other| overlap(range, other)));
-        if has_changed || is_in_the_way {
+        if has_changed || is_conflicting {
             remove_if_unused(client, network).await?;
         }
     }

@@ -69,7 +69,7 @@ impl NoteFiles {
     }
 
     /// Returns the path of the fallback file for the attribute. The path changes if the directory is recreated.
-    fn stand_in(&self, workload: &Name, root: &DataRoot, directory: Option<&Path>) -> PathBuf {
+    fn fallback_path(&self, workload: &Name, root: &DataRoot, directory: Option<&Path>) -> PathBuf {
         let about = directory.and_then(|directory| fs::metadata(directory).ok());
         let identity = format!("{root} {:?}", about.map(|about| about.ino()));
         let digest = postroad_trust::sha256(&[identity.as_bytes()]);
@@ -78,9 +78,9 @@ impl NoteFiles {
 
     /// Reads the record of finished services. `directory` is the root's path on this host, if the node can access it.
     pub(crate) fn read_finished(&self, workload: &Name, root: &DataRoot, directory: Option<&Path>) -> Finished {
-        let stand_in = self.stand_in(workload, root, directory);
-        if stand_in.exists() {
-            return read(&stand_in);
+        let fallback_path = self.fallback_path(workload, root, directory);
+        if fallback_path.exists() {
+            return read(&fallback_path);
         }
         let mut value = vec![0_u8; ATTRIBUTE_BYTES_MAX];
         match directory.map(|directory| getxattr(directory, attribute(workload), &mut value[..])) {
@@ -96,16 +96,16 @@ impl NoteFiles {
         directory: Option<&Path>,
         finished: &Finished,
     ) -> io::Result<()> {
-        let stand_in = self.stand_in(workload, root, directory);
+        let fallback_path = self.fallback_path(workload, root, directory);
         let value = serde_json::to_vec(finished)?;
-        let Some(directory) = directory else { return self.write(&stand_in, finished) };
+        let Some(directory) = directory else { return self.write(&fallback_path, finished) };
         if setxattr(directory, attribute(workload), &value, XattrFlags::empty()).is_err() {
             // Remove any stale value, so that it does not move with the data.
             let _ = removexattr(directory, attribute(workload));
-            return self.write(&stand_in, finished);
+            return self.write(&fallback_path, finished);
         }
         // The fallback file exists only after an earlier failure.
-        let _ = fs::remove_file(stand_in);
+        let _ = fs::remove_file(fallback_path);
         File::open(directory)?.sync_all()
     }
 
