@@ -199,7 +199,7 @@ pub fn main() -> ExitCode {
     }
     operate::describe_commands_by(Cli::command);
     if from_console::is_run_by_console()
-        && let Err(failure) = from_console::begin()
+        && let Err(failure) = from_console::read_introduction()
     {
         return print(&Err(failure), false);
     }

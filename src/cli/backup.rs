@@ -14,7 +14,7 @@ use postroad_api::{endpoint, types::recovery::BackupDocument};
 use postroad_host::output::{errors::Failure, format, result::Output, shell::quoted_path};
 use serde_json::json;
 
-use self::file::Lock;
+use self::file::Encryption;
 use super::{Context, init, passphrase};
 
 /// Save the cluster state and secrets to an encrypted file (no workload data)
@@ -50,15 +50,15 @@ impl Command {
         let shown = if is_stream { "to standard output".into() } else { quoted_path(&self.file) };
         self.check_destination(context)?;
         let lock = self.lock()?;
-        let answer = context.send(endpoint::BACKUP.request())?;
+        let response = context.send(endpoint::BACKUP.request())?;
         // Do not use `read` here: its error would quote the response, which is the unencrypted backup.
-        let document: BackupDocument = serde_json::from_value(answer.data)
+        let document: BackupDocument = serde_json::from_value(response.data)
             .map_err(|_| Failure::failed("ANSWER_MALFORMED", "the node's response has an unknown format"))?;
         let written = file::encrypt(&document, lock).and_then(|bytes| write(&self.file, &bytes).map(|()| bytes.len()));
         let bytes = written
             .map_err(|error| Failure::failed("BACKUP_UNWRITTEN", format!("could not write {shown}: {error}")))?;
         if is_stream {
-            return Ok(Output::new(json!({}), "").warn(answer.warnings));
+            return Ok(Output::new(json!({}), "").warn(response.warnings));
         }
         let key = if self.recipients.is_empty() { "" } else { " --identity KEY-FILE" };
         let human = format!(
@@ -70,7 +70,7 @@ impl Command {
         );
         let file = self.file.to_string_lossy();
         let data = json!({ "cluster": document.cluster, "file": file, "bytes": bytes, "time": document.time });
-        Ok(Output::new(data, human).warn(answer.warnings))
+        Ok(Output::new(data, human).warn(response.warnings))
     }
 
     fn check_destination(&self, context: &Context) -> Result<(), Failure> {
@@ -93,11 +93,11 @@ impl Command {
         Err(Failure::refused("BACKUP_EXISTS", message).hint(hint))
     }
 
-    fn lock(&self) -> Result<Lock, Failure> {
+    fn lock(&self) -> Result<Encryption, Failure> {
         if self.recipients.is_empty() {
-            return passphrase::choose_for(file::PROMPT, self.passphrase_file.as_deref()).map(Lock::Passphrase);
+            return passphrase::choose_for(file::PROMPT, self.passphrase_file.as_deref()).map(Encryption::Passphrase);
         }
-        Lock::recipients(&self.recipients)
+        Encryption::recipients(&self.recipients)
     }
 }
 

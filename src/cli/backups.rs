@@ -114,8 +114,8 @@ impl Command {
             Some(Verb::Set(set)) => set.run(context),
             Some(Verb::Run { workload, no_wait }) => {
                 let request = BackupRequest { workload: workload.as_ref().map(ToString::to_string), repair: false };
-                let answer = context.send(endpoint::BACKUPS_RUN.with(&request))?;
-                follow(context, answer, workload.as_ref().map_or(Scope::All, Scope::Workload), *no_wait, "")
+                let response = context.send(endpoint::BACKUPS_RUN.with(&request))?;
+                follow(context, response, workload.as_ref().map_or(Scope::All, Scope::Workload), *no_wait, "")
             }
             Some(Verb::Repair { workload, yes }) => repair(context, workload.as_ref(), *yes),
             Some(Verb::Disable) => disable(context),
@@ -129,23 +129,23 @@ impl Set {
         location::check(&self.location)?;
         let variables = self.env_file.as_deref().map(input::read_variables).transpose()?;
         let progress = ProgressOutput::new(context.style, context.global.json);
-        let (key, is_new) = input::read_or_make_key(&self.key_file)?;
+        let (key, is_new) = input::read_or_generate_key(&self.key_file)?;
         if is_new {
             progress.line(format!("wrote a new key to {}", quoted_path(&self.key_file)));
         }
-        let wanted = BackupSet {
+        let request = BackupSet {
             location: self.location.clone(),
             key,
             variables,
             minute_of_day: self.at,
             verify_days: self.verify_days,
         };
-        let (page, answer) = context
-            .call(endpoint::BACKUPS_SET.with(&wanted))
+        let (page, response) = context
+            .call(endpoint::BACKUPS_SET.with(&request))
             .map_err(|failure| explain_new_key(failure, &self.key_file, is_new))?;
         progress.line(text::schedule(&page));
-        let ending = text::what_to_keep(&self.location, &self.key_file, self.env_file.as_deref());
-        follow(context, answer, Scope::All, self.no_wait, &ending)
+        let footer = text::what_to_keep(&self.location, &self.key_file, self.env_file.as_deref());
+        follow(context, response, Scope::All, self.no_wait, &footer)
     }
 }
 
@@ -174,8 +174,8 @@ fn repair(context: &Context, workload: Option<&Name>, yes: bool) -> Result<Outpu
         confirm(yes, &text::repair_question(workload, backup))?;
     }
     let request = BackupRequest { workload: workload.map(ToString::to_string), repair: true };
-    let answer = context.send(endpoint::BACKUPS_RUN.with(&request))?;
-    follow(context, answer, workload.map_or(Scope::Cluster, Scope::Workload), false, "")
+    let response = context.send(endpoint::BACKUPS_RUN.with(&request))?;
+    follow(context, response, workload.map_or(Scope::Cluster, Scope::Workload), false, "")
 }
 
 /// Explains a wrong-password error if the key file was just created, because its path was probably mistyped.
@@ -190,21 +190,27 @@ fn explain_new_key(failure: Failure, key_file: &Path, is_new: bool) -> Failure {
     ))
 }
 
-/// Follows the requested backups. `ending` is appended to the output, even if the command is interrupted.
-fn follow(context: &Context, answer: Output, scope: Scope<'_>, no_wait: bool, ending: &str) -> Result<Output, Failure> {
+/// Follows the requested backups. `footer` is appended to the output, even if the command is interrupted.
+fn follow(
+    context: &Context,
+    response: Output,
+    scope: Scope<'_>,
+    no_wait: bool,
+    footer: &str,
+) -> Result<Output, Failure> {
     if no_wait {
-        let human = format!("Backups requested. To check their progress: postroad backups list{ending}");
-        return Ok(Outcome::Detached.mark(Output { human, ..answer }));
+        let human = format!("Backups requested. To check their progress: postroad backups list{footer}");
+        return Ok(Outcome::Detached.mark(Output { human, ..response }));
     }
     let interrupt = Interrupt::catch(context.global.json);
     let progress = ProgressOutput::new(context.style, context.global.json);
     let mut printed = BTreeSet::new();
-    let followed = backups::follow(&context.client()?, answer, scope, &mut |page, answer| {
+    let followed = backups::follow(&context.client()?, response, scope, &mut |page, response| {
         let human = format!(
             "\nInterrupted. The backups continue in the background. To check their progress: postroad backups \
-             list{ending}"
+             list{footer}"
         );
-        interrupt.prepare(Outcome::Interrupted.mark(Output { human, ..answer.clone() }));
+        interrupt.prepare(Outcome::Interrupted.mark(Output { human, ..response.clone() }));
         for step in text::steps(page, scope) {
             if printed.insert(step.clone()) {
                 progress.line(step);
@@ -212,9 +218,9 @@ fn follow(context: &Context, answer: Output, scope: Scope<'_>, no_wait: bool, en
         }
     });
     drop(interrupt);
-    let (outcome, page, answer) = followed?;
-    let human = text::results(&page, scope, outcome) + ending;
-    Ok(outcome.mark(Output { human, ..answer }).warn(text::warnings(&page, scope)))
+    let (outcome, page, response) = followed?;
+    let human = text::results(&page, scope, outcome) + footer;
+    Ok(outcome.mark(Output { human, ..response }).warn(text::warnings(&page, scope)))
 }
 
 fn disable(context: &Context) -> Result<Output, Failure> {

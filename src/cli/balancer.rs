@@ -37,7 +37,7 @@ use postroad_services::balancer::{
 };
 use serde_json::json;
 
-use super::{Context, config::checked, read};
+use super::{Context, config::success_summary, read};
 use crate::supervisor::Plan;
 
 /// Run and manage database and media balancers, with or without a cluster
@@ -170,7 +170,7 @@ impl Command {
                 };
                 let mut output = match context.block_on(admin::ask(address)) {
                     Err(_) if admin.is_none() && is_media_node(context) => return media_status(context),
-                    answer => answer?,
+                    response => response?,
                 };
                 output.human = match read(&output) {
                     Ok(report) => grid::text(&grid::media::standalone(&report), context.style),
@@ -193,7 +193,7 @@ impl Command {
                 } else {
                     format!("{} nodes", nodes.len())
                 };
-                let human = format!("{}: {}; {has}", file.display(), checked(&config.warnings));
+                let human = format!("{}: {}; {has}", file.display(), success_summary(&config.warnings));
                 Ok(Output::new(json!({ "file": file, "nodes": nodes }), human).warn(config.warnings))
             }
             Verb::Example { media } => {
@@ -289,11 +289,12 @@ fn text(status: &BalancerStatus, style: Style) -> String {
     lines.extend(rows);
     for node in &status.nodes {
         let report = &node.report;
-        let say = |what: &str, why: &Option<String>| why.as_ref().map(|why| format!("  {} {what}: {why}", report.node));
-        lines.extend(say("is excluded", &report.aside));
-        lines.extend(say("receives no reads", &report.no_reads).filter(|_| report.healthy));
+        let describe =
+            |what: &str, why: &Option<String>| why.as_ref().map(|why| format!("  {} {what}: {why}", report.node));
+        lines.extend(describe("is excluded", &report.aside));
+        lines.extend(describe("receives no reads", &report.no_reads).filter(|_| report.healthy));
         // The failures of an excluded node are already shown above.
-        lines.extend(say("last probe", &report.probe_error).filter(|_| report.healthy));
+        lines.extend(describe("last probe", &report.probe_error).filter(|_| report.healthy));
     }
     lines.join("\n")
 }

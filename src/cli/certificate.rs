@@ -26,7 +26,7 @@ use postroad_host::{
 
 use super::Context;
 
-const OUTCOME: &str = "Orders run in the background. To see the result: postroad certificate list";
+const RESULT_HINT: &str = "Orders run in the background. To see the result: postroad certificate list";
 
 pub(super) const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
@@ -105,8 +105,8 @@ impl Command {
         let list = list(&page, context);
         output.human = match &self.verb {
             Verb::List | Verb::Disable => list,
-            Verb::Enable { .. } => format!("{list}\n\nThe CA is not contacted until the first order. {OUTCOME}"),
-            Verb::Renew { name } => format!("Requested a new certificate for {}. {OUTCOME}", printable(name)),
+            Verb::Enable { .. } => format!("{list}\n\nThe CA is not contacted until the first order. {RESULT_HINT}"),
+            Verb::Renew { name } => format!("Requested a new certificate for {}. {RESULT_HINT}", printable(name)),
         };
         Ok(output)
     }
@@ -137,7 +137,7 @@ fn list(page: &CertificatePage, context: &Context) -> String {
     } else {
         table.render(context.style)
     });
-    lines.extend(page.certificates.iter().filter_map(trouble));
+    lines.extend(page.certificates.iter().filter_map(describe_problem));
     lines.join("\n\n")
 }
 
@@ -163,7 +163,7 @@ fn next_order(known: &CertificateStatus, now: WallTime) -> Option<String> {
 }
 
 /// Describes the problem with a host name's certificate, if any, and how to fix it.
-fn trouble(known: &CertificateStatus) -> Option<String> {
+fn describe_problem(known: &CertificateStatus) -> Option<String> {
     let text = match (&known.problem, &known.hint) {
         (Some(problem), Some(hint)) => format!("{problem}. {hint}"),
         _ => format!("the last order for {} failed: {}", known.name, known.last_error.as_ref()?),
@@ -177,7 +177,7 @@ pub(super) fn describe(known: &CertificateStatus, now: WallTime) -> String {
         Some(format!("{}: certificate: {}", known.name, source(known))),
         known.expires.map(|at| format!("expires {}", relative_time(at, now))),
         next_order(known, now).map(|next| format!("next order {next}")),
-        trouble(known),
+        describe_problem(known),
     ];
     printable(&parts.into_iter().flatten().collect::<Vec<_>>().join("; ")).into_owned()
 }
@@ -201,7 +201,7 @@ pub(super) fn warnings(context: &Context, workload: &Name) -> Vec<String> {
                     )
                 })
             };
-            return own().filter_map(|known| trouble(known).or_else(|| awaited(known))).collect();
+            return own().filter_map(|known| describe_problem(known).or_else(|| awaited(known))).collect();
         }
         sleep(REPORT_WAIT / 20);
     }

@@ -68,7 +68,7 @@ impl Command {
 }
 
 /// Returns the summary for a check that found no errors.
-pub(super) fn checked(warnings: &[String]) -> String {
+pub(super) fn success_summary(warnings: &[String]) -> String {
     match warnings.len() {
         0 => "no problems found".to_owned(),
         count => format!("no errors, {}", postroad_host::output::format::plural(count as u64, "warning")),
@@ -76,14 +76,15 @@ pub(super) fn checked(warnings: &[String]) -> String {
 }
 
 fn check(loaded: &Loaded) -> Output {
-    let count = |wanted: fn(&Origin) -> bool| loaded.settings.iter().filter(|setting| wanted(&setting.origin)).count();
+    let count =
+        |predicate: fn(&Origin) -> bool| loaded.settings.iter().filter(|setting| predicate(&setting.origin)).count();
     let from_file = count(|origin| matches!(origin, Origin::Set(Location::File { .. })));
     let from_above = count(|origin| matches!(origin, Origin::Set(Location::Environment(_) | Location::Flag(_))));
     let by_default = loaded.settings.len() - from_file - from_above;
     let file = loaded.file.as_ref().map(|path| path.display().to_string());
     let name = file.clone().unwrap_or_else(|| "no configuration file".to_owned());
     let keys = postroad_host::output::format::plural(from_file as u64, "key");
-    let found = checked(&loaded.warnings);
+    let found = success_summary(&loaded.warnings);
     let human = format!(
         "{name}: {found}; {keys} set in the file, {from_above} by the environment or flags, {by_default} left at the \
          default"

@@ -36,8 +36,8 @@ use postroad_host::{
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use self::route::{Route, Wish};
-use super::{contexts::saved::Saved, from_console, passphrase, service::advice::Advice};
+use self::route::{Route, RouteOptions};
+use super::{contexts::saved::SavedContext, from_console, passphrase, service::advice::Advice};
 use crate::boot;
 
 const HEADING: &str = "Flags of every command";
@@ -106,7 +106,7 @@ pub struct Context {
     /// Set once a command that ran on another host has printed the result.
     pub(super) printed: Arc<OnceLock<()>>,
     /// The destination for requests, as given on the command line.
-    pub(super) wish: Wish,
+    pub(super) route_options: RouteOptions,
     /// The resolved destination. It is cached so that all requests share one connection and the known state of the
     /// hosts.
     route: Arc<OnceLock<Result<Route, Failure>>>,
@@ -115,25 +115,25 @@ pub struct Context {
 impl Context {
     pub(super) fn new(global: Global) -> Self {
         let changed = LastChange::default();
-        let wish = Wish::default();
+        let route_options = RouteOptions::default();
         Self {
             global,
             style: Style::of_terminal(),
             changed,
             exit: Arc::default(),
             printed: Arc::default(),
-            wish,
+            route_options,
             route: Arc::default(),
         }
     }
 
-    /// Returns a copy of the context that routes its requests according to `wish`.
-    pub(super) fn wishing(&self, wish: Wish) -> Self {
-        Self { wish, route: Arc::default(), ..self.clone() }
+    /// Returns a copy of the context that routes its requests according to `route_options`.
+    pub(super) fn with_route_options(&self, route_options: RouteOptions) -> Self {
+        Self { route_options, route: Arc::default(), ..self.clone() }
     }
 
     pub(super) fn route(&self) -> Result<&Route, Failure> {
-        let find = || Route::find(&self.wish, self.global.node.as_deref());
+        let find = || Route::find(&self.route_options, self.global.node.as_deref());
         self.route.get_or_init(find).as_ref().map_err(Clone::clone)
     }
 
@@ -143,13 +143,13 @@ impl Context {
     }
 
     /// Returns the saved context in use, if any.
-    pub(super) fn saved(&self) -> Result<Option<Saved>, Failure> {
+    pub(super) fn saved(&self) -> Result<Option<SavedContext>, Failure> {
         Ok(self.route()?.hosts().and_then(|hosts| hosts.saved.clone()))
     }
 
     /// Returns a copy of the context that sends requests to the first of these hosts that responds.
-    pub(super) fn through(&self, targets: Vec<Target>) -> Self {
-        Self { route: Arc::new(OnceLock::from(Ok(Route::through(targets)))), ..self.clone() }
+    pub(super) fn via_hosts(&self, targets: Vec<Target>) -> Self {
+        Self { route: Arc::new(OnceLock::from(Ok(Route::via_hosts(targets)))), ..self.clone() }
     }
 
     /// Returns a copy of the context that avoids the host of an untrusted node, unless it is the only host or the user
@@ -162,7 +162,7 @@ impl Context {
         if targets.is_empty() || targets.len() == saved.hosts.len() {
             return Ok(self.clone());
         }
-        Ok(self.through(targets))
+        Ok(self.via_hosts(targets))
     }
 
     /// Returns a warning for each host that was skipped because it did not respond.
@@ -285,15 +285,15 @@ pub(super) fn confirm_by(word: &str, yes: bool, what: &str) -> Result<(), Failur
     }
     let mut line = String::new();
     // A closed terminal does not count as confirmation.
-    let asked = if from_console::is_run_by_console() {
-        from_console::ask(what, word)
+    let prompted = if from_console::is_run_by_console() {
+        from_console::prompt(what, word)
     } else {
         // After a list, the prompt goes on its own line.
         let separator = if what.contains('\n') { "\n" } else { ". " };
         write!(io::stderr(), "{what}{separator}Type {word} to continue: ")
     };
-    let answered = asked.and_then(|()| io::stdin().read_line(&mut line));
-    if answered.is_ok() && line.trim() == word { Ok(()) } else { Err(refused()) }
+    let read_result = prompted.and_then(|()| io::stdin().read_line(&mut line));
+    if read_result.is_ok() && line.trim() == word { Ok(()) } else { Err(refused()) }
 }
 
 /// Formats microseconds as milliseconds, such as `4.1 ms`.

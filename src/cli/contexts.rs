@@ -11,7 +11,7 @@ use postroad_cluster::{id::Name, printable::some};
 use postroad_host::output::{errors::Failure, result::Output, shell::quoted_path, table::Table};
 use serde_json::{Value, json};
 
-use self::saved::{Host, Saved};
+use self::saved::{Host, SavedContext};
 use super::{Context, context::route};
 
 /// Manage the clusters that this machine connects to over SSH
@@ -74,14 +74,14 @@ impl Command {
                 let saved = saved::named(name)?;
                 saved.make_current()?;
                 Ok(Output::new(describe(&saved)?, format!("{name} is now the current context"))
-                    .warn(overruled(context)))
+                    .warn(override_warning(context)))
             }
             Verb::Remove { name, nodes } => remove(name, nodes),
         }
     }
 }
 
-fn describe(saved: &Saved) -> Result<Value, Failure> {
+fn describe(saved: &SavedContext) -> Result<Value, Failure> {
     let hosts = saved.hosts.iter().map(|host| json!({ "node": host.node, "target": host.target.as_str() }));
     Ok(json!({
         "name": saved.name,
@@ -92,8 +92,8 @@ fn describe(saved: &Saved) -> Result<Value, Failure> {
 }
 
 /// Returns a warning if something overrides the current context.
-fn overruled(context: &Context) -> Option<String> {
-    match &context.wish.context {
+fn override_warning(context: &Context) -> Option<String> {
+    match &context.route_options.context {
         Some(other) => {
             Some(format!("--context or POSTROAD_CONTEXT selects {other:?}, which overrides the current context"))
         }
@@ -124,7 +124,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
     let human = if all.is_empty() {
         "No contexts yet. To add one for an existing cluster: postroad context add NAME TARGET".to_owned()
     } else {
-        warnings.extend(overruled(context));
+        warnings.extend(override_warning(context));
         table.render_whole(context.style)
     };
     Ok(Output::new(json!({ "contexts": all }), human).warn(warnings))
@@ -140,10 +140,13 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
         let message = format!("the authority {} is not a file", quoted_path(path));
         return Err(Failure::failed("AUTHORITY_UNREADABLE", message).hint("Check the path, or omit --authority"));
     }
-    let mut saved =
-        Saved::read(name)?.unwrap_or_else(|| Saved { name: name.clone(), hosts: Vec::new(), authority: None });
+    let mut saved = SavedContext::read(name)?.unwrap_or_else(|| SavedContext {
+        name: name.clone(),
+        hosts: Vec::new(),
+        authority: None,
+    });
     let ask = |targets: Vec<Target>| -> Result<Status, Failure> {
-        Ok(context.through(targets).call(endpoint::STATUS_SHOW.request())?.0)
+        Ok(context.via_hosts(targets).call(endpoint::STATUS_SHOW.request())?.0)
     };
     let mut known = if saved.hosts.is_empty() { None } else { Some(ask(saved.targets())?) };
     for target in targets {
@@ -170,7 +173,7 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
     // Adding another context must not change which cluster commands go to.
     let is_first = saved::names()?.is_empty();
     let before = saved::current()?;
-    if let Some(before) = before.map(|before| Saved::read(&before)).transpose()?.flatten() {
+    if let Some(before) = before.map(|before| SavedContext::read(&before)).transpose()?.flatten() {
         before.make_current()?;
     }
     saved.save()?;
@@ -183,7 +186,7 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
         format!("To make it the current context: postroad context use {name}")
     };
     let human = format!("context {name} contains {}\n{next}", some(saved.hosts.iter().map(|host| host.node.as_str())));
-    Ok(Output::new(describe(&saved)?, human).warn(overruled(context)))
+    Ok(Output::new(describe(&saved)?, human).warn(override_warning(context)))
 }
 
 /// Drops a removed node from the context in use, so that no later command sends it a secret. Returns a warning if the

@@ -115,7 +115,7 @@ enum Verb {
         after_help = "Example: postroad control found harbour --name ams-1 --advertise \
                                          ams-1.example.com:9443 --fingerprint 5f0c2a"
     )]
-    Found(init::remote::Found),
+    Found(init::remote::HostExchange),
 }
 
 impl Command {
@@ -229,8 +229,8 @@ fn promote_by(
     sign: impl FnOnce(&ControlKeys) -> Result<IssuerRecord, Failure>,
 ) -> Result<Output, Failure> {
     let ask = |certificate: Option<IssuerRecord>| {
-        let wanted = types::Promote { name: name.to_owned(), certificate };
-        let output = client.send(endpoint::CONTROL_PROMOTE.with(&wanted))?;
+        let request = types::Promote { name: name.to_owned(), certificate };
+        let output = client.send(endpoint::CONTROL_PROMOTE.with(&request))?;
         Ok::<_, Failure>((read::<Promoted>(&output)?, output))
     };
     let (mut promoted, mut output) = ask(None)?;
@@ -270,7 +270,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
     let (view, mut output) = context.call(endpoint::CONTROL_LIST.request())?;
     let mut table = Table::new(["control node", "role", "signs", "address", "answered", ">behind"]);
     for member in &view.members {
-        let answered = match (member.live, member.silent_ms) {
+        let last_contact = match (member.live, member.silent_ms) {
             (Some(true), None) if view.leader == Some(member.id) => "leads".to_owned(),
             (_, Some(ms)) => format!("{ms} ms ago"),
             (Some(false), None) => "never".to_owned(),
@@ -281,7 +281,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
             role(member, &view).to_owned(),
             if member.certified { "yes" } else { "no" }.to_owned(),
             member.address.clone().unwrap_or_default(),
-            answered,
+            last_contact,
             member.lag_entries.map_or_else(|| "-".to_owned(), format::count),
         ]);
     }

@@ -25,7 +25,7 @@ use self::lines::Grant;
 use super::Context;
 
 /// An upper bound on the size of the node's response to a deploy key.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Install, revoke or print an SSH key that can only deploy
 #[derive(Debug, Args)]
@@ -68,13 +68,13 @@ impl Command {
             return Err(Failure::usage(message).hint("Pass the public key file instead"));
         }
         if self.revoke {
-            return Ok(hosts::apply(context, &key, None)?.of_revoke());
+            return Ok(hosts::apply(context, &key, None)?.revoke_output());
         }
         let grant = Grant { name: &self.name, workloads: &self.workload };
         let line = grant.line(&key);
         let data = json!({ "name": self.name, "workloads": self.workload, "line": line });
         if self.install {
-            return Ok(hosts::apply(context, &key, Some(&grant))?.of_install(data));
+            return Ok(hosts::apply(context, &key, Some(&grant))?.install_output(data));
         }
         Ok(Output::new(data, line))
     }
@@ -87,7 +87,7 @@ pub(super) async fn limit(stream: &mut UnixStream, key: &DeployKey) -> Result<()
     let request = exchange::request(Method::POST, &address, Some(&json!(key)), "")?;
     let unanswered = |why: &dyn Display| Failure::unreachable(format!("the node did not respond: {why}"));
     // The node sends nothing after this response, so this cannot consume part of a later response.
-    let response = match timeout(TIMEOUT, postroad_http::exchange(stream, request, ANSWER_BYTES_MAX)).await {
+    let response = match timeout(TIMEOUT, postroad_http::exchange(stream, request, RESPONSE_BYTES_MAX)).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => return Err(unanswered(&error)),
         Err(elapsed) => return Err(unanswered(&elapsed)),

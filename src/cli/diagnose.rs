@@ -46,7 +46,7 @@ impl Command {
     /// Fails if the node is unreachable or the bundle cannot be written.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         if self.host_part {
-            return Ok(Output::new(bundle::of_this_host(context), ""));
+            return Ok(Output::new(bundle::collect_local(context), ""));
         }
         let overview = context.send(endpoint::OVERVIEW_PAGE.request()).map_err(|failure| match &self.bundle {
             Some(path) => bundle::write_without_node(context, path, failure),

@@ -53,14 +53,14 @@ impl Command {
 fn explain_name(context: &Context, name: &str) -> Result<Output, Failure> {
     match explain_circuits(context, name, "") {
         Err(failure) if failure.code == "LINK_UNKNOWN" => {}
-        answer => return answer,
+        response => return response,
     }
     match explain_circuits(context, "", name) {
         Err(failure) if failure.code == "RELAY_UNKNOWN" => {}
-        answer => return answer,
+        response => return response,
     }
     match explain_workload(context, name) {
-        Ok(plan) => Ok(add_troubles(context, name, plan)),
+        Ok(plan) => Ok(add_problems(context, name, plan)),
         Err(failure) if is_no_workload(context, name, &failure) => Err(unknown_name(name, &known_names(context))),
         Err(failure) => Err(failure),
     }
@@ -113,21 +113,21 @@ pub(super) fn explain_workload(context: &Context, name: &str) -> Result<Output, 
 }
 
 /// Appends the workload's problems. The plan shows what the leader is waiting for, and the status often explains why.
-fn add_troubles(context: &Context, name: &str, plan: Output) -> Output {
+fn add_problems(context: &Context, name: &str, plan: Output) -> Output {
     let Ok((workload, _)) = context.call(endpoint::WORKLOAD_SHOW.request(name)) else { return plan };
     let Some(status) = &workload.status else { return plan };
-    let troubles = describe_troubles(status, now());
-    if troubles.is_empty() {
+    let problems = describe_problems(status, now());
+    if problems.is_empty() {
         return plan;
     }
     let heading = context.style.heading(format!("Status of {name}"));
-    let troubles = troubles.join("\n  ");
-    let human = format!("{}\n{heading}\n  {troubles}\n  For details: postroad workload show {name}", plan.human);
+    let problems = problems.join("\n  ");
+    let human = format!("{}\n{heading}\n  {problems}\n  For details: postroad workload show {name}", plan.human);
     Output { human, ..plan }
 }
 
 /// Describes why the workload is unhealthy, any rollout that is in progress or failed, and the replicas that stopped.
-fn describe_troubles(status: &WorkloadStatus, now: WallTime) -> Vec<String> {
+fn describe_problems(status: &WorkloadStatus, now: WallTime) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(reason) = &status.reason {
         lines.push(format!("it is {}: {reason}", status.state.as_str()));
@@ -187,6 +187,6 @@ mod tests {
             "revision 3 failed; rolled back to revision 2",
             "the last replica on par-1 stopped now: it exited with status 1",
         ];
-        assert_eq!(describe_troubles(&status, WallTime(0)), expected);
+        assert_eq!(describe_problems(&status, WallTime(0)), expected);
     }
 }

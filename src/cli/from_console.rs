@@ -16,7 +16,7 @@ pub(super) fn is_run_by_console() -> bool {
 }
 
 /// Reads the introduction that the console sends on stdin.
-pub(super) fn begin() -> Result<(), Failure> {
+pub(super) fn read_introduction() -> Result<(), Failure> {
     let failed = |error: io::Error| {
         Failure::failed(
             "NO_RUNTIME",
@@ -36,6 +36,6 @@ pub(super) fn begin() -> Result<(), Failure> {
 }
 
 /// Shows a prompt in the browser. The reply arrives as the next line on stdin.
-pub(super) fn ask(text: &str, word: &str) -> io::Result<()> {
+pub(super) fn prompt(text: &str, word: &str) -> io::Result<()> {
     io::stderr().write_all(Question { text: text.to_owned(), word: word.to_owned() }.line().as_bytes())
 }

@@ -79,8 +79,8 @@ impl Command {
 }
 
 /// Adds a badge to the first line of `text` if the verdicts in the node's response are stale (MH-24).
-fn mark_if_stale(text: &str, answer: &Output) -> String {
-    let Some(seconds) = answer.data["stale_seconds"].as_u64() else { return text.to_owned() };
+fn mark_if_stale(text: &str, response: &Output) -> String {
+    let Some(seconds) = response.data["stale_seconds"].as_u64() else { return text.to_owned() };
     let (first, rest) = text.split_at(text.find('\n').unwrap_or(text.len()));
     format!("{first} [stale: {} old]{rest}", duration(Duration::from_secs(seconds)))
 }
@@ -109,7 +109,7 @@ fn overview(page: &Mesh, style: Style) -> String {
                 server.state.as_str().to_owned()
             },
             server.since.map_or_else(|| "-".to_owned(), |since| relative_time(since, page.now)),
-            missed(server),
+            format_missed(server),
             usual_ms(server).map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms")),
             server.routes.join(", "),
         ]);
@@ -158,9 +158,9 @@ fn summary(page: &Mesh, style: Style) -> String {
             parts.push(format!("{} {}", count(found as u64), paint(state, style)));
         }
     }
-    let silent = page.servers.iter().filter(|server| server.no_data).count();
-    if silent > 0 {
-        parts.push(format!("{} without data", count(silent as u64)));
+    let without_data = page.servers.iter().filter(|server| server.no_data).count();
+    if without_data > 0 {
+        parts.push(format!("{} without data", count(without_data as u64)));
     }
     let text = parts.join(" · ");
     let quorum = page.rules.probers_min();
@@ -188,7 +188,7 @@ fn opinions(server: &ServerHealth) -> impl Iterator<Item = Opinion> {
 }
 
 /// Formats how many probers cannot reach a server, such as `2 of 11`.
-fn missed(server: &ServerHealth) -> String {
+fn format_missed(server: &ServerHealth) -> String {
     let all = opinions(server).count();
     let missed = opinions(server).filter(|opinion| *opinion == Opinion::Missed).count();
     if all == 0 { "-".to_owned() } else { format!("{missed} of {all}") }
@@ -354,7 +354,7 @@ To see each node's probe results: postroad health explain b";
 b (b:443): unreachable for 4 min
   now     1 of 2 probers currently fails (n2): connect: connection refused
   cause   2 of 3 do not reach it
-  ends    once probers reach it 2 times in a row
+  outlook it ends once probers reach it 2 times in a row
   node    b: no data, because the agent is not responding
   host    load 340 %, 100 B of 900 B memory free [stale: 4 min old]
   routes  web: clients are sent to other servers for now

@@ -72,7 +72,7 @@ mod tests {
     fn every_command_is_in_one_group() {
         let (root, listed) = (Cli::command(), || GROUPS.iter().flat_map(|(_, names)| *names));
         for name in visible(&root).map(clap::Command::get_name) {
-            assert_eq!(listed().filter(|it| **it == name).count(), 1, "add {name} to one of GROUPS");
+            assert_eq!(listed().filter(|listed| **listed == name).count(), 1, "add {name} to one of GROUPS");
         }
         assert_eq!(listed().find(|name| root.find_subcommand(name).is_none()), None, "there is no such command");
     }
@@ -81,7 +81,7 @@ mod tests {
     fn the_help_begins_with_setup_and_fits_the_terminal() {
         let help = grouped(Cli::command()).render_long_help().to_string();
         assert!(
-            help.lines().find(|line| line.starts_with("  ")).is_some_and(|it| it.starts_with("  setup ")),
+            help.lines().find(|line| line.starts_with("  ")).is_some_and(|line| line.starts_with("  setup ")),
             "{help}"
         );
         assert!(help.contains("--json") && help.lines().all(|line| line.chars().count() <= 100), "{help}");

@@ -67,7 +67,7 @@ impl Command {
         boot::check_advertised(&config, &advertised)?;
         let passphrase = passphrase::choose(self.passphrase_file.as_deref())?;
         let mut file = create(&self.authority, "--authority")?;
-        let created = context.block_on(found(&config, &self.cluster, &name, &advertised));
+        let created = context.block_on(create_cluster(&config, &self.cluster, &name, &advertised));
         let created = match created {
             Ok(created) => created,
             Err(failure) => {
@@ -119,7 +119,12 @@ impl Command {
     }
 }
 
-async fn found(config: &Config, cluster: &Name, name: &Name, advertised: &str) -> Result<Initialized, Failure> {
+async fn create_cluster(
+    config: &Config,
+    cluster: &Name,
+    name: &Name,
+    advertised: &str,
+) -> Result<Initialized, Failure> {
     let _owner = owner::act_as(&config.node.data)?;
     let mut opened = boot::open(config, &Handle::current())?;
     opened.settings.advertised = Some(advertised.to_owned());

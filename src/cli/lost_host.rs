@@ -44,7 +44,7 @@ pub(super) struct Arguments {
 }
 
 #[derive(Deserialize)]
-struct Terms {
+struct TokenDetails {
     node: Name,
     from: Option<String>,
     release: String,
@@ -53,9 +53,9 @@ struct Terms {
 impl Arguments {
     /// Creates a token and prints the command to run on the node's host.
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let wanted = ReEnrollToken { force: self.force, from: self.from.clone() };
-        let (token, mut output) = context.call(endpoint::REENROLL_TOKEN.with(segment(&self.name)?, &wanted))?;
-        let Terms { node, from, release } = read(&output)?;
+        let request = ReEnrollToken { force: self.force, from: self.from.clone() };
+        let (token, mut output) = context.call(endpoint::REENROLL_TOKEN.with(segment(&self.name)?, &request))?;
+        let TokenDetails { node, from, release } = read(&output)?;
         output.human = format!(
             "{node} gets a new key, and keeps its name, links and workloads. Run this on its host, using Postroad \
              {release}:\n\n\
@@ -215,9 +215,10 @@ mod tests {
 
     #[test]
     fn removing_stolen_host_warns_about_backups_it_can_decrypt() {
-        let of_host = ForcedRemoval { backups: ["shop".parse().unwrap()].into(), ..ForcedRemoval::default() };
-        let of_control = ForcedRemoval { has_backup_key: true, ..ForcedRemoval::default() };
-        for (removal, expected) in [(of_host, "decrypt the backups of shop"), (of_control, "decrypt every backup")] {
+        let data_host = ForcedRemoval { backups: ["shop".parse().unwrap()].into(), ..ForcedRemoval::default() };
+        let control_node = ForcedRemoval { has_backup_key: true, ..ForcedRemoval::default() };
+        for (removal, expected) in [(data_host, "decrypt the backups of shop"), (control_node, "decrypt every backup")]
+        {
             let text = describe_removal("a", &removal);
             assert!(text.contains(expected) && text.contains("the credentials of the backup storage"), "{text}");
         }

@@ -137,7 +137,7 @@ impl Command {
             Some(Verb::Add(hosts)) => hosts.add(context),
             Some(Verb::List) => list(context),
             Some(Verb::Show { name }) => show(context, name),
-            Some(Verb::Drain { name }) => drain::begin(context, segment(name)?),
+            Some(Verb::Drain { name }) => drain::start(context, segment(name)?),
             Some(Verb::Resume { name }) => drain::end(context, segment(name)?),
             Some(Verb::RaiseLevel { yes }) => raise_level(context, *yes),
             Some(Verb::Role(arguments)) => arguments.run(context),
@@ -258,7 +258,7 @@ const fn state(node: &types::Node) -> &'static str {
     }
 }
 
-fn heard(ms: u64) -> String {
+fn format_last_seen(ms: u64) -> String {
     format!("{} ago", format::duration(Duration::from_millis(ms)))
 }
 
@@ -278,7 +278,7 @@ fn describe_all(nodes: &[types::Node], level: Level, upgrade: &UpgradeState, sty
             node.name.clone(),
             node.id.to_string(),
             state(node).to_owned(),
-            node.heard_ms.map_or_else(|| "-".to_owned(), heard),
+            node.heard_ms.map_or_else(|| "-".to_owned(), format_last_seen),
             roles(node),
             node.advertised.clone().unwrap_or_else(|| "-".to_owned()),
             (node.consumes.len() + node.serves.len()).to_string(),
@@ -303,7 +303,7 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
         context.style.heading(&node.name),
         node.id,
         match node.heard_ms {
-            Some(ms) => format!("{}, last seen {}", state(&node), heard(ms)),
+            Some(ms) => format!("{}, last seen {}", state(&node), format_last_seen(ms)),
             None => state(&node).to_owned(),
         },
         roles(&node),

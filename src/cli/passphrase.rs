@@ -29,7 +29,7 @@ pub(super) fn choose_for(prompt: &str, file: Option<&Path>) -> Result<String, Fa
     if passphrase.is_empty() {
         return Err(empty());
     }
-    if file.is_none() && ask("Repeat the passphrase: ")? != passphrase {
+    if file.is_none() && read_from_terminal("Repeat the passphrase: ")? != passphrase {
         return Err(Failure::refused("PASSPHRASE_DIFFERS", "the passphrases do not match; nothing was changed"));
     }
     Ok(passphrase)
@@ -70,7 +70,7 @@ fn empty() -> Failure {
 
 /// Reads an existing passphrase from `file`, or from the terminal.
 pub(super) fn read_for(prompt: &str, file: Option<&Path>) -> Result<String, Failure> {
-    let Some(path) = file else { return ask(prompt) };
+    let Some(path) = file else { return read_from_terminal(prompt) };
     let unreadable = |what: String| {
         Failure::failed("PASSPHRASE_UNREADABLE", format!("could not read passphrase file {}: {what}", path.display()))
     };
@@ -85,7 +85,7 @@ pub(super) fn is_interactive() -> bool {
     super::from_console::is_run_by_console() || (io::stdin().is_terminal() && io::stderr().is_terminal())
 }
 
-fn ask(prompt: &str) -> Result<String, Failure> {
+fn read_from_terminal(prompt: &str) -> Result<String, Failure> {
     let failed =
         |error: io::Error| Failure::failed("NO_TERMINAL", format!("could not prompt on the terminal: {error}"));
     if !is_interactive() {

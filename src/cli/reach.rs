@@ -13,7 +13,7 @@ use postroad_host::output::{errors::Failure, result::Output, shell::quoted};
 use self::Reach::{Cluster, Here, Host, HostOnly, Node};
 use super::{
     Context,
-    context::route::{self, Hosts, THIS_HOST, Wish},
+    context::route::{self, Hosts, RouteOptions, THIS_HOST},
 };
 
 /// The scope of a command.
@@ -141,14 +141,14 @@ pub(super) fn run(
     // A test checks that `COMMANDS` lists every command. An unlisted one would be treated as `HostOnly`.
     let reach = special.map(|(.., reach)| *reach).or_else(|| of(&command)).unwrap_or(HostOnly);
     let is_door = command == "connect";
-    let context = context.wishing(Wish {
+    let context = context.with_route_options(RouteOptions {
         context: if is_door { Some(THIS_HOST.to_owned()) } else { leaf.get_one::<String>("context").cloned() },
         has_local_flag: is_typed("data") || is_typed("config"),
         host: (command == "control promote").then(|| leaf.get_one::<String>("name").cloned()).flatten(),
     });
     let is_visit =
-        is_door || reach == Host && is_typed("context") && context.wish.context.as_deref() == Some(THIS_HOST);
-    if is_visit && !context.wish.has_local_flag && context.global.node.is_none() {
+        is_door || reach == Host && is_typed("context") && context.route_options.context.as_deref() == Some(THIS_HOST);
+    if is_visit && !context.route_options.has_local_flag && context.global.node.is_none() {
         on_host::become_root(line)?;
     }
     if reach == Here {
@@ -159,10 +159,11 @@ pub(super) fn run(
         return here(&context);
     }
     let Some(hosts) = context.route()?.hosts() else { return here(&context) };
-    let mut flags = hints::Flags { context: context.wish.context.clone().filter(|_| is_typed("context")), node: None };
+    let mut flags =
+        hints::Flags { context: context.route_options.context.clone().filter(|_| is_typed("context")), node: None };
     let result = match (reach, &hosts.named) {
         (HostOnly, _) => return Err(host_only(&command, hosts)),
-        (Node | Host, None) => return Err(not_named(&command, hosts, &flags, line)),
+        (Node | Host, None) => return Err(no_host_selected(&command, hosts, &flags, line)),
         (Host, Some((_, target))) => return on_host::forward(&context, target, leaf, line),
         (Node, Some((node, _))) => {
             flags.node = Some(node.clone());
@@ -187,8 +188,8 @@ pub(super) fn run(
     }
 }
 
-fn not_named(command: &str, hosts: &Hosts, flags: &hints::Flags, line: &[OsString]) -> Failure {
-    let words: Vec<String> = on_host::own_words(line).iter().map(quoted).collect();
+fn no_host_selected(command: &str, hosts: &Hosts, flags: &hints::Flags, line: &[OsString]) -> Failure {
+    let words: Vec<String> = on_host::forwarded_arguments(line).iter().map(quoted).collect();
     // Do not echo a join token.
     let rest = if command == "join" { "join ...".to_owned() } else { words.join(" ") };
     Failure::new(

@@ -124,7 +124,7 @@ enum Verb {
 }
 
 /// The number of circuits that `relay show` lists, busiest first.
-const CARRIED_SHOWN: usize = 10;
+const CIRCUITS_SHOWN: usize = 10;
 
 impl Command {
     /// Runs the subcommand.
@@ -188,14 +188,14 @@ fn rebalance(context: &Context, dry_run: bool) -> Result<Output, Failure> {
 
 // RP-6: one command with a one-time token, the cluster's address and the authority's fingerprint.
 fn add(context: &Context, name: &Name, advertise: &str, valid_for: Duration) -> Result<Output, Failure> {
-    let wanted = types::TokenCreate {
+    let request = types::TokenCreate {
         role: Role::Relay,
         valid_seconds: valid_for.as_secs(),
         name: Some(name.clone()),
         advertise: Some(advertise.to_owned()),
         run: true,
     };
-    let (mut output, token) = token::relay_add(context, &wanted)?;
+    let (mut output, token) = token::relay_add(context, &request)?;
     output.human = format!(
         "run this on the host of {name}. The token expires {}:\n\n\
          {}\n\n\
@@ -259,7 +259,7 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
         let flow = if flows == 1 { "flow" } else { "flows" };
         lines.push(format!("  carries  {circuits} {circuit} with {} {flow}", format::count(flows)));
     }
-    for circuit in carries.iter().take(CARRIED_SHOWN) {
+    for circuit in carries.iter().take(CIRCUITS_SHOWN) {
         lines.push(format!("           {}", drain::pair(circuit)));
     }
     for pair in &shares {

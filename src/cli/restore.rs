@@ -93,7 +93,7 @@ impl Command {
         }
         let contents = describe(&document, &backup);
         if self.check {
-            return Ok(checked(contents, &backup, authority.is_some()));
+            return Ok(append_check_result(contents, &backup, authority.is_some()));
         }
         let config = context.load_config()?.config;
         let name = name_or_host(self.name.as_ref(), &config)?;
@@ -119,7 +119,7 @@ impl Command {
         let (state, next) = match (authority, &self.new_authority) {
             (Some(authority), _) => {
                 let state = restore(backup, &authority)?;
-                let next = how_nodes_follow(&state, &advice);
+                let next = reconnect_steps(&state, &advice);
                 (state, next)
             }
             (None, Some(path)) => {
@@ -128,7 +128,7 @@ impl Command {
                 // If the restore fails, remove the new authority file. No cluster uses it, and it would make a retry
                 // fail.
                 let state = restore(backup, &authority).inspect_err(|_| drop(fs::remove_file(path)))?;
-                let next = how_nodes_move(&state, path, &advice);
+                let next = migration_steps(&state, path, &advice);
                 (state, next)
             }
             (None, None) => return Err(Failure::usage("a restore needs --authority or --new-authority")),
@@ -196,7 +196,7 @@ fn describe(document: &BackupDocument, backup: &Backup) -> Output {
 }
 
 /// Appends the result of `--check`, and the control nodes that a restore can replace.
-fn checked(mut output: Output, backup: &Backup, has_authority: bool) -> Output {
+fn append_check_result(mut output: Output, backup: &Backup, has_authority: bool) -> Output {
     let controls = backup.state.issuers.keys().filter_map(|node| backup.state.nodes.get(node));
     let controls = controls
         .map(|control| format!("{} at {}", control.name, control.advertised.as_deref().unwrap_or("no address")));
@@ -210,7 +210,7 @@ fn checked(mut output: Output, backup: &Backup, has_authority: bool) -> Output {
     output
 }
 
-fn how_nodes_follow(state: &ClusterState, advice: &Advice) -> String {
+fn reconnect_steps(state: &ClusterState, advice: &Advice) -> String {
     let postroad = advice.postroad();
     let more_controls = advice.more_controls();
     let address = quoted(state.controls().into_values().next().unwrap_or_default());
@@ -228,7 +228,7 @@ fn how_nodes_follow(state: &ClusterState, advice: &Advice) -> String {
     )
 }
 
-fn how_nodes_move(state: &ClusterState, authority: &Path, advice: &Advice) -> String {
+fn migration_steps(state: &ClusterState, authority: &Path, advice: &Advice) -> String {
     let postroad = advice.postroad();
     let others = plural(state.nodes.len().saturating_sub(1) as u64, "other host");
     format!(

@@ -133,7 +133,7 @@ fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Followin
     let warning = utf16_warning(value.expose());
     let mut output = match (context.send(endpoint::SECRET_SET.with(name, &body)), warning) {
         (Err(failure), Some(warning)) if failure.code == "SECRET_INVALID" => return Err(failure.hint(warning)),
-        (answer, warning) => answer?.warn(warning),
+        (response, warning) => response?.warn(warning),
     };
     let SecretChange { changed, rollouts, stopped, .. } = read(&output)?;
     let mut lines = vec![format!("secret {name} {}", if changed { "is set" } else { "already has this value" })];

@@ -50,7 +50,7 @@ enum Verb {
                             does not match the configuration.")]
     Install {
         #[command(flatten)]
-        place: Place,
+        place: UnitOptions,
         /// With --print, print the host-independent unit that goes into the package
         #[arg(long, requires = "print", conflicts_with_all = ["database_balancer", "user"])]
         for_package: bool,
@@ -60,7 +60,7 @@ enum Verb {
                             This does not stop the service. To stop it, run: systemctl disable --now postroad")]
     Remove {
         #[command(flatten)]
-        place: Place,
+        place: UnitOptions,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -78,7 +78,7 @@ enum Verb {
 }
 
 #[derive(Debug, Args)]
-struct Place {
+struct UnitOptions {
     /// Print the unit instead of writing it
     #[arg(long)]
     print: bool,
@@ -123,7 +123,7 @@ impl Command {
     }
 }
 
-impl Place {
+impl UnitOptions {
     fn target(&self) -> Result<Target, Failure> {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
         let is_invalid = |user: &&String| user.is_empty() || user.starts_with('-') || !user.bytes().all(plain);
@@ -187,11 +187,11 @@ fn shell_line(words: &[String]) -> String {
     words.iter().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
-fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, Failure> {
+fn install(context: &Context, place: &UnitOptions, target: &Target) -> Result<Output, Failure> {
     let installed = Installed::read(&target.path());
     // Keep the installed unit's user, so that an administrator who overrode the package's user need not repeat that.
-    let present = installed.user().filter(|_| target.packaged.is_some());
-    let user = place.user.as_deref().or(present).unwrap_or(target.usual_user());
+    let current_user = installed.user().filter(|_| target.packaged.is_some());
+    let user = place.user.as_deref().or(current_user).unwrap_or(target.usual_user());
     let plan = match &target.balancer {
         Some(config) => Plan::database_balancer(&target.name, config, user, &installed)?,
         None => Plan::node(&context.global, user, &installed)?,
@@ -239,24 +239,24 @@ fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, 
     let removal = format!("{removal} --yes");
     let disable = format!("systemctl disable --now {name}");
     lines.extend(if target.fallback().is_some() {
-        let back = in_turn(&[&removal, RELOAD, &format!("systemctl try-restart {name}")]);
-        [restart_advice(name), format!("To switch back to the packaged unit: {back}")]
+        let undo = chain_commands(&[&removal, RELOAD, &format!("systemctl try-restart {name}")]);
+        [restart_advice(name), format!("To switch back to the packaged unit: {undo}")]
     } else if is_new {
-        let start = in_turn(&[RELOAD, &format!("systemctl enable --now {name}")]);
-        [format!("To start it now and at boot: {start}"), format!("To undo: {}", in_turn(&[&disable, &removal]))]
+        let start = chain_commands(&[RELOAD, &format!("systemctl enable --now {name}")]);
+        [format!("To start it now and at boot: {start}"), format!("To undo: {}", chain_commands(&[&disable, &removal]))]
     } else {
-        [restart_advice(name), format!("To remove it: {}", in_turn(&[&disable, &removal]))]
+        [restart_advice(name), format!("To remove it: {}", chain_commands(&[&disable, &removal]))]
     });
     Ok(Output::new(data, lines.join("\n")).warn(plan.warnings.clone()))
 }
 
 /// Joins commands that need root into one line.
-fn in_turn(commands: &[&str]) -> String {
+fn chain_commands(commands: &[&str]) -> String {
     commands.iter().map(|command| format!("{}{command}", advice::sudo())).collect::<Vec<_>>().join(" && ")
 }
 
 fn restart_advice(name: &str) -> String {
-    let restart = in_turn(&[RELOAD, &format!("systemctl enable {name}"), &format!("systemctl restart {name}")]);
+    let restart = chain_commands(&[RELOAD, &format!("systemctl enable {name}"), &format!("systemctl restart {name}")]);
     format!("To start it with this unit, now and at boot: {restart}")
 }
 
@@ -273,23 +273,23 @@ fn write(path: &Path, text: &str) -> Result<String, Failure> {
         Err(_) => "wrote",
     };
     // Write atomically, because systemd treats an empty unit file as masked.
-    let aside = path.with_added_extension("new");
-    let written = fs::File::create(&aside).and_then(|mut file| {
+    let temporary = path.with_added_extension("new");
+    let written = fs::File::create(&temporary).and_then(|mut file| {
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&aside, path)
+        fs::rename(&temporary, path)
     });
     written.map_err(|error| failed("write", path, &error))?;
     Ok(format!("{what} {}", path.display()))
 }
 
-fn remove(context: &Context, place: &Place, target: &Target, yes: bool) -> Result<Output, Failure> {
+fn remove(context: &Context, place: &UnitOptions, target: &Target, yes: bool) -> Result<Output, Failure> {
     let path = target.path();
     let shown = path.display();
     if !path.exists() && target.fallback().is_some() {
         let message =
             format!("the node's only unit is {PACKAGED}, which belongs to the package and is removed with it");
-        let disable = in_turn(&["systemctl disable --now postroad"]);
+        let disable = chain_commands(&["systemctl disable --now postroad"]);
         return Err(
             Failure::refused("SERVICE_UNKNOWN", message).hint(format!("Stop and disable the service: {disable}"))
         );
@@ -314,8 +314,8 @@ fn remove(context: &Context, place: &Place, target: &Target, yes: bool) -> Resul
     let fallback = target.fallback().map(|_| "the packaged unit will apply again");
     let effect = fallback.unwrap_or("the service will no longer start at boot");
     confirm(yes, &format!("{shown} will be removed, and {effect}"))?;
-    let reload = in_turn(&[RELOAD]);
-    let undo = in_turn(&[&target.install_command()?]);
+    let reload = chain_commands(&[RELOAD]);
+    let undo = chain_commands(&[&target.install_command()?]);
     let unit = Installed::read(&path);
     let mut lines = remove_files(&files)?;
     lines.extend(fallback.map(str::to_owned));

@@ -39,10 +39,10 @@ use self::{
     plan::{Host, Step},
     program::Program,
     records::LocalFiles,
-    shell::say,
+    shell::print_progress,
     steps::PlanExecutor,
 };
-use super::{Context, confirm, contexts::saved::Saved, passphrase};
+use super::{Context, confirm, contexts::saved::SavedContext, passphrase};
 
 const NEXT: &str = "You need both to add control nodes and to restore a backup.
 
@@ -112,10 +112,10 @@ pub(super) struct Hosts {
 struct ClusterInspection {
     inspected: Vec<InspectedHost>,
     /// A client for a control node that responded, and the roster that it returned.
-    answered: Option<(Client, Roster)>,
+    connection: Option<(Client, Roster)>,
     /// The name of the context to write. `saved` holds its current contents.
     context: Option<Name>,
-    saved: Option<Saved>,
+    saved: Option<SavedContext>,
     /// Whether any host's binary was updated to its node's release before planning.
     has_caught_up: bool,
 }
@@ -127,26 +127,27 @@ impl Command {
     /// Fails if a host is unsuitable or unreachable, the plan is not confirmed, or a step fails.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let (desired, bytes) = self.hosts.desired(self.cluster.clone())?;
-        let saved = Saved::read(&self.cluster)?;
-        let known: Vec<Target> = saved.iter().flat_map(Saved::targets).collect();
-        let mut inspected = self.hosts.look(&desired, known.clone())?;
+        let saved = SavedContext::read(&self.cluster)?;
+        let known: Vec<Target> = saved.iter().flat_map(SavedContext::targets).collect();
+        let mut inspected = self.hosts.inspect_hosts(&desired, known.clone())?;
         // Do this before planning, because an old binary on a host may prevent the command from reaching its node.
-        let has_caught_up = host_program::catch_up(&desired, &bytes, &inspected, self.hosts.yes)?;
+        let has_caught_up = host_program::update_binaries(&desired, &bytes, &inspected, self.hosts.yes)?;
         if has_caught_up {
-            inspected = self.hosts.look(&desired, known)?;
+            inspected = self.hosts.inspect_hosts(&desired, known)?;
         }
-        let members = inspected.iter().filter_map(|inspected| Some((inspected, inspected.member_of(&self.cluster)?)));
+        let members =
+            inspected.iter().filter_map(|inspected| Some((inspected, inspected.membership_in(&self.cluster)?)));
         let controls = members.filter(|(_, member)| member.is_running && highest(&member.roles) == Role::Control);
         // Prefer the context's hosts, because they identify the intended cluster. Then prefer the oldest node, because
         // the newest node may not have the log yet.
         let control = controls.min_by_key(|(inspected, member)| (inspected.is_named, member.id));
         let control = control.map(|(inspected, _)| Client::over_ssh(vec![inspected.target.clone()]));
-        let answered = control.map(|client| steps::roster(&client).map(|roster| (client, roster))).transpose()?;
+        let connection = control.map(|client| steps::roster(&client).map(|roster| (client, roster))).transpose()?;
         self.hosts.carry_out(
             context,
             desired,
             &bytes,
-            ClusterInspection { inspected, answered, context: Some(self.cluster.clone()), saved, has_caught_up },
+            ClusterInspection { inspected, connection, context: Some(self.cluster.clone()), saved, has_caught_up },
         )
     }
 }
@@ -168,11 +169,11 @@ impl Hosts {
             (None, Some(target)) => vec![target.clone()],
             (None, None) => vec!["localhost".parse()?],
         };
-        let inspected = self.look(&desired, controls)?;
+        let inspected = self.inspect_hosts(&desired, controls)?;
         let name = saved.as_ref().map(|saved| saved.name.clone());
         let survey = ClusterInspection {
             inspected,
-            answered: Some((client, roster)),
+            connection: Some((client, roster)),
             context: name,
             saved,
             has_caught_up: false,
@@ -204,19 +205,19 @@ impl Hosts {
     }
 
     /// Inspects the targets, and then the hosts in `known` that respond.
-    fn look(&self, desired: &DesiredCluster, mut known: Vec<Target>) -> Result<Vec<InspectedHost>, Failure> {
-        say(&format!("inspecting {}", plural(self.targets.len() as u64, "host")));
+    fn inspect_hosts(&self, desired: &DesiredCluster, mut known: Vec<Target>) -> Result<Vec<InspectedHost>, Failure> {
+        print_progress(&format!("inspecting {}", plural(self.targets.len() as u64, "host")));
         if passphrase::is_interactive() {
             // Log in to one host at a time, so that the prompts are not interleaved.
             self.targets.iter().try_for_each(shell::log_in)?;
         }
         known.retain(|target| !self.targets.contains(target));
-        let named = shell::each(&self.targets, |target| shell::look(target, &desired.program, true));
+        let named = shell::map_parallel(&self.targets, |target| shell::inspect(target, &desired.program, true));
         let mut inspected = named.into_iter().collect::<Result<Vec<_>, _>>()?;
-        for looked in shell::each(&known, |target| shell::look(target, &desired.program, false)) {
-            match looked {
-                Ok(looked) => inspected.push(looked),
-                Err(failure) => say(&format!("skipping a cluster host: {}", failure.message)),
+        for inspection in shell::map_parallel(&known, |target| shell::inspect(target, &desired.program, false)) {
+            match inspection {
+                Ok(inspection) => inspected.push(inspection),
+                Err(failure) => print_progress(&format!("skipping a cluster host: {}", failure.message)),
             }
         }
         Ok(inspected)
@@ -229,14 +230,14 @@ impl Hosts {
         bytes: &[u8],
         survey: ClusterInspection,
     ) -> Result<Output, Failure> {
-        let ClusterInspection { inspected, answered, context: name, saved, has_caught_up } = survey;
-        let (client, roster) = answered.unzip();
+        let ClusterInspection { inspected, connection, context: name, saved, has_caught_up } = survey;
+        let (client, roster) = connection.unzip();
         // This also counts as a setup if an interrupted run has already created the cluster.
         let is_setup = roster
             .as_ref()
             .is_none_or(|roster| roster.nodes.iter().all(|node| named(&inspected, &desired, &node.name)));
         if !self.yes && passphrase::is_interactive() {
-            questions::ask(&mut desired, &inspected, roster.as_ref())?;
+            questions::prompt_for_settings(&mut desired, &inspected, roster.as_ref())?;
         }
         let mut plan = plan::plan(&desired, &inspected, roster.as_ref())?;
         let cluster = &desired.cluster;
@@ -244,12 +245,12 @@ impl Hosts {
         let here = records.describe();
         let changes = plan.has(|_| true) || !here.is_empty();
         if changes {
-            say(&format!("\n{}", show::plan(&desired, &plan, &here, context.style)));
+            print_progress(&format!("\n{}", show::plan(&desired, &plan, &here, context.style)));
             confirm(self.yes, "the changes in this plan will be applied to the hosts")?;
         }
         let authority = records.open(cluster, &plan, self.passphrase_file.as_deref())?;
         let is_first =
-            |host: &&Host| host.role == Role::Control && (!host.is_new() || host.steps.contains(&Step::Found));
+            |host: &&Host| host.role == Role::Control && (!host.is_new() || host.steps.contains(&Step::CreateCluster));
         let client = client.unwrap_or_else(|| {
             Client::over_ssh(plan.hosts.iter().filter(is_first).map(|host| host.target().clone()).collect())
         });
@@ -292,6 +293,7 @@ impl Hosts {
 /// Whether this node's host was given on the command line.
 fn named(inspected: &[InspectedHost], desired: &DesiredCluster, node: &str) -> bool {
     inspected.iter().any(|inspected| {
-        inspected.is_named && inspected.member_of(&desired.cluster).is_some_and(|member| member.name.as_str() == node)
+        inspected.is_named
+            && inspected.membership_in(&desired.cluster).is_some_and(|member| member.name.as_str() == node)
     })
 }

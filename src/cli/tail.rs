@@ -18,7 +18,7 @@ use postroad_runtime::inspect::JournalEntryView;
 use super::{Context, read};
 
 /// The interval for polling new messages.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Show or follow an actor's recent messages
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ impl Command {
     /// # Errors
     /// Fails if the node is unreachable or the actor does not exist.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let mut output = self.ask(context, self.messages)?;
+        let mut output = self.fetch(context, self.messages)?;
         let page: Actor = read(&output)?;
         if !self.follow {
             output.human = grid::text(&[grid::messages(&page)], context.style);
@@ -57,18 +57,18 @@ impl Command {
         loop {
             // The response lists the newest message first, but a log starts with the oldest.
             for message in page.messages.iter().rev().filter(|message| message.number > last) {
-                if say(message, context.global.json).is_err() {
+                if print_entry(message, context.global.json).is_err() {
                     // The reader closed the pipe, as `head` does.
                     return Ok(Output::default());
                 }
             }
             last = page.messages.first().map_or(last, |message| message.number.max(last));
-            sleep(ASK_EVERY);
-            page = read(&self.ask(context, 256)?)?;
+            sleep(POLL_INTERVAL);
+            page = read(&self.fetch(context, 256)?)?;
         }
     }
 
-    fn ask(&self, context: &Context, messages: u64) -> Result<Output, Failure> {
+    fn fetch(&self, context: &Context, messages: u64) -> Result<Output, Failure> {
         let request = endpoint::ACTOR_PAGE
             .request(&self.path)
             .query("node", self.on.as_deref().unwrap_or_default())
@@ -77,7 +77,7 @@ impl Command {
     }
 }
 
-fn say(message: &JournalEntryView, json: bool) -> io::Result<()> {
+fn print_entry(message: &JournalEntryView, json: bool) -> io::Result<()> {
     let mut out = io::stdout().lock();
     if json {
         writeln!(out, "{}", serde_json::to_string(message).unwrap_or_default())

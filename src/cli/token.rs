@@ -68,14 +68,14 @@ impl Command {
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Create { role, valid_for, name, advertise } => {
-                let wanted = types::TokenCreate {
+                let request = types::TokenCreate {
                     role: *role,
                     valid_seconds: valid_for.as_secs(),
                     name: name.clone(),
                     advertise: advertise.clone(),
                     run: false,
                 };
-                create(context, &wanted)
+                create(context, &request)
             }
             Verb::List => list(context),
             Verb::Revoke { token } => revoke(context, trim_pasted(token)),
@@ -83,17 +83,17 @@ impl Command {
     }
 }
 
-fn create(context: &Context, wanted: &types::TokenCreate) -> Result<Output, Failure> {
-    let (token, mut output) = context.call(endpoint::TOKEN_CREATE.with(wanted))?;
+fn create(context: &Context, request: &types::TokenCreate) -> Result<Output, Failure> {
+    let (token, mut output) = context.call(endpoint::TOKEN_CREATE.with(request))?;
     let ends = format::relative_time(token.expires, now());
-    let address = match (&wanted.advertise, wanted.role) {
+    let address = match (&request.advertise, request.role) {
         (None, Role::Control | Role::Relay) => {
             "Other nodes must be able to reach the host. Add --advertise HOST:9443 to the command, unless \
              relay.advertised is set in its configuration.\n"
         }
         _ => "",
     };
-    let then = match wanted.role {
+    let then = match request.role {
         Role::Control => {
             "The command only joins the host, and then shows how to start the node.\n\
              Once the node is running, promote it on the same host: postroad control promote NAME --authority FILE"
@@ -105,7 +105,7 @@ fn create(context: &Context, wanted: &types::TokenCreate) -> Result<Output, Fail
          {}\n\n\
          {address}{then}\n\
          To undo: postroad token revoke {}",
-        noun(wanted.role),
+        noun(request.role),
         token.command,
         token.id
     );
@@ -162,8 +162,18 @@ fn joinable(text: &str) -> Result<Role, String> {
     }
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum LifetimeError {
+    #[error("expected a duration such as 90s, 30min, 1h or 2d")]
+    UnknownUnit,
+    #[error("must be at least 1s")]
+    TooShort,
+    #[error("must be at most 7d, because a forgotten token is a security risk")]
+    TooLong,
+}
+
 /// Parses a duration such as `90s`, `30min`, `1h` or `2d`.
-pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
+pub(super) fn lifetime(text: &str) -> Result<Duration, LifetimeError> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let unit = match unit.trim().to_ascii_lowercase().as_str() {
@@ -171,20 +181,20 @@ pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
         "m" | "min" | "minute" | "minutes" => 60,
         "h" | "hour" | "hours" => 3_600,
         "d" | "day" | "days" => 86_400,
-        _ => return Err("expected a duration such as 90s, 30min, 1h or 2d".to_owned()),
+        _ => return Err(LifetimeError::UnknownUnit),
     };
     let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
     let max = TOKEN_LIFETIME_MAX.as_secs();
     match seconds {
         Some(seconds) if (1..=max).contains(&seconds) => Ok(Duration::from_secs(seconds)),
-        Some(0) => Err("must be at least 1s".to_owned()),
-        _ => Err("must be at most 7d, because a forgotten token is a security risk".to_owned()),
+        Some(0) => Err(LifetimeError::TooShort),
+        _ => Err(LifetimeError::TooLong),
     }
 }
 
 /// Creates the token for `relay add`.
-pub(super) fn relay_add(context: &Context, wanted: &types::TokenCreate) -> Result<(Output, types::Token), Failure> {
-    let (token, output) = context.call(endpoint::TOKEN_CREATE.with(wanted))?;
+pub(super) fn relay_add(context: &Context, request: &types::TokenCreate) -> Result<(Output, types::Token), Failure> {
+    let (token, output) = context.call(endpoint::TOKEN_CREATE.with(request))?;
     Ok((output, token))
 }
 

@@ -128,7 +128,7 @@ impl Command {
                     *yes,
                     "every node that the latest update changed will be rolled back to its previous release",
                 )?;
-                host_program::put_back(context)?;
+                host_program::restore_binaries(context)?;
                 follow.run(
                     context,
                     context.send(endpoint::UPDATE_RESTORE.with(&UpdateRetry { skip: Vec::new(), force: *force }))?,

@@ -72,10 +72,10 @@ enum Verb {
         #[command(flatten)]
         flags: Parsed<flags::Add>,
         /// Do not ask for confirmation, even if the project used different data under Compose or --url enables ACME
-        #[arg(long, help_heading = flags::OF_COMMAND)]
+        #[arg(long, help_heading = flags::COMMAND_HEADING)]
         yes: bool,
         /// Return as soon as the cluster accepts the workload, without waiting for it to start
-        #[arg(long, help_heading = flags::OF_COMMAND)]
+        #[arg(long, help_heading = flags::COMMAND_HEADING)]
         detach: bool,
     },
     /// Turn a running container or Compose project into a workload without restarting it
@@ -349,7 +349,7 @@ enum Verb {
                             The command runs on a replica's node without a time limit, and its exit status is \
                             passed through. It is recorded in the audit log, which every node can read, so do not \
                             include passwords.")]
-    Run(exec::Wanted),
+    Run(exec::CommandOptions),
     /// Remove a stopped workload
     #[command(after_help = "Example: postroad workload remove api --yes")]
     Remove {

@@ -22,7 +22,7 @@ use crate::cli::passphrase;
 pub(in crate::cli) const PROMPT: &str = "Backup passphrase: ";
 
 /// The magic bytes at the start of every binary age file.
-const AGE_BEGINS: &[u8; 19] = b"age-encryption.org/";
+const AGE_PREFIXES: &[u8; 19] = b"age-encryption.org/";
 
 pub(super) fn is_standard_stream(path: &Path) -> bool {
     path.as_os_str() == "-"
@@ -30,19 +30,19 @@ pub(super) fn is_standard_stream(path: &Path) -> bool {
 
 /// Returns whether the file starts like a backup. This keeps a mistyped name from overwriting a key or a config file.
 pub(super) fn is_encrypted(path: &Path) -> bool {
-    let mut begins = [0; AGE_BEGINS.len()];
+    let mut begins = [0; AGE_PREFIXES.len()];
     path.is_file()
         && File::open(path).and_then(|mut file| file.read_exact(&mut begins)).is_ok()
-        && begins == *AGE_BEGINS
+        && begins == *AGE_PREFIXES
 }
 
 /// How a backup is encrypted.
-pub(super) enum Lock {
+pub(super) enum Encryption {
     Passphrase(String),
     Recipients(Vec<Box<dyn age::Recipient>>),
 }
 
-impl Lock {
+impl Encryption {
     /// Parses public keys from `age-keygen`, which generates X25519 or post-quantum keys depending on its version.
     pub(super) fn recipients(keys: &[String]) -> Result<Self, Failure> {
         let mut classic = Vec::<Box<dyn age::Recipient>>::new();
@@ -68,10 +68,14 @@ impl Lock {
     }
 }
 
-pub(super) fn encrypt(document: &BackupDocument, lock: Lock) -> io::Result<Vec<u8>> {
+pub(super) fn encrypt(document: &BackupDocument, lock: Encryption) -> io::Result<Vec<u8>> {
     match lock {
-        Lock::Passphrase(passphrase) => backup_file::encrypt_with_passphrase(document, passphrase, BACKUP_WORK_FACTOR),
-        Lock::Recipients(all) => backup_file::encrypt_to(document, all.iter().map(|one| &**one as &dyn age::Recipient)),
+        Encryption::Passphrase(passphrase) => {
+            backup_file::encrypt_with_passphrase(document, passphrase, BACKUP_WORK_FACTOR)
+        }
+        Encryption::Recipients(all) => {
+            backup_file::encrypt_to(document, all.iter().map(|one| &**one as &dyn age::Recipient))
+        }
     }
 }
 
@@ -96,7 +100,7 @@ pub(in crate::cli) fn open(
     passphrase_file: Option<&Path>,
     identity_file: Option<&Path>,
 ) -> Result<(BackupDocument, Backup), Failure> {
-    decrypt(&read(path)?, &shown(path), passphrase_file, identity_file)
+    decrypt(&read(path)?, &display_name(path), passphrase_file, identity_file)
 }
 
 /// Like [`open`], for a backup that is already in memory. The key file may contain a passphrase or an age key.
@@ -112,7 +116,7 @@ pub(in crate::cli) fn open_with_key(
     }
 }
 
-fn shown(path: &Path) -> String {
+fn display_name(path: &Path) -> String {
     if is_standard_stream(path) { "standard input".to_owned() } else { path.display().to_string() }
 }
 
@@ -125,11 +129,11 @@ pub(in crate::cli) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
         input::read_bytes(path, BACKUP_BYTES_MAX as u64)
     };
     bytes.map_err(|error| {
-        Failure::failed("BACKUP_UNREADABLE", format!("could not read the backup {}: {error}", shown(path)))
+        Failure::failed("BACKUP_UNREADABLE", format!("could not read the backup {}: {error}", display_name(path)))
     })
 }
 
-fn damaged(shown: &str, why: &str) -> Failure {
+fn corrupt_file_error(shown: &str, why: &str) -> Failure {
     Failure::refused("BACKUP_DAMAGED", format!("{shown} {why}; nothing was changed"))
         .hint("Copy the file again, or use an earlier backup")
 }
@@ -140,11 +144,11 @@ fn decrypt(
     passphrase_file: Option<&Path>,
     identity_file: Option<&Path>,
 ) -> Result<(BackupDocument, Backup), Failure> {
-    let damaged = |why: &str| damaged(shown, why);
+    let corrupt = |why: &str| corrupt_file_error(shown, why);
     if let Some((_, what, hint)) = OTHER_FILES.iter().find(|(start, ..)| bytes.trim_ascii_start().starts_with(start)) {
         return Err(Failure::refused("BACKUP_DAMAGED", format!("{shown} is {what}")).hint(*hint));
     }
-    let decryptor = Decryptor::new_buffered(bytes).map_err(|_| damaged("is damaged or not an age file"))?;
+    let decryptor = Decryptor::new_buffered(bytes).map_err(|_| corrupt("is damaged or not an age file"))?;
     let identities = identities(decryptor.is_scrypt(), passphrase_file, identity_file)?;
     let mut reader = decryptor.decrypt(identities.iter().map(AsRef::as_ref)).map_err(|error| match error {
         DecryptError::DecryptionFailed | DecryptError::KeyDecryptionFailed | DecryptError::NoMatchingKeys => {
@@ -154,16 +158,16 @@ fn decrypt(
                  passphrase",
             )
         }
-        _ => damaged("has a damaged header"),
+        _ => corrupt("has a damaged header"),
     })?;
     let mut plain = Vec::new();
-    reader.read_to_end(&mut plain).map_err(|_| damaged("is damaged or truncated"))?;
+    reader.read_to_end(&mut plain).map_err(|_| corrupt("is damaged or truncated"))?;
     decode(&plain, shown)
 }
 
 /// Parses and validates a decrypted backup.
 pub(in crate::cli) fn decode(plain: &[u8], shown: &str) -> Result<(BackupDocument, Backup), Failure> {
-    let foreign = || damaged(shown, "is not a Postroad backup");
+    let foreign = || corrupt_file_error(shown, "is not a Postroad backup");
     let document: BackupDocument = serde_json::from_slice(plain).map_err(|_| foreign())?;
     let content = SecretValue::from_base64(&document.content).ok_or_else(foreign)?;
     match codec::decode::<Backup>(content.expose()) {
@@ -173,7 +177,7 @@ pub(in crate::cli) fn decode(plain: &[u8], shown: &str) -> Result<(BackupDocumen
             let message = format!("{shown} has format level {level}, which this release does not support");
             Err(Failure::refused("LEVEL_UNSUPPORTED", message).hint(format!("Install release {release} or later")))
         }
-        _ => Err(damaged(shown, "does not contain a valid cluster state")),
+        _ => Err(corrupt_file_error(shown, "does not contain a valid cluster state")),
     }
 }
 
@@ -242,7 +246,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (file, key) = (directory.path().join("backup"), directory.path().join("key"));
         for (written, recipient) in public.iter().enumerate() {
-            let lock = Lock::recipients(&[format!(" {recipient}\n")]).unwrap();
+            let lock = Encryption::recipients(&[format!(" {recipient}\n")]).unwrap();
             std::fs::write(&file, encrypt(&document, lock).unwrap()).unwrap();
             for (read, private) in [classic.to_string(), hybrid.to_string()].iter().enumerate() {
                 std::fs::write(&key, format!("# created: today\r\n{}\r\n", private.expose_secret())).unwrap();
@@ -259,8 +263,8 @@ mod tests {
             assert!(open(&file, None, Some(&key)).err().unwrap().message.contains(named), "{named}");
         }
         assert!(identities(true, None, Some(&key)).err().unwrap().message.contains("with a passphrase"));
-        assert!(Lock::recipients(&public).err().unwrap().message.contains("both post-quantum"));
+        assert!(Encryption::recipients(&public).err().unwrap().message.contains("both post-quantum"));
         let private = hybrid.to_string().expose_secret().to_owned();
-        assert!(!Lock::recipients(std::slice::from_ref(&private)).err().unwrap().message.contains(&private));
+        assert!(!Encryption::recipients(std::slice::from_ref(&private)).err().unwrap().message.contains(&private));
     }
 }

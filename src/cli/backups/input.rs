@@ -33,11 +33,11 @@ pub(super) fn minute_of_day(text: &str) -> Result<u32, String> {
 }
 
 /// Returns the key in a file, and whether the file was just created.
-pub(super) fn read_or_make_key(path: &Path) -> Result<(String, bool), Failure> {
+pub(super) fn read_or_generate_key(path: &Path) -> Result<(String, bool), Failure> {
     if path.exists() {
         return Ok((read_key(path)?, false));
     }
-    let key = make_key(path).map_err(|error| {
+    let key = generate_key(path).map_err(|error| {
         Failure::failed("BACKUP_UNWRITTEN", format!("could not write the key to {}: {error}", quoted_path(path)))
             .hint("Choose a file in a writable directory on this machine")
     })?;
@@ -57,7 +57,7 @@ pub(in crate::cli) fn read_key(path: &Path) -> Result<String, Failure> {
 }
 
 /// Generates a key and syncs it to disk before returning, so that nothing depends on a key that could still be lost.
-fn make_key(path: &Path) -> io::Result<String> {
+fn generate_key(path: &Path) -> io::Result<String> {
     let mut bytes = [0; 32];
     SystemEntropy.fill(&mut bytes);
     let key = HEXLOWER.encode(&bytes);
@@ -76,9 +76,9 @@ pub(in crate::cli) fn read_variables(path: &Path) -> Result<BTreeMap<String, Str
     let text = read_text(path, SECRET_BYTES_MAX).map_err(|error| {
         Failure::failed("BACKUP_UNREADABLE", format!("could not read the variables in {shown}: {error}"))
     })?;
-    let Variables { values, warnings } = parse_variables(&text).map_err(|refusal| {
-        let message = format!("cannot use {shown}: {}", refusal.message);
-        Failure::from(Refusal { message, ..refusal })
+    let Variables { values, warnings } = parse_variables(&text).map_err(|failure| {
+        let message = format!("cannot use {shown}: {}", failure.message);
+        Failure::from(Refusal { message, ..failure })
     })?;
     let standard_error = ProgressOutput::new(Style::default(), true);
     for warning in warnings {
@@ -107,13 +107,13 @@ mod tests {
     fn missing_key_is_generated_once_with_owner_only_permissions() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("key");
-        let (key, is_new) = read_or_make_key(&path).unwrap();
+        let (key, is_new) = read_or_generate_key(&path).unwrap();
         assert!(is_new && key.len() == 64);
         assert_eq!(fs::read_to_string(&path).unwrap(), format!("{key}\n"));
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(read_or_make_key(&path).unwrap(), (key.clone(), false));
-        assert_ne!(read_or_make_key(&directory.path().join("other")).unwrap().0, key);
-        assert_eq!(read_or_make_key(&directory.path().join("no/key")).unwrap_err().code, "BACKUP_UNWRITTEN");
+        assert_eq!(read_or_generate_key(&path).unwrap(), (key.clone(), false));
+        assert_ne!(read_or_generate_key(&directory.path().join("other")).unwrap().0, key);
+        assert_eq!(read_or_generate_key(&directory.path().join("no/key")).unwrap_err().code, "BACKUP_UNWRITTEN");
     }
 
     #[test]
@@ -122,7 +122,7 @@ mod tests {
         let path = directory.path().join("key");
         let key = "hunter2-hunter2-hunter2-hunter2-hunter2";
         fs::write(&path, format!("\u{feff}{key}\r\n")).unwrap();
-        assert_eq!(read_or_make_key(&path).unwrap().0, key);
+        assert_eq!(read_or_generate_key(&path).unwrap().0, key);
         for (content, expected) in [
             (String::new(), "shorter than 32 characters"),
             ("hunter2\n".to_owned(), "shorter than 32 characters"),
@@ -131,7 +131,7 @@ mod tests {
             (key.repeat(30), "longer than 1024 bytes"),
         ] {
             fs::write(&path, &content).unwrap();
-            let failure = read_or_make_key(&path).unwrap_err().to_string();
+            let failure = read_or_generate_key(&path).unwrap_err().to_string();
             assert!(failure.contains(expected) && !failure.contains("hunter2"), "{failure}");
             assert_eq!(fs::read_to_string(&path).unwrap(), content);
         }

@@ -102,7 +102,7 @@ fn from_csv(text: &str) -> Option<String> {
 }
 
 /// Detects a likely copy-and-paste mistake in a value. A real password could look the same, so this is only a warning.
-fn suspicion(value: &str) -> Option<&'static str> {
+fn detect_paste_mistake(value: &str) -> Option<&'static str> {
     let is_invisible = |letter: char| {
         (letter.is_whitespace() && !letter.is_ascii())
             || matches!(letter, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
@@ -168,7 +168,7 @@ pub(super) fn parse_variables(text: &str) -> Result<Variables, Refusal> {
         if first != *number && is_repeated {
             warnings.push(format!("line {number} overrides line {first}, which also sets {}", canonical(name)));
         }
-        if let Some(what) = suspicion(value).filter(|_| lines_of(name).last() == Some(number)) {
+        if let Some(what) = detect_paste_mistake(value).filter(|_| lines_of(name).last() == Some(number)) {
             warnings.push(format!("line {number} contains {what}, which becomes part of the value of {name}"));
         }
     }
@@ -238,8 +238,8 @@ mod tests {
             ("[a]\naws_secret_access_key=hunter2\n[b]\naws_secret_access_key=hunter2", "several profiles"),
             ("[default]\ncredential_process=hunter2", "no aws_secret_access_key"),
         ] {
-            let refusal = parse_variables(text).unwrap_err().to_string();
-            assert!(refusal.contains(expected) && !refusal.contains("hunter2"), "{refusal}");
+            let failure = parse_variables(text).unwrap_err().to_string();
+            assert!(failure.contains(expected) && !failure.contains("hunter2"), "{failure}");
         }
     }
 }

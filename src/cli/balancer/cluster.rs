@@ -88,7 +88,7 @@ impl Set {
             format!(
                 "balancer {name} runs on {nodes} and routes to {databases}; existing connections stay open\n\
                  To undo: postroad balancer set {name}{}",
-                verbs::written(&undo(&before, &balancer))
+                verbs::shell_arguments(&undo(&before, &balancer))
             )
         } else {
             format!("balancer {name} is unchanged: {databases} on {nodes}")
@@ -157,7 +157,7 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool) -> Result<Output
         &format!("{name} will be removed, which closes its ports and connections on every node that runs it"),
     )?;
     let output = context.change(Wanted::NoBalancer(name))?;
-    let flags = verbs::written(&options::export(FIELDS, &present(&read(&output)?)));
+    let flags = verbs::shell_arguments(&options::export(FIELDS, &present(&read(&output)?)));
     let human = format!("removed balancer {name}\nTo add it again: postroad balancer add {name}{flags}");
     Ok(Output { human, ..output })
 }
@@ -185,13 +185,13 @@ mod tests {
 
     #[test]
     fn printed_flags_undo_the_change() {
-        let back = |now: &Balancer, before: &Balancer| verbs::written(&undo(before, now));
+        let undo_flags = |now: &Balancer, before: &Balancer| verbs::shell_arguments(&undo(before, now));
         let before = balancer(&[("a", "a:1"), ("b", "b:1")], &["web-1"]);
         let now = balancer(&[("a", "a:2"), ("c", "c:1")], &["web-2"]);
-        assert_eq!(back(&now, &before), " --to a=a:1 --to b=b:1 --without c --on web-1 --off web-2");
-        assert_eq!(back(&before, &before), "");
+        assert_eq!(undo_flags(&now, &before), " --to a=a:1 --to b=b:1 --without c --on web-1 --off web-2");
+        assert_eq!(undo_flags(&before, &before), "");
         let odd = balancer(&[("-x", "x:1"), ("my $(db)", "[::1]:1")], &["web-1"]);
-        assert_eq!(back(&balancer(&[], &["web-1"]), &odd), " --to=-x=x:1 --to 'my $(db)=[::1]:1'");
+        assert_eq!(undo_flags(&balancer(&[], &["web-1"]), &odd), " --to=-x=x:1 --to 'my $(db)=[::1]:1'");
     }
 
     #[test]

@@ -52,14 +52,14 @@ async fn launch(url: &str) -> io::Result<()> {
 async fn redirect_once(listener: &TcpListener, url: &str) -> io::Result<()> {
     loop {
         let (stream, _) = listener.accept().await?;
-        if let Ok(Ok(true)) = timeout(REQUEST_TIMEOUT, answer(stream, url)).await {
+        if let Ok(Ok(true)) = timeout(REQUEST_TIMEOUT, respond(stream, url)).await {
             return Ok(());
         }
     }
 }
 
 /// Responds to one request, and returns whether the client received the URL.
-async fn answer(mut stream: TcpStream, url: &str) -> io::Result<bool> {
+async fn respond(mut stream: TcpStream, url: &str) -> io::Result<bool> {
     let mut lines = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX)).lines();
     let mut is_from_a_page = false;
     loop {

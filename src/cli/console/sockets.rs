@@ -23,7 +23,7 @@ fn rows(table: &str) -> impl Iterator<Item = Socket<'_>> {
     })
 }
 
-fn written(address: SocketAddrV4) -> String {
+fn encode_address(address: SocketAddrV4) -> String {
     format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())
 }
 
@@ -33,8 +33,8 @@ pub(super) fn user_of_connection(from: SocketAddrV4, to: SocketAddrV4) -> io::Re
 }
 
 fn find_connection(table: &str, from: SocketAddrV4, to: SocketAddrV4) -> Option<u32> {
-    let from = written(from);
-    let to = written(to);
+    let from = encode_address(from);
+    let to = encode_address(to);
     let socket =
         rows(table).find(|socket| socket.state == ESTABLISHED && socket.local == from && socket.remote == to)?;
     Some(socket.user)
@@ -63,8 +63,8 @@ mod tests {
     fn finds_socket_owner_by_address_and_state() {
         let address = |port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
         let row = |from: u16, to: u16, state: &str, user: u32| {
-            let from = written(address(from));
-            let to = written(address(to));
+            let from = encode_address(address(from));
+            let to = encode_address(address(to));
             format!("  0: {from} {to} {state} 00000000:00000000 00:00000000 00000000 {user} 0 7 1\n")
         };
         let sockets = [(80, 0, "0A", 33), (80, 5000, "01", 1000), (5000, 80, "01", 1001), (5001, 80, "05", 0)];

@@ -46,16 +46,16 @@ fn failed(error: &io::Error) -> Failure {
 
 pub(super) fn open(context: &Context) -> Result<Output, Failure> {
     match context.route()?.hosts() {
-        Some(hosts) => context.block_on(serve_from_afar(context, hosts)),
-        None => open_own(context),
+        Some(hosts) => context.block_on(serve_remote(context, hosts)),
+        None => open_local(context),
     }
 }
 
-fn open_own(context: &Context) -> Result<Output, Failure> {
+fn open_local(context: &Context) -> Result<Output, Failure> {
     let (stream, scheme) = connect::own_console(context)?;
     let address = stream.peer_addr().map_err(|error| failed(&error))?;
     let data = context.locate_node()?.node.data;
-    refuse_foreign_listener(address, &data)?;
+    reject_foreign_listener(address, &data)?;
     let user = operator_name(&login_name());
     let as_owner = owner::act_as(&data)?;
     let key = Sessions::within(&data).begin(&user, format::now())?;
@@ -80,7 +80,7 @@ fn open_own(context: &Context) -> Result<Output, Failure> {
 
 /// Fails if another user listens on the console's port. The node then runs without a console, and the key must not be
 /// sent to that user's page.
-fn refuse_foreign_listener(address: SocketAddr, data: &Path) -> Result<(), Failure> {
+fn reject_foreign_listener(address: SocketAddr, data: &Path) -> Result<(), Failure> {
     let node_user = fs::metadata(data).map_err(|error| failed(&error))?.uid();
     let users = sockets::users_listening_on(address.port()).map_err(|error| failed(&error))?;
     if users.iter().all(|user| [0, node_user].contains(user)) {
@@ -90,11 +90,11 @@ fn refuse_foreign_listener(address: SocketAddr, data: &Path) -> Result<(), Failu
         .hint("Stop that program or change console.listen, and then reload the node"))
 }
 
-async fn serve_from_afar(context: &Context, hosts: &Hosts) -> Result<Output, Failure> {
+async fn serve_remote(context: &Context, hosts: &Hosts) -> Result<Output, Failure> {
     let remote = Arc::new(Remote::new(hosts.targets(), &["postroad", "connect", "--console"]));
     if hosts.named.is_none()
         && let Some(saved) = &hosts.saved
-        && let Some(file) = saved.memory_file()
+        && let Some(file) = saved.last_host_file()
     {
         remote.remember_in(file);
     }
@@ -123,7 +123,7 @@ async fn serve_from_afar(context: &Context, hosts: &Hosts) -> Result<Output, Fai
     let ended = tokio::select! {
         biased;
         ended = serving => ended,
-        ended = pass_on(tunnel, remote, context.style) => ended,
+        ended = forward(tunnel, remote, context.style) => ended,
     };
     ended.map(|()| Output::default()).map_err(|error| failed(&error))
 }
@@ -145,7 +145,7 @@ fn flags_for(hosts: &Hosts) -> Vec<OsString> {
 }
 
 /// Tunnels connections to the node's console. The node checks their host, origin and token as for local connections.
-async fn pass_on(listener: TcpListener, remote: Arc<Remote>, style: Style) -> io::Result<()> {
+async fn forward(listener: TcpListener, remote: Arc<Remote>, style: Style) -> io::Result<()> {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let place = Arc::clone(&places).acquire_owned().await;

@@ -8,7 +8,7 @@ use postroad_host::output::errors::Failure;
 
 use crate::{
     boot,
-    cli::contexts::saved::{self, Saved},
+    cli::contexts::saved::{self, SavedContext},
 };
 
 /// The reserved context name for the local node.
@@ -16,7 +16,7 @@ pub(crate) const THIS_HOST: &str = "localhost";
 
 /// The routing options from the command line and the environment, except `--node`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wish {
+pub(crate) struct RouteOptions {
     /// The value of `--context` or `POSTROAD_CONTEXT`.
     pub(crate) context: Option<String>,
     /// Whether `--data` or `--config` is on the command line.
@@ -37,7 +37,7 @@ pub(crate) struct Hosts {
     /// The `--context` value that selects these hosts. Empty if the command chose the hosts itself.
     pub(crate) context: String,
     /// `None` for a plain list of targets.
-    pub(crate) saved: Option<Saved>,
+    pub(crate) saved: Option<SavedContext>,
     all: Vec<Target>,
     /// The host that the user selected, and the name that was used for it.
     pub(crate) named: Option<(String, Target)>,
@@ -47,7 +47,7 @@ pub(crate) struct Hosts {
 
 impl Hosts {
     /// Looks up a target by node name, by its exact text, or by host name.
-    fn target_of(&self, word: &str) -> Option<Target> {
+    fn find_target(&self, word: &str) -> Option<Target> {
         let mut hosts = self.saved.iter().flat_map(|saved| &saved.hosts);
         let by_node = hosts.find(|host| host.node.as_str() == word).map(|host| &host.target);
         let by_text = || self.all.iter().find(|target| target.as_str() == word);
@@ -72,16 +72,16 @@ impl Hosts {
         self.named.as_ref().map_or_else(|| self.all.clone(), |(_, target)| vec![target.clone()])
     }
 
-    fn new(context: &str, saved: Option<Saved>, all: Vec<Target>) -> Self {
+    fn new(context: &str, saved: Option<SavedContext>, all: Vec<Target>) -> Self {
         let client = Client::over_ssh(all.clone());
-        if let Some(file) = saved.as_ref().and_then(Saved::memory_file) {
+        if let Some(file) = saved.as_ref().and_then(SavedContext::last_host_file) {
             client.remember_in(file);
         }
         Self { context: context.to_owned(), saved, client, all, named: None }
     }
 
     /// Resolves the name of a saved context, or parses a list of targets.
-    fn of(text: &str) -> Result<Self, Failure> {
+    fn resolve(text: &str) -> Result<Self, Failure> {
         // Require punctuation, so that a mistyped context name is not treated as a host.
         if text.contains(['@', ',', '.', ':']) {
             let targets = text.split(',').map(|target| target.trim().parse()).collect::<Result<_, _>>()?;
@@ -99,7 +99,7 @@ impl Hosts {
     }
 
     fn only(self, word: &str) -> Result<Self, Failure> {
-        let Some(target) = self.target_of(word) else {
+        let Some(target) = self.find_target(word) else {
             let message = format!("host {word:?} is not in the context, which contains {}", some(self.names()));
             let hint = self.saved.map_or_else(
                 || "Choose one of these hosts, or add its target to --context".to_owned(),
@@ -113,31 +113,35 @@ impl Hosts {
 
 impl Route {
     /// Resolves the route. `node` is the value of `--node`.
-    pub(super) fn find(wish: &Wish, node: Option<&Path>) -> Result<Self, Failure> {
+    pub(super) fn find(route_options: &RouteOptions, node: Option<&Path>) -> Result<Self, Failure> {
         let word = node.map(|node| node.to_string_lossy().into_owned());
-        let hosts = match wish.context.as_deref().map(str::trim) {
+        let hosts = match route_options.context.as_deref().map(str::trim) {
             Some(THIS_HOST) => return Ok(Self::Local),
-            Some(context) if wish.has_local_flag => {
+            Some(context) if route_options.has_local_flag => {
                 let message =
                     format!("--data and --config refer to a node on this host, but the context is {context:?}");
                 return Err(Failure::usage(message).hint("Omit the flag, or add --context localhost"));
             }
-            Some(context) => Hosts::of(context)?,
+            Some(context) => Hosts::resolve(context)?,
             None => {
                 let is_socket = node.is_some_and(|node| !is_name(node));
-                if wish.has_local_flag || is_socket || saved::names()?.is_empty() || node.is_none() && has_own_node() {
+                if route_options.has_local_flag
+                    || is_socket
+                    || saved::names()?.is_empty()
+                    || node.is_none() && has_own_node()
+                {
                     return Ok(Self::Local);
                 }
-                Hosts::of(saved::chosen()?.as_str())?
+                Hosts::resolve(saved::chosen()?.as_str())?
             }
         };
-        Ok(Self::Ssh(Box::new(match word.as_ref().or(wish.host.as_ref()) {
+        Ok(Self::Ssh(Box::new(match word.as_ref().or(route_options.host.as_ref()) {
             Some(word) => hosts.only(word)?,
             None => hosts,
         })))
     }
 
-    pub(super) fn through(targets: Vec<Target>) -> Self {
+    pub(super) fn via_hosts(targets: Vec<Target>) -> Self {
         Self::Ssh(Box::new(Hosts::new("", None, targets)))
     }
 

@@ -19,11 +19,11 @@ const BYTES_MAX: u64 = 1 << 20;
 const CURRENT: &str = "current";
 
 /// The extension of the file that records which host to try first.
-const MEMORY: &str = "last";
+const LAST_HOST_EXTENSION: &str = "last";
 
 /// The connection details for one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Saved {
+pub(crate) struct SavedContext {
     pub(crate) name: Name,
     /// The hosts, in the order to try them.
     pub(crate) hosts: Vec<Host>,
@@ -39,34 +39,52 @@ pub(crate) struct Host {
     pub(crate) node: Name,
 }
 
-impl Saved {
+/// Why a context file is invalid.
+#[derive(Debug, thiserror::Error)]
+enum ParseError {
+    #[error(transparent)]
+    Toml(#[from] toml_edit::TomlError),
+    #[error("unknown key {0:?}")]
+    UnknownKey(String),
+    #[error("a host is missing {0}")]
+    MissingHostKey(&'static str),
+    #[error("{}", .0.message)]
+    InvalidTarget(Failure),
+    #[error("{0:?} is not a valid node name")]
+    InvalidNodeName(String),
+    #[error("it has no [[hosts]]")]
+    NoHosts,
+    #[error("authority must be a quoted path")]
+    InvalidAuthority,
+}
+
+impl SavedContext {
     /// Reads the context with this name, if it exists.
     pub(crate) fn read(name: &Name) -> Result<Option<Self>, Failure> {
         let Ok(path) = file(name) else { return Ok(None) };
-        let Some(text) = read_if_there(&path)? else { return Ok(None) };
-        Self::parse(name, &text).map(Some).map_err(|why| unreadable(&path, &why))
+        let Some(text) = read_if_exists(&path)? else { return Ok(None) };
+        Self::parse(name, &text).map(Some).map_err(|error| unreadable(&path, &error.to_string()))
     }
 
-    fn parse(name: &Name, text: &str) -> Result<Self, String> {
-        let document: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| error.to_string())?;
+    fn parse(name: &Name, text: &str) -> Result<Self, ParseError> {
+        let document: DocumentMut = text.parse()?;
         if let Some((key, _)) = document.iter().find(|(key, _)| !matches!(*key, "authority" | "hosts")) {
-            return Err(format!("unknown key {key:?}"));
+            return Err(ParseError::UnknownKey(key.to_owned()));
         }
         let mut hosts = Vec::new();
         for table in document.get("hosts").and_then(Item::as_array_of_tables).into_iter().flatten() {
-            let text =
-                |key: &str| table.get(key).and_then(Item::as_str).ok_or_else(|| format!("a host is missing {key}"));
+            let text = |key: &'static str| table.get(key).and_then(Item::as_str).ok_or(ParseError::MissingHostKey(key));
             let target = text("target")?;
             let node = text("node")?;
             hosts.push(Host {
-                target: target.parse().map_err(|failure: Failure| failure.message)?,
-                node: node.parse().map_err(|_| format!("{node:?} is not a valid node name"))?,
+                target: target.parse().map_err(ParseError::InvalidTarget)?,
+                node: node.parse().map_err(|_| ParseError::InvalidNodeName(node.to_owned()))?,
             });
         }
         if hosts.is_empty() {
-            return Err("it has no [[hosts]]".to_owned());
+            return Err(ParseError::NoHosts);
         }
-        let authority = document.get("authority").map(|item| item.as_str().ok_or("authority must be a quoted path"));
+        let authority = document.get("authority").map(|item| item.as_str().ok_or(ParseError::InvalidAuthority));
         Ok(Self { name: name.clone(), hosts, authority: authority.transpose()?.map(PathBuf::from) })
     }
 
@@ -95,8 +113,8 @@ impl Saved {
     }
 
     /// Returns the file in which commands record the host that they chose.
-    pub(crate) fn memory_file(&self) -> Option<PathBuf> {
-        Some(file(&self.name).ok()?.with_extension(MEMORY))
+    pub(crate) fn last_host_file(&self) -> Option<PathBuf> {
+        Some(file(&self.name).ok()?.with_extension(LAST_HOST_EXTENSION))
     }
 
     pub(crate) fn targets(&self) -> Vec<Target> {
@@ -124,22 +142,22 @@ pub(crate) fn current() -> Result<Option<Name>, Failure> {
     if names.is_empty() {
         return Ok(None);
     }
-    let chosen = read_if_there(&directory()?.join(CURRENT))?.and_then(|text| text.trim().parse().ok());
+    let chosen = read_if_exists(&directory()?.join(CURRENT))?.and_then(|text| text.trim().parse().ok());
     Ok(chosen.or_else(|| names.first().filter(|_| names.len() == 1).cloned()))
 }
 
 /// Returns the context to use when a command does not specify one.
 pub(crate) fn chosen() -> Result<Name, Failure> {
-    current()?.ok_or_else(|| absent("there are several contexts, but none is selected".to_owned()))
+    current()?.ok_or_else(|| not_found_error("there are several contexts, but none is selected".to_owned()))
 }
 
 /// Reads the context with this name, and fails if it does not exist.
-pub(crate) fn named(text: &str) -> Result<Saved, Failure> {
-    let found = text.parse().ok().map(|name| Saved::read(&name)).transpose()?.flatten();
-    found.ok_or_else(|| absent(format!("context {text:?} not found")))
+pub(crate) fn named(text: &str) -> Result<SavedContext, Failure> {
+    let found = text.parse().ok().map(|name| SavedContext::read(&name)).transpose()?.flatten();
+    found.ok_or_else(|| not_found_error(format!("context {text:?} not found")))
 }
 
-fn absent(message: String) -> Failure {
+fn not_found_error(message: String) -> Failure {
     let names = names().unwrap_or_default();
     Failure::not_found("CONTEXT_UNKNOWN", message).hint(if names.is_empty() {
         "Add one: postroad context add NAME TARGET".to_owned()
@@ -153,7 +171,7 @@ fn absent(message: String) -> Failure {
 pub(crate) fn remove(name: &Name) -> Result<(), Failure> {
     let path = file(name)?;
     // This file is missing if the context was never used.
-    let _ = fs::remove_file(path.with_extension(MEMORY));
+    let _ = fs::remove_file(path.with_extension(LAST_HOST_EXTENSION));
     fs::remove_file(&path).map_err(|error| unwritable(&path, &error))
 }
 
@@ -175,7 +193,7 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
-fn read_if_there(path: &Path) -> Result<Option<String>, Failure> {
+fn read_if_exists(path: &Path) -> Result<Option<String>, Failure> {
     match input::read_text(path, BYTES_MAX) {
         Err(error) if is_absent(&error) => Ok(None),
         read => read.map(Some).map_err(|error| unreadable(path, &error.to_string())),
@@ -184,12 +202,12 @@ fn read_if_there(path: &Path) -> Result<Option<String>, Failure> {
 
 /// Replaces the file atomically. Readers see either the old or the new content, even after a crash.
 fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    let aside = path.with_extension(format!("{}.new", std::process::id()));
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
     let written = fs::create_dir_all(directory()?).and_then(|()| {
-        let mut file = File::create(&aside)?;
+        let mut file = File::create(&temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&aside, path)
+        fs::rename(&temporary, path)
     });
     written.map_err(|error| unwritable(path, &error))
 }

@@ -12,8 +12,8 @@ use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
 const HOST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Markers around the script's output. Anything outside them comes from login scripts.
-const BEGINS: &str = "\npostroad-begins\n";
-const ENDS: &str = "postroad-ends\n";
+const START_MARKER: &str = "\npostroad-begins\n";
+const END_MARKER: &str = "postroad-ends\n";
 
 /// A file in `~/.ssh`. A missing file has empty content.
 pub(super) struct KeyFile {
@@ -64,14 +64,14 @@ fn run(target: &Target, step: &[&str], input: &[u8]) -> Result<String, Failure> 
         return Err(lost);
     }
     let stdout = String::from_utf8_lossy(&ended.stdout);
-    let Some((_, rest)) = stdout.split_once(BEGINS) else {
+    let Some((_, rest)) = stdout.split_once(START_MARKER) else {
         return Err(Failure::refused(
             "HOST_FORCES_COMMAND",
             format!("this login is not allowed to run commands on {target}"),
         )
         .hint("Log in with a key that has no forced command in authorized_keys"));
     };
-    match rest.split_once(ENDS) {
+    match rest.split_once(END_MARKER) {
         Some((output, _)) => Ok(output.to_owned()),
         None => Err(not_edited(&last_words(&ended.stderr))),
     }

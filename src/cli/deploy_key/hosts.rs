@@ -13,7 +13,7 @@ use super::{
 };
 use crate::cli::Context;
 
-const MAKE_A_KEY: &str = "Create a separate key for deploys: ssh-keygen -t ed25519 -N '' -f ci";
+const KEYGEN_HINT: &str = "Create a separate key for deploys: ssh-keygen -t ed25519 -N '' -f ci";
 
 /// Installs the key with `grant`, or revokes it if `grant` is `None`.
 pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> Result<Report, Failure> {
@@ -23,7 +23,7 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
         && let Some(target) = targets.iter().find(|target| own_keys::is_offered_to(target, key))
     {
         let message = format!("restricting this key could lock you out, because you use it to log in to {target}");
-        return Err(Failure::refused("NOT_ALLOWED", message).hint(MAKE_A_KEY));
+        return Err(Failure::refused("NOT_ALLOWED", message).hint(KEYGEN_HINT));
     }
 
     // Contact hosts sequentially, because SSH may prompt for each. Read all hosts before changing any, because a key
@@ -32,11 +32,11 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
     let is_refused = grant.is_some() && readings.iter().flatten().any(|files| is_ordinary_key(files, key));
 
     let mut hosts = Vec::new();
-    let mut answering = Vec::new();
+    let mut reachable = Vec::new();
     let mut warnings = Vec::new();
     for (target, reading) in targets.into_iter().zip(readings) {
         if let Ok(files) = &reading {
-            answering.push(target.clone());
+            reachable.push(target.clone());
             if !files.iter().any(|file| lines::find(&file.content, key).has_other_keys) {
                 warnings.push(format!(
                     "{target} has no other key in ~/.ssh/authorized_keys. Check that its sshd reads that file"
@@ -53,13 +53,13 @@ pub(super) fn apply(context: &Context, key: &str, grant: Option<&Grant<'_>>) -> 
         let saved_host = saved.iter().flat_map(|saved| &saved.hosts).find(|host| host.target == target);
         let node = match saved_host {
             Some(host) => Some(host.node.clone()),
-            None if answering.contains(&target) => ask_name(context, &target),
+            None if reachable.contains(&target) => ask_name(context, &target),
             None => None,
         };
         hosts.push(HostReport { target, node, result });
     }
 
-    let without_login = match controls_without_login(context, &hosts, answering) {
+    let without_login = match controls_without_login(context, &hosts, reachable) {
         Ok(names) => Some(names),
         Err(failure) => {
             warnings.push(format!("could not check that the context includes every control node: {}", failure.message));
@@ -89,7 +89,7 @@ fn ordinary_key(is_install: bool) -> Failure {
     let failure =
         Failure::refused("NOT_ALLOWED", "this key is already authorized as a regular login key; nothing was changed");
     if is_install {
-        failure.hint(MAKE_A_KEY)
+        failure.hint(KEYGEN_HINT)
     } else {
         failure.hint("If nobody needs it to log in, delete its lines from ~/.ssh/authorized_keys on the host")
     }
@@ -122,7 +122,7 @@ fn edit(target: &Target, files: &[KeyFile], key: &str, grant: Option<&Grant<'_>>
 
 /// Asks a host for its node name, which a plain list of targets does not include.
 fn ask_name(context: &Context, target: &Target) -> Option<Name> {
-    let (status, _) = context.through(vec![target.clone()]).call(endpoint::STATUS_SHOW.request()).ok()?;
+    let (status, _) = context.via_hosts(vec![target.clone()]).call(endpoint::STATUS_SHOW.request()).ok()?;
     Some(status.node.name)
 }
 
@@ -130,9 +130,9 @@ fn ask_name(context: &Context, target: &Target) -> Option<Name> {
 fn controls_without_login(
     context: &Context,
     hosts: &[HostReport],
-    answering: Vec<Target>,
+    reachable: Vec<Target>,
 ) -> Result<Vec<String>, Failure> {
-    if answering.is_empty() {
+    if reachable.is_empty() {
         return Err(Failure::unreachable("could not reach any host"));
     }
     let mut known = Vec::new();
@@ -142,7 +142,7 @@ fn controls_without_login(
         };
         known.push(node.as_str());
     }
-    let (list, _) = context.through(answering).call(endpoint::NODE_LIST.request())?;
+    let (list, _) = context.via_hosts(reachable).call(endpoint::NODE_LIST.request())?;
     let controls = list.nodes.into_iter().filter(|node| node.roles.contains(&Role::Control));
     Ok(controls.map(|node| node.name).filter(|name| !known.contains(&name.as_str())).collect())
 }

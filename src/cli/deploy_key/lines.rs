@@ -38,7 +38,7 @@ impl Grant<'_> {
 
 /// How a key appears in a file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct KeyUsage {
     /// Whether a line authorizes the key as a deploy key.
     pub(super) is_deploy_key: bool,
     /// Whether a line authorizes the key for anything else. Someone may rely on that line to log in.
@@ -47,8 +47,8 @@ pub(super) struct Found {
     pub(super) has_other_keys: bool,
 }
 
-pub(super) fn find(content: &[u8], key: &str) -> Found {
-    let mut found = Found::default();
+pub(super) fn find(content: &[u8], key: &str) -> KeyUsage {
+    let mut found = KeyUsage::default();
     for line in String::from_utf8_lossy(content).lines().filter(|line| !is_comment(line)) {
         match options_for(line, key) {
             Some(options) if options.iter().copied().any(is_deploy_command) => found.is_deploy_key = true,
@@ -185,7 +185,7 @@ mod tests {
             // The result of `cat >>` on a file that has no final newline.
             ("ssh-ed25519 T1A= ann@laptoprestrict,<old> <key> ci\n", false, false, true),
         ] {
-            let expected = Found { is_deploy_key, is_ordinary_key, has_other_keys };
+            let expected = KeyUsage { is_deploy_key, is_ordinary_key, has_other_keys };
             assert_eq!(find(spelled(text).as_bytes(), KEY), expected, "{text:?}");
         }
     }

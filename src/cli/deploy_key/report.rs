@@ -18,7 +18,7 @@ pub(super) enum Outcome {
 
 impl Outcome {
     /// Returns the JSON value and the human-readable text.
-    const fn words(self) -> (&'static str, &'static str) {
+    const fn labels(self) -> (&'static str, &'static str) {
         match self {
             Self::Installed => ("installed", "key installed"),
             Self::Replaced => ("replaced", "key entry replaced"),
@@ -39,13 +39,13 @@ pub(super) struct HostReport {
 impl HostReport {
     fn text(&self) -> String {
         match &self.result {
-            Ok(outcome) => format!("{}: {}", self.target, outcome.words().1),
+            Ok(outcome) => format!("{}: {}", self.target, outcome.labels().1),
             Err(failure) => format!("{}: failed: {failure}", self.target),
         }
     }
 
     fn data(&self) -> Value {
-        let outcome = self.result.as_ref().map_or("failed", |outcome| outcome.words().0);
+        let outcome = self.result.as_ref().map_or("failed", |outcome| outcome.labels().0);
         let error = self.result.as_ref().err().map(|failure| failure.envelope()["error"].clone());
         json!({ "target": self.target.as_str(), "node": self.node, "outcome": outcome, "error": error })
     }
@@ -62,7 +62,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Builds the output of `--install`, including the fields of `data`.
-    pub(super) fn of_install(&self, data: Value) -> Output {
+    pub(super) fn install_output(&self, data: Value) -> Output {
         let mut output = self.output(data);
         if output.exit.is_some() {
             output.human.push_str("\nThe installation is incomplete. Fix the errors and run the command again.");
@@ -71,7 +71,7 @@ impl Report {
     }
 
     /// Builds the output of `--revoke`.
-    pub(super) fn of_revoke(&self) -> Output {
+    pub(super) fn revoke_output(&self) -> Output {
         let mut output = self.output(json!({}));
         if output.exit.is_some() {
             output.human.push_str("\nThe key may still work. Fix the errors and run the command again.");

@@ -42,11 +42,11 @@ pub(in crate::cli) fn install(login: &Target, keys: &[SharedKey]) -> Result<(), 
     if keys.is_empty() {
         return Ok(());
     }
-    let present = files::read(login)?;
-    let Some(first) = present.first() else { return Ok(()) };
+    let key_files = files::read(login)?;
+    let Some(first) = key_files.first() else { return Ok(()) };
     let mut content = first.content.clone();
     for shared in keys {
-        let mut findings = present.iter().map(|file| lines::find(&file.content, &shared.key));
+        let mut findings = key_files.iter().map(|file| lines::find(&file.content, &shared.key));
         if !findings.any(|found| found.is_deploy_key || found.is_ordinary_key) {
             content = lines::append(&content, &shared.line);
         }

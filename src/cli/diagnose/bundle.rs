@@ -87,7 +87,7 @@ fn affected<'a>(fleet: &'a Overview, diagnosis: &Diagnosis) -> impl Iterator<Ite
 }
 
 /// Collects the part of a bundle that is read directly from the host instead of through the node's API.
-pub(super) fn of_this_host(context: &Context) -> Value {
+pub(super) fn collect_local(context: &Context) -> Value {
     let mut bundle = json!({});
     let unreadable = |reason: &str| json!({ "unreadable": reason });
     // With --node, this user may be unable to read the node's configuration.
@@ -107,19 +107,19 @@ pub(super) fn of_this_host(context: &Context) -> Value {
     bundle
 }
 
-/// Runs [`of_this_host`] on a remote host.
-fn of_remote_host(target: &Target) -> Result<Value, Failure> {
+/// Runs [`collect_local`] on a remote host.
+fn collect_remote(target: &Target) -> Result<Value, Failure> {
     let ended = on_host::run(target, &["--json", "diagnose", "--host-part"], "")?;
     Ok(envelope::parse(200, &ended.stdout)?.data)
 }
 
 fn finish(context: &Context, path: &Path, mut bundle: Value) -> Result<(), Failure> {
     let part = match context.route()?.hosts().and_then(|hosts| hosts.client.target()) {
-        Some(target) => of_remote_host(target).unwrap_or_else(|failure| {
+        Some(target) => collect_remote(target).unwrap_or_else(|failure| {
             let unreadable = json!({ "unreadable": failure.message });
             json!({ "configuration": unreadable, "journal": unreadable })
         }),
-        None => of_this_host(context),
+        None => collect_local(context),
     };
     for key in ["configuration", "data_directory", "journal"] {
         if let Some(value) = part.get(key) {

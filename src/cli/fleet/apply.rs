@@ -16,7 +16,7 @@ use postroad_host::output::progress::ProgressOutput;
 use serde_json::json;
 
 use super::{
-    changes::{Action, Change, Work},
+    changes::{Action, Change, Operation},
     cluster::Configuration,
     directory::located,
     forms::Kind,
@@ -32,7 +32,7 @@ use crate::cli::{
 };
 
 /// How long to keep adding workloads before polling the ones in progress. Each poll reads the status of all workloads.
-const ADDING_MAX: Duration = Duration::from_secs(1);
+const CONCURRENT_ADDS_MAX: Duration = Duration::from_secs(1);
 
 /// Change the cluster to match a directory of configuration files
 #[derive(Debug, Args)]
@@ -87,13 +87,16 @@ impl Command {
         let now = Configuration::read(&context.client()?)?;
         let declared = plan.files.resources().map(|(kind, name, _)| (kind, name.as_str()));
         let mut all = declared.chain(plan.changes.iter().map(|change| (change.kind, change.name.as_str())));
-        if let Some((kind, name)) = all.find(|(kind, name)| before.stamp(*kind, name) != now.stamp(*kind, name)) {
+        if let Some((kind, name)) =
+            all.find(|(kind, name)| before.fingerprint(*kind, name) != now.fingerprint(*kind, name))
+        {
             return Err(self.stale(&format!(
                 "{} was changed by someone else in the meantime; nothing was applied",
                 kind.title(name)
             )));
         }
-        let mut tally = Tally { plan: &plan, progress, output, applied: 0, failed: None, also_failed: Vec::new() };
+        let mut tally =
+            ApplyResults { plan: &plan, progress, output, applied: 0, failed: None, also_failed: Vec::new() };
         for stage in stages::find(&plan.changes) {
             if stage.len() > 1 && !self.following.detach {
                 self.add_together(context, stage.into(), &mut tally);
@@ -101,7 +104,7 @@ impl Command {
             }
             for place in stage {
                 if tally.failed.is_none() {
-                    tally.note(place, self.carry_out(context, &plan, place));
+                    tally.note(place, self.execute(context, &plan, place));
                 }
             }
         }
@@ -110,21 +113,21 @@ impl Command {
 
     /// Adds the new workloads at these indices and follows them concurrently. After a failure, it stops adding but
     /// still waits for those in progress, because the next `apply` would not check them.
-    fn add_together(&self, context: &Context, mut coming: VecDeque<usize>, tally: &mut Tally<'_>) {
+    fn add_together(&self, context: &Context, mut coming: VecDeque<usize>, tally: &mut ApplyResults<'_>) {
         let plan = tally.plan;
         let mut additions = Additions::new(context, &self.following);
         while !additions.is_empty() || (tally.failed.is_none() && !coming.is_empty()) {
-            let began = Instant::now();
-            while tally.failed.is_none() && additions.has_room() && began.elapsed() < ADDING_MAX {
+            let started = Instant::now();
+            while tally.failed.is_none() && additions.has_capacity() && started.elapsed() < CONCURRENT_ADDS_MAX {
                 let Some(place) = coming.pop_front() else { break };
                 let change = &plan.changes[place];
-                let Work::Workload(prepared) = &change.work else {
-                    tally.note(place, self.carry_out(context, plan, place));
+                let Operation::Workload(prepared) = &change.operation else {
+                    tally.note(place, self.execute(context, plan, place));
                     continue;
                 };
-                let checked = self.check_again(context, plan, place);
+                let checked = self.recheck(context, plan, place);
                 match checked.and_then(|()| additions.add(place, (**prepared).clone(), self.yes)) {
-                    Ok(()) => tally.progress.line(format!("{} {}", change.title(), past(change))),
+                    Ok(()) => tally.progress.line(format!("{} {}", change.title(), past_tense(change))),
                     Err(failure) => tally.note(place, Err(failure)),
                 }
             }
@@ -136,50 +139,52 @@ impl Command {
 
     fn stale(&self, message: &str) -> Failure {
         Failure::refused("PLAN_STALE", message)
-            .hint(format!("Review the new plan: postroad plan {}", self.scope.written()))
+            .hint(format!("Review the new plan: postroad plan {}", self.scope.to_arguments()))
     }
 
     /// Checks that a resource is still unchanged, because an earlier rollout may have taken minutes. The second half of
     /// a split change is exempt, because its first half changed the resource.
-    fn check_again(&self, context: &Context, plan: &Plan, place: usize) -> Result<(), Failure> {
+    fn recheck(&self, context: &Context, plan: &Plan, place: usize) -> Result<(), Failure> {
         let change = &plan.changes[place];
-        if place > 0 && !matches!(change.work, Work::Links(..)) {
+        if place > 0 && !matches!(change.operation, Operation::Links(..)) {
             let mut now = Configuration::default();
             now.read_part(&context.client()?, change.kind, &change.name)?;
-            if now.stamp(change.kind, &change.name) != plan.cluster.configuration.stamp(change.kind, &change.name) {
+            if now.fingerprint(change.kind, &change.name)
+                != plan.cluster.configuration.fingerprint(change.kind, &change.name)
+            {
                 return Err(self.stale("it was changed by someone else in the meantime"));
             }
         }
         Ok(())
     }
 
-    fn carry_out(&self, context: &Context, plan: &Plan, place: usize) -> Result<Output, Failure> {
-        self.check_again(context, plan, place)?;
+    fn execute(&self, context: &Context, plan: &Plan, place: usize) -> Result<Output, Failure> {
+        self.recheck(context, plan, place)?;
         let change = &plan.changes[place];
         let client = context.client()?;
-        match &change.work {
-            Work::Setting(value) => {
+        match &change.operation {
+            Operation::Setting(value) => {
                 let body = SettingSet { value: value.to_string() };
                 client.send(endpoint::SETTING_SET.with(segment(stored_name(&change.name))?, &body))
             }
-            Work::Acme(Some(authority)) => client.send(endpoint::CERTIFICATE_ENABLE.with(authority)),
-            Work::Acme(None) => client.send(endpoint::CERTIFICATE_DISABLE.request()),
-            Work::Steps(steps) => carry_out(&client, steps),
-            Work::Media(request) => client.send(endpoint::MEDIA_PUBLISH.with(request)),
-            Work::Workload(prepared) => {
+            Operation::Acme(Some(authority)) => client.send(endpoint::CERTIFICATE_ENABLE.with(authority)),
+            Operation::Acme(None) => client.send(endpoint::CERTIFICATE_DISABLE.request()),
+            Operation::Steps(steps) => carry_out(&client, steps),
+            Operation::Media(request) => client.send(endpoint::MEDIA_PUBLISH.with(request)),
+            Operation::Workload(prepared) => {
                 // Do not wait for the first half of a split change. The workload may need its remaining links to become
                 // healthy.
                 let waits = !stages::is_first_half(&plan.changes, place);
-                prepared.clone().carry_out(context, self.yes, &self.following, waits)
+                prepared.clone().submit(context, self.yes, &self.following, waits)
             }
-            Work::Links(name, spec) => declared::link(context, name, spec, &self.following),
-            Work::NoWorkload(name) => declared::remove(context, name),
+            Operation::Links(name, spec) => declared::link(context, name, spec, &self.following),
+            Operation::RemoveWorkload(name) => declared::remove(context, name),
         }
     }
 }
 
 /// The results of the changes so far.
-struct Tally<'a> {
+struct ApplyResults<'a> {
     plan: &'a Plan,
     progress: ProgressOutput,
     output: Output,
@@ -191,7 +196,7 @@ struct Tally<'a> {
     also_failed: Vec<String>,
 }
 
-impl Tally<'_> {
+impl ApplyResults<'_> {
     /// Records the result of the change at index `place`.
     fn note(&mut self, place: usize, result: Result<Output, Failure>) {
         let plan = self.plan;
@@ -203,7 +208,11 @@ impl Tally<'_> {
         match result {
             Ok(ended) if ended.exit.is_none() => {
                 let text = printable_text(&ended);
-                self.progress.line(if text.is_empty() { format!("{} {}", change.title(), past(change)) } else { text });
+                self.progress.line(if text.is_empty() {
+                    format!("{} {}", change.title(), past_tense(change))
+                } else {
+                    text
+                });
                 self.applied += 1;
             }
             first if self.failed.is_none() => self.failed = Some((place, first)),
@@ -262,7 +271,7 @@ fn question(plan: &Plan) -> String {
     }
 }
 
-const fn past(change: &Change) -> &'static str {
+const fn past_tense(change: &Change) -> &'static str {
     match (change.action, change.kind) {
         (Action::Add, Kind::Acme) => "enabled",
         (Action::Remove, Kind::Acme) => "disabled",

@@ -31,7 +31,7 @@ use postroad_trust::sha256;
 
 use super::{
     cluster::Cluster,
-    directory::{Files, located, refusal},
+    directory::{Files, located, to_config_error},
     forms::{self, Kind, MEDIA_FILE},
     needs,
 };
@@ -53,7 +53,7 @@ pub(super) enum Action {
 
 /// The requests that implement a change. This is not `Debug`, because a container definition may contain secrets.
 #[derive(Clone)]
-pub(super) enum Work {
+pub(super) enum Operation {
     Setting(u64),
     /// `None` disables ACME.
     Acme(Option<CertificateEnable>),
@@ -62,7 +62,7 @@ pub(super) enum Work {
     Workload(Box<Prepared>),
     /// Adds the links that were deferred until their targets existed.
     Links(Name, Box<WorkloadSpec>),
-    NoWorkload(Name),
+    RemoveWorkload(Name),
 }
 
 #[derive(Clone)]
@@ -73,18 +73,18 @@ pub(super) struct Change {
     /// The lines of the diff, each prefixed with its sign.
     pub(super) lines: Vec<String>,
     /// Details that `lines` abbreviates or omits. They are included in the plan id.
-    pub(super) unshown: String,
-    pub(super) work: Work,
+    pub(super) hidden: String,
+    pub(super) operation: Operation,
 }
 
 impl Change {
-    fn new(kind: Kind, name: &str, exists: bool, lines: Vec<String>, work: Work) -> Self {
+    fn new(kind: Kind, name: &str, exists: bool, lines: Vec<String>, operation: Operation) -> Self {
         let action = if exists { Action::Change } else { Action::Add };
-        Self { kind, name: name.to_owned(), action, lines, unshown: String::new(), work }
+        Self { kind, name: name.to_owned(), action, lines, hidden: String::new(), operation }
     }
 
-    fn removal(kind: Kind, name: &str, lines: Vec<String>, work: Work) -> Self {
-        Self { action: Action::Remove, ..Self::new(kind, name, true, lines, work) }
+    fn removal(kind: Kind, name: &str, lines: Vec<String>, operation: Operation) -> Self {
+        Self { action: Action::Remove, ..Self::new(kind, name, true, lines, operation) }
     }
 
     pub(super) fn title(&self) -> String {
@@ -112,7 +112,7 @@ pub(super) fn find(
     }
     // Validate the files before asking any host for images.
     if !errors.is_empty() {
-        return Err(refusal(&errors));
+        return Err(to_config_error(&errors));
     }
     changes.extend(resources(files, cluster)?);
     if let Some((path, table)) = &files.media {
@@ -125,13 +125,13 @@ pub(super) fn find(
         warnings.extend(notes.iter().map(|note| format!("workload {name}: {note}")));
         match prepared {
             Ok(prepared) => changes.extend(prepared.map(|prepared| workload(source, prepared))),
-            Err(failure) if is_about_file(&failure) => errors.push(of_workload(source, &failure)),
+            Err(failure) if is_about_file(&failure) => errors.push(workload_error(source, &failure)),
             Err(failure) => {
                 return Err(Failure { message: format!("workload {name}: {}", failure.message), ..failure });
             }
         }
     }
-    if errors.is_empty() { Ok(changes) } else { Err(refusal(&errors)) }
+    if errors.is_empty() { Ok(changes) } else { Err(to_config_error(&errors)) }
 }
 
 /// Returns whether editing the files could fix a failure. An unreachable host or container engine is not such a case.
@@ -141,54 +141,55 @@ fn is_about_file(failure: &Failure) -> bool {
 
 /// Converts a failure to prepare a workload into an error in its file. The error points to `image` or `compose`, unless
 /// the failure mentions another key.
-fn of_workload(source: &Source, failure: &Failure) -> ConfigError {
+fn workload_error(source: &Source, failure: &Failure) -> ConfigError {
     let hint = failure.hint.as_deref().unwrap_or_default();
     let origin = || source.all("image").chain(source.all("compose")).next();
-    let is_of_origin = ["IMAGE", "COMPOSE"].iter().any(|word| failure.code.contains(word));
-    let said = source.meant_by(&failure.message, "").filter(|_| !is_of_origin).or_else(origin);
-    said.map_or_else(
+    let is_origin_error = ["IMAGE", "COMPOSE"].iter().any(|word| failure.code.contains(word));
+    let flag_value = source.guess_value(&failure.message, "").filter(|_| !is_origin_error).or_else(origin);
+    flag_value.map_or_else(
         || located(source, failure),
-        |said| source.error(Some(said), &format!("{} ({})", failure.message, failure.code), hint),
+        |flag_value| source.error(Some(flag_value), &format!("{} ({})", failure.message, failure.code), hint),
     )
 }
 
 /// Returns an error for each reference to a node, secret or file that does not exist.
 fn missing(files: &Files, cluster: &Cluster) -> Vec<ConfigError> {
     let mut errors = Vec::new();
-    let present = &cluster.configuration;
+    let current = &cluster.configuration;
     let nodes = || cluster.nodes.nodes.iter().map(|node| node.name.as_str());
     for source in files.sources() {
-        for said in &source.said {
-            let mut lacks = |message: String, step: String| errors.push(source.error(Some(said), &message, &step));
-            let secret = match said.flag {
-                "secret-file" => said.value.split('=').next(),
-                "secret-env" => said.value.rsplit('=').next(),
+        for flag_value in &source.values {
+            let mut report_missing =
+                |message: String, step: String| errors.push(source.error(Some(flag_value), &message, &step));
+            let secret = match flag_value.flag {
+                "secret-file" => flag_value.value.split('=').next(),
+                "secret-env" => flag_value.value.rsplit('=').next(),
                 _ => None,
             };
-            if let Some(node) = said.node().filter(|node| nodes().all(|known| known != *node)) {
+            if let Some(node) = flag_value.node().filter(|node| nodes().all(|known| known != *node)) {
                 let step = closest_match(node, nodes()).map_or_else(
                     || format!("available nodes: {}", some(nodes())),
                     |near| format!("did you mean {near}?"),
                 );
-                lacks(format!("{} has no node {node}", cluster.name), step);
+                report_missing(format!("{} has no node {node}", cluster.name), step);
             } else if let Some(secret) =
                 secret.filter(|secret| cluster.secrets.iter().all(|known| known.as_str() != *secret))
             {
-                lacks(format!("secret {secret} is not set"), format!("set it: postroad secret set {secret}"));
-            } else if said.flag == "compose" && !Path::new(&said.value).is_file() {
+                report_missing(format!("secret {secret} is not set"), format!("set it: postroad secret set {secret}"));
+            } else if flag_value.flag == "compose" && !Path::new(&flag_value.value).is_file() {
                 let step =
                     "copy the project there, including its .env and the files that it mounts, or correct the path here";
-                lacks(format!("file {} does not exist", said.value), step.to_owned());
-            } else if said.flag == "adopted"
-                && let Ok(name) = said.value.parse::<Name>()
+                report_missing(format!("file {} does not exist", flag_value.value), step.to_owned());
+            } else if flag_value.flag == "adopted"
+                && let Ok(name) = flag_value.value.parse::<Name>()
                 && files.workloads.contains_key(&name)
-                && !present.workloads.contains_key(&name)
+                && !current.workloads.contains_key(&name)
             {
                 let message =
                     format!("{name} was an adopted container, so its file does not include its variables and mounts");
                 let step =
                     format!("start the container and run postroad workload adopt {name}, or remove it from this file");
-                lacks(message, step);
+                report_missing(message, step);
             }
         }
     }
@@ -199,10 +200,10 @@ fn settings(source: &Source, cluster: &Cluster, errors: &mut Vec<ConfigError>) -
     let all = &cluster.configuration.settings;
     let mut changes = Vec::new();
     let mut seen = Vec::new();
-    for said in source.all("settings") {
-        let (name, text) = said.value.split_once('=').unwrap_or_default();
+    for flag_value in source.all("settings") {
+        let (name, text) = flag_value.value.split_once('=').unwrap_or_default();
         let name = shown_name(name);
-        let mut wrong = |message: &str, step: &str| errors.push(source.error(Some(said), message, step));
+        let mut wrong = |message: &str, step: &str| errors.push(source.error(Some(flag_value), message, step));
         let Some(setting) = all.get(name) else {
             let near = closest_match(name, all.keys().map(String::as_str));
             let step =
@@ -221,7 +222,7 @@ fn settings(source: &Source, cluster: &Cluster, errors: &mut Vec<ConfigError>) -
             Some(value) if value == setting.value => {}
             Some(value) => {
                 let lines = vec![format!("- {}", setting.value), format!("+ {value}")];
-                changes.push(Change::new(Kind::Setting, name, true, lines, Work::Setting(value)));
+                changes.push(Change::new(Kind::Setting, name, true, lines, Operation::Setting(value)));
             }
         }
         seen.push(name);
@@ -230,10 +231,10 @@ fn settings(source: &Source, cluster: &Cluster, errors: &mut Vec<ConfigError>) -
 }
 
 fn acme(source: &Source, cluster: &Cluster) -> Result<Option<Change>, ConfigError> {
-    let Some(said) = source.all("acme").next() else { return Ok(None) };
+    let Some(flag_value) = source.all("acme").next() else { return Ok(None) };
     if source.all("acme-agree-terms").next().is_none() {
         let message = "the CA only issues certificates if you agree to its terms of service";
-        return Err(source.error(Some(said), message, "read the terms and add acme_agree_terms = true"));
+        return Err(source.error(Some(flag_value), message, "read the terms and add acme_agree_terms = true"));
     }
     let mut roots_base64 = Vec::new();
     for file in source.all("acme-ca") {
@@ -244,15 +245,15 @@ fn acme(source: &Source, cluster: &Cluster) -> Result<Option<Change>, ConfigErro
         roots_base64.extend(roots.iter().map(|root| BASE64.encode(root)));
     }
     let before = cluster.configuration.acme.as_ref();
-    let directory = said.value.clone();
+    let directory = flag_value.value.clone();
     if before == Some(&directory) {
         return Ok(None);
     }
     let mut lines = differing(&Vec::from_iter(before.cloned()), std::slice::from_ref(&directory));
     lines.extend(before.map(|_| "! changing the CA replaces all certificates".to_owned()));
-    let unshown = roots_base64.concat();
-    let work = Work::Acme(Some(CertificateEnable { directory, roots_base64, agree_terms: true }));
-    Ok(Some(Change { unshown, ..Change::new(Kind::Acme, "", before.is_some(), lines, work) }))
+    let hidden = roots_base64.concat();
+    let operation = Operation::Acme(Some(CertificateEnable { directory, roots_base64, agree_terms: true }));
+    Ok(Some(Change { hidden, ..Change::new(Kind::Acme, "", before.is_some(), lines, operation) }))
 }
 
 /// Returns the lines that appear on only one side, prefixed with `-` or `+`.
@@ -268,10 +269,10 @@ fn differing_entries(kind: Kind, old: &[Entry], new: &[Entry]) -> Vec<String> {
         let section = if *section == kind.as_str() { String::new() } else { format!("{section}.") };
         printable(&format!("{sign} {section}{key} = {}", value.replace('\n', "\\n"))).into_owned()
     };
-    let gone = old.iter().filter(|entry| !new.iter().any(|other| other.has_key_of(entry)));
+    let gone = old.iter().filter(|entry| !new.iter().any(|other| other.has_same_key(entry)));
     let mut lines: Vec<String> = gone.map(|entry| line('-', entry)).collect();
     for entry in new.iter().filter(|entry| !old.contains(entry)) {
-        lines.extend(old.iter().find(|other| other.has_key_of(entry)).map(|other| line('-', other)));
+        lines.extend(old.iter().find(|other| other.has_same_key(entry)).map(|other| line('-', other)));
         lines.push(line('+', entry));
     }
     lines
@@ -287,40 +288,40 @@ fn given(arguments: impl IntoIterator<Item = Argument>) -> Given {
 
 /// Returns the changes to links, balancers and servers.
 fn resources(files: &Files, cluster: &Cluster) -> Result<Vec<Change>, Failure> {
-    let present = &cluster.configuration;
+    let current = &cluster.configuration;
     let mut changes = Vec::new();
     let mut note = |kind, name: &Name, old: Option<Vec<Entry>>, new: Vec<Entry>, steps| {
         let lines = differing_entries(kind, old.as_deref().unwrap_or_default(), &new);
         if old.is_none() || !lines.is_empty() {
-            changes.push(Change::new(kind, name.as_str(), old.is_some(), lines, Work::Steps(steps)));
+            changes.push(Change::new(kind, name.as_str(), old.is_some(), lines, Operation::Steps(steps)));
         }
     };
-    let steps = |wanted: Wanted<'_>| plan(wanted, &Present::default());
-    for (name, (_, wanted)) in &files.links {
-        let before = present.links.get(name);
+    let steps = |desired: Wanted<'_>| plan(desired, &Present::default());
+    for (name, (_, desired)) in &files.links {
+        let before = current.links.get(name);
         let (mut all, rest) = if let Some(before) = before {
-            (Vec::new(), options::undo(link::FIELDS, wanted, before))
+            (Vec::new(), options::undo(link::FIELDS, desired, before))
         } else {
             let only_in_set = link::FIELDS.iter().filter(|field| matches!(field.adding, Adding::Never));
-            (steps(Wanted::NewLink(name, wanted))?, only_in_set.flat_map(|field| field.export(wanted)).collect())
+            (steps(Wanted::NewLink(name, desired))?, only_in_set.flat_map(|field| field.export(desired)).collect())
         };
         if !rest.is_empty() {
             all.extend(steps(Wanted::Link(name.as_str(), &LinkOptions::read(&given(rest))?))?);
         }
-        note(Kind::Link, name, before.map(forms::of_link), forms::of_link(wanted), all);
+        note(Kind::Link, name, before.map(forms::link_entries), forms::link_entries(desired), all);
     }
-    for (name, (source, wanted)) in &files.balancers {
-        let before = present.balancers.get(name);
-        let all = match before.map(|before| given(options::undo(balancer::FIELDS, wanted, before))) {
+    for (name, (source, desired)) in &files.balancers {
+        let before = current.balancers.get(name);
+        let all = match before.map(|before| given(options::undo(balancer::FIELDS, desired, before))) {
             Some(change) if change.is_empty() => continue,
             Some(change) => steps(Wanted::Balancer(name, &change))?,
             None => steps(Wanted::NewBalancer(name, &source.given()))?,
         };
-        note(Kind::Balancer, name, before.map(forms::of_balancer), forms::of_balancer(wanted), all);
+        note(Kind::Balancer, name, before.map(forms::balancer_entries), forms::balancer_entries(desired), all);
     }
-    for (name, (_, wanted)) in &files.servers {
-        let before = present.servers.get(name);
-        let spec = wanted.clone();
+    for (name, (_, desired)) in &files.servers {
+        let before = current.servers.get(name);
+        let spec = desired.clone();
         let step = match before {
             Some(before) => Step::ReplaceServer { name: name.clone(), version: before.changed, spec: Box::new(spec) },
             None => Step::AddServer(Box::new(ServerAdd { name: name.to_string(), spec })),
@@ -328,19 +329,19 @@ fn resources(files: &Files, cluster: &Cluster) -> Result<Vec<Change>, Failure> {
         note(
             Kind::Server,
             name,
-            before.map(|before| forms::of_server(&before.spec)),
-            forms::of_server(wanted),
+            before.map(|before| forms::server_entries(&before.spec)),
+            forms::server_entries(desired),
             vec![step],
         );
     }
     Ok(changes)
 }
 
-fn media(context: &Context, path: &Path, wanted: &Table, before: Option<&Table>) -> Result<Option<Change>, Failure> {
-    if before == Some(wanted) {
+fn media(context: &Context, path: &Path, desired: &Table, before: Option<&Table>) -> Result<Option<Change>, Failure> {
+    if before == Some(desired) {
         return Ok(None);
     }
-    let content = MediaContent::Table(Box::new(wanted.clone()));
+    let content = MediaContent::Table(Box::new(desired.clone()));
     let request = MediaPublish { content, reason: MEDIA_FILE.to_owned(), dry_run: true };
     let at_file = |failure: Failure| Failure { message: format!("{}: {}", path.display(), failure.message), ..failure };
     context.send(endpoint::MEDIA_PUBLISH.with(&request)).map_err(at_file)?;
@@ -355,9 +356,9 @@ fn media(context: &Context, path: &Path, wanted: &Table, before: Option<&Table>)
         }
         lines
     };
-    let lines = differing(&before.map(lines).unwrap_or_default(), &lines(wanted));
-    let work = Work::Media(MediaPublish { dry_run: false, ..request });
-    Ok(Some(Change::new(Kind::Media, "", before.is_some(), lines, work)))
+    let lines = differing(&before.map(lines).unwrap_or_default(), &lines(desired));
+    let operation = Operation::Media(MediaPublish { dry_run: false, ..request });
+    Ok(Some(Change::new(Kind::Media, "", before.is_some(), lines, operation)))
 }
 
 fn workload(source: &Source, prepared: Prepared) -> Change {
@@ -383,7 +384,7 @@ fn workload(source: &Source, prepared: Prepared) -> Change {
     );
     // Hash the Compose files instead of the definition. The definition contains the values of variables, which could be
     // brute-forced from its digest.
-    let files = source.all("compose").map(|said| fs::read(&said.value).unwrap_or_default());
+    let files = source.all("compose").map(|flag_value| fs::read(&flag_value.value).unwrap_or_default());
     let files =
         files.map(|bytes| HEXLOWER.encode(&sha256(&[String::from_utf8_lossy(&bytes).replace('\r', "").as_bytes()])));
     let images = draft
@@ -391,43 +392,43 @@ fn workload(source: &Source, prepared: Prepared) -> Change {
         .containers
         .iter()
         .flat_map(|containers| containers.images.values().map(|image| image.digest.clone()));
-    let unshown = files.chain(images).collect();
+    let hidden = files.chain(images).collect();
     let name = draft.name.to_string();
     let exists = before.is_some();
-    Change { unshown, ..Change::new(Kind::Workload, &name, exists, lines, Work::Workload(Box::new(prepared))) }
+    Change { hidden, ..Change::new(Kind::Workload, &name, exists, lines, Operation::Workload(Box::new(prepared))) }
 }
 
 /// Returns a removal for everything that is in the cluster but not in the files. Secrets and data are never removed.
-pub(super) fn surplus(files: &Files, cluster: &Cluster) -> Vec<Change> {
-    let present = &cluster.configuration;
+pub(super) fn undeclared(files: &Files, cluster: &Cluster) -> Vec<Change> {
+    let current = &cluster.configuration;
     let mut changes = Vec::new();
     let declared = files.resources().map(|(kind, name, _)| (kind, name)).collect_set();
-    for (kind, name) in present.resources().filter(|key| !declared.contains(key)) {
+    for (kind, name) in current.resources().filter(|key| !declared.contains(key)) {
         let mut lines = Vec::new();
-        let work = match kind {
-            Kind::Link => Work::Steps(vec![Step::RemoveLink(name.to_string())]),
-            Kind::Balancer => Work::Steps(vec![Step::RemoveBalancer(name.clone())]),
-            Kind::Server => Work::Steps(vec![Step::RemoveServer(name.clone())]),
+        let operation = match kind {
+            Kind::Link => Operation::Steps(vec![Step::RemoveLink(name.to_string())]),
+            Kind::Balancer => Operation::Steps(vec![Step::RemoveBalancer(name.clone())]),
+            Kind::Server => Operation::Steps(vec![Step::RemoveServer(name.clone())]),
             _ => {
-                let data = needs::data(&present.workloads[name].spec);
+                let data = needs::data(&current.workloads[name].spec);
                 lines.extend(data.iter().map(|data| format!("  its data is kept: {data}")));
-                Work::NoWorkload(name.clone())
+                Operation::RemoveWorkload(name.clone())
             }
         };
-        changes.push(Change::removal(kind, name.as_str(), lines, work));
+        changes.push(Change::removal(kind, name.as_str(), lines, operation));
     }
     // Remove workloads before the links that they use.
     changes.reverse();
-    let said = |flag| files.cluster.iter().flat_map(move |source| source.all(flag));
-    for (name, setting) in present.settings.iter().filter(|(_, setting)| setting.value != setting.default) {
-        if said("settings").all(|said| said.value.split('=').next().map(shown_name) != Some(name)) {
+    let flag_value = |flag| files.cluster.iter().flat_map(move |source| source.all(flag));
+    for (name, setting) in current.settings.iter().filter(|(_, setting)| setting.value != setting.default) {
+        if flag_value("settings").all(|flag_value| flag_value.value.split('=').next().map(shown_name) != Some(name)) {
             let lines = vec![format!("- {}", setting.value), format!("+ {} (default)", setting.default)];
-            changes.push(Change::removal(Kind::Setting, name, lines, Work::Setting(setting.default)));
+            changes.push(Change::removal(Kind::Setting, name, lines, Operation::Setting(setting.default)));
         }
     }
-    if present.acme.is_some() && said("acme").next().is_none() {
+    if current.acme.is_some() && flag_value("acme").next().is_none() {
         let lines = vec!["  existing certificates stay in use, but are no longer renewed".to_owned()];
-        changes.push(Change::removal(Kind::Acme, "", lines, Work::Acme(None)));
+        changes.push(Change::removal(Kind::Acme, "", lines, Operation::Acme(None)));
     }
     changes
 }

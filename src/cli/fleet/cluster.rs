@@ -38,20 +38,20 @@ pub(super) struct Cluster {
     pub(super) secrets: BTreeSet<Name>,
     pub(super) configuration: Configuration,
     /// Why the responses may be stale, if no leader confirmed them.
-    pub(super) doubt: Option<String>,
+    pub(super) stale_warning: Option<String>,
 }
 
 impl Cluster {
     pub(super) fn read(client: &Client) -> Result<Self, Failure> {
         // Only control nodes serve this request. Any other node would list its own links as if the list were complete.
-        let doubt = client.send(endpoint::SETTING_LIST.request())?.warnings.into_iter().next();
+        let stale_warning = client.send(endpoint::SETTING_LIST.request())?.warnings.into_iter().next();
         let (secrets, _) = client.call(endpoint::SECRET_LIST.request())?;
         Ok(Self {
             name: name(client.send(endpoint::STATUS_SHOW.request())?.data["cluster"].as_str().unwrap_or_default())?,
             nodes: client.call(endpoint::NODE_LIST.request())?.0,
             secrets: secrets.secrets.into_iter().map(|secret| secret.name).collect_set(),
             configuration: Configuration::read(client)?,
-            doubt,
+            stale_warning,
         })
     }
 }
@@ -124,14 +124,16 @@ impl Configuration {
     }
 
     /// Returns a fingerprint that changes whenever the resource changes.
-    pub(super) fn stamp(&self, kind: Kind, name: &str) -> String {
+    pub(super) fn fingerprint(&self, kind: Kind, name: &str) -> String {
         let named = name.parse::<Name>().ok();
         let named = named.as_ref();
         match kind {
             Kind::Setting => format!("{:?}", self.settings.get(name).map(|setting| setting.value)),
             Kind::Acme => format!("{:?}", self.acme),
-            Kind::Link => format!("{:?}", named.and_then(|name| self.links.get(name)).map(forms::of_link)),
-            Kind::Balancer => format!("{:?}", named.and_then(|name| self.balancers.get(name)).map(forms::of_balancer)),
+            Kind::Link => format!("{:?}", named.and_then(|name| self.links.get(name)).map(forms::link_entries)),
+            Kind::Balancer => {
+                format!("{:?}", named.and_then(|name| self.balancers.get(name)).map(forms::balancer_entries))
+            }
             Kind::Server => format!("{:?}", named.and_then(|name| self.servers.get(name)).map(|server| server.changed)),
             Kind::Media => format!("{:?}", self.media),
             Kind::Workload => {

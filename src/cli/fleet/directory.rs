@@ -40,14 +40,14 @@ pub(super) struct Files {
 }
 
 /// Combines the errors in the files into one failure.
-pub(super) fn refusal(errors: &[ConfigError]) -> Failure {
+pub(super) fn to_config_error(errors: &[ConfigError]) -> Failure {
     invalid(errors, "").hint("Nothing was changed")
 }
 
 /// Converts a failure into an error that points to the relevant key.
 pub(super) fn located(source: &Source, failure: &Failure) -> ConfigError {
     let hint = failure.hint.as_deref().unwrap_or_default();
-    source.error(source.meant_by(&failure.message, hint), &failure.message, hint)
+    source.error(source.guess_value(&failure.message, hint), &failure.message, hint)
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Failure {
@@ -124,7 +124,7 @@ impl Files {
             }
         }
         if !errors.is_empty() {
-            return Err(refusal(&errors));
+            return Err(to_config_error(&errors));
         }
         if let Some(path) = media {
             let table = table::parse(&path, &text(&path)?)?;
@@ -142,7 +142,7 @@ impl Files {
     fn read_folder(&mut self, kind: Kind, folder: &Path, errors: &mut Vec<ConfigError>) -> Result<(), Failure> {
         for (name, path) in listed(folder)? {
             if is_toml(&name) && !path.is_dir() {
-                errors.extend(self.take(kind, &path, &text(&path)?).err().unwrap_or_default());
+                errors.extend(self.add_resource(kind, &path, &text(&path)?).err().unwrap_or_default());
             } else if name.to_lowercase().strip_suffix(".txt").is_some_and(is_toml) {
                 self.warn(&path, "its name ends in .txt, probably added by an editor");
             }
@@ -151,7 +151,7 @@ impl Files {
     }
 
     /// Parses one resource's file and adds the resource.
-    pub(super) fn take(&mut self, kind: Kind, path: &Path, text: &str) -> Result<(), Vec<ConfigError>> {
+    pub(super) fn add_resource(&mut self, kind: Kind, path: &Path, text: &str) -> Result<(), Vec<ConfigError>> {
         match kind {
             Kind::Link => declare(&mut self.links, LINK.parse(path, text).finish()?, |_, source| {
                 LinkOptions::read(&source.given())
@@ -175,25 +175,25 @@ impl Files {
     }
 
     pub(super) fn resources(&self) -> impl Iterator<Item = (Kind, &Name, &Source)> {
-        fn of<T>(kind: Kind, all: &Declared<T>) -> impl Iterator<Item = (Kind, &Name, &Source)> {
+        fn with_kind<T>(kind: Kind, all: &Declared<T>) -> impl Iterator<Item = (Kind, &Name, &Source)> {
             all.iter().map(move |(name, (source, _))| (kind, name, source))
         }
-        of(Kind::Link, &self.links)
-            .chain(of(Kind::Balancer, &self.balancers))
-            .chain(of(Kind::Server, &self.servers))
-            .chain(of(Kind::Workload, &self.workloads))
+        with_kind(Kind::Link, &self.links)
+            .chain(with_kind(Kind::Balancer, &self.balancers))
+            .chain(with_kind(Kind::Server, &self.servers))
+            .chain(with_kind(Kind::Workload, &self.workloads))
     }
 
     pub(super) fn source(&self, kind: Kind, name: &str) -> Option<&Source> {
-        fn of<'a, T>(all: &'a Declared<T>, name: &str) -> Option<&'a Source> {
+        fn find<'a, T>(all: &'a Declared<T>, name: &str) -> Option<&'a Source> {
             all.get(&name.parse::<Name>().ok()?).map(|(source, _)| source)
         }
         match kind {
             Kind::Setting | Kind::Acme => self.cluster.as_ref(),
-            Kind::Link => of(&self.links, name),
-            Kind::Balancer => of(&self.balancers, name),
-            Kind::Server => of(&self.servers, name),
-            Kind::Workload => of(&self.workloads, name),
+            Kind::Link => find(&self.links, name),
+            Kind::Balancer => find(&self.balancers, name),
+            Kind::Server => find(&self.servers, name),
+            Kind::Workload => find(&self.workloads, name),
             Kind::Media => None,
         }
     }

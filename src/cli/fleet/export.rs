@@ -25,7 +25,7 @@ use super::{
     cluster::{Cluster, Configuration},
     directory::Files,
     forms::{self, BALANCER, CLUSTER, CLUSTER_FILE, Kind, LINK, MEDIA_FILE, SERVER},
-    needs::{self, Needs, Project},
+    needs::{self, Prerequisites, Project},
 };
 use crate::cli::{
     Context, confirm,
@@ -74,7 +74,7 @@ impl Command {
         let directory = &self.directory;
         let files = if directory.exists() { Files::read(directory)? } else { Files::default() };
         let cluster = Cluster::read(&context.client()?)?;
-        let warnings = cluster.doubt.iter().chain(&files.warnings).cloned().collect();
+        let warnings = cluster.stale_warning.iter().chain(&files.warnings).cloned().collect();
         let new = Vec::new();
         let changed = Vec::new();
         let nodes = BTreeSet::new();
@@ -124,34 +124,34 @@ fn store(path: &Path, text: &str) -> io::Result<()> {
 }
 
 impl Export<'_> {
-    fn gather(&mut self, context: &Context, cluster: &Cluster) -> Result<Needs, Failure> {
-        let present = &cluster.configuration;
+    fn gather(&mut self, context: &Context, cluster: &Cluster) -> Result<Prerequisites, Failure> {
+        let current = &cluster.configuration;
         let files = self.files;
-        self.settings(present)?;
-        for (name, link) in &present.links {
-            let old = files.links.get(name).map(|(_, link)| forms::of_link(link));
-            self.resource(Kind::Link, name, LINK.schema, old, &forms::of_link(link))?;
+        self.settings(current)?;
+        for (name, link) in &current.links {
+            let old = files.links.get(name).map(|(_, link)| forms::link_entries(link));
+            self.resource(Kind::Link, name, LINK.schema, old, &forms::link_entries(link))?;
         }
-        for (name, balancer) in &present.balancers {
-            let old = files.balancers.get(name).map(|(_, balancer)| forms::of_balancer(balancer));
-            self.resource(Kind::Balancer, name, BALANCER.schema, old, &forms::of_balancer(balancer))?;
+        for (name, balancer) in &current.balancers {
+            let old = files.balancers.get(name).map(|(_, balancer)| forms::balancer_entries(balancer));
+            self.resource(Kind::Balancer, name, BALANCER.schema, old, &forms::balancer_entries(balancer))?;
         }
-        for (name, server) in &present.servers {
-            let old = files.servers.get(name).map(|(_, server)| forms::of_server(server));
-            self.resource(Kind::Server, name, SERVER.schema, old, &forms::of_server(&server.spec))?;
+        for (name, server) in &current.servers {
+            let old = files.servers.get(name).map(|(_, server)| forms::server_entries(server));
+            self.resource(Kind::Server, name, SERVER.schema, old, &forms::server_entries(&server.spec))?;
         }
         let mut projects = BTreeMap::new();
-        for (name, workload) in &present.workloads {
+        for (name, workload) in &current.workloads {
             projects.extend(self.workload(context, workload)?.map(|project| (name, project)));
         }
-        match (&present.media, &files.media) {
+        match (&current.media, &files.media) {
             (Some(new), Some((_, old))) if new == old => self.unchanged += 1,
             (Some(new), Some((path, _))) => self.changed.push((path.clone(), table::write(new))),
             (Some(new), None) => self.new.push((self.directory.join(MEDIA_FILE), table::write(new))),
             (None, _) => {}
         }
         for (kind, name, source) in
-            files.resources().filter(|resource| present.resources().all(|known| known != (resource.0, resource.1)))
+            files.resources().filter(|resource| current.resources().all(|known| known != (resource.0, resource.1)))
         {
             let title = kind.title(name.as_str());
             let path = source.path.display();
@@ -160,7 +160,7 @@ impl Export<'_> {
                     .into(),
             );
         }
-        let needs = Needs::of(cluster, std::mem::take(&mut self.nodes), &projects);
+        let needs = Prerequisites::collect(cluster, std::mem::take(&mut self.nodes), &projects);
         let path = self.directory.join(needs::FILE);
         let text = format!("{}\n{}", needs::FIRST_LINE, needs.text());
         match fs::read(&path).map(|old| String::from_utf8_lossy(&old).replace(['\r', '\u{feff}'], "")) {
@@ -171,24 +171,26 @@ impl Export<'_> {
         Ok(needs)
     }
 
-    fn settings(&mut self, present: &Configuration) -> Result<(), Failure> {
+    fn settings(&mut self, current: &Configuration) -> Result<(), Failure> {
         let source = self.files.cluster.as_ref();
         // The API does not return the root certificate, so leave its key unchanged.
-        let said = source.iter().flat_map(|source| &source.said).filter(|said| said.flag != "acme-ca");
-        let old: Vec<Argument> = said.map(|said| Argument::new(said.flag, &said.value)).collect();
+        let flag_value =
+            source.iter().flat_map(|source| &source.values).filter(|flag_value| flag_value.flag != "acme-ca");
+        let old: Vec<Argument> =
+            flag_value.map(|flag_value| Argument::new(flag_value.flag, &flag_value.value)).collect();
         let mut new = Vec::new();
-        if let Some(directory) = &present.acme {
+        if let Some(directory) = &current.acme {
             new.extend([Argument::new("acme", directory), Argument::new("acme-agree-terms", "")]);
         }
-        let adopted = present.workloads.values().filter(|workload| needs::is_adopted_container(&workload.spec));
+        let adopted = current.workloads.values().filter(|workload| needs::is_adopted_container(&workload.spec));
         new.extend(adopted.map(|workload| Argument::new("adopted", workload.name.as_str())));
         // Keep the mark on a workload that has a file but has not been adopted yet.
         let waits = |name: &str| {
             name.parse()
-                .is_ok_and(|name| self.files.workloads.contains_key(&name) && !present.workloads.contains_key(&name))
+                .is_ok_and(|name| self.files.workloads.contains_key(&name) && !current.workloads.contains_key(&name))
         };
         new.extend(old.iter().filter(|argument| argument.flag == "adopted" && waits(argument.text())).cloned());
-        for (name, setting) in &present.settings {
+        for (name, setting) in &current.settings {
             let keys = old
                 .iter()
                 .filter(|argument| argument.flag == "settings")
@@ -204,8 +206,8 @@ impl Export<'_> {
             return self.edit(source, CLUSTER.schema, &old, &new).map(drop);
         }
         let main = new.first().map_or("settings", |entry| entry.section);
-        let lacks_section = main != "settings" && new.iter().all(|entry| entry.section == main);
-        let empty = if lacks_section { "\n[settings]\n" } else { "" };
+        let is_section_missing = main != "settings" && new.iter().all(|entry| entry.section == main);
+        let empty = if is_section_missing { "\n[settings]\n" } else { "" };
         let heading = "# The settings that differ from their defaults. See them all: postroad setting list\n";
         let text = [heading, &write::text(main, None, &new), empty].concat();
         self.new.push((self.directory.join(CLUSTER_FILE), text));
@@ -221,8 +223,11 @@ impl Export<'_> {
         let folder = source.and_then(|source| source.path.parent()).unwrap_or(self.directory);
         let relative =
             |path: &str| Path::new(path).strip_prefix(folder).unwrap_or(Path::new(path)).display().to_string();
-        let mut files: Vec<String> =
-            source.iter().flat_map(|source| source.all("compose")).map(|said| relative(&said.value)).collect();
+        let mut files: Vec<String> = source
+            .iter()
+            .flat_map(|source| source.all("compose"))
+            .map(|flag_value| relative(&flag_value.value))
+            .collect();
         if let Some(old) = &mut old {
             old.extend(files.iter().map(|file| Argument::new("compose", file)));
         }
@@ -265,11 +270,14 @@ impl Export<'_> {
         };
         // Parse the result, because the API accepts some values that flags and files do not.
         let mut read = Files::default();
-        for error in read.take(kind, &path, &text).err().unwrap_or_default() {
+        for error in read.add_resource(kind, &path, &text).err().unwrap_or_default() {
             self.warnings.push(format!("apply will fail until you fix this: {error}"));
         }
-        self.nodes
-            .extend(read.sources().flat_map(|source| &source.said).filter_map(|said| said.node().map(str::to_owned)));
+        self.nodes.extend(
+            read.sources()
+                .flat_map(|source| &source.values)
+                .filter_map(|flag_value| flag_value.node().map(str::to_owned)),
+        );
         Ok(())
     }
 

@@ -17,7 +17,8 @@ use crate::cli::options::file::{
 };
 
 /// A kind of resource. Changes are applied in this order, unless one depends on another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub(super) enum Kind {
     Setting,
     Acme,
@@ -36,16 +37,8 @@ impl Kind {
     /// The kinds that have a folder with one file per resource.
     pub(super) const WITH_FOLDER: [Self; 4] = [Self::Link, Self::Balancer, Self::Server, Self::Workload];
 
-    pub(super) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Setting => "setting",
-            Self::Acme => "acme",
-            Self::Link => "link",
-            Self::Balancer => "balancer",
-            Self::Server => "server",
-            Self::Media => "media",
-            Self::Workload => "workload",
-        }
+    pub(super) fn as_str(self) -> &'static str {
+        self.into()
     }
 
     pub(super) fn folder(self) -> String {
@@ -91,18 +84,18 @@ pub(super) fn entries<R>(form: &Form<R>, arguments: &[Argument]) -> Vec<Entry> {
     write::entries(form.section, &form.fields, arguments)
 }
 
-pub(super) fn of_link(link: &LinkOptions) -> Vec<Entry> {
+pub(super) fn link_entries(link: &LinkOptions) -> Vec<Entry> {
     entries(&LINK, &options::export(link::FIELDS, link))
 }
 
 /// Sorts the balancer's nodes, because their order is irrelevant and the cluster lists them in join order.
-pub(super) fn of_balancer(balancer: &BalancerSet) -> Vec<Entry> {
+pub(super) fn balancer_entries(balancer: &BalancerSet) -> Vec<Entry> {
     let mut sorted = balancer.clone();
     sorted.on.sort_unstable();
     sorted.on.dedup();
     entries(&BALANCER, &options::export(balancer::FIELDS, &sorted))
 }
 
-pub(super) fn of_server(server: &ServerSpec) -> Vec<Entry> {
+pub(super) fn server_entries(server: &ServerSpec) -> Vec<Entry> {
     entries(&SERVER, &server::arguments(&ServerSpec::default(), server))
 }

@@ -29,7 +29,7 @@ pub(super) struct Project {
 }
 
 #[derive(Default)]
-pub(super) struct Needs {
+pub(super) struct Prerequisites {
     nodes: BTreeSet<String>,
     secrets: BTreeSet<String>,
     files: BTreeSet<String>,
@@ -55,12 +55,12 @@ pub(super) fn is_adopted_container(spec: &WorkloadSpec) -> bool {
         .is_some_and(|containers| containers.definition.is_some() && containers.kind != ContainerKind::Compose)
 }
 
-impl Needs {
+impl Prerequisites {
     /// Collects the prerequisites. `nodes` are the nodes that the files refer to.
-    pub(super) fn of(cluster: &Cluster, nodes: BTreeSet<String>, projects: &BTreeMap<&Name, Project>) -> Self {
+    pub(super) fn collect(cluster: &Cluster, nodes: BTreeSet<String>, projects: &BTreeMap<&Name, Project>) -> Self {
         let mut needs = Self { nodes, ..Self::default() };
-        let present = &cluster.configuration;
-        for (name, workload) in &present.workloads {
+        let current = &cluster.configuration;
+        for (name, workload) in &current.workloads {
             needs.workload(name, &workload.spec);
             if let Some(Project { files, origin }) = projects.get(name) {
                 let files = files
@@ -87,14 +87,14 @@ impl Needs {
                 needs.notes.insert(format!("{name} is stopped, but apply will start it on a new cluster"));
             }
         }
-        for (name, balancer) in &present.balancers {
+        for (name, balancer) in &current.balancers {
             let nodes = Vec::from_iter(balancer.on.iter().cloned().collect_set()).join(", ");
             needs.hosts.insert(format!("balancer {name}: its file under [balancers] in postroad.toml, on {nodes}"));
         }
-        if let Some(table) = &present.media {
+        if let Some(table) = &current.media {
             needs.nodes.extend(table.balancers.iter().map(Name::to_string));
         }
-        if present.acme.as_ref().is_some_and(|directory| !directory.contains(".api.letsencrypt.org/")) {
+        if current.acme.as_ref().is_some_and(|directory| !directory.contains(".api.letsencrypt.org/")) {
             needs.files.insert(format!("ACME: the root certificate of the private CA, as acme_ca in {CLUSTER_FILE}"));
         }
         needs

@@ -11,7 +11,7 @@ use postroad_trust::sha256;
 use serde_json::{Value, json};
 
 use super::{
-    changes::{self, Action, Change, Work},
+    changes::{self, Action, Change, Operation},
     cluster::Cluster,
     directory::Files,
     forms::{Kind, MEDIA_FILE},
@@ -51,7 +51,7 @@ pub(super) struct Scope {
 
 impl Scope {
     /// Formats the scope as command-line arguments.
-    pub(super) fn written(&self) -> String {
+    pub(super) fn to_arguments(&self) -> String {
         let flags =
             [(self.prune, " --prune"), (self.build, " --build")].map(|(is_on, flag)| if is_on { flag } else { "" });
         quoted_path(&self.directory) + &flags.concat()
@@ -67,17 +67,17 @@ impl Command {
         let plan = Plan::make(context, &self.scope)?;
         let mut human = plan.text(context.style);
         if !plan.changes.is_empty() {
-            let apply = format!("postroad apply {}", self.scope.written());
+            let apply = format!("postroad apply {}", self.scope.to_arguments());
             human = format!("{human}\nTo apply exactly this plan: {apply} --plan {}", plan.id);
             _ = context.exit.set(ExitCode::from(DIFFERS));
         }
-        let of_workloads = plan.changes.iter().flat_map(|change| match &change.work {
-            Work::Workload(prepared) => {
+        let workload_warnings = plan.changes.iter().flat_map(|change| match &change.operation {
+            Operation::Workload(prepared) => {
                 prepared.draft.warnings.iter().map(|warning| format!("{}: {warning}", change.title())).collect()
             }
             _ => Vec::new(),
         });
-        Ok(Output::new(plan.json(), human).warn(plan.warnings()).warn(of_workloads))
+        Ok(Output::new(plan.json(), human).warn(plan.warnings()).warn(workload_warnings))
     }
 }
 
@@ -98,13 +98,15 @@ impl Plan {
     pub(super) fn make(context: &Context, scope: &Scope) -> Result<Self, Failure> {
         let files = Files::read_to_apply(&scope.directory)?;
         let cluster = Cluster::read(&context.client()?)?;
-        if let Some(doubt) = &cluster.doubt {
-            return Err(Failure::unreachable(format!("cannot plan without the cluster's current state: {doubt}"))
-                .hint("Check the control nodes: postroad status"));
+        if let Some(stale_warning) = &cluster.stale_warning {
+            return Err(Failure::unreachable(format!(
+                "cannot plan without the cluster's current state: {stale_warning}"
+            ))
+            .hint("Check the control nodes: postroad status"));
         }
         let mut notes = Vec::new();
         let mut changes = changes::find(context, &files, &cluster, scope.build, &mut notes)?;
-        let mut kept = changes::surplus(&files, &cluster);
+        let mut kept = changes::undeclared(&files, &cluster);
         if scope.prune {
             changes.append(&mut kept);
         }
@@ -115,8 +117,8 @@ impl Plan {
                 change.name,
                 word(change.action),
                 change.lines,
-                change.unshown,
-                cluster.configuration.stamp(change.kind, &change.name)
+                change.hidden,
+                cluster.configuration.fingerprint(change.kind, &change.name)
             ])
         });
         let facts = json!([cluster.name, facts.collect::<Value>()]).to_string();
@@ -125,9 +127,9 @@ impl Plan {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        let lacks_table = self.cluster.configuration.media.is_some() && self.files.media.is_none();
-        let media =
-            lacks_table.then(|| format!("{MEDIA_FILE} does not exist, so the cluster's media table is left unchanged"));
+        let is_table_missing = self.cluster.configuration.media.is_some() && self.files.media.is_none();
+        let media = is_table_missing
+            .then(|| format!("{MEDIA_FILE} does not exist, so the cluster's media table is left unchanged"));
         self.files.warnings.iter().chain(&self.notes).cloned().chain(media).chain(self.warnings_of_outages()).collect()
     }
 
@@ -136,10 +138,10 @@ impl Plan {
     fn warnings_of_outages(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (name, workload) in &self.cluster.configuration.workloads {
-            let is_about_it = |change: &Change| change.kind == Kind::Workload && change.name == name.as_str();
+            let is_same_workload = |change: &Change| change.kind == Kind::Workload && change.name == name.as_str();
             if let Some(status) = &workload.status
                 && status.state == WorkloadState::Down
-                && !self.changes.iter().chain(&self.kept).any(is_about_it)
+                && !self.changes.iter().chain(&self.kept).any(is_same_workload)
             {
                 let reason = status.reason.as_deref().unwrap_or_default();
                 let warning = format!("workload {name} matches its file, but is down: {reason}");
@@ -184,7 +186,7 @@ impl Plan {
 
     pub(super) fn json(&self) -> Value {
         let changes = self.changes.iter().map(|change| {
-            let media = if matches!(change.work, Work::Media(_)) {
+            let media = if matches!(change.operation, Operation::Media(_)) {
                 self.files.media.as_ref().map(|(path, _)| path)
             } else {
                 None

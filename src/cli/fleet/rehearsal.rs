@@ -25,9 +25,9 @@ use postroad_cluster::{
 use postroad_core::{collect::Collect as _, time::WallTime};
 
 use super::{
-    changes::{Action, Change, Work},
+    changes::{Action, Change, Operation},
     cluster::Cluster,
-    directory::{Files, located, refusal},
+    directory::{Files, located, to_config_error},
     forms::Kind,
 };
 
@@ -37,7 +37,7 @@ const OPERATOR: NodeId = NodeId(u64::MAX);
 /// A placeholder version that is used for every container definition.
 const DEFINITION: Version = Version(0);
 
-struct Model {
+struct SimulatedCluster {
     state: ClusterState,
     /// Existing resources that the current rules would reject. They are missing from the model, so only the cluster
     /// validates changes to them.
@@ -52,7 +52,7 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
     if waiting.is_empty() {
         return Ok(waiting);
     }
-    let mut model = Model::of(cluster);
+    let mut model = SimulatedCluster::new(cluster);
     let mut ordered = Vec::new();
     while !waiting.is_empty() {
         if let Some(place) = waiting.iter().position(|change| model.rehearse(change, files).is_ok()) {
@@ -78,24 +78,28 @@ pub(super) fn order(mut waiting: Vec<Change>, files: &Files, cluster: &Cluster) 
 
 /// Splits a workload change in two: the workload without its links to `coming`, and a second change that adds them.
 fn split(change: &Change, coming: &BTreeSet<String>) -> Option<(Change, Change)> {
-    let Work::Workload(prepared) = &change.work else { return None };
+    let Operation::Workload(prepared) = &change.operation else { return None };
     let name = &prepared.draft.name;
-    let whole = &prepared.draft.spec;
+    let full_spec = &prepared.draft.spec;
     let is_late = |link: &Name| link != name && coming.contains(link.as_str());
-    let lines: Vec<String> =
-        whole.links.keys().filter(|target| is_late(target)).map(|target| format!("+ its link to {target}")).collect();
+    let lines: Vec<String> = full_spec
+        .links
+        .keys()
+        .filter(|target| is_late(target))
+        .map(|target| format!("+ its link to {target}"))
+        .collect();
     if lines.is_empty() {
         return None;
     }
     let mut early = prepared.clone();
     early.draft.spec.links.retain(|link, _| !is_late(link));
     early.draft.spec.aliases.retain(|link, _| !is_late(link));
-    let work = Work::Links(name.clone(), Box::new(whole.clone()));
-    let second = Change { action: Action::Change, lines, work, ..change.clone() };
-    Some((Change { work: Work::Workload(early), ..change.clone() }, second))
+    let operation = Operation::Links(name.clone(), Box::new(full_spec.clone()));
+    let second = Change { action: Action::Change, lines, operation, ..change.clone() };
+    Some((Change { operation: Operation::Workload(early), ..change.clone() }, second))
 }
 
-fn refusals(model: &mut Model, waiting: &[Change], files: &Files) -> Failure {
+fn refusals(model: &mut SimulatedCluster, waiting: &[Change], files: &Files) -> Failure {
     let mut refused: Vec<(&Change, Failure)> =
         waiting.iter().filter_map(|change| Some((change, model.rehearse(change, files).err()?.into()))).collect();
     // Do not report a change that is only blocked by another rejected change.
@@ -114,14 +118,15 @@ fn refusals(model: &mut Model, waiting: &[Change], files: &Files) -> Failure {
             errors.push(located(source, &failure));
             continue;
         }
-        let names_it = |value: &str| value.split(['=', ':']).next() == Some(&change.name);
-        let user =
-            files.sources().find_map(|source| Some((source, source.all("link").find(|said| names_it(&said.value))?)));
-        let Some((source, said)) = user else { return failure };
+        let names_resource = |value: &str| value.split(['=', ':']).next() == Some(&change.name);
+        let user = files.sources().find_map(|source| {
+            Some((source, source.all("link").find(|flag_value| names_resource(&flag_value.value))?))
+        });
+        let Some((source, flag_value)) = user else { return failure };
         let message = format!("{} has no file, so --prune would remove it", change.title());
-        errors.push(source.error(Some(said), &message, "remove this reference too, or add a file for it"));
+        errors.push(source.error(Some(flag_value), &message, "remove this reference too, or add a file for it"));
     }
-    refusal(&errors)
+    to_config_error(&errors)
 }
 
 fn record(name: Name, roles: BTreeSet<Role>, domain: FailureDomain) -> NodeRecord {
@@ -142,8 +147,8 @@ fn record(name: Name, roles: BTreeSet<Role>, domain: FailureDomain) -> NodeRecor
     }
 }
 
-impl Model {
-    fn of(cluster: &Cluster) -> Self {
+impl SimulatedCluster {
+    fn new(cluster: &Cluster) -> Self {
         let mut state =
             ClusterState { cluster: Some(cluster.name.clone()), level: cluster.nodes.level, ..ClusterState::default() };
         for node in &cluster.nodes.nodes {
@@ -155,20 +160,20 @@ impl Model {
         }
         state.nodes.insert(OPERATOR, record(cluster.name.clone(), [Role::Operator].into(), FailureDomain::default()));
         let mut model = Self { state, unknown: BTreeSet::new() };
-        let present = &cluster.configuration;
-        for (kind, name) in present.resources() {
+        let current = &cluster.configuration;
+        for (kind, name) in current.resources() {
             let added = match kind {
-                Kind::Link => model.link(name, &present.links[name]),
-                Kind::Balancer => model.balancer(name, &present.balancers[name]),
-                Kind::Server => model.server(name, &present.servers[name].spec),
+                Kind::Link => model.link(name, &current.links[name]),
+                Kind::Balancer => model.balancer(name, &current.balancers[name]),
+                Kind::Server => model.server(name, &current.servers[name].spec),
                 _ => {
-                    let spec = present.workloads[name].spec.clone();
+                    let spec = current.workloads[name].spec.clone();
                     model.workload(name, types::WorkloadSpec { links: BTreeMap::new(), ..spec }, false)
                 }
             };
             model.unknown.extend(added.err().map(|_| (kind, name.to_string())));
         }
-        for (name, workload) in present.workloads.iter().filter(|(_, workload)| !workload.spec.links.is_empty()) {
+        for (name, workload) in current.workloads.iter().filter(|(_, workload)| !workload.spec.links.is_empty()) {
             let linked = model.workload(name, workload.spec.clone(), false);
             model.unknown.extend(linked.err().map(|_| (Kind::Workload, name.to_string())));
         }
@@ -181,12 +186,12 @@ impl Model {
         if self.unknown.contains(&(change.kind, change.name.clone())) {
             return Ok(());
         }
-        match (&change.work, change.kind, change.action) {
-            (Work::Workload(prepared), ..) => {
+        match (&change.operation, change.kind, change.action) {
+            (Operation::Workload(prepared), ..) => {
                 self.workload(name, prepared.draft.spec.clone(), prepared.draft.definition_base64.is_some())
             }
-            (Work::Links(_, spec), ..) => self.workload(name, (**spec).clone(), false),
-            (Work::NoWorkload(_), ..) => self.apply(command::Action::Capability(
+            (Operation::Links(_, spec), ..) => self.workload(name, (**spec).clone(), false),
+            (Operation::RemoveWorkload(_), ..) => self.apply(command::Action::Capability(
                 WorkloadAction::Remove { name: name.clone(), is_vouched: true }.into(),
             )),
             (_, Kind::Link, Action::Remove) => match self.state.link_by_name(name) {
@@ -210,9 +215,9 @@ impl Model {
     /// Returns the first link target of a workload change that is missing from the model. The rules report that target
     /// when they reject the change.
     fn first_missing_link<'a>(&self, change: &'a Change) -> Option<&'a Name> {
-        let spec: &types::WorkloadSpec = match &change.work {
-            Work::Workload(prepared) => &prepared.draft.spec,
-            Work::Links(_, spec) => spec,
+        let spec: &types::WorkloadSpec = match &change.operation {
+            Operation::Workload(prepared) => &prepared.draft.spec,
+            Operation::Links(_, spec) => spec,
             _ => return None,
         };
         let exists = |link: &Name| {

@@ -8,40 +8,40 @@ use std::collections::BTreeMap;
 use postroad_client::plan::draft::Draft;
 use postroad_cluster::{id::Name, workload::container::mount::MountKind};
 
-use super::changes::{Change, Work};
+use super::changes::{Change, Operation};
 
 /// A host resource that only one workload can use. The host detects a conflict only once the first workload is running.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Exclusive<'a> {
+enum ExclusiveResource<'a> {
     Port(u16),
     /// The source of a mount.
     Data(&'a str),
 }
 
 /// Returns the exclusive resources of a new workload, each with its node.
-fn exclusive_uses(draft: &Draft) -> Vec<(&str, Exclusive<'_>)> {
+fn exclusive_uses(draft: &Draft) -> Vec<(&str, ExclusiveResource<'_>)> {
     let Some(node) = draft.mounts.node.as_deref() else { return Vec::new() };
     let mut uses = Vec::new();
     for (address, _) in &draft.mounts.ports {
-        uses.push((node, Exclusive::Port(address.port())));
+        uses.push((node, ExclusiveResource::Port(address.port())));
     }
     uses.extend(mounted(draft, MountKind::Data));
     uses
 }
 
 /// Returns the sources of a new workload's mounts of one kind, each with its node.
-fn mounted(draft: &Draft, kind: MountKind) -> Vec<(&str, Exclusive<'_>)> {
+fn mounted(draft: &Draft, kind: MountKind) -> Vec<(&str, ExclusiveResource<'_>)> {
     let Some(node) = draft.mounts.node.as_deref() else { return Vec::new() };
     let mounts = draft.spec.containers.iter().flat_map(|containers| &containers.mounts);
-    mounts.filter(|mount| mount.kind == kind).map(|mount| (node, Exclusive::Data(&mount.source))).collect()
+    mounts.filter(|mount| mount.kind == kind).map(|mount| (node, ExclusiveResource::Data(&mount.source))).collect()
 }
 
 /// Returns the indices of the changes, grouped by stage.
 pub(super) fn find(changes: &[Change]) -> Vec<Vec<usize>> {
     let mut additions = Vec::new();
     for (place, change) in changes.iter().enumerate() {
-        additions.push(match &change.work {
-            Work::Workload(prepared) if prepared.before.is_none() && !is_first_half(changes, place) => {
+        additions.push(match &change.operation {
+            Operation::Workload(prepared) if prepared.before.is_none() && !is_first_half(changes, place) => {
                 Some(&prepared.draft)
             }
             _ => None,
@@ -52,15 +52,16 @@ pub(super) fn find(changes: &[Change]) -> Vec<Vec<usize>> {
 
 /// Returns whether this change defers some of its workload's links to a later change.
 pub(super) fn is_first_half(changes: &[Change], place: usize) -> bool {
-    let is_second_half = |later: &Change| matches!(later.work, Work::Links(..)) && later.name == changes[place].name;
+    let is_second_half =
+        |later: &Change| matches!(later.operation, Operation::Links(..)) && later.name == changes[place].name;
     changes[place + 1..].iter().any(is_second_half)
 }
 
 /// `additions` has one entry per change: the new workload, or `None` for any other kind of change.
 fn group(additions: &[Option<&Draft>]) -> Vec<Vec<usize>> {
     let mut stages: Vec<Vec<usize>> = Vec::new();
-    let mut stage_of: BTreeMap<&Name, usize> = BTreeMap::new();
-    let mut stage_of_last_user: BTreeMap<(&str, Exclusive<'_>), usize> = BTreeMap::new();
+    let mut stage_by_name: BTreeMap<&Name, usize> = BTreeMap::new();
+    let mut last_user_stage: BTreeMap<(&str, ExclusiveResource<'_>), usize> = BTreeMap::new();
     // The first stage that can still accept workloads.
     let mut first_open = 0;
     for (place, addition) in additions.iter().enumerate() {
@@ -72,17 +73,17 @@ fn group(additions: &[Option<&Draft>]) -> Vec<Vec<usize>> {
             continue;
         };
         let uses = exclusive_uses(draft);
-        let of_targets = draft.spec.links.keys().filter_map(|link| stage_of.get(link));
-        let of_other_users = uses.iter().filter_map(|used| stage_of_last_user.get(used));
-        let stage = of_targets.chain(of_other_users).map(|stage| stage + 1).fold(first_open, usize::max);
+        let target_stages = draft.spec.links.keys().filter_map(|link| stage_by_name.get(link));
+        let other_user_stages = uses.iter().filter_map(|used| last_user_stage.get(used));
+        let stage = target_stages.chain(other_user_stages).map(|stage| stage + 1).fold(first_open, usize::max);
         if stage == stages.len() {
             stages.push(Vec::new());
         }
         stages[stage].push(place);
-        stage_of.insert(&draft.name, stage);
+        stage_by_name.insert(&draft.name, stage);
         // A `host` mount is shared, so it never waits. A later workload that wants the source as its data must wait.
         for used in uses.into_iter().chain(mounted(draft, MountKind::Host)) {
-            let last = stage_of_last_user.entry(used).or_default();
+            let last = last_user_stage.entry(used).or_default();
             *last = stage.max(*last);
         }
     }

@@ -20,7 +20,7 @@ use postroad_host::{
 };
 use serde_json::json;
 
-use super::{mark_if_stale, missed, paint};
+use super::{format_missed, mark_if_stale, paint};
 use crate::cli::Context;
 
 pub(super) fn run(context: &Context, name: &Name) -> Result<Output, Failure> {
@@ -50,12 +50,12 @@ pub(super) fn text(page: &Mesh, server: &ServerHealth, style: Style) -> String {
         line("cause", evidence);
     }
     if let Some(clears) = &server.clears {
-        line("ends", clears.trim_start_matches("it ends "));
+        line("outlook", clears);
     }
     if let Some(node) = &server.node {
         // MH-26. `no_data` is only set after minutes of silence, so its absence does not prove that the node is up.
-        let silence = if server.no_data { ": no data, because the agent is not responding" } else { "" };
-        line("node", &format!("{node}{silence}"));
+        let no_data_note = if server.no_data { ": no data, because the agent is not responding" } else { "" };
+        line("node", &format!("{node}{no_data_note}"));
     }
     if let Some(host) = &server.host {
         line("host", &host_line(host));
@@ -69,17 +69,17 @@ pub(super) fn text(page: &Mesh, server: &ServerHealth, style: Style) -> String {
     }
     lines.push(String::new());
     if server.probers.is_empty() {
-        lines.push(nobody(page, server));
+        lines.push(explain_no_results(page, server));
         return lines.join("\n");
     }
-    lines.push(format!("Not reached by {}, over {}:", missed(server), server.protocol));
+    lines.push(format!("Not reached by {}, over {}:", format_missed(server), server.protocol));
     lines.push(matrix(page.now, page.rules.fresh, server, style));
     lines.extend(notes(page.now, server));
     lines.join("\n").trim_end().to_owned()
 }
 
 /// Explains why there are no probe results to show.
-fn nobody(page: &Mesh, server: &ServerHealth) -> String {
+fn explain_no_results(page: &Mesh, server: &ServerHealth) -> String {
     match (&page.judged_by, &server.address) {
         (None, _) => "Probe results per node are unavailable, because the leader did not respond",
         (_, None) => "It has no address, so it is not probed",
@@ -98,7 +98,11 @@ fn matrix(now: WallTime, fresh: Duration, server: &ServerHealth, style: Style) -
         table.row([
             name.clone(),
             sight.zone.clone().unwrap_or_else(|| "-".to_owned()),
-            if server.node.as_ref() == Some(name) { own(sight, fresh) } else { finds(sight) },
+            if server.node.as_ref() == Some(name) {
+                describe_local_check(sight, fresh)
+            } else {
+                describe_probe_result(sight)
+            },
             sight.failing_since.map_or_else(|| "-".to_owned(), |since| duration(now.since(since))),
             ms(sight.took_ms),
             ms(sight.usual_ms),
@@ -109,7 +113,7 @@ fn matrix(now: WallTime, fresh: Duration, server: &ServerHealth, style: Style) -
 }
 
 /// Describes the local check by the server's own node, which does not count as a vote.
-fn own(sight: &Sight, fresh: Duration) -> String {
+fn describe_local_check(sight: &Sight, fresh: Duration) -> String {
     let age = Duration::from_millis(sight.age_ms);
     if age > fresh {
         return format!("no data for {}", duration(age));
@@ -118,7 +122,7 @@ fn own(sight: &Sight, fresh: Duration) -> String {
 }
 
 /// Summarizes a prober's result.
-fn finds(sight: &Sight) -> String {
+fn describe_probe_result(sight: &Sight) -> String {
     let found = match sight.opinion {
         None => return format!("no data for {}", duration(Duration::from_millis(sight.age_ms))),
         Some(Opinion::Missed) => return "not reached".to_owned(),
@@ -133,9 +137,9 @@ fn finds(sight: &Sight) -> String {
 /// Returns the notes below the table: probers whose votes are ignored, and certificates that expire soon.
 fn notes(now: WallTime, server: &ServerHealth) -> Vec<String> {
     let doubt = |(name, sight): (&String, &Sight)| Some(format!("Not counted: {name}, {}", sight.doubt.as_ref()?));
-    let doubts = server.probers.iter().filter_map(doubt);
+    let ignored_votes = server.probers.iter().filter_map(doubt);
     let ends = server.probers.values().filter_map(|sight| sight.certificate_ends).min();
     let ends = ends.filter(|ends| ends.since(now) < CERTIFICATE_ENDS_SOON);
     let ends = ends.map(|ends| format!("Its certificate expires {}. Renew it", relative_time(ends, now)));
-    doubts.chain(ends).collect()
+    ignored_votes.chain(ends).collect()
 }

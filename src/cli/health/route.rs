@@ -65,12 +65,12 @@ fn list(context: &Context) -> Result<Output, Failure> {
     Ok(output)
 }
 
-fn table(routes: &BTreeMap<String, Vec<RouteServer>>, answer: &Output) -> Table {
+fn table(routes: &BTreeMap<String, Vec<RouteServer>>, response: &Output) -> Table {
     let mut table = Table::new(["route", "server", "address", "state"]);
     for (route, servers) in routes {
         let mut route = route.clone();
         for server in servers {
-            let state = mark_if_stale(&state(server), answer);
+            let state = mark_if_stale(&state(server), response);
             table.row([std::mem::take(&mut route), server.name.to_string(), server.address.clone(), state]);
         }
     }

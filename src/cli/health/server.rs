@@ -170,7 +170,7 @@ fn set(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure>
 
 /// Formats the flags that change `from` into `to`.
 fn flags(from: &ServerSpec, to: &ServerSpec) -> String {
-    verbs::written(&server::arguments(from, to))
+    verbs::shell_arguments(&server::arguments(from, to))
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {

@@ -30,16 +30,16 @@ use crate::cli::{Context, read};
 const WAIT: Duration = Duration::from_secs(30);
 
 /// The delay before retrying an unreachable node, which may just be restarting.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const POLL_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The timeout for the command. A reload that takes longer is considered hung.
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The initial backoff after writing the file or running the command fails. It doubles up to [`TRY_AGAIN_MAX`].
-const TRY_AGAIN: Duration = Duration::from_secs(5);
+/// The initial backoff after writing the file or running the command fails. It doubles up to [`RETRY_DELAY_MAX`].
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The maximum backoff, so that a fix is picked up reasonably soon.
-const TRY_AGAIN_MAX: Duration = Duration::from_mins(5);
+const RETRY_DELAY_MAX: Duration = Duration::from_mins(5);
 
 /// The placeholders that a template can use.
 const FIELDS: [&str; 5] = ["{name}", "{address}", "{host}", "{port}", "{marked}"];
@@ -72,13 +72,21 @@ pub(super) struct Watch {
     once: bool,
 }
 
-fn template(text: &str) -> Result<String, String> {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum TemplateError {
+    #[error("unknown placeholder {{{name}}}; available placeholders: {}", FIELDS.join(", "))]
+    UnknownPlaceholder { name: String },
+    #[error("the template needs at least one placeholder: {}", FIELDS.join(", "))]
+    NoPlaceholder,
+}
+
+fn template(text: &str) -> Result<String, TemplateError> {
     let rest = FIELDS.iter().fold(text.to_owned(), |rest, field| rest.replace(field, ""));
     let word = rest.split('{').skip(1).filter_map(|rest| rest.split_once('}')).map(|(word, _)| word);
     let mut words = word.filter(|word| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_lowercase()));
     match words.next() {
-        Some(word) => Err(format!("unknown placeholder {{{word}}}; available placeholders: {}", FIELDS.join(", "))),
-        None if rest == text => Err(format!("the template needs at least one placeholder: {}", FIELDS.join(", "))),
+        Some(word) => Err(TemplateError::UnknownPlaceholder { name: word.to_owned() }),
+        None if rest == text => Err(TemplateError::NoPlaceholder),
         None => Ok(text.to_owned()),
     }
 }
@@ -98,7 +106,7 @@ fn render(template: &str, servers: &[RouteServer]) -> String {
 
 /// The state of a running watch.
 #[derive(Default)]
-struct Progress {
+struct WatchState {
     /// The tag of the last response.
     tag: String,
     /// The latest server list.
@@ -106,9 +114,9 @@ struct Progress {
     /// The rendered list that was last delivered successfully.
     done: Option<String>,
     /// The time of the next retry after a failure, and the current backoff.
-    again: Option<(Instant, Duration)>,
+    retry: Option<(Instant, Duration)>,
     /// The last request error, kept so that it is only printed once.
-    silent: Option<String>,
+    last_error: Option<String>,
     /// Whether the last response had stale verdicts, kept so that the warning is only printed once.
     is_stale: bool,
 }
@@ -116,11 +124,11 @@ struct Progress {
 impl Watch {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         let client = context.client()?;
-        let mut progress = Progress::default();
+        let mut progress = WatchState::default();
         loop {
-            let was_silent = progress.silent.is_some();
-            match self.ask(context, &client, &mut progress) {
-                Ok(()) if was_silent => warn("the node is responding again"),
+            let was_failing = progress.last_error.is_some();
+            match self.poll(context, &client, &mut progress) {
+                Ok(()) if was_failing => warn("the node is responding again"),
                 Ok(()) => {}
                 // Fail immediately on an unknown route. Later on, the route may briefly disappear, for example while a
                 // server is replaced.
@@ -128,48 +136,51 @@ impl Watch {
                     return Err(failure);
                 }
                 Err(failure) => {
-                    if progress.silent.as_ref() != Some(&failure.message) {
+                    if progress.last_error.as_ref() != Some(&failure.message) {
                         warn(&format!("{failure}. Keeping the last list and retrying"));
                     }
-                    progress.silent = Some(failure.message);
-                    sleep(ASK_AGAIN);
+                    progress.last_error = Some(failure.message);
+                    sleep(POLL_RETRY_DELAY);
                 }
             }
             let Some(newest) = progress.newest.clone() else { continue };
             let text = render(&self.template, &newest.servers);
-            let waits = progress.again.is_some_and(|(at, _)| Instant::now() < at);
+            let waits = progress.retry.is_some_and(|(at, _)| Instant::now() < at);
             if waits || progress.done.as_ref() == Some(&text) {
                 continue;
             }
-            match self.hand_on(&newest, &text) {
-                Ok(()) if self.once => return Ok(Output::new(json!(newest), said(&newest))),
+            match self.deliver(&newest, &text) {
+                Ok(()) if self.once => return Ok(Output::new(json!(newest), format_servers(&newest))),
                 Err(failure) if self.once => return Err(failure),
                 Ok(()) => {
                     progress.done = Some(text);
-                    progress.again = None;
+                    progress.retry = None;
                     // Without a file or a command, printing is the only job, so exit when stdout is closed.
-                    if say(&newest, context.global.json).is_err() && self.file.is_none() && self.exec.is_none() {
+                    if print_servers(&newest, context.global.json).is_err()
+                        && self.file.is_none()
+                        && self.exec.is_none()
+                    {
                         return Ok(Output::default());
                     }
                 }
                 Err(failure) => {
-                    let pause = progress.again.map_or(TRY_AGAIN, |(_, pause)| TRY_AGAIN_MAX.min(2 * pause));
+                    let pause = progress.retry.map_or(RETRY_DELAY, |(_, pause)| RETRY_DELAY_MAX.min(2 * pause));
                     warn(&format!("{failure}. Retrying in {} s", pause.as_secs()));
-                    progress.again = Some((Instant::now() + pause, pause));
+                    progress.retry = Some((Instant::now() + pause, pause));
                 }
             }
         }
     }
 
     /// Waits until the list changes or the next retry is due.
-    fn ask(&self, context: &Context, client: &Client, progress: &mut Progress) -> Result<(), Failure> {
-        let pause = progress.again.map(|(at, _)| at.saturating_duration_since(Instant::now()));
+    fn poll(&self, context: &Context, client: &Client, progress: &mut WatchState) -> Result<(), Failure> {
+        let pause = progress.retry.map(|(at, _)| at.saturating_duration_since(Instant::now()));
         // Round up, so that the retry is due by the time the node responds.
         let wait = pause.map_or(WAIT, |pause| WAIT.min(pause + Duration::from_secs(1))).as_secs();
         let request = endpoint::ROUTE_SHOW.request(&self.route).query("wait", &wait.to_string());
-        let answer = context.block_on(client.fetch_changed(&request, &progress.tag))?;
-        progress.silent = None;
-        let Some((output, tag)) = answer else { return Ok(()) };
+        let response = context.block_on(client.fetch_changed(&request, &progress.tag))?;
+        progress.last_error = None;
+        let Some((output, tag)) = response else { return Ok(()) };
         let newest: ServedRoute = read(&output)?;
         progress.tag = tag;
         let is_stale = output.data["stale_seconds"].is_u64();
@@ -185,13 +196,13 @@ impl Watch {
         }
         if progress.newest.as_ref() != Some(&newest) {
             progress.newest = Some(newest);
-            progress.again = None;
+            progress.retry = None;
         }
         Ok(())
     }
 
     /// Writes the file, then runs the command.
-    fn hand_on(&self, route: &ServedRoute, text: &str) -> Result<(), Failure> {
+    fn deliver(&self, route: &ServedRoute, text: &str) -> Result<(), Failure> {
         if let Some(file) = &self.file {
             replace(file, text).map_err(|error| {
                 Failure::failed("FILE_NOT_WRITTEN", format!("could not write {}: {error}", file.display()))
@@ -207,7 +218,7 @@ fn warn(text: &str) {
 }
 
 /// Formats a route's servers as one line.
-fn said(route: &ServedRoute) -> String {
+fn format_servers(route: &ServedRoute) -> String {
     let servers: Vec<String> =
         route.servers.iter().map(|server| format!("{} {}", server.name, server.address)).collect();
     let verdict = route.servers.iter().find_map(|server| server.verdict);
@@ -216,21 +227,21 @@ fn said(route: &ServedRoute) -> String {
     format!("{}: {}{verdict}", route.route, servers.join(", "))
 }
 
-fn say(route: &ServedRoute, json: bool) -> io::Result<()> {
-    let line = if json { json!(route).to_string() } else { said(route) };
+fn print_servers(route: &ServedRoute, json: bool) -> io::Result<()> {
+    let line = if json { json!(route).to_string() } else { format_servers(route) };
     writeln!(io::stdout(), "{line}")
 }
 
 /// Replaces a file atomically, so that readers see either the old or the new list.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let mode = fs::metadata(path).map_or(0o644, |known| known.permissions().mode());
-    let mut aside = path.as_os_str().to_owned();
-    aside.push(".new");
-    let mut file = File::create(&aside)?;
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".new");
+    let mut file = File::create(&temporary)?;
     file.write_all(text.as_bytes())?;
     file.set_permissions(Permissions::from_mode(mode))?;
     file.sync_all()?;
-    fs::rename(&aside, path)
+    fs::rename(&temporary, path)
 }
 
 /// Runs the command and waits for it to exit. On timeout, kills its whole process group.
@@ -303,8 +314,10 @@ mod tests {
         for good in ["{address}", "{\"at\": \"{host}\"}", "server {name} {address} check"] {
             assert_eq!(template(good), Ok(good.to_owned()));
         }
-        assert!(template("server {adress};").unwrap_err().contains("unknown placeholder {adress}"));
-        assert!(template("server").unwrap_err().contains("at least one placeholder"));
+        let misspelled = template("server {adress};").unwrap_err();
+        assert_eq!(misspelled, TemplateError::UnknownPlaceholder { name: "adress".to_owned() });
+        assert!(misspelled.to_string().starts_with("unknown placeholder {adress};"), "{misspelled}");
+        assert_eq!(template("server"), Err(TemplateError::NoPlaceholder));
     }
 
     #[test]
@@ -329,8 +342,8 @@ mod tests {
         assert_eq!(fs::read_to_string(&out).unwrap(), "web 10.0.0.1:443 [2001:db8::7]:443\nlisted\n");
         assert!(run("exit 3", COMMAND_TIMEOUT).unwrap_err().message.contains("exit status: 3"));
         // The shell's child processes are killed too.
-        let began = Instant::now();
+        let started = Instant::now();
         let late = run("sleep 60; true", Duration::from_millis(100)).unwrap_err();
-        assert!(late.message.contains("killed") && began.elapsed() < Duration::from_secs(30), "{late}");
+        assert!(late.message.contains("killed") && started.elapsed() < Duration::from_secs(30), "{late}");
     }
 }

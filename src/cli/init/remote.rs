@@ -84,7 +84,7 @@ pub(crate) fn arguments(authority: &Authority, name: &Name, advertise: &str) -> 
 /// Runs `command`, which must start `postroad` with [`arguments`] on the host, and certifies the host's keys. A host
 /// that already belongs to this authority's cluster is left unchanged. With a backup, the arguments must include
 /// `--off`.
-pub(crate) fn found(
+pub(crate) fn create_cluster(
     mut command: process::Command,
     authority: &Authority,
     backup: Option<&BackupDocument>,
@@ -122,8 +122,8 @@ fn certify(
     let mut to = Some(to);
     for line in BufReader::new(from.take(BYTES_MAX)).split(b'\n') {
         // A login shell may print its own lines.
-        let Ok(said) = serde_json::from_slice::<Value>(&line.ok()?) else { continue };
-        if let Ok(keys) = ControlKeys::deserialize(&said["keys"]) {
+        let Ok(message_json) = serde_json::from_slice::<Value>(&line.ok()?) else { continue };
+        if let Ok(keys) = ControlKeys::deserialize(&message_json["keys"]) {
             // A restored node derives its id from its host's clock.
             let node = if backup.is_some() { keys.node } else { FirstKeys::NODE };
             let keys = ControlKeys { node, ..keys };
@@ -133,11 +133,11 @@ fn certify(
             };
             let certificates = Certificates { authority: authority.certificate().to_vec(), issuer };
             writeln!(to.take()?, "{}", json!(certificates)).ok()?;
-        } else if let Some(code) = said["error"]["code"].as_str() {
-            let text = |key: &str| said["error"][key].as_str().map(|text| text.replace(char::is_control, " "));
+        } else if let Some(code) = message_json["error"]["code"].as_str() {
+            let text = |key: &str| message_json["error"][key].as_str().map(|text| text.replace(char::is_control, " "));
             let failure = Failure::failed(code.replace(char::is_control, " "), text("message").unwrap_or_default());
             return Some(Err(Failure { hint: text("hint"), ..failure }));
-        } else if said["data"]["fingerprint"] == authority.fingerprint().to_string() {
+        } else if message_json["data"]["fingerprint"] == authority.fingerprint().to_string() {
             return Some(Ok(()));
         }
     }
@@ -146,7 +146,7 @@ fn certify(
 
 /// The host's side of the exchange.
 #[derive(Debug, Args)]
-pub(crate) struct Found {
+pub(crate) struct HostExchange {
     /// The cluster's name
     #[arg(value_name = "CLUSTER")]
     cluster: Name,
@@ -164,7 +164,7 @@ pub(crate) struct Found {
     off: Vec<Name>,
 }
 
-impl Found {
+impl HostExchange {
     pub(crate) fn run(&self, context: &Context) -> Result<Output, Failure> {
         let config = context.load_config()?.config;
         boot::check_advertised(&config, &self.advertise)?;
@@ -181,7 +181,7 @@ impl Found {
                 return self.restore(&opened).await;
             }
             let keys = FirstKeys::generate(ports, databases).map_err(|error| boot::setup_failure(&error))?;
-            let Certificates { authority, issuer } = self.ask(&keys.public())?;
+            let Certificates { authority, issuer } = self.request_certificates(&keys.public())?;
             let certified = Certified { cluster: self.cluster.clone(), authority, issuer };
             let founded = setup::found(ports, settings, databases, self.name.clone(), keys, certified).await;
             founded.map_err(|error| boot::setup_failure(&error))
@@ -201,7 +201,7 @@ impl Found {
         let restoring = Restoring { backup, name: self.name.clone(), off: self.off.iter().cloned().collect() };
         let certify = |keys: &ControlKeys, _| {
             let refuse = |failure: Failure| Refusal::new(code::RECOVERY_REFUSED, failure.message, "Run it again");
-            Ok(self.ask(keys).map_err(|failure| SetupError::Refused(refuse(failure)))?.issuer)
+            Ok(self.request_certificates(keys).map_err(|failure| SetupError::Refused(refuse(failure)))?.issuer)
         };
         let boot::OpenedNode { ports, settings, databases } = opened;
         let restored = restore_certified_by(ports, settings, databases, restoring, certify).await;
@@ -212,11 +212,11 @@ impl Found {
         Fingerprint::of(certificate).to_string() == self.fingerprint
     }
 
-    fn ask(&self, keys: &ControlKeys) -> Result<Certificates, Failure> {
+    fn request_certificates(&self, keys: &ControlKeys) -> Result<Certificates, Failure> {
         let mut line = String::new();
         // The leading newline terminates any partial line from a login shell.
-        let asked = writeln!(io::stdout(), "\n{}", json!({ "keys": keys }));
-        let read = asked.and_then(|()| io::stdin().lock().take(BYTES_MAX).read_line(&mut line));
+        let sent = writeln!(io::stdout(), "\n{}", json!({ "keys": keys }));
+        let read = sent.and_then(|()| io::stdin().lock().take(BYTES_MAX).read_line(&mut line));
         let certificates = read.ok().and_then(|_| serde_json::from_str::<Certificates>(&line).ok());
         certificates.filter(|certificates| self.is_authority(&certificates.authority)).ok_or_else(|| {
             Failure::usage("did not receive the authority's certificates on standard input; nothing was changed")

@@ -14,10 +14,10 @@ use serde_json::{Map, Value};
 use crate::cli::{Context, confirm, milliseconds, read};
 
 /// The update interval of the progress bar.
-const STEP_EVERY: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that the chart covers before and after the relay failure.
-const PICTURE_BEFORE_US: u64 = 200_000;
-const PICTURE_AFTER_US: u64 = 600_000;
+const CHART_BEFORE_US: u64 = 200_000;
+const CHART_AFTER_US: u64 = 600_000;
 /// The width of the chart.
 const COLUMNS: usize = 80;
 /// The bars of the chart. Each stands for twice the round-trip time of the previous one.
@@ -51,11 +51,11 @@ impl Trial {
         let mut warnings = Vec::new();
         let mut lines = vec![format!("{} from this node, {} s each", context.style.heading(name), self.seconds)];
         let mut part = |kind: &str, words: &str, seconds: u32| {
-            let answer = self.part(context, &progress, kind, words, seconds)?;
-            data.insert(kind.to_owned(), answer.data.clone());
+            let response = self.measure(context, &progress, kind, words, seconds)?;
+            data.insert(kind.to_owned(), response.data.clone());
             // Keep only the latest warnings, because each response lists the link's current problems.
-            warnings.clone_from(&answer.warnings);
-            Ok::<Output, Failure>(answer)
+            warnings.clone_from(&response.warnings);
+            Ok::<Output, Failure>(response)
         };
         let latency: Latency = read(&part("latency", "latency", self.seconds)?)?;
         lines.push(describe_latency(&latency));
@@ -64,7 +64,7 @@ impl Trial {
         if self.kill_relay {
             let loss: RelayLoss = read(&part("relay-loss", "relay failure", 5)?)?;
             lines.push(describe_relay_loss(&loss));
-            lines.extend(picture(&loss).into_iter().map(|line| format!("               {line}")));
+            lines.extend(chart(&loss).into_iter().map(|line| format!("               {line}")));
         }
         lines.push(
             "The test covers the path to the link's target node. It does not connect to the target service.".to_owned(),
@@ -73,7 +73,7 @@ impl Trial {
     }
 
     /// Runs one measurement and shows a progress bar.
-    fn part(
+    fn measure(
         &self,
         context: &Context,
         story: &ProgressOutput,
@@ -81,25 +81,25 @@ impl Trial {
         words: &str,
         seconds: u32,
     ) -> Result<Output, Failure> {
-        let wanted = LinkTest { kind: kind.to_owned(), seconds };
-        let request = endpoint::LINK_TEST.with(segment(&self.name)?, &wanted);
+        let test = LinkTest { kind: kind.to_owned(), seconds };
+        let request = endpoint::LINK_TEST.with(segment(&self.name)?, &test);
         let client = context.client()?;
         context.block_on(async {
-            let asking = client.fetch(&request);
-            tokio::pin!(asking);
-            let began = Instant::now();
-            let whole = f64::from(seconds);
+            let pending = client.fetch(&request);
+            tokio::pin!(pending);
+            let started = Instant::now();
+            let total = f64::from(seconds);
             loop {
                 tokio::select! {
                     biased;
-                    answer = &mut asking => {
+                    response = &mut pending => {
                         story.end_progress();
-                        return answer;
+                        return response;
                     }
-                    () = tokio::time::sleep(STEP_EVERY) => {
-                        let gone = began.elapsed().as_secs_f64();
-                        let left = (whole - gone).max(0.0).ceil();
-                        story.progress(gone / whole, &format!("{words}, {left} s left"));
+                    () = tokio::time::sleep(PROGRESS_INTERVAL) => {
+                        let gone = started.elapsed().as_secs_f64();
+                        let left = (total - gone).max(0.0).ceil();
+                        story.progress(gone / total, &format!("{words}, {left} s left"));
                     }
                 }
             }
@@ -107,7 +107,7 @@ impl Trial {
     }
 }
 
-fn by(relay: Option<&str>) -> String {
+fn format_by(relay: Option<&str>) -> String {
     relay.map_or_else(String::new, |relay| format!(" via {relay}"))
 }
 
@@ -118,7 +118,7 @@ fn describe_latency(latency: &Latency) -> String {
         milliseconds(latency.p99_us),
         milliseconds(latency.max_us),
         format::count(latency.exchanges),
-        by(latency.relay.as_deref())
+        format_by(latency.relay.as_deref())
     )
 }
 
@@ -128,7 +128,7 @@ fn describe_throughput(throughput: &Throughput) -> String {
         "  throughput   {:.1} MB/s over one flow: {} in {seconds:.1} s{}",
         throughput.bytes as f64 / 1e6 / seconds,
         format::bytes(throughput.bytes),
-        by(throughput.relay.as_deref())
+        format_by(throughput.relay.as_deref())
     )
 }
 
@@ -147,10 +147,10 @@ fn describe_relay_loss(loss: &RelayLoss) -> String {
 }
 
 /// Charts the round-trip times around the relay failure, on a log2 scale that starts at the shortest time.
-fn picture(loss: &RelayLoss) -> Vec<String> {
+fn chart(loss: &RelayLoss) -> Vec<String> {
     let beat = loss.interval_us.max(1);
-    let from = loss.loss_at.saturating_sub(PICTURE_BEFORE_US / beat) as usize;
-    let end = (loss.loss_at + PICTURE_AFTER_US / beat) as usize;
+    let from = loss.loss_at.saturating_sub(CHART_BEFORE_US / beat) as usize;
+    let end = (loss.loss_at + CHART_AFTER_US / beat) as usize;
     let shown = loss.round_trips_us.get(from..end.min(loss.round_trips_us.len())).unwrap_or_default();
     if shown.is_empty() {
         return Vec::new();
@@ -188,14 +188,14 @@ mod tests {
         for (place, slow) in round_trips[200..212].iter_mut().enumerate() {
             *slow = 60_000 - place as u64 * 5_000;
         }
-        let lines = picture(&death(round_trips));
+        let lines = chart(&death(round_trips));
         let bars: Vec<char> = lines[0].chars().collect();
         assert_eq!(bars.len(), 80);
         assert!(bars[..20].iter().all(|bar| *bar == '▁'), "{}", lines[0]);
         assert_eq!(bars[20], '▆', "60 times as long is five doublings");
         assert_eq!(lines[1].find('^'), Some(20));
         assert!(bars[30..].iter().all(|bar| *bar == '▁'));
-        assert!(picture(&death(Vec::new())).is_empty());
+        assert!(chart(&death(Vec::new())).is_empty());
     }
 
     #[test]

@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, Failure> {
     // Read the namespaces first, because they move as soon as the table is published.
-    let in_use = of_leader(context).map(|status| status.namespaces);
+    let in_use = leader_status(context).map(|status| status.namespaces);
     let (MediaChange { before, after }, mut output) = context.call(endpoint::MEDIA_PUBLISH.with(request))?;
     let previous = before.as_ref().map(|before| before.version);
     let before = before.unwrap_or_default();
@@ -109,14 +109,14 @@ fn warnings(before: &MediaVersion, after: &MediaVersion, is_dry_run: bool) -> im
 }
 
 /// Returns the relays that a balancer cannot reach, each with a warning.
-fn unreached(balancer: &Name, report: &BalancerReport) -> impl Iterator<Item = (Name, String)> {
+fn unreachable_relays(balancer: &Name, report: &BalancerReport) -> impl Iterator<Item = (Name, String)> {
     let down = report.relays.iter().filter(|(_, health)| health.state == RelayState::Down);
     down.map(move |(relay, health)| {
         (relay.clone(), format!("{balancer} cannot reach media relay {relay}: {}", health.reason))
     })
 }
 
-fn of_leader(context: &Context) -> Option<AgentStatus> {
+fn leader_status(context: &Context) -> Option<AgentStatus> {
     status(context).ok().map(|(status, _)| status).filter(|status| !is_own_status(status))
 }
 
@@ -147,7 +147,7 @@ impl Rollout {
     fn wait(context: &Context, published: &MediaVersion) -> Self {
         let deadline = Instant::now() + ARRIVAL_TIMEOUT;
         loop {
-            let status = of_leader(context).unwrap_or_default();
+            let status = leader_status(context).unwrap_or_default();
             let reports = || {
                 status
                     .balancers
@@ -155,15 +155,16 @@ impl Rollout {
                     .filter(|balancer| !balancer.is_silent)
                     .filter_map(|balancer| Some((&balancer.name, balancer.report.as_ref()?)))
             };
-            let has_it =
+            let has_version =
                 |name: &Name| reports().any(|(of, report)| of == name && report.version >= Some(published.version));
-            let (arrived, missing): (Vec<_>, Vec<_>) = published.table.balancers.iter().cloned().partition(has_it);
+            let (arrived, missing): (Vec<_>, Vec<_>) = published.table.balancers.iter().cloned().partition(has_version);
             let is_ready = |report: &BalancerReport| {
                 report.age_ms.is_some() && report.relays.len() == published.table.relays.len()
             };
             let is_done = missing.is_empty() && reports().all(|(_, report)| is_ready(report));
             if is_done || Instant::now() >= deadline {
-                let by_relay: BTreeMap<_, _> = reports().flat_map(|(name, report)| unreached(name, report)).collect();
+                let by_relay: BTreeMap<_, _> =
+                    reports().flat_map(|(name, report)| unreachable_relays(name, report)).collect();
                 let refusals = reports().flat_map(|(name, report)| refusals(name.as_str(), report));
                 let problems = by_relay.into_values().chain(refusals).collect();
                 return Self { arrived, missing, problems };

@@ -1,6 +1,9 @@
 //! `postroad node reload`: asks the supervisor to replace the worker, and waits for the outcome.
 
 use std::{
+    io::ErrorKind,
+    os::unix::net::UnixStream,
+    path::Path,
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -35,12 +38,14 @@ const TIMEOUT: Duration = Duration::from_mins(4);
 pub(super) fn run(context: &Context, force: bool) -> Result<Output, Failure> {
     // The socket's path comes from the configuration. If that is invalid, the reload would fail with the same error.
     let client = context.client()?;
-    let asked = context.block_on(client.fetch(&endpoint::PROCESS_RELOAD.with(&ReloadRequest { force })));
-    let asked = asked.map_err(|failure| if client.target().is_some() { failure } else { doubt_the_place(failure) })?;
-    let tag = asked.data["tag"].as_str().unwrap_or_default();
-    let began = Instant::now();
+    let response = context.block_on(client.fetch(&endpoint::PROCESS_RELOAD.with(&ReloadRequest { force })));
+    let response = response.map_err(|failure| {
+        if client.target().is_some() { failure } else { explain_unreachable_node(failure, client.socket()) }
+    })?;
+    let tag = response.data["tag"].as_str().unwrap_or_default();
+    let started = Instant::now();
     let mut failures = 0;
-    while began.elapsed() < TIMEOUT {
+    while started.elapsed() < TIMEOUT {
         sleep(POLL_INTERVAL);
         match client.send(endpoint::PROCESS_SHOW.request()) {
             Ok(output) => {
@@ -61,13 +66,21 @@ pub(super) fn run(context: &Context, force: bool) -> Result<Output, Failure> {
 
 /// Rewords an error about an unreachable node. If the configuration was edited, the node may still be running in its
 /// previous data directory.
-fn doubt_the_place(failure: Failure) -> Failure {
+fn explain_unreachable_node(failure: Failure, socket: &Path) -> Failure {
     let Some(start) = failure.hint.clone() else { return failure };
     if failure.kind != Kind::Unreachable {
         return failure;
     }
-    let message = format!("could not reach a node at the configured socket ({})", failure.message);
-    Failure { message: message.replace("no node is running here: ", ""), ..failure }.hint(format!(
+    // In the first two cases, the client's message claims that no node is running. A `Failure` does not carry the I/O
+    // error, so check the socket again.
+    let cause = if socket.try_exists().is_ok_and(|exists| !exists) {
+        format!("{} does not exist", socket.display())
+    } else if UnixStream::connect(socket).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+        format!("nothing is listening on {}", socket.display())
+    } else {
+        failure.message
+    };
+    Failure { message: format!("could not reach a node at the configured socket ({cause})"), ..failure }.hint(format!(
         "A reload cannot change node.data or api.socket. Revert that change, or stop the node and move its \
          directory.\n\
          If the node is not running: {start}"
@@ -81,7 +94,7 @@ fn result(reload: &Reload, report: &Report, force: bool) -> Result<Output, Failu
         "outcome": outcome, "kept": kept, "reset": reset, "release": release, "worker": worker, "program": program,
         "reason": reload.reason, "cause": reload.code,
     });
-    let message = format!("the reload {}", ending(reload));
+    let message = format!("the reload {}", describe_outcome(reload));
     let failure = match outcome {
         Outcome::Done => {
             let human = format!("worker {worker} runs release {release}; {}", connections(reload));
@@ -100,6 +113,7 @@ fn result(reload: &Reload, report: &Report, force: bool) -> Result<Output, Failu
 }
 
 fn hint_after_deferral(reload: &Reload, force: bool) -> &'static str {
+    // Released supervisors report a deferral only as text, and a supervisor keeps running across updates.
     if reload.reason.as_deref().is_some_and(|reason| reason.starts_with(Deferred::FULL_DISK)) {
         "Free up disk space and reload again"
     } else if force {
@@ -114,7 +128,7 @@ fn connections(reload: &Reload) -> String {
     if reload.reset == 0 { kept } else { format!("{kept}, {} reset", reload.reset) }
 }
 
-fn ending(reload: &Reload) -> String {
+fn describe_outcome(reload: &Reload) -> String {
     let reason = reload.reason.as_deref().unwrap_or_default();
     match reload.outcome {
         Outcome::UnderWay => "is in progress".to_owned(),
@@ -146,7 +160,10 @@ pub(in crate::cli) fn status_lines(report: &Report, now: WallTime) -> Vec<String
         format!("{}; the last was {}, because {}", plural(report.restarts, "restart"), ago(exit.at_ms), exit.reason)
     }));
     lines.extend(
-        report.reloads.last().map(|reload| format!("the last reload ({}) {}", ago(reload.at_ms), ending(reload))),
+        report
+            .reloads
+            .last()
+            .map(|reload| format!("the last reload ({}) {}", ago(reload.at_ms), describe_outcome(reload))),
     );
     lines.into_iter().map(|line| line.replace('\n', "; ")).collect()
 }

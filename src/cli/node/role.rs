@@ -16,13 +16,13 @@ use postroad_trust::Authority;
 
 use crate::cli::{Context, control, host_port, passphrase, read, segment};
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The timeout for one step. The longest step is a drain, which takes at most 10 minutes.
 const STEP_TIMEOUT: Duration = Duration::from_mins(11);
 
 /// How long the node or the leader may be unresponsive. Replacing a worker or electing a leader takes less time.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum NewRole {
@@ -63,9 +63,9 @@ impl Arguments {
         let authority = file.map(|file| passphrase::open_authority_file(file, self.passphrase_file.as_deref()));
         let authority = authority.transpose()?;
         let progress = ProgressOutput::new(context.style, context.global.json);
-        let wanted = RoleChange::new(role, self.advertise.clone());
-        let tell = |what: &str| progress.line(format!("waiting for {what}"));
-        change(&context.client()?, &self.name, wanted, authority.as_ref(), &tell)
+        let request = RoleChange::new(role, self.advertise.clone());
+        let report_wait = |what: &str| progress.line(format!("waiting for {what}"));
+        change(&context.client()?, &self.name, request, authority.as_ref(), &report_wait)
     }
 }
 
@@ -74,24 +74,24 @@ impl Arguments {
 pub(in crate::cli) fn change(
     client: &Client,
     name: &str,
-    mut wanted: RoleChange,
+    mut request: RoleChange,
     authority: Option<&Authority>,
-    tell: &dyn Fn(&str),
+    report_wait: &dyn Fn(&str),
 ) -> Result<Output, Failure> {
     let again = "Run the same command again to resume";
     let mut step = None::<(String, Instant)>;
-    let mut answered = Instant::now();
+    let mut last_response = Instant::now();
     loop {
-        let mut output = match client.send(endpoint::NODE_ROLE.with(segment(name)?, &wanted)) {
+        let mut output = match client.send(endpoint::NODE_ROLE.with(segment(name)?, &request)) {
             Ok(output) => output,
-            Err(failure) if step.is_none() || !is_passing(&failure) => return Err(failure),
-            Err(failure) if answered.elapsed() >= SILENCE_MAX => return Err(failure.hint(again)),
+            Err(failure) if step.is_none() || !is_transient(&failure) => return Err(failure),
+            Err(failure) if last_response.elapsed() >= UNREACHABLE_TIMEOUT => return Err(failure.hint(again)),
             Err(_) => {
-                thread::sleep(LOOK_INTERVAL);
+                thread::sleep(POLL_INTERVAL);
                 continue;
             }
         };
-        answered = Instant::now();
+        last_response = Instant::now();
         let RoleProgress { node, id, role, waits_for, to_certify } = read(&output)?;
         let Some(waits_for) = waits_for else {
             output.human = match role {
@@ -103,8 +103,8 @@ pub(in crate::cli) fn change(
         };
         match (to_certify.filter(|keys| keys.node == id), authority) {
             // Certify at most one set of keys, even if the cluster asks for more.
-            (Some(keys), Some(authority)) if wanted.certificate.is_none() => {
-                wanted.certificate = Some(control::certify(authority, &keys)?);
+            (Some(keys), Some(authority)) if request.certificate.is_none() => {
+                request.certificate = Some(control::certify(authority, &keys)?);
             }
             (Some(_), None) => {
                 output.human = format!(
@@ -122,16 +122,16 @@ pub(in crate::cli) fn change(
             }
             Some((known, _)) if *known == waits_for => {}
             _ => {
-                tell(&waits_for);
-                step = Some((waits_for, answered));
+                report_wait(&waits_for);
+                step = Some((waits_for, last_response));
             }
         }
-        thread::sleep(LOOK_INTERVAL);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Whether a failure may be transient, caused by a worker being replaced or by an election.
-fn is_passing(failure: &Failure) -> bool {
+fn is_transient(failure: &Failure) -> bool {
     matches!(failure.kind, Kind::Unreachable | Kind::TimedOut)
         || matches!(&*failure.code, "NODE_SILENT" | "NO_API" | "CONTROL_NOT_A_MEMBER" | "CONTROL_LEARNER_BEHIND")
 }

@@ -38,7 +38,7 @@ pub(in crate::cli) struct Form<R> {
 
 /// One flag value from a file.
 #[derive(Clone, Debug)]
-pub(in crate::cli) struct Said {
+pub(in crate::cli) struct FlagValue {
     pub(in crate::cli) flag: &'static str,
     /// The value. Paths are resolved against the file's directory.
     pub(in crate::cli) value: String,
@@ -50,7 +50,7 @@ pub(in crate::cli) struct Said {
     span: Range<usize>,
 }
 
-impl Said {
+impl FlagValue {
     /// Returns the node that the value refers to, if any.
     pub(in crate::cli) fn node(&self) -> Option<&str> {
         self.value.split('=').next().filter(|node| self.is_about_node && *node != "any")
@@ -63,13 +63,13 @@ pub(in crate::cli) struct Source {
     pub(in crate::cli) path: PathBuf,
     pub(in crate::cli) text: String,
     pub(in crate::cli) name: Option<Name>,
-    pub(in crate::cli) said: Vec<Said>,
+    pub(in crate::cli) values: Vec<FlagValue>,
     pub(in crate::cli) errors: Vec<ConfigError>,
     section: &'static str,
     /// The locations of the keys that are present, whether valid or not.
     spans: values::Spans,
     /// Whether the file matched its schema. If not, a key that appears to be missing may just be unreadable.
-    is_read: bool,
+    matches_schema: bool,
 }
 
 impl<R: Default> Form<R> {
@@ -99,8 +99,8 @@ impl<R: Default> Form<R> {
             path: path.to_owned(),
             text,
             name: value("name").and_then(|name| name.to_string().parse().ok()),
-            said: Vec::new(),
-            is_read: content.errors.is_empty(),
+            values: Vec::new(),
+            matches_schema: content.errors.is_empty(),
             errors: content.errors.clone(),
             section: self.section,
             spans,
@@ -110,7 +110,7 @@ impl<R: Default> Form<R> {
         }
         for field in &self.fields {
             let Some(key) = field.key else { continue };
-            let mut take = |section, name: &str, text: &str, values| source.take(field, section, name, text, values);
+            let mut take = |section, name: &str, text: &str, values| source.record(field, section, name, text, values);
             match (key.kind, value(key.name)) {
                 (KeyKind::Section(section), _) => {
                     for (name, value) in content.lists.get(key.name).into_iter().flatten() {
@@ -145,7 +145,7 @@ impl<R: Default> Form<R> {
 }
 
 /// Validates and normalizes a value in the same way as its flag.
-fn checked<R: Default>(field: &Field<R>, value: String) -> Result<String, String> {
+fn validate_value<R: Default>(field: &Field<R>, value: String) -> Result<String, String> {
     let spelled = |text: &str| address(text).map_err(|error| error.to_string());
     if field.rules.contains(&Rule::Address) {
         return spelled(&value);
@@ -162,7 +162,7 @@ fn checked<R: Default>(field: &Field<R>, value: String) -> Result<String, String
 
 impl Source {
     /// Records a key's values for the corresponding flag. `text` is the key's raw value, for error messages.
-    fn take<R: Default>(
+    fn record<R: Default>(
         &mut self,
         field: &Field<R>,
         section: &'static str,
@@ -174,11 +174,11 @@ impl Source {
         let key = format!("{section}.{name}");
         let is_path = field.kind == Kind::Paths;
         let values: Result<Vec<String>, String> =
-            values.and_then(|values| values.into_iter().map(|value| checked(field, value)).collect());
+            values.and_then(|values| values.into_iter().map(|value| validate_value(field, value)).collect());
         match values {
             Ok(values) => {
                 let directory = self.path.parent().unwrap_or(&self.path);
-                self.said.extend(values.into_iter().map(|value| Said {
+                self.values.extend(values.into_iter().map(|value| FlagValue {
                     flag: field.flag,
                     value: if is_path { directory.join(value).to_string_lossy().into_owned() } else { value },
                     is_about_node: field.value_name.starts_with("NODE"),
@@ -187,11 +187,11 @@ impl Source {
                     span: span.clone(),
                 }));
             }
-            Err(reason) => self.errors.push(self.wrong(&key, &span, text, reason)),
+            Err(reason) => self.errors.push(self.invalid_value(&key, &span, text, reason)),
         }
     }
 
-    fn wrong(&self, key: &str, span: &Range<usize>, text: &str, reason: String) -> ConfigError {
+    fn invalid_value(&self, key: &str, span: &Range<usize>, text: &str, reason: String) -> ConfigError {
         let message = format!("{} is {:?}", cleaned(key, SHOWN_CHARS_MAX), cleaned(text, SHOWN_CHARS_MAX));
         ConfigError::new(Location::in_file(&self.path, &self.text, span), message, reason)
     }
@@ -202,7 +202,7 @@ impl Source {
     }
 
     pub(in crate::cli) fn require(&mut self, key: &str, reason: &str) {
-        if !self.has(key) && self.is_read {
+        if !self.has(key) && self.matches_schema {
             let message = format!("the required key {}.{key} is missing", self.section);
             self.errors.push(ConfigError::new(self.heading(), message, reason.to_owned()));
         }
@@ -215,20 +215,20 @@ impl Source {
     }
 
     /// Iterates over the values of one flag.
-    pub(in crate::cli) fn all(&self, flag: &'static str) -> impl Iterator<Item = &Said> {
-        self.said.iter().filter(move |said| said.flag == flag)
+    pub(in crate::cli) fn all(&self, flag: &'static str) -> impl Iterator<Item = &FlagValue> {
+        self.values.iter().filter(move |flag_value| flag_value.flag == flag)
     }
 
     /// Builds the error for a value that is invalid regardless of the cluster's state.
-    pub(in crate::cli) fn invalid(&self, said: &Said, reason: String) -> ConfigError {
-        self.wrong(&said.key, &said.span, &said.value, reason)
+    pub(in crate::cli) fn invalid(&self, flag_value: &FlagValue, reason: String) -> ConfigError {
+        self.invalid_value(&flag_value.key, &flag_value.span, &flag_value.value, reason)
     }
 
     /// Builds an error that points to a value, or to the resource's name if there is none. The key precedes `message`.
-    pub(in crate::cli) fn error(&self, said: Option<&Said>, message: &str, step: &str) -> ConfigError {
+    pub(in crate::cli) fn error(&self, flag_value: Option<&FlagValue>, message: &str, step: &str) -> ConfigError {
         let at = |span| Location::in_file(&self.path, &self.text, span);
-        let (location, key) = match (said, self.spans.get(&(self.section, "name".to_owned()))) {
-            (Some(said), _) => (at(&said.span), said.key.clone()),
+        let (location, key) = match (flag_value, self.spans.get(&(self.section, "name".to_owned()))) {
+            (Some(flag_value), _) => (at(&flag_value.span), flag_value.key.clone()),
             (None, Some(span)) => (at(span), format!("{}.name", self.section)),
             (None, None) => (self.heading(), self.section.to_owned()),
         };
@@ -237,8 +237,9 @@ impl Source {
     }
 
     /// Guesses which value an error is about. The cluster's errors are worded for commands, so they mention values and
-    /// flags rather than keys.
-    pub(in crate::cli) fn meant_by(&self, message: &str, hint: &str) -> Option<&Said> {
+    /// flags rather than keys. They may come from a node of any release, and the API has no field for the offending
+    /// option. The guess only selects the location to show.
+    pub(in crate::cli) fn guess_value(&self, message: &str, hint: &str) -> Option<&FlagValue> {
         let words = |text: &str| -> Vec<String> {
             let words = text.split_whitespace().map(|word| word.trim_matches([',', ';', ':', '.', '"', '(', ')']));
             words.map(str::to_owned).collect()
@@ -247,22 +248,30 @@ impl Source {
         let hint = words(hint);
         let by_flag = |words: &[String]| {
             let mut flags = words.iter().filter_map(|word| word.strip_prefix("--"));
-            flags.find_map(|flag| self.said.iter().find(|said| said.flag == flag))
+            flags.find_map(|flag| self.values.iter().find(|flag_value| flag_value.flag == flag))
         };
         let is_name = |word: &String| self.name.as_ref().is_some_and(|name| name.as_str() == word);
-        let parts = |said: &Said| {
-            let named = said.value.split(['=', ' ']).filter(|part| !part.is_empty());
+        let parts = |flag_value: &FlagValue| {
+            let named = flag_value.value.split(['=', ' ']).filter(|part| !part.is_empty());
             named.filter(|part| message.iter().any(|word| word == part && !is_name(word))).map(str::len).sum::<usize>()
         };
-        let by_value = || self.said.iter().rev().filter(|said| parts(said) > 2).max_by_key(|said| parts(said));
-        let by_word = || self.said.iter().find(|said| message.iter().any(|word| word == said.flag && word.len() > 4));
+        let by_value = || {
+            self.values
+                .iter()
+                .rev()
+                .filter(|flag_value| parts(flag_value) > 2)
+                .max_by_key(|flag_value| parts(flag_value))
+        };
+        let by_word = || {
+            self.values.iter().find(|flag_value| message.iter().any(|word| word == flag_value.flag && word.len() > 4))
+        };
         by_flag(&message).or_else(by_value).or_else(by_word).or_else(|| by_flag(&hint))
     }
 
     /// Converts the file to the equivalent flags.
     pub(in crate::cli) fn given(&self) -> Given {
         let mut given = Given::default();
-        for Said { flag, value, is_path, .. } in self.said.iter().cloned() {
+        for FlagValue { flag, value, is_path, .. } in self.values.iter().cloned() {
             if is_path {
                 given.push_path(flag, value.into());
             } else {

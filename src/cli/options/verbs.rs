@@ -15,8 +15,8 @@ use crate::cli::{BadValue, Context, host_port};
 
 impl Context {
     /// Plans and applies a change that does not depend on the current state.
-    pub(in crate::cli) fn change(&self, wanted: Wanted<'_>) -> Result<Output, Failure> {
-        let steps = plan(wanted, &Present::default())?;
+    pub(in crate::cli) fn change(&self, desired: Wanted<'_>) -> Result<Output, Failure> {
+        let steps = plan(desired, &Present::default())?;
         carry_out(&self.client()?, &steps)
     }
 }
@@ -79,6 +79,6 @@ fn named_address(check: Check) -> ValueParser {
 }
 
 /// Formats arguments for a shell, each preceded by a space. Values may contain spaces, `$` or IPv6 brackets.
-pub(in crate::cli) fn written(arguments: &[Argument]) -> String {
+pub(in crate::cli) fn shell_arguments(arguments: &[Argument]) -> String {
     arguments.iter().map(Argument::written).collect()
 }

@@ -53,7 +53,7 @@ pub(super) fn become_root(line: &[OsString]) -> Result<(), Failure> {
 }
 
 /// Returns the arguments without the program name and [`LOCAL_FLAGS`].
-pub(super) fn own_words(line: &[OsString]) -> Vec<String> {
+pub(super) fn forwarded_arguments(line: &[OsString]) -> Vec<String> {
     let mut words = line.iter().skip(1).map(|word| word.to_string_lossy().into_owned());
     let mut kept = Vec::new();
     while let Some(word) = words.next() {
@@ -125,7 +125,7 @@ pub(super) fn forward(
     leaf: &ArgMatches,
     line: &[OsString],
 ) -> Result<Output, Failure> {
-    let mut words = own_words(line);
+    let mut words = forwarded_arguments(line);
     let token = token(leaf)?;
     if token.is_some() {
         words.extend(["--token-file".to_owned(), "/dev/stdin".to_owned()]);

@@ -70,24 +70,29 @@ impl Drain {
         }
         progress
             .line(format!("{name} no longer accepts new connections; moving its circuits and lanes to other relays"));
-        let watched = self.watch(context, &progress, Watched::new(name, &before))?;
+        let watched = self.watch(context, &progress, DrainProgress::new(name, &before))?;
         let warnings = std::mem::take(&mut output.warnings);
         let data = json!({
             "id": begun.id,
             "name": name,
             "changed": begun.changed,
-            "over": watched.over,
+            "over": watched.is_finished,
             "moved": watched.moved,
             "flows_left": watched.left,
-            "took_ms": watched.took.as_millis() as u64,
+            "took_ms": watched.elapsed.as_millis() as u64,
         });
         let human = format!("{}\n{undo}", watched.describe());
-        let exit = (!watched.over).then_some(Kind::TimedOut);
+        let exit = (!watched.is_finished).then_some(Kind::TimedOut);
         Ok(Output { exit, ..Output::new(data, human).warn(warnings) })
     }
 
     /// Polls the drain and prints what has moved, until the relay is empty or the wait times out.
-    fn watch(&self, context: &Context, progress: &ProgressOutput, mut watched: Watched) -> Result<Watched, Failure> {
+    fn watch(
+        &self,
+        context: &Context,
+        progress: &ProgressOutput,
+        mut watched: DrainProgress,
+    ) -> Result<DrainProgress, Failure> {
         let client = context.client()?;
         let request = endpoint::RELAY_LIST.request();
         let until = Instant::now() + self.wait;
@@ -95,7 +100,7 @@ impl Drain {
             loop {
                 let relays: Relays = read(&client.fetch(&request).await?)?;
                 watched.update(&relays, progress);
-                if watched.over || Instant::now() >= until {
+                if watched.is_finished || Instant::now() >= until {
                     progress.end_progress();
                     return Ok(watched);
                 }
@@ -106,44 +111,44 @@ impl Drain {
 }
 
 /// The observed progress of a drain.
-struct Watched {
+struct DrainProgress {
     name: String,
-    began: Instant,
-    took: Duration,
+    started: Instant,
+    elapsed: Duration,
     /// The circuits that were last seen on the relay, with their flows.
-    there: BTreeMap<String, CircuitLoad>,
+    remaining_circuits: BTreeMap<String, CircuitLoad>,
     /// The relay's initial number of flows, as far as the nodes had reported.
     flows: u64,
     moved: Vec<CircuitLoad>,
     left: u64,
-    over: bool,
+    is_finished: bool,
     /// The last progress line. When output is piped, a line is only printed if it has changed.
-    said: String,
+    last_line: String,
 }
 
-impl Watched {
+impl DrainProgress {
     fn new(name: &str, before: &Relays) -> Self {
-        let there = before.circuits.iter().filter(|circuit| circuit.relay.as_deref() == Some(name));
+        let remaining_circuits = before.circuits.iter().filter(|circuit| circuit.relay.as_deref() == Some(name));
         Self {
             name: name.to_owned(),
-            began: Instant::now(),
-            took: Duration::ZERO,
-            there: there.map(|circuit| (circuit.circuit.clone(), circuit.clone())).collect(),
+            started: Instant::now(),
+            elapsed: Duration::ZERO,
+            remaining_circuits: remaining_circuits.map(|circuit| (circuit.circuit.clone(), circuit.clone())).collect(),
             flows: before.list.iter().find(|relay| relay.name == name).and_then(|relay| relay.flows).unwrap_or(0),
             moved: Vec::new(),
             left: 0,
-            over: false,
-            said: String::new(),
+            is_finished: false,
+            last_line: String::new(),
         }
     }
 
     fn update(&mut self, relays: &Relays, story: &ProgressOutput) {
-        self.took = self.began.elapsed();
+        self.elapsed = self.started.elapsed();
         for circuit in &relays.circuits {
             let here = circuit.relay.as_deref() == Some(self.name.as_str());
             if here {
-                self.there.insert(circuit.circuit.clone(), circuit.clone());
-            } else if self.there.remove(&circuit.circuit).is_some() {
+                self.remaining_circuits.insert(circuit.circuit.clone(), circuit.clone());
+            } else if self.remaining_circuits.remove(&circuit.circuit).is_some() {
                 story.line(format!("  {}", moved(circuit)));
                 self.moved.push(circuit.clone());
             }
@@ -151,36 +156,36 @@ impl Watched {
         let relay: Option<&Relay> = relays.list.iter().find(|relay| relay.name == self.name);
         let Some(drain) = relay.and_then(|relay| relay.drain.as_ref()) else {
             // An operator resumed the relay in the meantime.
-            self.over = true;
+            self.is_finished = true;
             return;
         };
         let Some(progress) = &drain.progress else { return };
         self.left = progress.flows;
         self.flows = self.flows.max(progress.flows);
-        self.over = progress.phase == Phase::Over;
+        self.is_finished = progress.phase == Phase::Over;
         let (share, left) = self.progress();
         story.progress(share, &format!("{left}{}", progress.phase.as_str()));
         let step = format!("  {} left, {}", plural(self.left, "flow"), progress.phase.as_str());
-        if !self.over && self.left > 0 && step != self.said {
+        if !self.is_finished && self.left > 0 && step != self.last_line {
             if !story.is_terminal() {
                 story.line(&step);
             }
-            self.said = step;
+            self.last_line = step;
         }
     }
 
     /// Returns the completed fraction, and text for the remaining flows once the nodes have reported them.
     fn progress(&self) -> (f64, String) {
         match self.flows {
-            0 => (if self.over { 1.0 } else { 0.0 }, String::new()),
+            0 => (if self.is_finished { 1.0 } else { 0.0 }, String::new()),
             flows => (1.0 - self.left as f64 / flows as f64, format!("{} of {flows} flows left, ", self.left)),
         }
     }
 
     fn describe(&self) -> String {
-        let seconds = format!("{:.1} s", self.took.as_secs_f64());
+        let seconds = format!("{:.1} s", self.elapsed.as_secs_f64());
         let moved: u64 = self.moved.iter().map(|circuit| circuit.flows).sum();
-        if !self.over {
+        if !self.is_finished {
             return format!(
                 "{} flows remain on {} after {seconds}; the drain continues\n\
                  To disconnect them: postroad relay force-disconnect {}",
@@ -220,8 +225,8 @@ fn flows(circuit: &CircuitLoad) -> String {
 /// Formats a drain for `relay show`.
 pub(super) fn describe(drain: &DrainView, now: WallTime) -> String {
     let since = format::relative_time(drain.since, now);
-    let over = drain.progress.as_ref().is_some_and(|progress| progress.phase == Phase::Over);
-    let ends = if over {
+    let is_finished = drain.progress.as_ref().is_some_and(|progress| progress.phase == Phase::Over);
+    let ends = if is_finished {
         "complete".to_owned()
     } else {
         format!("remaining flows will be disconnected {}", format::relative_time(drain.ends, now))
@@ -274,17 +279,17 @@ mod tests {
 
     #[test]
     fn reports_flows_on_lanes_even_if_no_circuit_moved() {
-        let watched = Watched { flows: 1, over: true, ..Watched::new("fra", &Relays::default()) };
+        let watched = DrainProgress { flows: 1, is_finished: true, ..DrainProgress::new("fra", &Relays::default()) };
         assert_eq!(watched.describe(), "fra is drained: 1 flow left it in 0.0 s");
     }
 
     #[test]
     fn progress_is_unknown_until_nodes_have_reported() {
-        let mut watched = Watched::new("fra", &Relays::default());
+        let mut watched = DrainProgress::new("fra", &Relays::default());
         assert_eq!(watched.progress(), (0.0, String::new()));
         (watched.flows, watched.left) = (50, 20);
         assert_eq!(watched.progress(), (0.6, "20 of 50 flows left, ".to_owned()));
-        (watched.flows, watched.left, watched.over) = (0, 0, true);
+        (watched.flows, watched.left, watched.is_finished) = (0, 0, true);
         assert_eq!(watched.progress(), (1.0, String::new()), "an idle relay is drained");
     }
 }

@@ -26,7 +26,7 @@ use serde_json::json;
 use crate::cli::{Context, read, segment};
 
 /// A relay's load is computed from two samples, and a control node takes a new sample only after 2 s.
-const BETWEEN_ANSWERS: Duration = Duration::from_millis(2_100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(2_100);
 
 #[derive(Debug, Args)]
 pub(super) struct Test {
@@ -45,9 +45,9 @@ impl Test {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         let ask = || context.send(endpoint::OVERVIEW_PAGE.request());
         ask()?;
-        thread::sleep(BETWEEN_ANSWERS);
-        let answer = ask()?;
-        let overview: Overview = read(&answer)?;
+        thread::sleep(SAMPLE_INTERVAL);
+        let response = ask()?;
+        let overview: Overview = read(&response)?;
         let nodes = self.nodes(&overview)?;
         let bandwidth = match self.bandwidth {
             Some(mbit) => Bandwidth::Given(u64::from(mbit) * 1_000_000),
@@ -58,7 +58,7 @@ impl Test {
         let unheard = overview.cards.iter().filter(|card| self.from.is_empty() && card.current().is_none());
         let unheard = unheard.map(|card| format!("no measurements from {}, because it is not responding", card.name));
         let output = Output::new(json!(test), describe(&test, bandwidth != Bandwidth::Unknown, context.style));
-        Ok(Output { exit: (!test.passed).then_some(Kind::Failed), ..output }.warn(answer.warnings).warn(unheard))
+        Ok(Output { exit: (!test.passed).then_some(Kind::Failed), ..output }.warn(response.warnings).warn(unheard))
     }
 
     /// Load-tests the relays one at a time. In parallel, the nodes' own uplinks would be the bottleneck.
@@ -70,9 +70,9 @@ impl Test {
         for relay in &ready {
             let request = endpoint::RELAY_LOAD.with(segment(&relay.name)?, &body);
             progress.progress(measured.len() as f64 / ready.len() as f64, &format!("load-testing {}", relay.name));
-            let answer = context.call(request);
+            let response = context.call(request);
             progress.end_progress();
-            measured.insert(relay.name.clone(), answer?.0);
+            measured.insert(relay.name.clone(), response?.0);
         }
         if measured.values().all(|load| load.bits_per_second.is_empty())
             && let Some((node, why)) = measured.values().find_map(|load| load.failures.first_key_value())

@@ -12,7 +12,7 @@ use postroad_host::{config::Config, output::shell::quoted_path};
 use super::installed::Installed;
 
 /// This directory exists if the host runs systemd. See `sd_booted(3)`.
-const BOOTED: &str = "/run/systemd/system";
+const SYSTEMD_RUNTIME_DIR: &str = "/run/systemd/system";
 
 /// Returns the prefix that the operator needs for commands that require root.
 pub(super) fn sudo() -> &'static str {
@@ -22,13 +22,13 @@ pub(super) fn sudo() -> &'static str {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Service {
     /// The unit matches this node's configuration.
-    Fits,
+    UpToDate,
     /// The unit must be regenerated for this configuration.
     Outdated,
     /// There is no unit yet, and this user could install one.
     Absent,
     /// There is a unit, but only root can reach its node.
-    Roots,
+    RootOnly,
     /// The host does not run systemd, or the unit runs a different node.
     Unrelated,
 }
@@ -49,14 +49,14 @@ impl Advice {
         let flags: String = [("--config", file), ("--data", data)].into_iter().filter_map(flag).collect();
         let file = file.and_then(|file| path::absolute(file).ok());
         let service = match (Installed::node(), Uid::effective().is_root()) {
-            _ if !Path::new(BOOTED).exists() => Service::Unrelated,
+            _ if !Path::new(SYSTEMD_RUNTIME_DIR).exists() => Service::Unrelated,
             (None, true) => Service::Absent,
-            (Some(unit), true) if unit.fits(file.as_deref(), config) => Service::Fits,
+            (Some(unit), true) if unit.matches_config(file.as_deref(), config) => Service::UpToDate,
             (Some(_), true) if flags.is_empty() => Service::Outdated,
-            (Some(_), false) if flags.is_empty() => Service::Roots,
+            (Some(_), false) if flags.is_empty() => Service::RootOnly,
             _ => Service::Unrelated,
         };
-        let sudo = if matches!(service, Service::Fits | Service::Outdated) { sudo() } else { "" };
+        let sudo = if matches!(service, Service::UpToDate | Service::Outdated) { sudo() } else { "" };
         Self { service, flags, sudo }
     }
 
@@ -69,16 +69,16 @@ impl Advice {
     /// node.
     pub(crate) fn start_service(&self) -> Option<String> {
         match self.service {
-            Service::Fits => Some(format!("{}systemctl enable --now postroad", self.sudo)),
+            Service::UpToDate => Some(format!("{}systemctl enable --now postroad", self.sudo)),
             Service::Outdated => Some(format!("{} service install", self.postroad())),
-            Service::Absent | Service::Roots | Service::Unrelated => None,
+            Service::Absent | Service::RootOnly | Service::Unrelated => None,
         }
     }
 
     /// Returns the text after "Start it:" for a node that is not running.
     pub(crate) fn start(&self) -> String {
         let command = self.start_service().unwrap_or_else(|| format!("{} node", self.postroad()));
-        if self.service == Service::Roots {
+        if self.service == Service::RootOnly {
             return format!("{command}. To reach this host's service instead, run the command with sudo");
         }
         command
@@ -88,7 +88,7 @@ impl Advice {
     pub(crate) fn first_steps(&self) -> String {
         let steps = "To create a cluster on your servers: postroad setup CLUSTER root@HOST. To use an existing \
                      cluster: postroad context add NAME root@HOST";
-        if self.service == Service::Roots {
+        if self.service == Service::RootOnly {
             return format!("To reach this host's service, run the command with sudo. {steps}");
         }
         steps.to_owned()
@@ -104,9 +104,9 @@ impl Advice {
         let postroad = self.postroad();
         let command = self.start_service().unwrap_or_else(|| format!("{postroad} node"));
         let effect = match self.service {
-            Service::Fits => "runs this node as a service, now and at boot",
+            Service::UpToDate => "runs this node as a service, now and at boot",
             Service::Outdated => "writes a unit for this configuration, and prints how to start it",
-            Service::Absent | Service::Roots | Service::Unrelated => "runs this node in the foreground",
+            Service::Absent | Service::RootOnly | Service::Unrelated => "runs this node in the foreground",
         };
         let steps = format!("  {command}\n      {effect}");
         if self.service == Service::Absent {

@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use crate::{boot, cli::Context};
 
 /// A starting or stopping node locks its directory without responding. This matches a reload's timeout for a worker.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A host's membership in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,13 +45,13 @@ impl From<Status> for Membership {
 pub(super) fn run(context: &Context) -> Result<Output, Failure> {
     let config = context.locate_node()?;
     let client = Client::new(config.api.socket.clone(), String::new());
-    let began = Instant::now();
+    let started = Instant::now();
     let member = loop {
         if let Ok((status, _)) = client.call(endpoint::STATUS_SHOW.request()) {
             break Some(status.into());
         }
         match stored(context, &config) {
-            Err(failure) if failure.code == "DATA_IN_USE" && began.elapsed() < PATIENCE => {
+            Err(failure) if failure.code == "DATA_IN_USE" && started.elapsed() < TIMEOUT => {
                 thread::sleep(Duration::from_millis(200));
             }
             stored => break stored?,

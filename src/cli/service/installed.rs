@@ -56,7 +56,7 @@ impl Installed {
 
     /// Returns whether the unit uses this configuration file and data directory, and allows the programs that the node
     /// runs.
-    pub(super) fn fits(&self, file: Option<&Path>, config: &Config) -> bool {
+    pub(super) fn matches_config(&self, file: Option<&Path>, config: &Config) -> bool {
         let Ok(data) = path::absolute(&config.node.data) else { return false };
         let mut mounts = self.values("RequiresMountsFor").flat_map(|value| syntax::words(value, &['%']));
         let has_state = self.values("StateDirectory").next().is_some();
@@ -114,9 +114,9 @@ pub(super) fn unit_of_balancer(units: &Path, config: &Path) -> String {
         Path::new(&other) == config
             || fs::canonicalize(other).is_ok_and(|canonical| config.canonicalize().is_ok_and(|own| own == canonical))
     };
-    let runs_it = |name: &String| Installed::read(&units.join(name)).flag("--config").is_some_and(is_same);
+    let uses_config = |name: &String| Installed::read(&units.join(name)).flag("--config").is_some_and(is_same);
     if let Some(name) =
-        names.filter(|name| name == FIRST_BALANCER || balancer_name(name).is_some()).filter(runs_it).min()
+        names.filter(|name| name == FIRST_BALANCER || balancer_name(name).is_some()).filter(uses_config).min()
     {
         return name;
     }

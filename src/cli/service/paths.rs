@@ -84,10 +84,10 @@ impl Account {
         Some(Self { user, groups })
     }
 
-    /// Returns the path or parent directory whose mode denies this user the `wanted` access. ACLs, which may allow
+    /// Returns the path or parent directory whose mode denies this user the `access` access. ACLs, which may allow
     /// more, are ignored.
-    pub(super) fn obstacle(&self, path: &Path, wanted: u32) -> Option<PathBuf> {
-        let denies = |path: &Path, wanted: u32| {
+    pub(super) fn find_inaccessible(&self, path: &Path, access: u32) -> Option<PathBuf> {
+        let denies = |path: &Path, access: u32| {
             let Ok(found) = fs::metadata(path) else { return false };
             let is_member = self.groups.contains(&Gid::from_raw(found.gid()));
             let shift = match (found.uid() == self.user.uid.as_raw(), is_member) {
@@ -95,14 +95,14 @@ impl Account {
                 (false, true) => 3,
                 (false, false) => 0,
             };
-            (found.mode() >> shift) & wanted != wanted
+            (found.mode() >> shift) & access != access
         };
         if self.user.uid.is_root() {
             return None;
         }
         let resolved = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let mut above = path.ancestors().skip(1).chain(resolved.ancestors().skip(1));
-        above.find(|directory| denies(directory, EXECUTE)).or(denies(path, wanted).then_some(path)).map(Path::to_owned)
+        above.find(|directory| denies(directory, EXECUTE)).or(denies(path, access).then_some(path)).map(Path::to_owned)
     }
 
     /// Creates a directory that only this user can access.

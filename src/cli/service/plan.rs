@@ -66,7 +66,7 @@ impl Plan {
                     data_flag = Some(data.clone());
                 }
                 plan.data = (is_named || data_flag.is_some()).then_some(data);
-                plan.follow(&loaded)?;
+                plan.apply_config(&loaded)?;
             }
             Err(failure) => {
                 plan.data.clone_from(&data_flag);
@@ -96,7 +96,7 @@ impl Plan {
         }
         plan.unit.arguments.push("node".to_owned());
         plan.unit.reads.extend(file);
-        Ok(plan.with_home().checked())
+        Ok(plan.with_home().with_warnings())
     }
 
     /// Plans a database balancer's unit. `name` is the unit name, and `config` must be absolute.
@@ -118,12 +118,12 @@ impl Plan {
         unit.environment_file = Some(environment_file);
         unit.state_directory = Some(name.trim_end_matches(".service").replacen("database-", "", 1));
         unit.logs_directory = (name == FIRST_BALANCER).then(|| "postroad".to_owned());
-        plan.follow_balancer(config)?;
-        Ok(plan.with_home().checked())
+        plan.apply_balancer_config(config)?;
+        Ok(plan.with_home().with_warnings())
     }
 
     /// Adapts the unit to a node's configuration.
-    fn follow(&mut self, loaded: &Loaded) -> Result<(), Failure> {
+    fn apply_config(&mut self, loaded: &Loaded) -> Result<(), Failure> {
         for setting in loaded.settings.iter().filter(|setting| is_set(setting)) {
             let Some(mut value) = setting.value.as_ref().map(ToString::to_string) else { continue };
             let key = setting.key.path();
@@ -135,7 +135,7 @@ impl Plan {
                 let path = absolute(Path::new(&value))?;
                 match key.as_str() {
                     "node.data" => {}
-                    "api.socket" => self.write_beside(&path),
+                    "api.socket" => self.allow_writes_next_to(&path),
                     _ => self.unit.reads.extend([path.clone()]),
                 }
                 if is_relative {
@@ -165,11 +165,11 @@ impl Plan {
             self.warnings.push(format!("workload.engine is set, but {user} cannot run containers. Add --user root"));
         }
         self.unit.command_key = super::unit::command_key(&loaded.config);
-        loaded.config.balancers.values().try_for_each(|file| self.follow_balancer(&absolute(file)?))
+        loaded.config.balancers.values().try_for_each(|file| self.apply_balancer_config(&absolute(file)?))
     }
 
     /// Adapts the unit to the paths in a balancer's file. The file's other keys may still be incomplete.
-    fn follow_balancer(&mut self, path: &Path) -> Result<(), Failure> {
+    fn apply_balancer_config(&mut self, path: &Path) -> Result<(), Failure> {
         self.unit.reads.insert(path.to_owned());
         let content = match input::read_text(path, CONFIG_BYTES_MAX) {
             Ok(text) => file::read(&balancer::SCHEMA, path, &text),
@@ -189,8 +189,8 @@ impl Plan {
             match (*section, *name) {
                 // A node uses its own log and store instead.
                 ("proxy", "log_file" | "data") if self.unit.is_node() => {}
-                ("proxy", "log_file") => self.write_beside(&named),
-                ("proxy", "data") => self.write_in(&named),
+                ("proxy", "log_file") => self.allow_writes_next_to(&named),
+                ("proxy", "data") => self.allow_writes_in(&named),
                 _ => self.unit.reads.extend([named]),
             }
         }
@@ -202,13 +202,13 @@ impl Plan {
             .push(format!("the unit may not match the configuration. Fix this error and reinstall the unit: {why}"));
     }
 
-    fn write_beside(&mut self, file: &Path) {
-        self.write_in(file.parent().unwrap_or(file));
+    fn allow_writes_next_to(&mut self, file: &Path) {
+        self.allow_writes_in(file.parent().unwrap_or(file));
     }
 
     /// Gives the service write access to a directory. `/run` is cleared on boot, so systemd has to create directories
     /// there. systemd also takes ownership of them, so this is not done for another program's directory.
-    fn write_in(&mut self, directory: &Path) {
+    fn allow_writes_in(&mut self, directory: &Path) {
         let inner = ["/run", "/var/run"].into_iter().find_map(|run| directory.strip_prefix(run).ok()?.to_str());
         let is_plain = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));
         let is_ours = |name: &&str| {
@@ -238,11 +238,11 @@ impl Plan {
     }
 
     /// Adds a warning for each problem that would prevent the service from running.
-    fn checked(mut self) -> Self {
+    fn with_warnings(mut self) -> Self {
         let Self { unit, warnings, account, data, .. } = &mut self;
         let user = &unit.user;
-        for directory in unit.writes.iter().filter(|directory| unit::nameable(directory) != *directory) {
-            let above = unit::nameable(directory).display();
+        for directory in unit.writes.iter().filter(|directory| unit::nearest_listable_path(directory) != *directory) {
+            let above = unit::nearest_listable_path(directory).display();
             warnings.push(format!(
                 "the service can write to all of {above}, because a unit cannot contain a path with a control character"
             ));
@@ -283,7 +283,7 @@ impl Plan {
         let reads = unit.reads.iter().map(|path| ("read", path, READ));
         let writes = unit.writes.iter().filter(|path| Some(*path) != foreign).map(|path| ("write to", path, WRITE));
         for (what, path, wanted) in [("run", &unit.program, EXECUTE)].into_iter().chain(reads).chain(writes) {
-            if let Some(obstacle) = account.obstacle(path, wanted) {
+            if let Some(obstacle) = account.find_inaccessible(path, wanted) {
                 let path = path.display();
                 let obstacle = obstacle.display();
                 warnings

@@ -35,7 +35,7 @@ pub(crate) struct Probe {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Reached {
+pub(crate) struct ProbeResult {
     pub(crate) resolves: bool,
     pub(crate) tcp: bool,
     pub(crate) udp: bool,
@@ -51,7 +51,7 @@ pub(super) fn run(ports: &[u16]) -> Result<Output, Failure> {
     let _ = writeln!(io::stdout(), "\n{LISTENING}");
     let probes = lines.recv_timeout(LIFETIME).ok().and_then(|line| serde_json::from_str::<Vec<Probe>>(&line).ok());
     let probes = probes.ok_or_else(|| Failure::usage("did not receive a list of addresses on standard input"))?;
-    let reached: Vec<Reached> = thread::scope(|scope| {
+    let reached: Vec<ProbeResult> = thread::scope(|scope| {
         let tries: Vec<_> = probes.iter().map(|probe| scope.spawn(move || reach(probe))).collect();
         tries.into_iter().map(|thread| thread.join().unwrap_or_default()).collect()
     });
@@ -75,19 +75,19 @@ fn listen(port: u16) -> io::Result<()> {
     Ok(())
 }
 
-fn reach(probe: &Probe) -> Reached {
+fn reach(probe: &Probe) -> ProbeResult {
     // Prefer IPv4, because nodes only use IPv4 by default.
     let found = probe.address.to_socket_addrs().into_iter().flatten().min_by_key(SocketAddr::is_ipv6);
-    let Some(address) = found else { return Reached::default() };
+    let Some(address) = found else { return ProbeResult::default() };
     thread::scope(|scope| {
-        let udp = scope.spawn(|| probe.with_udp && answers_udp(address).is_ok());
+        let udp = scope.spawn(|| probe.with_udp && responds_to_udp(address).is_ok());
         let tcp = TcpStream::connect_timeout(&address, WAIT).is_ok();
-        Reached { resolves: true, tcp, udp: udp.join().unwrap_or_default() }
+        ProbeResult { resolves: true, tcp, udp: udp.join().unwrap_or_default() }
     })
 }
 
 /// Sends a QUIC initial packet with a reserved version, to which a running node also responds (RFC 9000, section 6).
-fn answers_udp(address: SocketAddr) -> io::Result<()> {
+fn responds_to_udp(address: SocketAddr) -> io::Result<()> {
     let mut packet = [0; 1_200];
     packet[..6].copy_from_slice(&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8]);
     let socket = UdpSocket::bind(if address.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" })?;

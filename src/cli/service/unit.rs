@@ -132,7 +132,7 @@ impl Unit {
 
     pub(super) fn text(&self) -> String {
         let description = if self.is_node() { "Postroad node" } else { "Postroad database balancer" };
-        let [needs, runs, rights] = [self.needs(), self.runs(), self.rights()].map(|lines| lines.join("\n"));
+        let [needs, runs, rights] = [self.needs(), self.runs(), self.privileges()].map(|lines| lines.join("\n"));
         format!(
             "[Unit]
 Description={description}
@@ -211,7 +211,7 @@ WantedBy=multi-user.target
 
     /// Returns the user, capability and sandbox settings. The capabilities allow ports below 1024 and, for a node,
     /// socket buffers above the system limit.
-    fn rights(&self) -> Vec<String> {
+    fn privileges(&self) -> Vec<String> {
         let capabilities = if self.is_node() { "CAP_NET_ADMIN CAP_NET_BIND_SERVICE" } else { "CAP_NET_BIND_SERVICE" };
         let user = format!("User={}\nAmbientCapabilities={capabilities}", self.user);
         let programs = if self.runs_workloads { Some("workloads") } else { self.command_key };
@@ -294,11 +294,11 @@ TimeoutStopSec=65min
 }
 
 /// Returns the path, or its nearest ancestor that can be written in a unit's path list.
-pub(super) fn nameable(path: &Path) -> &Path {
+pub(super) fn nearest_listable_path(path: &Path) -> &Path {
     let is_plain = |path: &&Path| !path.to_string_lossy().contains(|letter: char| letter.is_ascii_control());
     path.ancestors().find(is_plain).unwrap_or(path)
 }
 
 fn listed(path: &Path) -> String {
-    syntax::path(&nameable(path).to_string_lossy())
+    syntax::path(&nearest_listable_path(path).to_string_lossy())
 }

@@ -1,10 +1,10 @@
 //! Edits a host's `postroad.toml`. Keys are added, and the rest of the file stays as the operator wrote it.
 
-use std::{fmt, path::Path};
+use std::{fmt, io, path::Path};
 
 use postroad_cluster::printable::cleaned;
 use postroad_host::{
-    config::{file, keys},
+    config::{ConfigError, file, keys},
     input,
 };
 use toml_edit::{DocumentMut, Item, Value};
@@ -27,20 +27,30 @@ impl fmt::Display for Edit {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ParseError {
+    #[error("{path}: {0}", path = PATH)]
+    Encoding(io::Error),
+    #[error("{0}")]
+    Invalid(Box<ConfigError>),
+    /// Omits the parser's message, because it quotes a line, which may contain a password.
+    #[error("{path} is not valid TOML", path = PATH)]
+    Syntax,
+}
+
 pub(super) struct Configuration {
     document: DocumentMut,
     content: file::Content,
 }
 
 impl Configuration {
-    pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let text = input::decode(bytes).map_err(|error| format!("{PATH}: {error}"))?;
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self, ParseError> {
+        let text = input::decode(bytes).map_err(ParseError::Encoding)?;
         let content = file::read(&keys::NODE, Path::new(PATH), &text);
         if let Some(error) = content.errors.first() {
-            return Err(error.to_string());
+            return Err(ParseError::Invalid(Box::new(error.clone())));
         }
-        // Do not use the parser's message, because it quotes a line, which may contain a password.
-        Ok(Self { document: text.parse().map_err(|_| format!("{PATH} is not valid TOML"))?, content })
+        Ok(Self { document: text.parse().map_err(|_| ParseError::Syntax)?, content })
     }
 
     pub(super) fn get(&self, key: &str) -> Option<String> {
@@ -50,7 +60,7 @@ impl Configuration {
     }
 
     /// Returns the file's text, with the values of these keys copied from another host.
-    pub(super) fn with_keys_of(mut self, other: &Self, keys: &[&keys::Key]) -> String {
+    pub(super) fn with_keys_from(mut self, other: &Self, keys: &[&keys::Key]) -> String {
         for key in keys {
             let Some(mut value) =
                 other.document.get(key.section).and_then(|section| section.get(key.name)?.as_value().cloned())

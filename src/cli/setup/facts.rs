@@ -18,6 +18,18 @@ const MARK: &str = "@postroad ";
 /// The maximum displayed length of one fact. The longest fact is a sentence about the data directory.
 const SHOWN_MAX: usize = 400;
 
+/// Why a host's cluster membership cannot be determined.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum MembershipError {
+    /// `service inspect` failed on the host, with this sanitized message.
+    #[error("{0}")]
+    InspectionFailed(String),
+    #[error("its response is malformed")]
+    MalformedResponse,
+    #[error("/var/lib/postroad contains the data of a node that is not running")]
+    NodeNotRunning,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts(BTreeMap<String, Vec<String>>);
 
@@ -75,7 +87,7 @@ impl Facts {
     }
 
     /// Returns the process that listens on a port. `protocol` is `tcp` or `udp`.
-    pub(super) fn holder(&self, protocol: &str, port: u16) -> Option<String> {
+    pub(super) fn listening_process(&self, protocol: &str, port: u16) -> Option<String> {
         self.all(protocol).find(|busy| u16::from_str_radix(busy, 16) == Ok(port))?;
         let beginning = format!("{protocol} {port} ");
         let name = self.all("holder").find_map(|line| line.strip_prefix(&beginning));
@@ -83,20 +95,18 @@ impl Facts {
     }
 
     /// Returns the host's cluster membership, or the reason why it cannot be determined.
-    pub(super) fn membership(&self) -> Result<Option<Membership>, String> {
+    pub(super) fn membership(&self) -> Result<Option<Membership>, MembershipError> {
         let json = |key| serde_json::from_slice::<Value>(&self.bytes(key)?).ok();
-        if let Some(said) = json("inspection") {
-            if let Some(message) = said["error"]["message"].as_str() {
-                return Err(cleaned(message, SHOWN_MAX));
+        if let Some(response) = json("inspection") {
+            if let Some(message) = response["error"]["message"].as_str() {
+                return Err(MembershipError::InspectionFailed(cleaned(message, SHOWN_MAX)));
             }
-            return Option::deserialize(&said["data"]["member"]).map_err(|_| "its response is malformed".to_owned());
+            return Option::deserialize(&response["data"]["member"]).map_err(|_| MembershipError::MalformedResponse);
         }
         // The binary is from an earlier release, which can report its membership only while its node is running.
-        match json("status").and_then(|said| Status::deserialize(&said["data"]).ok()) {
+        match json("status").and_then(|response| Status::deserialize(&response["data"]).ok()) {
             Some(status) => Ok(Some(status.into())),
-            None if self.has("data") => {
-                Err("/var/lib/postroad contains the data of a node that is not running".to_owned())
-            }
+            None if self.has("data") => Err(MembershipError::NodeNotRunning),
             None => Ok(None),
         }
     }

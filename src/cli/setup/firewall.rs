@@ -94,9 +94,9 @@ mod tests {
             ("", "No firewall was found on a. Open 9443/udp in your provider's firewall"),
         ] {
             let facts = Facts::parse(&format!(";{found}").replace(';', "\n@postroad "));
-            let said = advice("a", Some(&facts), &[(9443, "udp")]);
-            assert_eq!(said.lines().next(), Some(expected));
-            assert_eq!(said.contains("reboots"), said.contains(" -I ") || said.contains("nft "), "{said}");
+            let text = advice("a", Some(&facts), &[(9443, "udp")]);
+            assert_eq!(text.lines().next(), Some(expected));
+            assert_eq!(text.contains("reboots"), text.contains(" -I ") || text.contains("nft "), "{text}");
         }
     }
 }

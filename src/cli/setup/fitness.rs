@@ -4,7 +4,7 @@ use postroad_host::output::errors::Failure;
 
 use super::{configuration::PATH, inputs::InspectedHost, program::Program};
 
-pub(super) fn unfit(host: &InspectedHost, why: &str, hint: &str) -> Failure {
+pub(super) fn unsuitable_host(host: &InspectedHost, why: &str, hint: &str) -> Failure {
     Failure::refused("HOST_UNFIT", format!("{} {why}", host.target)).hint(hint)
 }
 
@@ -27,18 +27,18 @@ pub(super) fn check_distinct(inspected: &[InspectedHost]) -> Result<(), Failure>
 pub(super) fn check_system(host: &InspectedHost) -> Result<(), Failure> {
     let facts = &host.facts;
     if facts.text("system") != "Linux" {
-        return Err(unfit(host, &format!("runs {}", facts.text("system")), "Postroad requires Linux"));
+        return Err(unsuitable_host(host, &format!("runs {}", facts.text("system")), "Postroad requires Linux"));
     }
     if !facts.has("systemd") {
         let hint = "Join the host manually, and run the node with its service manager: postroad token create --role \
                     node";
-        return Err(unfit(host, "does not use systemd", hint));
+        return Err(unsuitable_host(host, "does not use systemd", hint));
     }
     let unit = facts.text("unit").replace(&format!(" --config {PATH} "), " ");
     if unit.contains(" --") {
         let hint = "Setup only supports the default paths. Join this host manually, or run this on it: \
                     postroad service remove";
-        return Err(unfit(host, &format!("has a unit that runs {unit}"), hint));
+        return Err(unsuitable_host(host, &format!("has a unit that runs {unit}"), hint));
     }
     Ok(())
 }
@@ -60,18 +60,30 @@ pub(super) fn check_runs(host: &InspectedHost, program: &Program) -> Result<(), 
             "Add a build of the same release for {machine} with --package. To build for x86_64 and aarch64, run \
              .ci/package in a checkout and pass --package target/package"
         );
-        return Err(unfit(host, &format!("is {machine}, but {} is built for {needed}", program.title), &hint));
+        return Err(unsuitable_host(
+            host,
+            &format!("is {machine}, but {} is built for {needed}", program.title),
+            &hint,
+        ));
     }
     let static_build = "Pass the tarball with --package, because its binary is statically linked";
     let version = |(major, minor)| format!("glibc {major}.{minor}");
     if let Some(needed) = program.glibc.filter(|needed| facts.version("glibc") < Some(*needed)) {
         let has = facts.version("glibc").map_or_else(|| "no glibc".to_owned(), version);
-        return Err(unfit(host, &format!("has {has}, but {} needs {}", program.title, version(needed)), static_build));
+        return Err(unsuitable_host(
+            host,
+            &format!("has {has}, but {} needs {}", program.title, version(needed)),
+            static_build,
+        ));
     }
     if let Some(loader) = program.loader.as_ref()
-        && facts.all("lacks-loader").any(|lacking| lacking == loader.as_str())
+        && facts.all("lacks-loader").any(|missing| missing == loader.as_str())
     {
-        return Err(unfit(host, &format!("is missing {loader}, which {} needs", program.title), static_build));
+        return Err(unsuitable_host(
+            host,
+            &format!("is missing {loader}, which {} needs", program.title),
+            static_build,
+        ));
     }
     Ok(())
 }
@@ -81,18 +93,18 @@ pub(super) fn check_program(host: &InspectedHost, program: &Program) -> Result<(
     check_runs(host, program)?;
     let facts = &host.facts;
     if program.is_debian_package && !facts.has("apt") {
-        return Err(unfit(host, "cannot install a Debian package", "Pass the tarball with --package"));
+        return Err(unsuitable_host(host, "cannot install a Debian package", "Pass the tarball with --package"));
     }
     if program.is_debian_package && facts.has("program") && facts.text("program") != program.path() {
         let why = format!("has {}, which would shadow the package's binary", facts.text("program"));
-        return Err(unfit(host, &why, "Remove that file, or pass the tarball with --package"));
+        return Err(unsuitable_host(host, &why, "Remove that file, or pass the tarball with --package"));
     }
     Ok(())
 }
 
 /// Checks that a control node's port is free for both TCP and UDP.
 pub(super) fn check_port(host: &InspectedHost, port: u16) -> Result<(), Failure> {
-    let holder = |protocol: &str| Some((protocol.to_uppercase(), host.facts.holder(protocol, port)?));
+    let holder = |protocol: &str| Some((protocol.to_uppercase(), host.facts.listening_process(protocol, port)?));
     let Some((protocol, holder)) = holder("tcp").or_else(|| holder("udp")) else { return Ok(()) };
     let message = format!("the node needs {protocol} port {port} on {}, but {holder} is using it", host.target);
     let hint = format!("Stop that program, or choose another port: --advertise {}=ADDRESS:PORT", host.target.host());

@@ -10,10 +10,10 @@ use postroad_cluster::{archive::ReleaseVersion, printable::some, update::record:
 use postroad_host::output::{errors::Failure, format::plural};
 
 use super::{
-    fitness::{self, unfit},
+    fitness::{self, unsuitable_host},
     inputs::{DesiredCluster, InspectedHost},
     program::Program,
-    shell::{self, each, say},
+    shell::{self, map_parallel, print_progress},
 };
 use crate::cli::{Context, confirm, passphrase};
 
@@ -35,8 +35,8 @@ pub(super) fn install(target: &Target, program: &Program, bytes: &[u8]) -> Resul
 }
 
 /// Inspects the hosts of a context, and returns those that could be inspected.
-pub(super) fn look(targets: &[Target], programs: &Program) -> Vec<InspectedHost> {
-    say(&format!("inspecting {}", plural(targets.len() as u64, "host")));
+pub(super) fn inspect_hosts(targets: &[Target], programs: &Program) -> Vec<InspectedHost> {
+    print_progress(&format!("inspecting {}", plural(targets.len() as u64, "host")));
     if passphrase::is_interactive() {
         for target in targets {
             // Log in to one host at a time, so that the prompts are not interleaved. A failed login fails again below.
@@ -44,10 +44,10 @@ pub(super) fn look(targets: &[Target], programs: &Program) -> Vec<InspectedHost>
         }
     }
     let mut inspected = Vec::new();
-    for looked in each(targets, |target| shell::look(target, programs, false)) {
-        match looked {
+    for inspection in map_parallel(targets, |target| shell::inspect(target, programs, false)) {
+        match inspection {
             Ok(host) => inspected.push(host),
-            Err(failure) => say(&format!("skipping a host: {}", failure.message)),
+            Err(failure) => print_progress(&format!("skipping a host: {}", failure.message)),
         }
     }
     inspected
@@ -96,10 +96,10 @@ impl<'a> Replacements<'a> {
         ))
     }
 
-    pub(super) fn carry_out(&self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(super) fn execute(&self, bytes: &[u8]) -> Result<(), Failure> {
         let replace = |(host, program): &(&InspectedHost, &Program)| {
             let target = &host.target;
-            say(&format!("{target}: replacing the installed binary"));
+            print_progress(&format!("{target}: replacing the installed binary"));
             let release = program.version.as_deref().unwrap_or_default();
             shell::run(target, "save the old binary", &["keep", program.path(), release], &[])?;
             install(target, program, bytes)
@@ -108,34 +108,34 @@ impl<'a> Replacements<'a> {
             // Installing a package reloads the node, so go one host at a time to keep quorum.
             return self.hosts.iter().try_for_each(replace);
         }
-        each(&self.hosts, replace).into_iter().collect()
+        map_parallel(&self.hosts, replace).into_iter().collect()
     }
 }
 
 /// Used by `setup`: brings the hosts' binaries up to the release that an update installed on their nodes. Returns
 /// whether any host changed.
-pub(super) fn catch_up(
+pub(super) fn update_binaries(
     desired: &DesiredCluster,
     bytes: &[u8],
     inspected: &[InspectedHost],
     yes: bool,
 ) -> Result<bool, Failure> {
     let members: Vec<&InspectedHost> =
-        inspected.iter().filter(|host| host.member_of(&desired.cluster).is_some()).collect();
+        inspected.iter().filter(|host| host.membership_in(&desired.cluster).is_some()).collect();
     let mut replacements = Replacements::default();
     for host in &members {
         replacements.add(host, &node_release(host), &desired.program);
     }
     for note in &replacements.notes {
-        say(note);
+        print_progress(note);
     }
     let Some(line) = replacements.describe() else {
         check_connects(members)?;
         return Ok(false);
     };
-    say(&format!("\nAn earlier update is incomplete. The first step is to {line}.\n"));
+    print_progress(&format!("\nAn earlier update is incomplete. The first step is to {line}.\n"));
     confirm(yes, "these hosts will get the release that their nodes are running")?;
-    replacements.carry_out(bytes)?;
+    replacements.execute(bytes)?;
     Ok(true)
 }
 
@@ -158,27 +158,27 @@ pub(super) fn check_connects<'a>(hosts: impl IntoIterator<Item = &'a InspectedHo
              FILE"
         )
     };
-    Err(unfit(host, &format!("has release {own} installed, which does not support commands over SSH"), &hint))
+    Err(unsuitable_host(host, &format!("has release {own} installed, which does not support commands over SSH"), &hint))
 }
 
 /// Whether the cluster would currently agree to start or resume a restore.
-fn can_go_back(run: &RunStatus) -> bool {
+fn can_roll_back(run: &RunStatus) -> bool {
     let is_restore_unfinished = run.is_restore && run.state != RunState::Finished;
     !run.is_active() && (run.can_restore || is_restore_unfinished)
 }
 
 /// Runs before `update restore`, and reverts the context's hosts to the binaries that they had before the latest
 /// update. A node that ran its host's binary before the update cannot be rolled back until this is done.
-pub(in crate::cli) fn put_back(context: &Context) -> Result<(), Failure> {
+pub(in crate::cli) fn restore_binaries(context: &Context) -> Result<(), Failure> {
     let Some(hosts) = context.route()?.hosts() else { return Ok(()) };
     let (status, _) = context.call(endpoint::UPDATE_PAGE.request())?;
-    let Some(run) = status.run.filter(can_go_back) else { return Ok(()) };
+    let Some(run) = status.run.filter(can_roll_back) else { return Ok(()) };
     // One host at a time, because its node may be reloaded.
-    for host in look(&hosts.targets(), &Program::default()) {
+    for host in inspect_hosts(&hosts.targets(), &Program::default()) {
         let Ok(Some(member)) = host.facts.membership() else { continue };
         let is_in_run = run.nodes.iter().any(|node| node.name == member.name);
         if is_in_run && host.facts.all("kept").any(|release| release == run.version) {
-            say(&format!("{}: restoring the previous binary", host.target));
+            print_progress(&format!("{}: restoring the previous binary", host.target));
             let step = ["put-back", &host.facts.text("program"), &run.version];
             shell::run(&host.target, "restore the previous binary", &step, &[])?;
         }

@@ -3,12 +3,12 @@
 use std::{net::Ipv6Addr, path::Path};
 
 use postroad_client::ssh::Target;
-use postroad_cluster::id::{Name, Role};
+use postroad_cluster::id::{Name, NameError, Role};
 use postroad_host::{input, output::errors::Failure};
 use postroad_services::release::signature::TrustedKeys;
 
 use super::{facts::Facts, program::Program};
-use crate::cli::service::inspect::Membership;
+use crate::cli::{BadValue, service::inspect::Membership};
 
 #[derive(Clone, Debug)]
 pub(super) struct DesiredCluster {
@@ -65,7 +65,7 @@ impl Roster {
 
 impl InspectedHost {
     /// Returns the host's membership, if it belongs to a cluster with this name.
-    pub(super) fn member_of(&self, cluster: &Name) -> Option<Membership> {
+    pub(super) fn membership_in(&self, cluster: &Name) -> Option<Membership> {
         self.facts.membership().ok()?.filter(|member| member.cluster == *cluster)
     }
 }
@@ -74,10 +74,21 @@ pub(super) fn highest(roles: &[Role]) -> Role {
     [Role::Control, Role::Relay].into_iter().find(|role| roles.contains(role)).unwrap_or(Role::Node)
 }
 
+/// Why the value of `--site`, `--name` or `--advertise` is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AssignmentError {
+    #[error("expected {syntax}")]
+    MissingEquals { syntax: &'static str },
+    #[error(transparent)]
+    InvalidName(#[from] NameError),
+    #[error("{0}")]
+    InvalidAddress(BadValue),
+}
+
 /// Parses `NAME=HOST,HOST`.
-pub(super) fn site(text: &str) -> Result<Site, String> {
-    let (name, hosts) = text.split_once('=').ok_or("expected NAME=HOST,HOST")?;
-    let name: Name = name.trim().parse().map_err(|error| format!("{error}"))?;
+pub(super) fn site(text: &str) -> Result<Site, AssignmentError> {
+    let (name, hosts) = text.split_once('=').ok_or(AssignmentError::MissingEquals { syntax: "NAME=HOST,HOST" })?;
+    let name: Name = name.trim().parse()?;
     Ok(Site(hosts.split(',').map(|host| (host.trim().to_owned(), name.clone())).collect()))
 }
 
@@ -86,15 +97,16 @@ pub(super) fn site(text: &str) -> Result<Site, String> {
 pub(super) struct Site(pub(super) Vec<(String, Name)>);
 
 /// Parses `HOST=NAME`.
-pub(super) fn name(text: &str) -> Result<(String, Name), String> {
-    let (host, name) = text.split_once('=').ok_or("expected HOST=NAME")?;
-    Ok((host.to_owned(), name.parse().map_err(|error| format!("{error}"))?))
+pub(super) fn name(text: &str) -> Result<(String, Name), AssignmentError> {
+    let (host, name) = text.split_once('=').ok_or(AssignmentError::MissingEquals { syntax: "HOST=NAME" })?;
+    Ok((host.to_owned(), name.parse()?))
 }
 
 /// Parses `HOST=ADDRESS[:PORT]`.
-pub(super) fn address(text: &str) -> Result<(String, String), String> {
-    let (host, address) = text.split_once('=').ok_or("expected HOST=ADDRESS or HOST=ADDRESS:PORT")?;
-    crate::cli::host_port(&with_port(address, 1)).map_err(|error| error.to_string())?;
+pub(super) fn address(text: &str) -> Result<(String, String), AssignmentError> {
+    let (host, address) =
+        text.split_once('=').ok_or(AssignmentError::MissingEquals { syntax: "HOST=ADDRESS or HOST=ADDRESS:PORT" })?;
+    crate::cli::host_port(&with_port(address, 1)).map_err(AssignmentError::InvalidAddress)?;
     Ok((host.to_owned(), address.to_owned()))
 }
 

@@ -19,7 +19,7 @@ use self::edits::Edits;
 use super::{
     configuration::{Configuration, Edit},
     docker,
-    fitness::{self, unfit},
+    fitness::{self, unsuitable_host},
     inputs::{DesiredCluster, EnrolledNode, InspectedHost, Roster, highest, split},
     restic::{self, Restic},
 };
@@ -38,13 +38,13 @@ pub(super) enum Step {
     Docker(Vec<&'static str>),
     Restic,
     Configure(Vec<Edit>),
-    Found,
+    CreateCluster,
     /// If `resumes` is set, the cluster has already admitted the host, but the host did not receive the response.
     Join {
         resumes: bool,
     },
     /// Joins in place of a node whose host was declared off.
-    TakePlace,
+    Replace,
     /// Restores the cluster from its backup. `recover` performs this step itself.
     Restore,
     Start,
@@ -95,7 +95,9 @@ impl Host {
     }
 
     pub(super) fn is_new(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step, Step::Found | Step::Join { .. } | Step::TakePlace | Step::Restore))
+        self.steps
+            .iter()
+            .any(|step| matches!(step, Step::CreateCluster | Step::Join { .. } | Step::Replace | Step::Restore))
     }
 
     pub(super) fn keeps_unknown_address(&self) -> bool {
@@ -137,7 +139,7 @@ pub(super) fn plan(
     for inspected in inspected.iter().filter(|inspected| inspected.is_named) {
         fitness::check_system(inspected)?;
         let configuration = Configuration::parse(&inspected.facts.configuration()).map_err(|why| {
-            unfit(
+            unsuitable_host(
                 inspected,
                 &format!("has an invalid configuration: {why}"),
                 "Fix the configuration and run this command again",
@@ -153,27 +155,29 @@ pub(super) fn plan(
         plan.hosts.iter().zip(&configurations).any(|(host, configuration)| address::needs_ipv6(host, configuration));
     let uses_ipv6 = has_ipv6 || gains_ipv6;
     for (host, configuration) in plan.hosts.iter_mut().zip(&configurations) {
-        equip(desired, host, configuration, uses_ipv6)?;
+        plan_installation(desired, host, configuration, uses_ipv6)?;
     }
     for inspected in inspected.iter().filter(|inspected| !inspected.is_named) {
         let is_ours =
             |member: &Membership| plan.roster.as_ref().is_some_and(|roster| roster.fingerprint == member.fingerprint);
-        let Some(member) = inspected.member_of(&desired.cluster).filter(is_ours) else { continue };
+        let Some(member) = inspected.membership_in(&desired.cluster).filter(is_ours) else { continue };
         // Take the role from the cluster, because a removed or compromised host may claim to be a control node.
         let enrolled = plan.roster.as_ref().and_then(|roster| roster.node(&member.name));
         let Some(role) = enrolled.map(|node| node.role) else { continue };
         if member.is_running && plan.hosts.iter().all(|host| host.name != member.name) {
-            plan.hosts.push(bare(inspected, member.name, role));
+            plan.hosts.push(empty_host(inspected, member.name, role));
         }
     }
-    give_votes(&mut plan, controls);
+    assign_voters(&mut plan, controls);
     Ok(plan)
 }
 
 /// Builds a roster from the hosts' facts, for a cluster whose control nodes are not running.
 fn stopped_roster(desired: &DesiredCluster, inspected: &[InspectedHost]) -> Result<Option<Roster>, Failure> {
-    let members: Vec<_> =
-        inspected.iter().filter_map(|inspected| Some((inspected, inspected.member_of(&desired.cluster)?))).collect();
+    let members: Vec<_> = inspected
+        .iter()
+        .filter_map(|inspected| Some((inspected, inspected.membership_in(&desired.cluster)?)))
+        .collect();
     let Some((first, _)) = members.first() else { return Ok(None) };
     let Some((_, control)) =
         members.iter().find(|(inspected, member)| inspected.is_named && highest(&member.roles) == Role::Control)
@@ -203,7 +207,7 @@ fn stopped_roster(desired: &DesiredCluster, inspected: &[InspectedHost]) -> Resu
     Ok(Some(Roster { fingerprint: control.fingerprint.clone(), nodes }))
 }
 
-fn bare(inspected: &InspectedHost, name: Name, role: Role) -> Host {
+fn empty_host(inspected: &InspectedHost, name: Name, role: Role) -> Host {
     Host {
         inspected: inspected.clone(),
         name,
@@ -222,19 +226,19 @@ fn bare(inspected: &InspectedHost, name: Name, role: Role) -> Host {
     }
 }
 
-fn is_called(target: &Target, name: Option<&Name>, word: &str) -> bool {
+fn matches_name(target: &Target, name: Option<&Name>, word: &str) -> bool {
     [target.as_str(), target.host()].contains(&word) || name.is_some_and(|name| name.as_str() == word)
 }
 
 fn given<'a, T>(values: &'a [(String, T)], target: &Target, name: Option<&Name>) -> Option<&'a T> {
-    values.iter().rev().find(|(word, _)| is_called(target, name, word)).map(|(_, value)| value)
+    values.iter().rev().find(|(word, _)| matches_name(target, name, word)).map(|(_, value)| value)
 }
 
 /// Rejects flags that refer to an unknown host. Otherwise a misspelled host would silently get the default.
 fn check_mentions(desired: &DesiredCluster, plan: &Plan) -> Result<(), Failure> {
     let words = desired.sites.iter().chain(&desired.names).map(|(word, _)| word);
     for word in words.chain(desired.addresses.iter().map(|(word, _)| word)) {
-        if !plan.hosts.iter().any(|host| is_called(host.target(), Some(&host.name), word)) {
+        if !plan.hosts.iter().any(|host| matches_name(host.target(), Some(&host.name), word)) {
             let hosts = some(plan.hosts.iter().map(|host| host.target().host()));
             return Err(Failure::usage(format!("{word:?} is not one of the hosts in this command"))
                 .hint(format!("The hosts are {hosts}")));
@@ -257,7 +261,7 @@ fn place(
     let warning = "Keep the moved directory, because it contains your projects' data from /var/lib/postroad/mounts";
     let member = facts.membership().map_err(|why| {
         let hint = format!("If you no longer need its node, run this on the host: {wipe}. {warning}");
-        unfit(inspected, &format!("may already belong to a cluster: {why}"), &hint)
+        unsuitable_host(inspected, &format!("may already belong to a cluster: {why}"), &hint)
     })?;
     let roster = plan.roster.clone().unwrap_or_default();
     if let Some(member) = &member {
@@ -276,7 +280,7 @@ fn place(
             .hint(format!("To reuse the host, run this on it: {leave}{wipe}. {warning}")));
         }
         if member.is_running && !facts.has("active") {
-            return Err(unfit(
+            return Err(unsuitable_host(
                 inspected,
                 "runs a node that is not managed by systemd",
                 "Stop that node and run this command again",
@@ -288,12 +292,13 @@ fn place(
     let chosen = given(&desired.names, target, None).cloned();
     let name = member.as_ref().map(|member| member.name.clone()).or_else(|| chosen.clone());
     let name = name.or_else(|| configuration.get("node.name")?.parse().ok()).or_else(own);
-    let name = name
-        .ok_or_else(|| unfit(inspected, "has a host name that is not a valid node name", &format!("Add {rename}")))?;
+    let name = name.ok_or_else(|| {
+        unsuitable_host(inspected, "has a host name that is not a valid node name", &format!("Add {rename}"))
+    })?;
     let taken = |message: String, hint: String| Err(Failure::refused("HOST_NAME_TAKEN", message).hint(hint));
     if chosen.is_some_and(|chosen| chosen != name) {
         let hint = if desired.replaces.is_empty() { "Omit --name" } else { "Use an empty server" };
-        return Err(unfit(inspected, &format!("is already node {name}, and nodes cannot be renamed"), hint));
+        return Err(unsuitable_host(inspected, &format!("is already node {name}, and nodes cannot be renamed"), hint));
     }
     if let Some(other) = plan.hosts.iter().find(|host| host.name == name) {
         let message = format!("{} and {target} would both be named {name}", other.target());
@@ -311,11 +316,11 @@ fn place(
         );
     }
     let role = enrolled.map_or(if *controls < VOTERS { Role::Control } else { Role::Node }, |node| node.role);
-    let mut host = bare(inspected, name, role);
+    let mut host = empty_host(inspected, name, role);
     if member.is_none() {
         let founds = plan.roster.is_none() && plan.hosts.is_empty();
-        let joins = if takes_place { Step::TakePlace } else { Step::Join { resumes: enrolled.is_some() } };
-        host.steps.push(if founds { Step::Found } else { joins });
+        let joins = if takes_place { Step::Replace } else { Step::Join { resumes: enrolled.is_some() } };
+        host.steps.push(if founds { Step::CreateCluster } else { joins });
         *controls += usize::from(enrolled.is_none() && role == Role::Control);
     }
     if role != Role::Node {
@@ -326,7 +331,7 @@ fn place(
 }
 
 /// Plans the host's binary, container engine, restic, configuration and service.
-fn equip(
+fn plan_installation(
     desired: &DesiredCluster,
     host: &mut Host,
     configuration: &Configuration,
@@ -335,10 +340,10 @@ fn equip(
     let inspected = host.inspected.clone();
     let facts = &inspected.facts;
     let is_new = host.is_new();
-    let is_running = inspected.member_of(&desired.cluster).is_some_and(|member| member.is_running);
+    let is_running = inspected.membership_in(&desired.cluster).is_some_and(|member| member.is_running);
     let mut steps = Vec::new();
-    let former_name = if is_new { configuration.get("node.name") } else { None };
-    let mut edits = Edits { configuration, former_name, list: Vec::new() };
+    let previous_name = if is_new { configuration.get("node.name") } else { None };
+    let mut edits = Edits { configuration, previous_name, list: Vec::new() };
     // An existing member keeps its binary. Updates replace it one node at a time, and roll back on failure.
     let has_program = desired.program.all().any(|program| facts.text("digest").starts_with(&program.digest));
     if is_new && !has_program {
@@ -404,7 +409,7 @@ fn equip(
         match restic::plan(facts, desired.installs_restic) {
             Restic::Present => {}
             Restic::Install => steps.push(Step::Restic),
-            Restic::Lacking(note) => host.notes.push(note),
+            Restic::Unavailable(note) => host.notes.push(note),
         }
     }
     if let Some(key) = &desired.release_key {
@@ -434,9 +439,10 @@ fn equip(
 fn ingress(host: &mut Host, edits: &mut Edits, is_running: bool) {
     let facts = &host.inspected.facts;
     let ports = [("http.listen", 80), ("http.listen_tls", 443)];
-    let present = ports.map(|(key, _)| edits.configuration.get(key).and_then(|listen| Some(split(&listen)?.1)));
-    let busy = |(_, port): &(&str, u16)| Some(format!("{} is using port {port}", facts.holder("tcp", *port)?));
-    let is_configured = present.iter().any(Option::is_some);
+    let current = ports.map(|(key, _)| edits.configuration.get(key).and_then(|listen| Some(split(&listen)?.1)));
+    let busy =
+        |(_, port): &(&str, u16)| Some(format!("{} is using port {port}", facts.listening_process("tcp", *port)?));
+    let is_configured = current.iter().any(Option::is_some);
     if let Some(busy) = ports.iter().find_map(busy)
         && !is_configured
     {
@@ -453,18 +459,21 @@ fn ingress(host: &mut Host, edits: &mut Edits, is_running: bool) {
             edits.set(key, format!("{anywhere}:{port}"));
         }
     }
-    let opened = if is_configured { present } else { ports.map(|(_, port)| Some(port)) };
-    host.opens.extend(opened.into_iter().flatten().filter(|port| !is_running && facts.holder("tcp", *port).is_none()));
+    let opened = if is_configured { current } else { ports.map(|(_, port)| Some(port)) };
+    host.opens.extend(
+        opened.into_iter().flatten().filter(|port| !is_running && facts.listening_process("tcp", *port).is_none()),
+    );
     if host.role == Role::Control && !facts.has("authorities") {
         host.notes.push("ACME certificates are unavailable until the ca-certificates package is installed".to_owned());
     }
 }
 
-fn give_votes(plan: &mut Plan, controls: usize) {
+fn assign_voters(plan: &mut Plan, controls: usize) {
     let voters = plan.enrolled().filter(|node| node.is_promoted).count().max(1);
     let roster = plan.roster.clone().unwrap_or_default();
     let could_vote = |host: &&mut Host| {
-        let votes = host.steps.contains(&Step::Found) || roster.node(&host.name).is_some_and(|node| node.is_promoted);
+        let votes =
+            host.steps.contains(&Step::CreateCluster) || roster.node(&host.name).is_some_and(|node| node.is_promoted);
         host.role == Role::Control && !votes
     };
     let missing = VOTERS.saturating_sub(voters);

@@ -15,7 +15,7 @@ use super::{
     plan::{Host, Plan, Step},
     shell,
 };
-use crate::cli::service::probe::{LISTENING, Probe, REACHED, Reached};
+use crate::cli::service::probe::{LISTENING, Probe, ProbeResult, REACHED};
 
 /// The maximum output that is read from a host. A response has a few dozen bytes per port.
 const BYTES_MAX: u64 = 1 << 20;
@@ -36,7 +36,7 @@ struct Prober<'a> {
 }
 
 /// Whether the plan has a new host, and another host that can probe it or be probed by it.
-pub(super) fn are_checked(plan: &Plan) -> bool {
+pub(super) fn should_check(plan: &Plan) -> bool {
     !ports(plan).is_empty()
 }
 
@@ -94,62 +94,62 @@ impl Prober<'_> {
 pub(super) fn check(plan: &Plan) -> Result<Vec<String>, Failure> {
     let ports = ports(plan);
     let mut running = Vec::new();
-    for host in probers(plan).filter(|host| host.is_new() || ports.iter().any(|port| port.is_tried_by(host))) {
+    for host in probers(plan).filter(|host| host.is_new() || ports.iter().any(|port| port.is_probed_by(host))) {
         let opens: Vec<String> = host.opens.iter().filter(|_| host.is_new()).map(u16::to_string).collect();
         let words: Vec<&str> =
             ["run", &host.program, "service", "probe"].into_iter().chain(opens.iter().map(String::as_str)).collect();
-        let mut child = shell::begin(host.target(), &words)?;
+        let mut child = shell::spawn_step(host.target(), &words)?;
         let output = child.stdout.take().map(|output| BufReader::new(output.take(BYTES_MAX)));
         running.push(Prober { host, child, output });
     }
-    let answers = exchange(&mut running, &ports);
+    let results = exchange(&mut running, &ports);
     let mut failure = None;
     for (index, prober) in running.into_iter().enumerate() {
         let target = prober.host.target();
         let stderr = prober.finish();
-        if answers.as_ref().is_err_and(|failed| *failed == index) {
+        if results.as_ref().is_err_and(|failed| *failed == index) {
             failure = Some(stderr.map_or_else(|lost| lost, |stderr| shell::failed(target, "check the ports", &stderr)));
         }
     }
-    failure.map_or_else(|| judge(&ports, &answers.unwrap_or_default()), Err)
+    failure.map_or_else(|| evaluate(&ports, &results.unwrap_or_default()), Err)
 }
 
 /// Returns each host's result for each port, with the port's index. On error, returns the index of the failed host.
-fn exchange<'a>(running: &mut [Prober<'a>], ports: &[Port]) -> Result<Vec<(usize, &'a str, Reached)>, usize> {
+fn exchange<'a>(running: &mut [Prober<'a>], ports: &[Port]) -> Result<Vec<(usize, &'a str, ProbeResult)>, usize> {
     for (index, prober) in running.iter_mut().enumerate() {
         prober.read(LISTENING).ok_or(index)?;
     }
-    let tried_by = |host: &Host| (0..ports.len()).filter(|at| ports[*at].is_tried_by(host)).collect::<Vec<_>>();
+    let tried_by = |host: &Host| (0..ports.len()).filter(|at| ports[*at].is_probed_by(host)).collect::<Vec<_>>();
     for (index, prober) in running.iter_mut().enumerate() {
         let probes: Vec<&Probe> = tried_by(prober.host).into_iter().map(|at| &ports[at].probe).collect();
         prober.child.stdin.as_mut().and_then(|input| writeln!(input, "{}", json!(probes)).ok()).ok_or(index)?;
     }
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     for (index, prober) in running.iter_mut().enumerate() {
-        let reached: Vec<Reached> =
+        let reached: Vec<ProbeResult> =
             prober.read(REACHED).and_then(|text| serde_json::from_str(&text).ok()).ok_or(index)?;
         let host = prober.host;
-        answers.extend(tried_by(host).into_iter().zip(reached).map(|(at, reached)| (at, host.name.as_str(), reached)));
+        results.extend(tried_by(host).into_iter().zip(reached).map(|(at, reached)| (at, host.name.as_str(), reached)));
     }
-    Ok(answers)
+    Ok(results)
 }
 
 impl Port<'_> {
-    fn is_tried_by(&self, host: &Host) -> bool {
+    fn is_probed_by(&self, host: &Host) -> bool {
         self.from.iter().any(|from| from.name == host.name)
     }
 }
 
-fn judge(ports: &[Port], answers: &[(usize, &str, Reached)]) -> Result<Vec<String>, Failure> {
+fn evaluate(ports: &[Port], results: &[(usize, &str, ProbeResult)]) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
     let mut closed = Vec::new();
     let mut hints = Vec::new();
     for (index, Port { node, host, probe, .. }) in ports.iter().enumerate() {
-        let those = |is_meant: fn(Reached) -> bool| {
-            let names: Vec<_> = answers
+        let those = |is_meant: fn(ProbeResult) -> bool| {
+            let names: Vec<_> = results
                 .iter()
-                .filter(|answer| answer.0 == index && is_meant(answer.2))
-                .map(|answer| answer.1)
+                .filter(|response| response.0 == index && is_meant(response.2))
+                .map(|response| response.1)
                 .collect();
             (!names.is_empty()).then(|| some(names))
         };

@@ -3,7 +3,7 @@
 use std::{
     env::consts::ARCH,
     fs,
-    io::Write as _,
+    io::{self, Write as _},
     iter,
     ops::Range,
     path::{Path, PathBuf},
@@ -55,7 +55,7 @@ impl Program {
     pub(super) fn read_all(packages: &[PathBuf]) -> Result<(Self, Vec<u8>), Failure> {
         let mut all = Vec::new();
         for package in packages {
-            for file in files_of(package)? {
+            for file in package_files(package)? {
                 all.push(Self::read(Some(&file))?);
             }
         }
@@ -89,9 +89,10 @@ impl Program {
             [0x1f, 0x8b, ..] => Some(unpack(&file)),
             _ => None,
         };
-        let unpacked = unpacked.transpose().map_err(unusable)?;
+        let unpacked = unpacked.transpose().map_err(|error| unusable(error.to_string()))?;
         let program = unpacked.as_ref().unwrap_or(&file);
-        let needs = needs(program).ok_or_else(|| unusable("it does not contain a 64-bit Linux binary".to_owned()))?;
+        let needs = parse_requirements(program)
+            .ok_or_else(|| unusable("it does not contain a 64-bit Linux binary".to_owned()))?;
         let title = package.map_or_else(|| format!("postroad {}", version()), |package| package.display().to_string());
         let announced = if package.is_some() { version_in(program) } else { Some(version()) };
         let version = announced.filter(|text| ReleaseVersion::parse(text).is_some()).map(str::to_owned);
@@ -124,7 +125,7 @@ impl Program {
 }
 
 /// Returns the file itself, or the packages and tarballs in a directory.
-fn files_of(package: &Path) -> Result<Vec<PathBuf>, Failure> {
+fn package_files(package: &Path) -> Result<Vec<PathBuf>, Failure> {
     if !package.is_dir() {
         return Ok(vec![package.to_owned()]);
     }
@@ -144,8 +145,18 @@ fn files_of(package: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(files)
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnpackError {
+    #[error("could not run tar: {0}")]
+    Spawn(io::Error),
+    #[error(transparent)]
+    Wait(io::Error),
+    #[error("{}", .stderr.lines().next().unwrap_or("tar failed"))]
+    Tar { stderr: String },
+}
+
 /// Extracts the binary from a Debian package.
-pub(super) fn unpack_package(package: &[u8]) -> Result<Vec<u8>, String> {
+pub(super) fn unpack_package(package: &[u8]) -> Result<Vec<u8>, UnpackError> {
     unpack(data_of_package(package).unwrap_or_default())
 }
 
@@ -163,7 +174,7 @@ fn data_of_package(package: &[u8]) -> Option<&[u8]> {
 }
 
 /// Extracts the binary from an archive, using the system's `tar`, which supports all compression formats of packages.
-fn unpack(archive: &[u8]) -> Result<Vec<u8>, String> {
+fn unpack(archive: &[u8]) -> Result<Vec<u8>, UnpackError> {
     let compression = match archive {
         [0x1f, 0x8b, ..] => Some("--gzip"),
         [0xfd, b'7', ..] => Some("--xz"),
@@ -173,20 +184,20 @@ fn unpack(archive: &[u8]) -> Result<Vec<u8>, String> {
     let mut tar = Command::new("tar");
     tar.args(compression).args(["--extract", "--to-stdout", "--file", "-", "--wildcards", "*bin/postroad"]);
     let tar = tar.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut tar = tar.map_err(|error| format!("could not run tar: {error}"))?;
+    let mut tar = tar.map_err(UnpackError::Spawn)?;
     let input = tar.stdin.take();
     let output = thread::scope(|scope| {
         scope.spawn(|| input.map(|mut input| input.write_all(archive)));
-        tar.wait_with_output().map_err(|error| error.to_string())
+        tar.wait_with_output().map_err(UnpackError::Wait)
     })?;
     if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("tar failed").to_owned());
+        return Err(UnpackError::Tar { stderr: String::from_utf8_lossy(&output.stderr).into_owned() });
     }
     Ok(output.stdout)
 }
 
 /// Parses the headers of a 64-bit little-endian executable. See elf(5).
-fn needs(elf: &[u8]) -> Option<Program> {
+fn parse_requirements(elf: &[u8]) -> Option<Program> {
     const PT_INTERP: usize = 3;
     const SHT_GNU_VERNEED: usize = 0x6fff_fffe;
     let number = |bytes: &[u8], at: usize, size: usize| {
@@ -246,9 +257,9 @@ mod tests {
             assert!(bytes == *sent && program.machine == Some(std::env::consts::ARCH), "{name}");
             assert_eq!(program.digest, HEXLOWER.encode(&postroad_trust::sha256(&[&shell])));
             assert!(Path::new(&program.loader.unwrap()).exists() && program.glibc > Some((2, 2)));
-            let whole = fs::read(path(name)).unwrap();
-            for length in [0, 7, 70, whole.len() / 2] {
-                fs::write(path("part"), &whole[..length]).unwrap();
+            let complete = fs::read(path(name)).unwrap();
+            for length in [0, 7, 70, complete.len() / 2] {
+                fs::write(path("part"), &complete[..length]).unwrap();
                 assert_eq!(Program::read(Some(&path("part"))).unwrap_err().code, "RELEASE_UNREADABLE");
             }
         }

@@ -15,7 +15,7 @@ use super::{
     plan::{Plan, Step},
 };
 use crate::cli::{
-    contexts::saved::{self, Saved},
+    contexts::saved::{self, SavedContext},
     init::remote,
 };
 
@@ -23,12 +23,12 @@ pub(super) struct LocalFiles {
     pub(super) authority: PathBuf,
     /// Where to move the authority of a cluster that no longer exists. The new cluster must not trust that cluster's
     /// nodes.
-    aside: Option<PathBuf>,
-    founds: bool,
+    moved_authority: Option<PathBuf>,
+    creates_cluster: bool,
     needs_authority: bool,
-    before: Option<Saved>,
+    before: Option<SavedContext>,
     /// `None` for a cluster that is operated without a context.
-    pub(super) after: Option<Saved>,
+    pub(super) after: Option<SavedContext>,
 }
 
 impl LocalFiles {
@@ -36,20 +36,20 @@ impl LocalFiles {
     pub(super) fn plan(
         cluster: &Name,
         name: Option<Name>,
-        before: Option<Saved>,
+        before: Option<SavedContext>,
         given: Option<&Path>,
         plan: &Plan,
         inspected: &[InspectedHost],
     ) -> Result<Self, Failure> {
-        let founds = plan.roster.is_none();
-        let needs_authority = founds || plan.has(|step| matches!(step, Step::Vote | Step::Restore));
+        let creates_cluster = plan.roster.is_none();
+        let needs_authority = creates_cluster || plan.has(|step| matches!(step, Step::Vote | Step::Restore));
         let known = before.as_ref().and_then(|before| before.authority.clone());
         let authority =
             match given.map(|given| path::absolute(given).unwrap_or_else(|_| given.into())).or(known.clone()) {
                 Some(authority) => authority,
                 None => saved::directory()?.join(format!("{cluster}.authority")),
             };
-        if needs_authority && !founds && !authority.exists() {
+        if needs_authority && !creates_cluster && !authority.exists() {
             let message = format!(
                 "promoting control nodes requires the authority file, but {} does not exist",
                 authority.display()
@@ -57,7 +57,7 @@ impl LocalFiles {
             return Err(Failure::failed("AUTHORITY_UNREADABLE", message).hint("Pass the file with --authority"));
         }
         let mut hosts = before.as_ref().map(|before| before.hosts.clone()).unwrap_or_default();
-        if founds {
+        if creates_cluster {
             let is_empty = |host: &saved::Host| {
                 inspected
                     .iter()
@@ -90,30 +90,33 @@ impl LocalFiles {
                 None => hosts.push(entry),
             }
         }
-        let is_used = founds && known.as_ref() == Some(&authority) && authority.exists();
+        let is_used = creates_cluster && known.as_ref() == Some(&authority) && authority.exists();
         let mut free = (1..u32::MAX).map(|number| authority.with_extension(format!("authority.{number}")));
-        let aside = if is_used { free.find(|path| !path.exists()) } else { None };
+        let moved_authority = if is_used { free.find(|path| !path.exists()) } else { None };
         let kept = if needs_authority || authority.exists() { Some(authority.clone()) } else { known };
-        let after = name.map(|name| Saved { name, hosts, authority: kept });
-        Ok(Self { authority, aside, founds, needs_authority, before, after })
+        let after = name.map(|name| SavedContext { name, hosts, authority: kept });
+        Ok(Self { authority, moved_authority, creates_cluster, needs_authority, before, after })
     }
 
-    fn changed(&self) -> Option<&Saved> {
-        self.after.as_ref().filter(|after| self.founds || self.before.as_ref() != Some(*after))
+    fn changed(&self) -> Option<&SavedContext> {
+        self.after.as_ref().filter(|after| self.creates_cluster || self.before.as_ref() != Some(*after))
     }
 
     fn becomes_current(&self) -> bool {
-        self.founds || self.before.is_none()
+        self.creates_cluster || self.before.is_none()
     }
 
     /// Returns the lines to show in the plan.
     pub(super) fn describe(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let authority = self.authority.display();
-        if let Some(aside) = &self.aside {
-            lines.push(format!("move the authority of the previous cluster with this name to {}", aside.display()));
+        if let Some(moved_authority) = &self.moved_authority {
+            lines.push(format!(
+                "move the authority of the previous cluster with this name to {}",
+                moved_authority.display()
+            ));
         }
-        if self.founds && (self.aside.is_some() || !self.authority.exists()) {
+        if self.creates_cluster && (self.moved_authority.is_some() || !self.authority.exists()) {
             lines.push(format!(
                 "create the authority (the cluster's root CA), which is never copied to a host: {authority}"
             ));
@@ -137,8 +140,8 @@ impl LocalFiles {
         }
         let path = self.authority.display();
         let unwritten = |error| Failure::failed("AUTHORITY_UNWRITTEN", format!("could not write {path}: {error}"));
-        if let Some(aside) = &self.aside {
-            fs::rename(&self.authority, aside).map_err(unwritten)?;
+        if let Some(moved_authority) = &self.moved_authority {
+            fs::rename(&self.authority, moved_authority).map_err(unwritten)?;
         }
         if let Some(directory) =
             saved::directory().ok().filter(|directory| self.authority.parent() == Some(directory.as_path()))

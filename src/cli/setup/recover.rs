@@ -44,11 +44,11 @@ use super::{
     inputs::{self, DesiredCluster, InspectedHost, Site, highest},
     plan::{Plan, Step},
     records::LocalFiles,
-    shell::{self, AGAIN, each, say},
+    shell::{self, RESUME_HINT, map_parallel, print_progress},
     show,
-    steps::{self, PlanExecutor, patiently},
+    steps::{self, PlanExecutor, retry},
 };
-use crate::cli::{Context, confirm_by, contexts::saved::Saved, workload::urls::records::DnsRecord};
+use crate::cli::{Context, confirm_by, contexts::saved::SavedContext, workload::urls::records::DnsRecord};
 
 /// Recover from lost hosts: replace them, run without them, or restore everything
 #[derive(Debug, Args)]
@@ -108,10 +108,10 @@ impl Command {
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let cluster = &self.cluster;
         plan::check_distinct(&self.off)?;
-        let saved = Saved::read(cluster)?;
+        let saved = SavedContext::read(cluster)?;
         let hosts = self.new_hosts();
         let (mut desired, bytes) = hosts.desired(cluster.clone())?;
-        let inspected = self.look(&hosts, &desired, saved.as_ref())?;
+        let inspected = self.inspect_hosts(&hosts, &desired, saved.as_ref())?;
         let mut controls = running_controls(cluster, &inspected);
         let (view, backup) = if let Some(view) = query(&controls)? {
             (view, None)
@@ -126,7 +126,7 @@ impl Command {
         let mut records =
             LocalFiles::plan(cluster, Some(cluster.clone()), saved, self.authority.as_deref(), &plan, &inspected)?;
         if let Some(after) = &mut records.after {
-            after.hosts.retain(|host| !recovery.vacant.contains(&host.node));
+            after.hosts.retain(|host| !recovery.unreplaced.contains(&host.node));
         }
 
         let mut lines = vec![String::new(), context.style.heading(format!("Recovery plan for {cluster}"))];
@@ -136,7 +136,7 @@ impl Command {
         if plan.named().next().is_some() {
             lines.extend([String::new(), show::plan(&desired, &plan, &records.describe(), context.style)]);
         }
-        say(&lines.join("\n"));
+        print_progress(&lines.join("\n"));
         confirm_by(cluster.as_str(), self.yes, &recovery.question())?;
         let authority = records.open(cluster, &plan, self.passphrase_file.as_deref())?;
 
@@ -201,11 +201,11 @@ impl Command {
     }
 
     /// Inspects the new and surviving hosts. In parallel, confirms that the hosts declared off do not respond.
-    fn look(
+    fn inspect_hosts(
         &self,
         hosts: &Hosts,
         desired: &DesiredCluster,
-        saved: Option<&Saved>,
+        saved: Option<&SavedContext>,
     ) -> Result<Vec<InspectedHost>, Failure> {
         // A reinstalled server has the same SSH target as before, so it is judged by its contents instead.
         let known = saved.iter().flat_map(|saved| &saved.hosts).filter(|host| !hosts.targets.contains(&host.target));
@@ -213,11 +213,11 @@ impl Command {
             known.partition(|host| self.off.iter().any(|lost_node| lost_node.node == host.node));
         let survivors: Vec<Target> = others.iter().map(|host| host.target.clone()).collect();
         let (answers, inspected) = thread::scope(|scope| {
-            let asking = scope.spawn(|| each(&lost, |host| host.target.answers()));
+            let asking = scope.spawn(|| map_parallel(&lost, |host| host.target.answers()));
             let inspected = if hosts.targets.is_empty() {
-                Ok(host_program::look(&survivors, &desired.program))
+                Ok(host_program::inspect_hosts(&survivors, &desired.program))
             } else {
-                hosts.look(desired, survivors)
+                hosts.inspect_hosts(desired, survivors)
             };
             (asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), inspected)
         });
@@ -273,18 +273,18 @@ impl Command {
                 remaining.settings.join("\n  - ")
             ));
         }
-        if let Some(first) = recovery.vacant.first() {
+        if let Some(first) = recovery.unreplaced.first() {
             warnings.push(format!(
                 "these nodes have no host: {}. Remove them from your DNS records.\n\
                  To replace a host: postroad recover {cluster} --off {first}=TARGET\n\
                  To remove the node instead: postroad node remove {first} --force",
-                list(&recovery.vacant)
+                list(&recovery.unreplaced)
             ));
         }
         let data = json!({
             "cluster": cluster,
             "nodes": show::nodes(desired, plan),
-            "without_host": recovery.vacant,
+            "without_host": recovery.unreplaced,
             "workloads": outcomes,
             "dns_records": remaining.dns.records.iter().map(DnsRecord::to_json).collect::<Vec<_>>(),
             "dns_problems": remaining.dns.problems,
@@ -300,7 +300,7 @@ fn running_controls(cluster: &Name, inspected: &[InspectedHost]) -> Vec<Target> 
     let mut controls = Vec::new();
     for is_named in [false, true] {
         for host in inspected.iter().filter(|host| host.is_named == is_named) {
-            let member = host.member_of(cluster);
+            let member = host.membership_in(cluster);
             if member.is_some_and(|member| member.is_running && highest(&member.roles) == Role::Control) {
                 controls.push(host.target.clone());
             }
@@ -316,12 +316,12 @@ fn query(controls: &[Target]) -> Result<Option<ClusterView>, Failure> {
     }
     match ClusterView::query(&Client::over_ssh(controls.to_vec())) {
         Err(failure) if failure.code == code::NOT_CERTIFIED.as_str() => Ok(None),
-        asked => asked.map(Some),
+        result => result.map(Some),
     }
 }
 
 fn make_sole_control_node(inspected: &[InspectedHost], target: &Target, lost: &[String]) -> Result<(), Failure> {
-    say(&format!("{target}: making it the only control node"));
+    print_progress(&format!("{target}: making it the only control node"));
     let program = inspected.iter().find(|host| host.target == *target).map(|host| host.facts.text("program"));
     let mut step = vec!["alone", program.as_deref().unwrap_or_default()];
     step.extend(lost.iter().flat_map(|name| ["--lost", name.as_str()]));
@@ -332,9 +332,9 @@ fn declare_off(client: &Client, recovery: &RecoveryPlan) -> Result<(), Failure> 
     if recovery.declared.is_empty() {
         return Ok(());
     }
-    say(&format!("marking as powered off: {}", list(&recovery.declared)));
-    let began = Instant::now();
-    patiently(|| {
+    print_progress(&format!("marking as powered off: {}", list(&recovery.declared)));
+    let started = Instant::now();
+    retry(|| {
         // `control recover` has already removed the control nodes that nothing depended on.
         let roster = steps::roster(client)?;
         let members = recovery.declared.iter().filter(|name| roster.node(name).is_some());
@@ -344,14 +344,14 @@ fn declare_off(client: &Client, recovery: &RecoveryPlan) -> Result<(), Failure> 
         }
         // The leader considers a host that has just died alive until its last report becomes stale.
         let is_final = |failure: &Failure| {
-            failure.code == code::RECOVERY_REFUSED.as_str() && began.elapsed() > REPORT_STALE + REPORT_INTERVAL
+            failure.code == code::RECOVERY_REFUSED.as_str() && started.elapsed() > REPORT_STALE + REPORT_INTERVAL
         };
         match client.send(endpoint::NODES_OFF.with(&request)) {
             Err(failure) if is_final(&failure) => Ok(Err(failure)),
             sent => sent.map(|_| Ok(())),
         }
     })
-    .map_err(|failure| if failure.hint.is_some() { failure } else { failure.hint(AGAIN) })?
+    .map_err(|failure| if failure.hint.is_some() { failure } else { failure.hint(RESUME_HINT) })?
 }
 
 /// Points surviving nodes to a restored control node, and accepts the restore report if no survivor could add to it.
@@ -373,7 +373,7 @@ fn finish_restore(client: &Client, plan: &Plan) -> Option<String> {
             if let Err(failure) =
                 Client::over_ssh(vec![host.target().clone()]).send(endpoint::CONTROL_CONNECT.with(&request))
             {
-                say(&format!("{}: {}", host.name, failure.message));
+                print_progress(&format!("{}: {}", host.name, failure.message));
             }
         }
     }

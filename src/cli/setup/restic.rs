@@ -10,7 +10,7 @@ pub(super) enum Restic {
     Present,
     Install,
     /// A note about what the host will be missing, and how to fix it.
-    Lacking(String),
+    Unavailable(String),
 }
 
 /// Whether the distribution has a recent enough `restic` package.
@@ -31,13 +31,13 @@ pub(super) fn lacking(why: &str) -> String {
 
 pub(super) fn plan(facts: &Facts, may_install: bool) -> Restic {
     if facts.version("restic").is_some_and(|version| version < OLDEST) {
-        Restic::Lacking(lacking("the installed restic is too old"))
+        Restic::Unavailable(lacking("the installed restic is too old"))
     } else if facts.has("restic") {
         Restic::Present
     } else if may_install && is_packaged(facts) {
         Restic::Install
     } else {
-        Restic::Lacking(lacking("restic is not installed"))
+        Restic::Unavailable(lacking("restic is not installed"))
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn restic_is_installed_where_it_is_missing_and_the_package_is_new_enough() {
-        let missing = || Restic::Lacking(lacking("restic is not installed"));
+        let missing = || Restic::Unavailable(lacking("restic is not installed"));
         for (system, has, may_install, expected) in [
             ("debian 12", "", true, Restic::Install),
             ("ubuntu 22.04", "", true, Restic::Install),
@@ -59,7 +59,7 @@ mod tests {
                 "debian 11",
                 "restic restic 0.11.0 compiled",
                 true,
-                Restic::Lacking(lacking("the installed restic is too old")),
+                Restic::Unavailable(lacking("the installed restic is too old")),
             ),
         ] {
             let lines = format!(";distribution {};{has}", system.replace(' ', ";release "));

@@ -14,27 +14,27 @@ use postroad_host::output::errors::Failure;
 use super::{facts::Facts, inputs::InspectedHost, program::Program};
 
 /// How many hosts are handled concurrently. A jump host's sshd drops connections beyond ten concurrent logins.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 
 /// Runs its arguments as a command whose input is the data from descriptor 2, followed by the script's own input. The
 /// shell closes its copy of stdout, so that the reader sees EOF when the command exits.
-const FEED: &str = "exec 3<&0 4<&2 2>/dev/null; { cat <&4; exec cat <&3; } | \"$@\" & exec >&-; wait $!";
+const STDIN_WRAPPER: &str = "exec 3<&0 4<&2 2>/dev/null; { cat <&4; exec cat <&3; } | \"$@\" & exec >&-; wait $!";
 
-pub(super) const AGAIN: &str = "Run the same command again to resume";
+pub(super) const RESUME_HINT: &str = "Run the same command again to resume";
 
 /// Prints a progress line for the operator.
-pub(super) fn say(text: &str) {
+pub(super) fn print_progress(text: &str) {
     // Ignore write errors, so that the work continues if stderr is closed.
     let _ = writeln!(io::stderr(), "{}", plain_text(text));
 }
 
 /// Runs `work` on each item, several items at a time.
-pub(super) fn each<I: Sync, T: Send>(items: &[I], work: impl Fn(&I) -> T + Sync) -> Vec<T> {
+pub(super) fn map_parallel<I: Sync, T: Send>(items: &[I], work: impl Fn(&I) -> T + Sync) -> Vec<T> {
     let finish =
         |thread: thread::ScopedJoinHandle<T>| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     let mut results = Vec::new();
     let work = &work;
-    for group in items.chunks(AT_ONCE) {
+    for group in items.chunks(CONCURRENCY) {
         thread::scope(|scope| {
             let threads: Vec<_> = group.iter().map(|item| scope.spawn(move || work(item))).collect();
             results.extend(threads.into_iter().map(finish));
@@ -48,7 +48,7 @@ pub(super) fn log_in(target: &Target) -> Result<(), Failure> {
     finish(target, spawn(target, target.command(&["true"])?)?, &[]).map(drop)
 }
 
-pub(super) fn look(target: &Target, program: &Program, is_named: bool) -> Result<InspectedHost, Failure> {
+pub(super) fn inspect(target: &Target, program: &Program, is_named: bool) -> Result<InspectedHost, Failure> {
     let mut words = vec!["sh", "-c", include_str!("look.sh"), "sh"];
     words.extend(program.all().filter_map(|program| program.loader.as_deref()));
     let needs_root = |message: String| {
@@ -112,11 +112,11 @@ pub(super) fn quiet_command(target: &Target, step: &[&str]) -> Result<Command, F
     writer.write_all(&launch.first_input).map_err(|error| target.not_started(&error))?;
     let login = target.command(&launch.words)?;
     let mut command = Command::new("sh");
-    command.args(["-c", FEED, "sh"]).arg(login.get_program()).args(login.get_args()).stderr(reader);
+    command.args(["-c", STDIN_WRAPPER, "sh"]).arg(login.get_program()).args(login.get_args()).stderr(reader);
     Ok(command)
 }
 
-pub(super) fn begin(target: &Target, step: &[&str]) -> Result<Child, Failure> {
+pub(super) fn spawn_step(target: &Target, step: &[&str]) -> Result<Child, Failure> {
     spawn_as_root(target, &step_words(step))
 }
 
@@ -135,7 +135,7 @@ fn spawn_as_root(target: &Target, words: &[&str]) -> Result<Child, Failure> {
 
 /// Runs a step of `steps.sh`. `what` completes the error message "could not …".
 pub(super) fn run(target: &Target, what: &str, step: &[&str], input: &[u8]) -> Result<Facts, Failure> {
-    let output = finish(target, begin(target, step)?, input).map_err(|failure| failure.hint(AGAIN))?;
+    let output = finish(target, spawn_step(target, step)?, input).map_err(|failure| failure.hint(RESUME_HINT))?;
     if !output.status.success() {
         return Err(failed(target, what, &output.stderr));
     }
@@ -144,10 +144,10 @@ pub(super) fn run(target: &Target, what: &str, step: &[&str], input: &[u8]) -> R
 
 pub(super) fn failed(target: &Target, what: &str, stderr: &[u8]) -> Failure {
     /// Enough for a package manager's error or a node's final log lines.
-    const LINES: usize = 12;
+    const ERROR_LINES_MAX: usize = 12;
     let text = String::from_utf8_lossy(stderr);
     let lines: Vec<_> = text.lines().filter(|line| !line.trim().is_empty()).map(plain_line).collect();
-    let reason = lines[lines.len().saturating_sub(LINES)..].join("\n  ");
+    let reason = lines[lines.len().saturating_sub(ERROR_LINES_MAX)..].join("\n  ");
     let reason = if reason.is_empty() { "the command was terminated without an error message" } else { &reason };
     Failure::failed("SETUP_FAILED", format!("could not {what} on {target}:\n  {reason}"))
         .hint("Fix the problem, and run the same command again to resume")

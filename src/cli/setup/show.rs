@@ -67,9 +67,9 @@ fn describe(desired: &DesiredCluster, host: &Host, step: &Step) -> String {
             }
             lines.join("\n")
         }
-        Step::Found => format!("create the cluster {} in /var/lib/postroad", desired.cluster),
+        Step::CreateCluster => format!("create the cluster {} in /var/lib/postroad", desired.cluster),
         Step::Join { .. } => format!("join {}, with its data in /var/lib/postroad", desired.cluster),
-        Step::TakePlace => "replace the lost host, taking over its name, role, links and workloads".to_owned(),
+        Step::Replace => "replace the lost host, taking over its name, role, links and workloads".to_owned(),
         Step::Restore => format!("restore {} in /var/lib/postroad, replacing the lost host", desired.cluster),
         Step::Start => format!("{units}, and start the node{user}, now and at boot"),
         Step::Restart => format!("{units}, and restart the node{user}, which resets its connections"),
@@ -112,7 +112,7 @@ pub(super) fn plan(desired: &DesiredCluster, plan: &Plan, here: &[String], style
     }
     list("On this machine:".to_owned(), here);
     let mut notes = notes(plan);
-    if ports::are_checked(plan) {
+    if ports::should_check(plan) {
         notes.push("The hosts test each other's ports before any of them joins. Firewalls are not changed".to_owned());
     }
     let gains_workloads =
@@ -150,7 +150,7 @@ pub(super) fn notes(plan: &Plan) -> Vec<String> {
         }
         let facts = &host.inspected.facts;
         let web: Vec<_> = host.opens.iter().skip(host.address.iter().len()).map(|port| (*port, "tcp")).collect();
-        if firewall::is_present(facts) && host.is_new() && !ports::are_checked(plan) && !web.is_empty() {
+        if firewall::is_present(facts) && host.is_new() && !ports::should_check(plan) && !web.is_empty() {
             let name = host.name.as_str();
             let open = firewall::advice(name, Some(facts), &web);
             notes.push(format!(

@@ -23,14 +23,14 @@ use super::{
     ports,
     program::Program,
     restic,
-    shell::{self, AGAIN, each, say},
+    shell::{self, RESUME_HINT, map_parallel, print_progress},
 };
 use crate::cli::{control, init::remote};
 
 /// How long a node may take to become ready. It usually takes a few seconds, but much longer on a busy host.
-const PATIENCE: Duration = Duration::from_mins(2);
+const RETRY_TIMEOUT: Duration = Duration::from_mins(2);
 
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A token is used within a second. The lifetime is short in case an interruption leaves a token behind.
 const TOKEN_LIFETIME: Duration = Duration::from_mins(10);
@@ -69,14 +69,14 @@ pub(super) struct PlanExecutor<'a> {
 impl PlanExecutor<'_> {
     /// Runs all steps up to the point where the cluster exists. Returns warnings.
     pub(super) fn prepare(&self) -> Result<Vec<String>, Failure> {
-        self.on_all(|_, step| *step == Step::Program)?;
+        self.run_in_parallel(|_, step| *step == Step::Program)?;
         let mut warnings = Vec::new();
-        if ports::are_checked(self.plan) {
-            say("checking the ports from the other hosts");
+        if ports::should_check(self.plan) {
+            print_progress("checking the ports from the other hosts");
             warnings = ports::check(self.plan)?;
         }
-        self.on_all(|_, step| matches!(step, Step::Docker(_) | Step::Configure(_) | Step::Found))?;
-        warnings.extend(each(&self.plan.hosts, |host| self.install_restic(host)).into_iter().flatten());
+        self.run_in_parallel(|_, step| matches!(step, Step::Docker(_) | Step::Configure(_) | Step::CreateCluster))?;
+        warnings.extend(map_parallel(&self.plan.hosts, |host| self.install_restic(host)).into_iter().flatten());
         Ok(warnings)
     }
 
@@ -85,44 +85,44 @@ impl PlanExecutor<'_> {
         if !host.steps.contains(&Step::Restic) {
             return None;
         }
-        let failure = self.take(host, &Step::Restic).err()?;
-        say(&failure.message);
+        let failure = self.run_step(host, &Step::Restic).err()?;
+        print_progress(&failure.message);
         Some(format!("{}: {}", host.name, restic::lacking("the package manager could not install restic")))
     }
 
     pub(super) fn complete(&self) -> Result<(), Failure> {
-        let is_join = |step: &Step| matches!(step, Step::Join { .. } | Step::TakePlace);
+        let is_join = |step: &Step| matches!(step, Step::Join { .. } | Step::Replace);
         let joins = |host: &Host| host.steps.iter().any(is_join);
-        self.on_all(|host, step| *step == Step::Start && !joins(host))?;
+        self.run_in_parallel(|host, step| *step == Step::Start && !joins(host))?;
         // One node at a time, so that a running cluster keeps quorum.
-        self.in_turn(|step| matches!(step, Step::Restart | Step::Reload))?;
+        self.run_sequentially(|step| matches!(step, Step::Restart | Step::Reload))?;
         // In the plan's order, so that the same hosts become control nodes after an interruption.
-        self.in_turn(is_join)?;
-        self.on_all(|host, step| *step == Step::Start && joins(host))?;
-        self.in_turn(|step| *step == Step::Vote)?;
-        say("waiting for all nodes to become ready");
-        patiently(|| self.check_ready())
+        self.run_sequentially(is_join)?;
+        self.run_in_parallel(|host, step| *step == Step::Start && joins(host))?;
+        self.run_sequentially(|step| *step == Step::Vote)?;
+        print_progress("waiting for all nodes to become ready");
+        retry(|| self.check_ready())
     }
 
-    fn on_all(&self, is_due: impl Fn(&Host, &Step) -> bool + Sync) -> Result<(), Failure> {
+    fn run_in_parallel(&self, is_due: impl Fn(&Host, &Step) -> bool + Sync) -> Result<(), Failure> {
         let take = |host: &Host| {
-            host.steps.iter().filter(|step| is_due(host, step)).try_for_each(|step| self.take(host, step))
+            host.steps.iter().filter(|step| is_due(host, step)).try_for_each(|step| self.run_step(host, step))
         };
-        each(&self.plan.hosts, take).into_iter().collect()
+        map_parallel(&self.plan.hosts, take).into_iter().collect()
     }
 
-    fn in_turn(&self, is_due: impl Fn(&Step) -> bool) -> Result<(), Failure> {
+    fn run_sequentially(&self, is_due: impl Fn(&Step) -> bool) -> Result<(), Failure> {
         for host in &self.plan.hosts {
-            host.steps.iter().filter(|step| is_due(step)).try_for_each(|step| self.take(host, step))?;
+            host.steps.iter().filter(|step| is_due(step)).try_for_each(|step| self.run_step(host, step))?;
         }
         Ok(())
     }
 
-    fn take(&self, host: &Host, step: &Step) -> Result<(), Failure> {
+    fn run_step(&self, host: &Host, step: &Step) -> Result<(), Failure> {
         let target = host.target();
         let name = &host.name;
         let program = host.program.as_str();
-        let begin = |doing: &str| say(&format!("{name}: {doing}"));
+        let begin = |doing: &str| print_progress(&format!("{name}: {doing}"));
         let authority = || self.authority.ok_or_else(|| Failure::usage("this step needs --authority"));
         match step {
             Step::Program => {
@@ -141,14 +141,14 @@ impl PlanExecutor<'_> {
                 begin("writing the configuration");
                 configure(host, edits)?;
             }
-            Step::Found => {
+            Step::CreateCluster => {
                 begin("creating the cluster");
                 let mut words = remote::arguments(authority()?, name, host.address.as_deref().unwrap_or_default());
                 words.splice(0..0, ["run".to_owned(), program.to_owned()]);
                 let command = shell::quiet_command(target, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
-                remote::found(command, authority()?, None)?;
+                remote::create_cluster(command, authority()?, None)?;
             }
-            Step::Join { .. } | Step::TakePlace => {
+            Step::Join { .. } | Step::Replace => {
                 begin("joining");
                 self.join(host, step)?;
             }
@@ -167,19 +167,19 @@ impl PlanExecutor<'_> {
                 begin("promoting it to a voter");
                 let client = Client::over_ssh(vec![target.clone()]);
                 let authority = authority()?;
-                patiently(|| control::promote_with(&client, name.as_str(), authority))?;
+                retry(|| control::promote_with(&client, name.as_str(), authority))?;
             }
         }
         Ok(())
     }
 
     fn join(&self, host: &Host, step: &Step) -> Result<(), Failure> {
-        let roster = patiently(|| roster(self.client))?;
+        let roster = retry(|| roster(self.client))?;
         if *step != (Step::Join { resumes: true }) {
             // The record of a host that was declared off has a new node ID, so the new host is not bound by earlier
             // promises.
-            let has_record = *step == Step::TakePlace && roster.node(&host.name).is_some();
-            let token = patiently(|| self.create_token(host, has_record))?;
+            let has_record = *step == Step::Replace && roster.node(&host.name).is_some();
+            let token = retry(|| self.create_token(host, has_record))?;
             shell::run(host.target(), "store the token", &["token", &token.len().to_string()], token.as_bytes())?;
         }
         let mut words = vec!["join", &host.program, "--name", host.name.as_str(), "--fingerprint", &roster.fingerprint];
@@ -215,7 +215,7 @@ impl PlanExecutor<'_> {
             let relay = status.relays.list.iter().find(|relay| relay.name == name);
             let engine = engines.hosts.iter().find(|engine| engine.node == name).map(|engine| &engine.engine.problem);
             let is_ready = |state| matches!(state, RelayState::Ready | RelayState::Draining);
-            let lacks = match engine {
+            let missing = match engine {
                 _ if !node.is_some_and(|node| node.is_alive) => "it is not reporting to the control nodes".to_owned(),
                 _ if host.steps.contains(&Step::Vote) && !node.is_some_and(|node| node.is_promoted) => {
                     "it is not a voter".to_owned()
@@ -227,8 +227,8 @@ impl PlanExecutor<'_> {
                 Some(Some(problem)) if host.has_engine => problem.clone(),
                 _ => continue,
             };
-            let hint = format!("Check its log on {}: journalctl -u postroad. {AGAIN}", host.target());
-            let message = format!("{name} is not ready: {}", cleaned(&lacks, 400));
+            let hint = format!("Check its log on {}: journalctl -u postroad. {RESUME_HINT}", host.target());
+            let message = format!("{name} is not ready: {}", cleaned(&missing, 400));
             return Err(Failure::new(Kind::TimedOut, "SETUP_NOT_READY", message).hint(hint));
         }
         Ok(())
@@ -237,10 +237,10 @@ impl PlanExecutor<'_> {
 
 /// Reads the file again, because a package or the operator may have written it since the plan was made.
 pub(super) fn read_configuration(target: &Target, what: &str) -> Result<Configuration, Failure> {
-    let present = shell::run(target, what, &["read"], &[])?;
-    let present = present.bytes("configuration").ok_or_else(|| "could not read the current file".to_owned());
-    let present = present.and_then(|bytes| Configuration::parse(&bytes));
-    present.map_err(|why| shell::failed(target, what, why.as_bytes()))
+    let failed = |reason: &str| shell::failed(target, what, reason.as_bytes());
+    let facts = shell::run(target, what, &["read"], &[])?;
+    let bytes = facts.bytes("configuration").ok_or_else(|| failed("could not read the current file"))?;
+    Configuration::parse(&bytes).map_err(|error| failed(&error.to_string()))
 }
 
 fn configure(host: &Host, edits: &[Edit]) -> Result<(), Failure> {
@@ -251,19 +251,19 @@ fn configure(host: &Host, edits: &[Edit]) -> Result<(), Failure> {
 }
 
 /// Retries on every failure, because a cluster that is starting up returns many kinds of transient error.
-pub(super) fn patiently<T>(mut attempt: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+pub(super) fn retry<T>(mut attempt: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     /// After this long, tell the operator what the command is waiting for.
-    const QUIET: Duration = Duration::from_secs(15);
-    let began = Instant::now();
-    let mut has_told = false;
+    const REPORT_AFTER: Duration = Duration::from_secs(15);
+    let started = Instant::now();
+    let mut has_reported = false;
     loop {
         match attempt() {
-            Err(failure) if began.elapsed() < PATIENCE => {
-                if !has_told && began.elapsed() > QUIET {
-                    say(&format!("still waiting: {}", failure.message));
-                    has_told = true;
+            Err(failure) if started.elapsed() < RETRY_TIMEOUT => {
+                if !has_reported && started.elapsed() > REPORT_AFTER {
+                    print_progress(&format!("still waiting: {}", failure.message));
+                    has_reported = true;
                 }
-                thread::sleep(POLL);
+                thread::sleep(POLL_INTERVAL);
             }
             result => return result,
         }

@@ -30,15 +30,15 @@ use self::plan::{Cluster, Host, Plan, Project};
 use super::{
     facts::Facts,
     program::Program,
-    shell::{self, AGAIN, each, say},
+    shell::{self, RESUME_HINT, map_parallel, print_progress},
 };
 use crate::cli::{Context, confirm_by, contexts::saved, passphrase};
 
-const ENDS: &str = "The cluster is destroyed, including its ingress, links, balancers, secrets, certificates, alerts \
-                    and scheduled backups.";
+const DESTROYED_NOTICE: &str = "The cluster is destroyed, including its ingress, links, balancers, secrets, \
+                                certificates, alerts and scheduled backups.";
 
-const STAYS: &str = "No volumes, data copies or backups are deleted. Docker, /etc/postroad and the data directory \
-                     with its mounts/ remain on each host.";
+const KEPT_NOTICE: &str = "No volumes, data copies or backups are deleted. Docker, /etc/postroad and the data \
+                           directory with its mounts/ remain on each host.";
 
 /// Remove Postroad from all hosts of a cluster, and hand its projects to Compose
 #[derive(Debug, Args)]
@@ -64,28 +64,30 @@ impl Command {
     pub fn run(&self, _context: &Context) -> Result<Output, Failure> {
         let name = &self.cluster;
         let saved = saved::named(name.as_str())?;
-        say(&format!("inspecting {}", plural(saved.hosts.len() as u64, "host")));
+        print_progress(&format!("inspecting {}", plural(saved.hosts.len() as u64, "host")));
         if passphrase::is_interactive() {
             // Log in to one host at a time, so that the prompts are not interleaved.
             for host in &saved.hosts {
-                shell::log_in(&host.target).map_err(|failure| with_way_out(failure, name, &host.node))?;
+                shell::log_in(&host.target).map_err(|failure| with_recovery_hint(failure, name, &host.node))?;
             }
         }
-        let found = each(&saved.hosts, |host| look(host).map_err(|failure| with_way_out(failure, name, &host.node)));
+        let found = map_parallel(&saved.hosts, |host| {
+            inspect(host).map_err(|failure| with_recovery_hint(failure, name, &host.node))
+        });
         let hosts = found.into_iter().collect::<Result<Vec<_>, _>>()?;
         let client = if plan::needs_cluster(&hosts)? { Some(control_client(&hosts)?) } else { None };
-        let cluster = client.as_ref().map(ask).transpose()?;
+        let cluster = client.as_ref().map(query_cluster).transpose()?;
         let plan = plan::plan(&hosts, cluster.as_ref())?;
         show(name, &hosts, &plan);
         confirm_by(name.as_str(), self.yes, &format!("{name} will be uninstalled as planned, which cannot be undone"))?;
 
         if let Some(client) = &client {
             write_projects(client, &hosts, &plan)?;
-            give_back(client, &plan)?;
+            release_adopted(client, &plan)?;
             stop(client, &plan)?;
         }
         on_all(&hosts, "stopping the node", "stop the node", "leave")?;
-        let directories = each(&plan.projects, start).into_iter().collect::<Result<Vec<_>, _>>()?;
+        let directories = map_parallel(&plan.projects, start).into_iter().collect::<Result<Vec<_>, _>>()?;
         let removed = on_all(&hosts, "removing Postroad", "remove Postroad", "remove")?;
         saved::remove(name)?;
 
@@ -116,14 +118,14 @@ fn run_step(target: &Target, what: &str, step: &[&str]) -> Result<Facts, Failure
 
 fn on_all(hosts: &[Host], doing: &str, what: &str, step: &str) -> Result<Vec<Facts>, Failure> {
     let take = |host: &Host| {
-        say(&format!("{}: {doing}", host.node));
+        print_progress(&format!("{}: {doing}", host.node));
         run_step(&host.target, what, &[step])
     };
-    each(hosts, take).into_iter().collect()
+    map_parallel(hosts, take).into_iter().collect()
 }
 
-fn look(known: &saved::Host) -> Result<Host, Failure> {
-    let facts = shell::look(&known.target, &Program::default(), true)?.facts;
+fn inspect(known: &saved::Host) -> Result<Host, Failure> {
+    let facts = shell::inspect(&known.target, &Program::default(), true)?.facts;
     let progress = run_step(&known.target, "inspect the host", &["look"])?;
     // The inspection also fails for a node that has left. Unlike such a node, a broken node still has its service.
     let member = facts.membership().ok().flatten();
@@ -139,7 +141,7 @@ fn look(known: &saved::Host) -> Result<Host, Failure> {
     })
 }
 
-fn with_way_out(failure: Failure, cluster: &Name, node: &Name) -> Failure {
+fn with_recovery_hint(failure: Failure, cluster: &Name, node: &Name) -> Failure {
     if failure.kind != Kind::Unreachable {
         return failure;
     }
@@ -162,7 +164,7 @@ fn control_client(hosts: &[Host]) -> Result<Client, Failure> {
     Ok(Client::over_ssh(targets))
 }
 
-fn ask(client: &Client) -> Result<Cluster, Failure> {
+fn query_cluster(client: &Client) -> Result<Cluster, Failure> {
     let (list, _) = client.call(endpoint::NODE_LIST.request())?;
     let (page, _) = client.call(endpoint::WORKLOAD_PAGE.request())?;
     let mut workloads = Vec::new();
@@ -178,10 +180,15 @@ fn show(cluster: &Name, hosts: &[Host], plan: &Plan<'_>) {
     let removal = format!("The node keys, the systemd units and the binary are removed from {nodes}.");
     let context = format!("The context {cluster} is removed from this machine. The authority file is kept.");
     let mut lines = vec![format!("\nPlan for {cluster}:")];
-    for sentence in plan.fates.iter().map(String::as_str).chain([ENDS, removal.as_str(), STAYS, context.as_str()]) {
+    for sentence in plan.outcomes.iter().map(String::as_str).chain([
+        DESTROYED_NOTICE,
+        removal.as_str(),
+        KEPT_NOTICE,
+        context.as_str(),
+    ]) {
         lines.extend(wrap("  - ", sentence));
     }
-    say(&format!("{}\n", lines.join("\n")));
+    print_progress(&format!("{}\n", lines.join("\n")));
 }
 
 /// Writes each project's files while the project is still running, so that a failure here causes no downtime.
@@ -196,7 +203,7 @@ fn write_projects(client: &Client, hosts: &[Host], plan: &Plan<'_>) -> Result<()
     }
     for Project { name, host, services } in &plan.projects {
         let Some(services) = services else { continue };
-        say(&format!("{name}: writing its Compose file"));
+        print_progress(&format!("{name}: writing its Compose file"));
         let file: String = jobs::run(client, host.node.as_str(), Task::ExportProject { workload: (*name).clone() })?;
         let mut step = vec!["mark", name.as_str(), file.as_str()];
         step.extend_from_slice(services);
@@ -205,10 +212,10 @@ fn write_projects(client: &Client, hosts: &[Host], plan: &Plan<'_>) -> Result<()
     Ok(())
 }
 
-fn give_back(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
+fn release_adopted(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
     // The cluster does not hand back an original while another workload has a link to it.
-    for workload in plan.given_back.iter().chain(&plan.stopped) {
-        if plan.given_back.iter().any(|target| workload.spec.links.contains_key(&target.name)) {
+    for workload in plan.released.iter().chain(&plan.stopped) {
+        if plan.released.iter().any(|target| workload.spec.links.contains_key(&target.name)) {
             let mut spec = workload.spec.clone();
             spec.links.clear();
             spec.aliases.clear();
@@ -216,11 +223,12 @@ fn give_back(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
             client.send(endpoint::WORKLOAD_SET.with(&workload.name, &change))?;
         }
     }
-    for workload in &plan.given_back {
-        say(&format!("{}: switching back to its original container", workload.name));
-        let (is_removed, _) = wait::give_back(client, workload, &mut |reason| say(&format!("waiting: {reason}")))?;
+    for workload in &plan.released {
+        print_progress(&format!("{}: switching back to its original container", workload.name));
+        let (is_removed, _) =
+            wait::give_back(client, workload, &mut |reason| print_progress(&format!("waiting: {reason}")))?;
         if !is_removed {
-            return Err(overdue(workload, "has not switched back to its original container yet"));
+            return Err(timeout_error(workload, "has not switched back to its original container yet"));
         }
     }
     Ok(())
@@ -228,37 +236,37 @@ fn give_back(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
 
 fn stop(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
     for workload in &plan.stopped {
-        say(&format!("{}: stopping", workload.name));
+        print_progress(&format!("{}: stopping", workload.name));
         client.send(endpoint::WORKLOAD_ORDER.with(&workload.name, &WorkloadOrder::Stop))?;
     }
     for workload in &plan.stopped {
         let name = &workload.name;
         let waited = wait::wait(client, name, workload.status.as_ref(), Goal::Stopped, None, &mut |_| {})?;
         if !waited.is_reached {
-            return Err(overdue(workload, "has not stopped yet"));
+            return Err(timeout_error(workload, "has not stopped yet"));
         }
         if let Some(project) = plan.projects.iter().find(|project| project.name == name)
             && let Some(status) = data::status(&waited.workload)
             && (status.change.is_some() || status.owner != project.host.node.as_str())
         {
             let message = format!("the data of {name} started moving after the plan was created");
-            let hint = format!("Start it: postroad workload start {name}. {AGAIN}");
+            let hint = format!("Start it: postroad workload start {name}. {RESUME_HINT}");
             return Err(Failure::refused(code::DATA_IN_THE_WAY.as_str(), message).hint(hint));
         }
     }
     Ok(())
 }
 
-fn overdue(workload: &Workload, why: &str) -> Failure {
+fn timeout_error(workload: &Workload, why: &str) -> Failure {
     let name = &workload.name;
     Failure::timed_out(format!("{name} {why}"))
-        .hint(format!("To find the cause: postroad workload show {name}. {AGAIN}"))
+        .hint(format!("To find the cause: postroad workload show {name}. {RESUME_HINT}"))
 }
 
 /// Starts a project under Compose, and returns the directory that contains its files.
 fn start(project: &Project<'_>) -> Result<String, Failure> {
     let name = project.name;
-    say(&format!("{name}: starting under Compose"));
+    print_progress(&format!("{name}: starting under Compose"));
     let facts = run_step(&project.host.target, &format!("start {name}"), &["start", name.as_str()])?;
     Ok(facts.text("directory"))
 }

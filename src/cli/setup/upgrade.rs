@@ -40,8 +40,8 @@ use super::{
     configuration::Edit,
     host_program::{self, Replacements, host_release, node_release},
     program::{self, Program, unusable},
-    shell::{self, AGAIN, say},
-    steps::{self, patiently},
+    shell::{self, RESUME_HINT, print_progress},
+    steps::{self, retry},
 };
 use crate::{
     cli::{
@@ -94,18 +94,18 @@ impl Command {
         };
         let (programs, bytes) = Program::read_all(&self.package)?;
         let release = programs.version.as_deref().ok_or_else(|| unusable(&programs.title, "its release is unknown"))?;
-        let inspected = host_program::look(&hosts.targets(), &programs);
+        let inspected = host_program::inspect_hosts(&hosts.targets(), &programs);
         host_program::check_connects(&inspected)?;
         let (status, _) = context.call(endpoint::UPDATE_PAGE.request())?;
         // Retry, because an update in progress may be replacing the leader right now.
-        let roster = patiently(|| steps::roster(&hosts.client))?;
+        let roster = retry(|| steps::roster(&hosts.client))?;
         quorum::check(&hosts.client, &roster, &inspected, &self.skip, release)?;
         let members = Members::find(&roster, &inspected, &self.skip, &programs, release)?;
         let update = choose_update(status.run.as_ref(), &members, release)?;
         let planned = replacements(&members, &[], &programs, release);
         let changes = update != Update::Nothing || planned.describe().is_some();
         if changes {
-            say(&describe(&members, update, &planned, status.run.as_ref(), release, context.style));
+            print_progress(&describe(&members, update, &planned, status.run.as_ref(), release, context.style));
             confirm(self.yes, "the changes in this plan will be applied to the hosts")?;
         }
 
@@ -122,9 +122,9 @@ impl Command {
             }
         }
         let replaced = replacements(&members, &left, &programs, release);
-        replaced.carry_out(&bytes)?;
+        replaced.execute(&bytes)?;
         if !left.is_empty() {
-            let hint = format!("{AGAIN}. For details: postroad update status");
+            let hint = format!("{RESUME_HINT}. For details: postroad update status");
             return Err(Failure::failed("UPDATE_FAILED", format!("the update skipped {}", some(&left))).hint(hint));
         }
 
@@ -180,7 +180,7 @@ fn describe(
     let mut steps = Vec::new();
     match update {
         Update::Start => {
-            let reloaded = some(members.trusting().iter().map(|member| member.name));
+            let reloaded = some(members.nodes_needing_key().iter().map(|member| member.name));
             steps.push(format!("reload {reloaded} one at a time, to trust a temporary signing key for this upgrade"));
             let outdated = some(members.outdated().map(|member| member.name));
             steps.push(format!(
@@ -217,32 +217,32 @@ fn describe(
 
 /// Makes the nodes trust a new key, starts the update, and follows it until it finishes.
 fn start(context: &Context, members: &Members<'_>, programs: &Program, bytes: &[u8]) -> Result<Output, Failure> {
-    say("packing the release");
+    print_progress("packing the release");
     let mut archives = Vec::new();
     for program in programs.all() {
         if members.outdated().any(|member| programs.for_machine(&member.host.facts.text("machine")) == program) {
-            archives.push((program.title.as_str(), archive_of(program, bytes)?));
+            archives.push((program.title.as_str(), build_archive(program, bytes)?));
         }
     }
     let release = OwnRelease::sign(&archives)?;
-    let trusting = members.trusting();
+    let trusting = members.nodes_needing_key();
     for member in &trusting {
-        say(&format!("{}: adding the temporary signing key", member.name));
-        trust(member, &release.public_key)?;
-        patiently(|| release.check_accepted(context, member.name)).map_err(|failure| failure.hint(AGAIN))?;
+        print_progress(&format!("{}: adding the temporary signing key", member.name));
+        reload_with_key(member, &release.public_key)?;
+        retry(|| release.check_accepted(context, member.name)).map_err(|failure| failure.hint(RESUME_HINT))?;
         if member.role != Role::Node {
             // Give lease holders time to reconnect to this voter before the next voter is reloaded.
             thread::sleep(REPORT_INTERVAL);
         }
     }
     let controls = trusting.iter().filter(|member| member.role == Role::Control);
-    let through = context.through(controls.map(|member| member.host.target.clone()).collect());
-    say("starting the update. If this command is interrupted, run it again to finish upgrading the hosts");
+    let through = context.via_hosts(controls.map(|member| member.host.target.clone()).collect());
+    print_progress("starting the update. If this command is interrupted, run it again to finish upgrading the hosts");
     release.install(&through)
 }
 
 /// Reloads the node with an additional key. Its configuration file is left unchanged, so the next reload drops the key.
-fn trust(member: &Member<'_>, key: &str) -> Result<(), Failure> {
+fn reload_with_key(member: &Member<'_>, key: &str) -> Result<(), Failure> {
     let target = &member.host.target;
     let what = "add the temporary signing key";
     let configuration = steps::read_configuration(target, what)?;
@@ -254,7 +254,7 @@ fn trust(member: &Member<'_>, key: &str) -> Result<(), Failure> {
 }
 
 /// Returns the update archive for a binary. `bytes` holds the contents of all binaries.
-fn archive_of(program: &Program, bytes: &[u8]) -> Result<Vec<u8>, Failure> {
+fn build_archive(program: &Program, bytes: &[u8]) -> Result<Vec<u8>, Failure> {
     let title = &program.title;
     if let Some(tarball) = &program.tarball {
         return input::read_bytes(tarball, program::BYTES_MAX).map_err(|error| unusable(title, error));

@@ -101,7 +101,7 @@ fn name(control: &ControlView, node: NodeId) -> String {
 
 fn control_line(control: &ControlView, now: WallTime) -> String {
     let voters = control.voters().count();
-    let there = control.voters().filter(|member| member.live != Some(false)).count();
+    let reachable = control.voters().filter(|member| member.live != Some(false)).count();
     let learners = control.members.len() - voters;
     let learners = if learners == 0 { String::new() } else { format!(", {learners} non-voting") };
     let leader = match control.leader {
@@ -119,9 +119,9 @@ fn control_line(control: &ControlView, now: WallTime) -> String {
     });
     let log = format::count(control.log);
     // Only the leader knows which voters are reachable.
-    let there =
-        if control.voters().all(|member| member.live.is_some()) { format!("{there} of ") } else { String::new() };
-    format!("{there}{voters} voting{learners}, {leader}, log {log}{slowest}")
+    let reachable =
+        if control.voters().all(|member| member.live.is_some()) { format!("{reachable} of ") } else { String::new() };
+    format!("{reachable}{voters} voting{learners}, {leader}, log {log}{slowest}")
 }
 
 fn relays_line(status: &Status) -> String {

@@ -26,9 +26,9 @@ use serde_json::json;
 use crate::cli::{Context, read, token};
 
 /// How long the node may be unresponsive. This is longer than a handover plus the rollback of a binary that hangs.
-const SILENCE_MAX: Duration = Duration::from_mins(2);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_mins(2);
 
-const FOLLOW_AGAIN: &str = "To follow it: postroad update status --follow";
+const FOLLOW_HINT: &str = "To follow it: postroad update status --follow";
 
 #[derive(Debug, Default, Args)]
 pub(super) struct Follow {
@@ -40,14 +40,14 @@ pub(super) struct Follow {
     wait: Option<Duration>,
 }
 
-fn run_of(output: &Output) -> Result<RunStatus, Failure> {
+fn read_run(output: &Output) -> Result<RunStatus, Failure> {
     let status: UpdateStatus = read(output)?;
-    status.run.ok_or_else(|| Failure::unreachable("the update has not reached this node yet").hint(FOLLOW_AGAIN))
+    status.run.ok_or_else(|| Failure::unreachable("the update has not reached this node yet").hint(FOLLOW_HINT))
 }
 
 /// Sets a response's text to the state of its update and the next steps.
 pub(super) fn summarized(output: Output) -> Result<Output, Failure> {
-    let run = run_of(&output)?;
+    let run = read_run(&output)?;
     let lines = [Some(format!("The {}", run.summary())), run.advice()];
     Ok(Output { human: lines.into_iter().flatten().collect::<Vec<_>>().join("\n"), ..output })
 }
@@ -57,12 +57,14 @@ impl Follow {
     pub(super) fn run(&self, context: &Context, first: Output) -> Result<Output, Failure> {
         if self.no_wait {
             let mut output = summarized(first)?;
-            output.human = format!("{}\n{FOLLOW_AGAIN}", output.human);
+            output.human = format!("{}\n{FOLLOW_HINT}", output.human);
             return Ok(output);
         }
-        let mut shown =
-            Shown { progress: ProgressOutput::new(context.style, context.global.json), last: BTreeMap::new() };
-        if run_of(&first)?.is_active() {
+        let mut shown = ProgressPrinter {
+            progress: ProgressOutput::new(context.style, context.global.json),
+            last: BTreeMap::new(),
+        };
+        if read_run(&first)?.is_active() {
             shown.progress.line(context.style.dim("The update continues if you press Ctrl-C"));
         }
         let client = context.client()?;
@@ -72,30 +74,30 @@ impl Follow {
     }
 
     /// Polls the update, and returns the last response.
-    async fn watch(&self, client: &Client, mut output: Output, shown: &mut Shown) -> Result<Output, Failure> {
-        let mut run = run_of(&output)?;
-        let began = Instant::now();
-        let mut answered = began;
+    async fn watch(&self, client: &Client, mut output: Output, shown: &mut ProgressPrinter) -> Result<Output, Failure> {
+        let mut run = read_run(&output)?;
+        let started = Instant::now();
+        let mut last_response = started;
         loop {
             shown.show(&run);
-            if !run.is_active() || self.wait.is_some_and(|wait| began.elapsed() >= wait) {
+            if !run.is_active() || self.wait.is_some_and(|wait| started.elapsed() >= wait) {
                 return Ok(output);
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let answer = client.fetch(&endpoint::UPDATE_PAGE.request()).await;
-            match answer.and_then(|answer| Ok((run_of(&answer)?, answer))) {
+            let response = client.fetch(&endpoint::UPDATE_PAGE.request()).await;
+            match response.and_then(|response| Ok((read_run(&response)?, response))) {
                 Ok((next, _)) if next.id > run.id => {
                     let message = format!("the {} superseded the {}", next.title(), run.title());
-                    return Err(Failure::failed("UPDATE_STOPPED", message).hint(FOLLOW_AGAIN));
+                    return Err(Failure::failed("UPDATE_STOPPED", message).hint(FOLLOW_HINT));
                 }
                 // A control node that has just started may not have applied the newest entries yet.
-                Ok((next, _)) if next.changed < run.changed => answered = Instant::now(),
-                Ok((next, answer)) => {
+                Ok((next, _)) if next.changed < run.changed => last_response = Instant::now(),
+                Ok((next, response)) => {
                     run = next;
-                    output = answer;
-                    answered = Instant::now();
+                    output = response;
+                    last_response = Instant::now();
                 }
-                Err(_) if answered.elapsed() < SILENCE_MAX => {}
+                Err(_) if last_response.elapsed() < UNREACHABLE_TIMEOUT => {}
                 Err(failure) => {
                     let hint = "The update continues. On another control node, run: postroad update status --follow";
                     return Err(failure.hint(hint));
@@ -107,7 +109,7 @@ impl Follow {
 
 /// Converts the last response about the update into the command's result.
 fn outcome(output: Output) -> Result<Output, Failure> {
-    let run = run_of(&output)?;
+    let run = read_run(&output)?;
     let failure = match run.state {
         RunState::Running => return Ok(Output { exit: Some(Kind::TimedOut), ..summarized(output)? }),
         RunState::Finished if run.failure().is_none() => {
@@ -124,12 +126,12 @@ fn outcome(output: Output) -> Result<Output, Failure> {
 }
 
 /// Tracks what has been printed for each node.
-struct Shown {
+struct ProgressPrinter {
     progress: ProgressOutput,
     last: BTreeMap<NodeId, (Phase, String)>,
 }
 
-impl Shown {
+impl ProgressPrinter {
     fn show(&mut self, run: &RunStatus) {
         let is_first = self.last.is_empty();
         let mut nodes: Vec<&NodeStep> = run.nodes.iter().collect();

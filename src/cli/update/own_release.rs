@@ -22,7 +22,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::{
     follow::Follow,
     start,
-    upload::{self, LocalArchive, about},
+    upload::{self, LocalArchive, with_path},
 };
 use crate::cli::Context;
 
@@ -55,7 +55,7 @@ impl OwnRelease {
             let name = Path::new(*name);
             let file = in_memory(content).map_err(unsigned)?;
             let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
-            let description = archive::inspect(&file).map_err(|refusal| about(name, refusal))?;
+            let description = archive::inspect(&file).map_err(|failure| with_path(name, failure))?;
             let (id, bytes) = archive::digest(content.as_slice()).map_err(unsigned)?;
             let signature = signer.sign(upload::open(&path)?, "for one upgrade").map_err(unsigned)?;
             let archive = Archive { id, bytes, signature, key: key.id.clone(), description };
@@ -82,7 +82,7 @@ impl OwnRelease {
 
     /// Starts the update, and follows it until it finishes. The context must use control nodes that trust the key.
     pub(in crate::cli) fn install(&self, context: &Context) -> Result<Output, Failure> {
-        start::begin(context, &self.archives, &self.request(), &Follow::default())
+        start::start(context, &self.archives, &self.request(), &Follow::default())
     }
 }
 

@@ -19,7 +19,7 @@ use postroad_services::release::{
 };
 use serde_json::json;
 
-use super::upload::{self, about};
+use super::upload::{self, with_path};
 use crate::cli::{context::Context, passphrase};
 
 const PROMPT: &str = "Signing key passphrase: ";
@@ -83,7 +83,7 @@ impl Verb {
     }
 }
 
-fn unwritten(path: &Path, why: impl std::fmt::Display) -> Failure {
+fn write_error(path: &Path, why: impl std::fmt::Display) -> Failure {
     Failure::failed("SIGNING_FILE_UNWRITTEN", format!("could not write {}: {why}", path.display()))
 }
 
@@ -93,8 +93,9 @@ fn exists(path: &Path) -> Failure {
 }
 
 fn write_new(path: &Path, mode: u32, text: &str) -> Result<(), Failure> {
-    let failed =
-        |error: io::Error| if error.kind() == ErrorKind::AlreadyExists { exists(path) } else { unwritten(path, error) };
+    let failed = |error: io::Error| {
+        if error.kind() == ErrorKind::AlreadyExists { exists(path) } else { write_error(path, error) }
+    };
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(failed)?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(|error| {
         let _ = fs::remove_file(path);
@@ -114,7 +115,7 @@ fn keygen(secret: &Path, passphrase_file: Option<&Path>, is_plain: bool) -> Resu
         return Err(exists(taken));
     }
     let passphrase = (!is_plain).then(|| passphrase::choose_for(PROMPT, passphrase_file)).transpose()?;
-    let key = NewKey::generate(passphrase).map_err(|why| unwritten(secret, why))?;
+    let key = NewKey::generate(passphrase).map_err(|why| write_error(secret, why))?;
     write_new(secret, 0o600, &key.secret_file)?;
     write_new(&public, 0o644, &key.public_file).inspect_err(|_| drop(fs::remove_file(secret)))?;
     let human = format!(
@@ -135,7 +136,7 @@ fn keygen(secret: &Path, passphrase_file: Option<&Path>, is_plain: bool) -> Resu
     Ok(Output::new(data, human))
 }
 
-fn release_of(description: &Description) -> String {
+fn describe_release(description: &Description) -> String {
     format!("postroad {} for {}", description.version, description.architecture)
 }
 
@@ -143,26 +144,28 @@ fn sign(path: &Path, key: &Path, passphrase_file: Option<&Path>) -> Result<Outpu
     let unusable = |why: String| {
         Failure::failed("SIGNING_KEY_UNUSABLE", format!("could not sign with the key {}: {why}", key.display()))
     };
-    let description = archive::inspect(&upload::open(path)?).map_err(|refusal| about(path, refusal))?;
+    let description = archive::inspect(&upload::open(path)?).map_err(|failure| with_path(path, failure))?;
     let text = input::read_secret(key).map_err(|error| unusable(error.to_string()))?;
     let mut signer = Signer::parse(&text).map_err(unusable)?;
     if signer.is_locked() {
         signer = signer.unlock(passphrase::read_for(PROMPT, passphrase_file)?).map_err(unusable)?;
     }
-    let release = release_of(&description);
+    let release = describe_release(&description);
     let signature = signer.sign(upload::open(path)?, &release).map_err(unusable)?;
     let id = Signature::parse(&signature)?.key();
-    let beside = upload::signature_path(path);
-    fs::write(&beside, signature).map_err(|error| unwritten(&beside, error))?;
-    let human = format!("signed {release} with key {id}; wrote the signature to {}", quoted_path(&beside));
-    let data = json!({ "key": id, "signature_file": beside.to_string_lossy(), "description": description });
+    let signature_file = upload::signature_path(path);
+    fs::write(&signature_file, signature).map_err(|error| write_error(&signature_file, error))?;
+    let human = format!("signed {release} with key {id}; wrote the signature to {}", quoted_path(&signature_file));
+    let data = json!({ "key": id, "signature_file": signature_file.to_string_lossy(), "description": description });
     Ok(Output::new(data, human))
 }
 
 fn verify(context: &Context, path: &Path) -> Result<Output, Failure> {
     let keys = TrustedKeys::parse(&context.load_config()?.config.update.keys)?;
     let archive = upload::read_one(path)?.archive;
-    keys.verify(&Signature::parse(&archive.signature)?, &upload::open(path)?).map_err(|error| about(path, error))?;
-    let human = format!("{} is {}, signed by key {}", path.display(), release_of(&archive.description), archive.key);
+    keys.verify(&Signature::parse(&archive.signature)?, &upload::open(path)?)
+        .map_err(|error| with_path(path, error))?;
+    let human =
+        format!("{} is {}, signed by key {}", path.display(), describe_release(&archive.description), archive.key);
     Ok(Output::new(json!({ "id": archive.id, "key": archive.key, "description": archive.description }), human))
 }

@@ -42,7 +42,7 @@ pub(super) struct Start {
     follow: Follow,
 }
 
-fn observation(text: &str) -> Result<Duration, String> {
+fn observation(text: &str) -> Result<Duration, token::LifetimeError> {
     if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { token::lifetime(text) }
 }
 
@@ -66,12 +66,12 @@ impl Start {
         let files = upload::read(&self.release.archives)?;
         let observe_seconds = self.observe.map(|time| time.as_secs());
         let request = UpdateStart { observe_seconds, force: self.force, ..self.release.request(&files) };
-        begin(context, &files, &request, &self.follow)
+        start(context, &files, &request, &self.follow)
     }
 }
 
 /// Uploads the archives, starts the update and follows it.
-pub(super) fn begin(
+pub(super) fn start(
     context: &Context,
     files: &[LocalArchive],
     request: &UpdateStart,
@@ -97,7 +97,7 @@ pub(super) fn begin(
 fn accepted_plan(context: &Context, request: &UpdateStart) -> Result<(Output, Plan), Failure> {
     let (plan, output) = context.call(endpoint::UPDATE_PLAN.with(request))?;
     match plan.refusal {
-        Some(refusal) => Err(Failure::from(refusal).details(json!({ "plan": output.data }))),
+        Some(failure) => Err(Failure::from(failure).details(json!({ "plan": output.data }))),
         None => Ok((output, plan)),
     }
 }

@@ -31,9 +31,9 @@ use postroad_services::release::{
 use crate::cli::context::{self, Context};
 
 /// How long to wait for control nodes whose download of an archive has stalled, for example because of a full disk.
-const SPREAD_STALL_MAX: Duration = Duration::from_secs(30);
+const REPLICATION_STALL_MAX: Duration = Duration::from_secs(30);
 
-const SPREAD_POLL: Duration = Duration::from_millis(100);
+const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A local archive. Its signature is well-formed, but has not been verified yet.
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ pub(super) fn signature_path(archive: &Path) -> PathBuf {
 }
 
 /// Prefixes an error message with the path of the file that caused it.
-pub(super) fn about(path: &Path, failure: impl Into<Failure>) -> Failure {
+pub(super) fn with_path(path: &Path, failure: impl Into<Failure>) -> Failure {
     let failure = failure.into();
     Failure { message: format!("{}: {}", path.display(), failure.message), ..failure }
 }
@@ -73,14 +73,14 @@ pub(super) fn open(path: &Path) -> Result<File, Failure> {
 pub(super) fn read_one(path: &Path) -> Result<LocalArchive, Failure> {
     let file = open(path)?;
     let (id, bytes) = archive::digest(&file).map_err(|error| unreadable(path, error))?;
-    let description = archive::inspect(&file).map_err(|refusal| about(path, refusal))?;
-    let beside = signature_path(path);
+    let description = archive::inspect(&file).map_err(|failure| with_path(path, failure))?;
+    let signature_file = signature_path(path);
     let no_signature = |error: io::Error| match error.kind() {
-        ErrorKind::NotFound => signature::invalid(&format!("the signature {} is missing", beside.display())),
-        _ => signature::invalid(&format!("could not read the signature {}: {error}", beside.display())),
+        ErrorKind::NotFound => signature::invalid(&format!("the signature {} is missing", signature_file.display())),
+        _ => signature::invalid(&format!("could not read the signature {}: {error}", signature_file.display())),
     };
-    let signature = input::read_text(&beside, SIGNATURE_BYTES_MAX as u64).map_err(no_signature)?;
-    let key = Signature::parse(&signature).map_err(|refusal| about(&beside, refusal))?.key();
+    let signature = input::read_text(&signature_file, SIGNATURE_BYTES_MAX as u64).map_err(no_signature)?;
+    let key = Signature::parse(&signature).map_err(|failure| with_path(&signature_file, failure))?.key();
     let archive = Archive { id, bytes, signature, key, description };
     Ok(LocalArchive { path: path.to_owned(), name: path.to_owned(), archive })
 }
@@ -119,10 +119,10 @@ pub(super) fn send(
 ) -> Result<Vec<String>, Failure> {
     let send_all = || {
         for local in archives {
-            upload(context, local, progress).map_err(|failure| about(&local.name, failure))?;
+            upload(context, local, progress).map_err(|failure| with_path(&local.name, failure))?;
         }
         // Distribute only after all uploads succeeded, so that a rejected archive reaches no other node.
-        archives.iter().map(|local| spread(context, local, progress)).collect::<Result<Vec<_>, _>>()
+        archives.iter().map(|local| await_replication(context, local, progress)).collect::<Result<Vec<_>, _>>()
     };
     let warnings = send_all();
     progress.end_progress();
@@ -151,7 +151,11 @@ fn upload(context: &Context, local: &LocalArchive, progress: &ProgressOutput) ->
 
 /// Waits until every reachable control node has the archive. A majority is required, so that the update can continue as
 /// long as the cluster has quorum.
-fn spread(context: &Context, local: &LocalArchive, progress: &ProgressOutput) -> Result<Vec<String>, Failure> {
+fn await_replication(
+    context: &Context,
+    local: &LocalArchive,
+    progress: &ProgressOutput,
+) -> Result<Vec<String>, Failure> {
     let name = local.name.display();
     let mut furthest = 0;
     let mut progressed = Instant::now();
@@ -162,24 +166,24 @@ fn spread(context: &Context, local: &LocalArchive, progress: &ProgressOutput) ->
             furthest = bytes;
             progressed = Instant::now();
         }
-        let lacking: Vec<&ArchiveHolder> = controls.iter().filter(|control| !control.is_whole).collect();
-        let is_enough = 2 * lacking.len() < controls.len();
-        let is_stalled = progressed.elapsed() > SPREAD_STALL_MAX;
+        let missing: Vec<&ArchiveHolder> = controls.iter().filter(|control| !control.is_whole).collect();
+        let is_enough = 2 * missing.len() < controls.len();
+        let is_stalled = progressed.elapsed() > REPLICATION_STALL_MAX;
         let why = |control: &&ArchiveHolder| {
             let why = control.error.as_deref().unwrap_or("the transfer has stalled; see its log");
             format!("control node {} does not have {name}: {why}", control.node)
         };
-        if is_enough && (is_stalled || lacking.iter().all(|control| control.error.is_some())) {
-            return Ok(lacking.iter().map(why).collect());
+        if is_enough && (is_stalled || missing.iter().all(|control| control.error.is_some())) {
+            return Ok(missing.iter().map(why).collect());
         }
         if is_stalled {
-            let lacking = lacking.iter().map(why).collect::<Vec<_>>().join("; ");
-            let message = format!("a majority of the control nodes must have the archive, but {lacking}");
+            let missing = missing.iter().map(why).collect::<Vec<_>>().join("; ");
+            let message = format!("a majority of the control nodes must have the archive, but {missing}");
             let hint = "Start any control nodes that are down, check their free disk space, and run the command again";
             return Err(Refusal::new(code::RELEASE_UNAVAILABLE, message, hint).into());
         }
         let share = bytes as f64 / (local.archive.bytes as f64 * controls.len() as f64);
         progress.progress(share, &format!("copying {name} to the other control nodes"));
-        thread::sleep(SPREAD_POLL);
+        thread::sleep(REPLICATION_POLL_INTERVAL);
     }
 }

@@ -40,7 +40,7 @@ use super::{
     check::{Report, addresses::find_taken, finding, standby},
     data::measure::Subject,
     examination::examine,
-    flags::OF_ADOPTION,
+    flags::ADOPTION_FLAGS,
     follow::Following,
     images, mounts,
     place::{SELINUX, may_have_selinux},
@@ -66,7 +66,7 @@ fn engine_name(text: &str) -> Result<String, String> {
 }
 
 /// A container or project to adopt, and the host that it runs on.
-struct Found {
+struct AdoptionTarget {
     host: EngineHost,
     description: Description,
     /// The extra privileges that its replicas would have on other hosts.
@@ -75,14 +75,14 @@ struct Found {
 }
 
 impl Which {
-    fn find(&self, client: &Client, name: &Name, mut hosts: Hosts) -> Result<Found, Failure> {
+    fn find(&self, client: &Client, name: &Name, mut hosts: Hosts) -> Result<AdoptionTarget, Failure> {
         let (query, what) = match (&self.container, &self.project) {
             (Some(name), _) => (OriginalQuery::Container(name.clone()), format!("container {name}")),
             (_, Some(name)) => (OriginalQuery::Project(name.clone()), format!("Compose project {name}")),
             _ => (OriginalQuery::Any(name.to_string()), format!("container or Compose project {name}")),
         };
-        let answers = hosts.ask::<Option<Description>>(client, &Task::Describe(query))?;
-        let mut found: Vec<_> = answers.into_iter().filter_map(|(host, found)| Some((host, found?))).collect();
+        let responses = hosts.ask::<Option<Description>>(client, &Task::Describe(query))?;
+        let mut found: Vec<_> = responses.into_iter().filter_map(|(host, found)| Some((host, found?))).collect();
         // Prefer a running match over stopped ones with the same name on other hosts.
         if found.iter().any(|(_, description)| !description.containers.is_empty()) {
             found.retain(|(_, description)| !description.containers.is_empty());
@@ -122,11 +122,11 @@ impl Which {
             description.obstacles.push(finding("ANSWER_MALFORMED", message, hint));
             Vec::new()
         });
-        Ok(Found { host, description, privileges, warnings: hosts.warnings })
+        Ok(AdoptionTarget { host, description, privileges, warnings: hosts.warnings })
     }
 }
 
-impl Found {
+impl AdoptionTarget {
     /// Describes what was found, except for mounts. `on` lists the workload's nodes, starting with the original's.
     fn lines(&self, name: &Name, containers: &ContainerSpec, on: &[String]) -> Vec<String> {
         let node = &self.host.node;
@@ -159,12 +159,15 @@ impl Found {
 
     /// Returns the warnings that apply. Those about other hosts are dropped if the workload `stays` on its node.
     fn notes(&self, stays: bool) -> impl Iterator<Item = &Obstacle> {
-        self.description.warnings.iter().filter(move |note| !stays || !mounts::OF_OTHER_HOSTS.contains(&&*note.code))
+        self.description
+            .warnings
+            .iter()
+            .filter(move |note| !stays || !mounts::MULTI_HOST_WARNINGS.contains(&&*note.code))
     }
 
     /// Returns an obstacle if no second node in `on` has a working engine (AV-3). A single explicit node needs no
     /// spare.
-    fn lack_of_spare(&self, page: &EnginePage, on: &[String], fits: impl Fn(&EngineHost) -> bool) -> Option<Obstacle> {
+    fn missing_spare(&self, page: &EnginePage, on: &[String], fits: impl Fn(&EngineHost) -> bool) -> Option<Obstacle> {
         let hosts = Hosts::choose(page, None, on).map(|hosts| hosts.usable).unwrap_or_default();
         let has_spare = hosts.iter().any(|host| host.id != self.host.id && fits(host));
         (!has_spare && on.len() != 1).then(|| {
@@ -183,7 +186,7 @@ impl Found {
         let kind = if self.description.is_project { ContainerKind::Compose } else { flags.kind().unwrap_or_default() };
         flags.check_kind(name, Some(kind))?;
         let mut draft = Draft::new(name, flags.new_spec(Some(kind))?);
-        urls::spread(context, &mut draft, flags, None)?;
+        urls::assign(context, &mut draft, flags, None)?;
         Ok(draft)
     }
 
@@ -235,12 +238,12 @@ pub(super) fn check(
 ) -> Result<Output, Failure> {
     let is_named = host.is_some() || which.container.is_some() || which.project.is_some();
     let mut given = Vec::new();
-    for flag in OF_ADOPTION {
+    for flag in ADOPTION_FLAGS {
         given.extend(flags.values(flag).into_iter().map(|value| Argument::new(flag, value)));
     }
     let client = context.client()?;
     let unknown = match present::workload(&client, name) {
-        Ok(_) if is_named || !given.is_empty() => return Err(taken(name)),
+        Ok(_) if is_named || !given.is_empty() => return Err(name_in_use(name)),
         Ok((workload, _)) => return Ok(examine(&client, &workload).output(name, context.style)),
         Err(failure) if present::is_unknown_workload(&failure) => failure,
         Err(failure) => return Err(failure),
@@ -274,8 +277,8 @@ pub(super) fn check(
         }
     }
     let is_anchored = containers.anchor().is_some();
-    let lack = found.lack_of_spare(&page, &[], |_| true).filter(|_| !is_anchored);
-    let stays = is_anchored || lack.is_some();
+    let no_spare = found.missing_spare(&page, &[], |_| true).filter(|_| !is_anchored);
+    let stays = is_anchored || no_spare.is_some();
     let few_relays = (page.relays < VOTERS_MIN && !stays).then(|| {
         let message = format!("strict mode requires {VOTERS_MIN} relays, but the cluster has {}", page.relays);
         finding(
@@ -287,7 +290,7 @@ pub(super) fn check(
     let mut report = Report {
         promises: found.lines(name, &containers, &[]),
         found: obstacles,
-        notes: found.notes(stays).cloned().chain(lack).chain(few_relays).collect(),
+        notes: found.notes(stays).cloned().chain(no_spare).chain(few_relays).collect(),
         has_outage: false,
     };
     let has_data = containers.anchor().is_some_and(|anchor| anchor.is_data());
@@ -309,7 +312,7 @@ pub(super) fn check(
     Ok(output.warn(warnings))
 }
 
-pub(super) fn taken(name: &Name) -> Failure {
+pub(super) fn name_in_use(name: &Name) -> Failure {
     Failure::refused("NAME_TAKEN", format!("workload {name} already exists"))
         .hint(format!("Choose a different name. To see the existing workload: postroad workload show {name}"))
 }
@@ -326,7 +329,7 @@ pub(super) fn adopt(
     flags.refuse_restart(name, &plain)?;
     let client = context.client()?;
     if present::workload(&client, name).is_ok() {
-        return Err(taken(name));
+        return Err(name_in_use(name));
     }
     let page = jobs::engines(&client)?;
     let mut found = which.find(&client, name, Hosts::choose(&page, flags.host(), &plain.on)?)?;
@@ -352,8 +355,8 @@ pub(super) fn adopt(
         draft.spec.on[..=place].rotate_right(1);
     }
     let on = draft.spec.on.clone();
-    if let Some(lack) = found.lack_of_spare(&page, &on, |_| true) {
-        return Err(refusal(&[lack]));
+    if let Some(no_spare) = found.missing_spare(&page, &on, |_| true) {
+        return Err(refusal(&[no_spare]));
     }
     draft.define(description, flags, service_with_port)?;
     let notes = found
@@ -375,16 +378,16 @@ pub(super) fn adopt(
     confirm(yes, &question)?;
     draft.pin(&client, &found.host, &description.images, &mut |progress| images::print(context, progress))?;
     let pins = || draft.spec.containers.iter().flat_map(|containers| containers.images.values());
-    if let Some(lack) = found.lack_of_spare(&page, &on, |host| pins().all(|pin| pin.fits(&host.engine.platform))) {
-        return Err(refusal(&[lack]));
+    if let Some(no_spare) = found.missing_spare(&page, &on, |host| pins().all(|pin| pin.fits(&host.engine.platform))) {
+        return Err(refusal(&[no_spare]));
     }
     draft.warnings.extend_from_slice(&found.warnings);
     draft.warn_of_default_mode(flags);
     draft.original = Some(found.original());
-    mounts::settle(context, &mut draft, None, None, true)?;
+    mounts::resolve(context, &mut draft, None, None, true)?;
     draft.settle_failover(flags, None);
     super::check::forwarded::warn(&context.client()?, &mut draft, None)?;
-    mounts::provide(context, &mut draft, true)?;
+    mounts::create_sources(context, &mut draft, true)?;
     urls::publish(context, &mut draft, flags, None, Some(yes))?;
     let output = change::add_draft(context, draft, &Following { detach, timeout: None })?;
     let undo = format!("To undo: postroad workload disable {name} --on {}", found.host.node);

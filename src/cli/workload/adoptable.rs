@@ -32,11 +32,11 @@ pub(super) fn list(context: &Context) -> Result<Output, Failure> {
     let Hosts { usable, mut warnings } = Hosts::choose(&jobs::engines(&client)?, None, &[])?;
     let workloads = client.call(endpoint::WORKLOAD_PAGE.request())?.0.workloads;
     let taken: Vec<&str> = workloads.iter().map(|status| status.name.as_str()).collect();
-    let mut answers = jobs::run_on_all_within(&client, &usable, &Task::ListRunning, WAIT_MAX)?;
-    answers.stable_sort_by(|one, other| one.0.cmp(&other.0));
+    let mut responses = jobs::run_on_all_within(&client, &usable, &Task::ListRunning, WAIT_MAX)?;
+    responses.stable_sort_by(|one, other| one.0.cmp(&other.0));
     let mut page = AdoptablePage::default();
-    for (node, answer) in answers {
-        let containers = match answer.and_then(|answer| read::<Vec<RunningContainer>>(&answer)) {
+    for (node, response) in responses {
+        let containers = match response.and_then(|response| read::<Vec<RunningContainer>>(&response)) {
             Ok(containers) => containers,
             Err(failure) => {
                 warnings.push(describe_failure(&node, &failure));

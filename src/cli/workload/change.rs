@@ -38,7 +38,7 @@ pub(super) enum Undo {
 pub(super) fn add(context: &Context, name: &Name, flags: &Flags, yes: bool, detach: bool) -> Result<Output, Failure> {
     let mut draft = Draft::added(name, flags)?;
     images::resolve(context, &mut draft, flags, None, yes)?;
-    mounts::provide(context, &mut draft, yes)?;
+    mounts::create_sources(context, &mut draft, yes)?;
     urls::publish(context, &mut draft, flags, None, Some(yes))?;
     draft.warn_of_default_mode(flags);
     add_draft(context, draft, &Following { detach, timeout: None }).map(|output| with_undo(name, output))
@@ -46,25 +46,25 @@ pub(super) fn add(context: &Context, name: &Name, flags: &Flags, yes: bool, deta
 
 /// Adds a workload and waits until it is running and any original has a keeper. On timeout, gives the original back.
 pub(super) fn add_draft(context: &Context, draft: Draft, following: &Following) -> Result<Output, Failure> {
-    let answer = context.change(Wanted::Workload(&draft))?;
-    await_addition(context, draft, answer, following)
+    let response = context.change(Wanted::Workload(&draft))?;
+    await_addition(context, draft, response, following)
 }
 
-fn await_addition(context: &Context, draft: Draft, answer: Output, following: &Following) -> Result<Output, Failure> {
+fn await_addition(context: &Context, draft: Draft, response: Output, following: &Following) -> Result<Output, Failure> {
     if following.detach {
-        let output = draft.done.add_to(at_once(answer, Outcome::Detached)?);
+        let output = draft.done.add_to(result_without_wait(response, Outcome::Detached)?);
         return Ok(output.warn(draft.warnings).warn(addresses::odd_paths(&draft.spec.from)));
     }
     let output = wait(context, &draft.name, None, Goal::Added, following.timeout)?;
-    conclude_addition(context, draft, output)
+    addition_result(context, draft, output)
 }
 
 /// Builds the result of an addition from the output of its wait.
-pub(super) fn conclude_addition(context: &Context, draft: Draft, output: Output) -> Result<Output, Failure> {
+pub(super) fn addition_result(context: &Context, draft: Draft, output: Output) -> Result<Output, Failure> {
     let Draft { name, spec, original, mut warnings, mut done, .. } = draft;
     warnings.extend(addresses::odd_paths(&spec.from));
     let has_https = !read::<Workload>(&output)?.certificates.is_empty();
-    let output = waited(output);
+    let output = with_wait_outcome(output);
     if original.is_some() && output.exit.is_some() {
         return Err(give_back::undo_adoption(context, &read(&output)?));
     }
@@ -100,12 +100,12 @@ fn with_undo(name: &Name, output: Output) -> Output {
 }
 
 /// Builds the result of a command that does not wait.
-fn at_once(answer: Output, outcome: Outcome) -> Result<Output, Failure> {
-    Ok(outcome.mark(Output { human: text::state(&read(&answer)?), ..answer }))
+fn result_without_wait(response: Output, outcome: Outcome) -> Result<Output, Failure> {
+    Ok(outcome.mark(Output { human: text::state(&read(&response)?), ..response }))
 }
 
 /// Sets the outcome of a wait for anything other than a rollout.
-pub(super) fn waited(output: Output) -> Output {
+pub(super) fn with_wait_outcome(output: Output) -> Output {
     if output.exit.is_some() { Outcome::TimedOut.mark(output) } else { Outcome::Done.mark(output) }
 }
 
@@ -142,7 +142,7 @@ pub(super) fn set(
             confirm(yes, &question)?;
         }
     }
-    mounts::provide(context, &mut draft, yes)?;
+    mounts::create_sources(context, &mut draft, yes)?;
     urls::publish(context, &mut draft, flags, Some(&before), Some(yes))?;
     if !flags.has("url") {
         draft.warnings.extend(addresses::replaced(&before.spec.from, &draft.spec.from));
@@ -168,40 +168,40 @@ pub(super) fn set_draft(
     undo: Undo,
 ) -> Result<Output, Failure> {
     let steps = plan(Wanted::Workload(&draft), &Present::from(before.clone()))?;
-    let answer = carry_out(&context.client()?, &steps)?;
-    await_change(context, before, draft, answer, following, subject, undo)
+    let response = carry_out(&context.client()?, &steps)?;
+    await_change(context, before, draft, response, following, subject, undo)
 }
 
 fn await_change(
     context: &Context,
     before: &Workload,
     draft: Draft,
-    answer: Output,
+    response: Output,
     following: &Following,
     subject: fn(u64) -> Subject,
     undo: Undo,
 ) -> Result<Output, Failure> {
     let name = &before.name;
-    let accepted: Workload = read(&answer)?;
-    let began = Instant::now();
+    let accepted: Workload = read(&response)?;
+    let started = Instant::now();
     let followed = match accepted.entry {
-        Some(entry) => Follower::new(context, following).follow(answer.clone(), subject(entry))?,
+        Some(entry) => Follower::new(context, following).follow(response.clone(), subject(entry))?,
         None => None,
     };
     let wanted_status = before.status.as_ref().filter(|status| status.is_wanted());
     let mut output = match (followed, Goal::without_rollout(&before.spec, &draft.spec, &accepted)) {
         (Some(output), _) => match Goal::of_placement(&before.spec, &draft.spec, &accepted) {
             Some(goal) if output.data["outcome"] == Outcome::Done.as_str() && !following.detach => {
-                let spent = u32::try_from(began.elapsed().as_secs()).unwrap_or(u32::MAX);
+                let spent = u32::try_from(started.elapsed().as_secs()).unwrap_or(u32::MAX);
                 let left = following.timeout.map(|seconds| seconds.saturating_sub(spent).max(1));
-                after_placement(output, waited(wait(context, name, None, goal, left)?))
+                after_placement(output, with_wait_outcome(wait(context, name, None, goal, left)?))
             }
             _ => output,
         },
-        (None, _) if following.detach => at_once(answer, Outcome::Detached)?,
-        (None, None) => at_once(answer, Outcome::Done)?,
-        (None, Some(_)) if wanted_status.is_none() => at_once(answer, Outcome::Deferred)?,
-        (None, Some(goal)) => waited(wait(context, name, wanted_status, goal, following.timeout)?),
+        (None, _) if following.detach => result_without_wait(response, Outcome::Detached)?,
+        (None, None) => result_without_wait(response, Outcome::Done)?,
+        (None, Some(_)) if wanted_status.is_none() => result_without_wait(response, Outcome::Deferred)?,
+        (None, Some(goal)) => with_wait_outcome(wait(context, name, wanted_status, goal, following.timeout)?),
     };
     // After a rollback, this reflects only the changes that were kept.
     let after: Workload = read(&with_exact_spec(output.clone()))?;
@@ -262,21 +262,21 @@ pub(super) fn apply(
     let changes = changes(before.as_ref().map(|before| &before.spec), spec, is_redefined);
     ProgressOutput::new(context.style, context.global.json).line(format!("{what}:\n{changes}{}", update.lines()));
     confirm(yes, &what)?;
-    mounts::provide(context, &mut draft, yes)?;
+    mounts::create_sources(context, &mut draft, yes)?;
     urls::publish(context, &mut draft, &flags, before.as_ref(), Some(yes))?;
-    let answer = carry_out(&client, &steps)?;
+    let response = carry_out(&client, &steps)?;
     if let Some(before) = before {
-        return await_change(context, &before, draft, answer, following, Subject::deploy, Undo::Printed);
+        return await_change(context, &before, draft, response, following, Subject::deploy, Undo::Printed);
     }
     draft.warn_of_default_mode(&flags);
-    await_addition(context, draft, answer, following).map(|output| with_undo(&name, output))
+    await_addition(context, draft, response, following).map(|output| with_undo(&name, output))
 }
 
 /// Handles an `apply` without changes. It still follows the rollout that an earlier `apply` started.
 fn nothing_to_change(context: &Context, page: Output, following: &Following) -> Result<Output, Failure> {
     let subject = Subject::deploy(read::<Workload>(&page)?.as_of);
     let followed = Follower::new(context, following).follow(page.clone(), subject)?;
-    let output = followed.map_or_else(|| at_once(page, Outcome::Done), Ok)?;
+    let output = followed.map_or_else(|| result_without_wait(page, Outcome::Done), Ok)?;
     Ok(Output { human: format!("nothing to change: {}", output.human), ..output })
 }
 
@@ -290,11 +290,11 @@ pub(super) fn rollback(
     // Only ask interactively, because a script must not block. The result includes a warning in both cases.
     let may_ask = !yes && passphrase::is_interactive();
     let revision = if may_ask { confirm_other_data(context, name, revision)? } else { revision };
-    let answer = context.change(Wanted::Revision(name, revision))?;
-    let workload: Workload = read(&answer)?;
+    let response = context.change(Wanted::Revision(name, revision))?;
+    let workload: Workload = read(&response)?;
     let subject = Subject::rollback(workload.entry.unwrap_or(workload.as_of));
-    let followed = Follower::new(context, following).follow(answer.clone(), subject)?;
-    let mut output = followed.map_or_else(|| at_once(answer, Outcome::Done), Ok)?;
+    let followed = Follower::new(context, following).follow(response.clone(), subject)?;
+    let mut output = followed.map_or_else(|| result_without_wait(response, Outcome::Done), Ok)?;
     if output.exit.is_none() && workload.rollouts.last().is_some_and(|last| last.has_failed && last.is_dismissed) {
         output.human.push_str("\nThe failure is acknowledged, and its alert is cleared");
     }
@@ -317,10 +317,10 @@ fn confirm_other_data(context: &Context, name: &Name, revision: Option<u32>) -> 
 
 /// Follows the latest rollout. If there has been none, waits until the workload is running.
 pub(super) fn await_rollout(context: &Context, name: &Name, timeout: Option<u32>) -> Result<Output, Failure> {
-    let (workload, answer) = present::workload(&context.client()?, name)?;
+    let (workload, response) = present::workload(&context.client()?, name)?;
     let following = Following { detach: false, timeout };
-    match Follower::new(context, &following).follow(answer, Subject::latest(workload.as_of))? {
+    match Follower::new(context, &following).follow(response, Subject::latest(workload.as_of))? {
         Some(output) => Ok(output),
-        None => Ok(waited(wait(context, name, None, Goal::Moved, timeout)?)),
+        None => Ok(with_wait_outcome(wait(context, name, None, Goal::Moved, timeout)?)),
     }
 }

@@ -82,7 +82,7 @@ pub(super) fn report(workload: &Workload) -> Report {
     let mut promises = promises(workload);
     notes.extend(workload.status.as_ref().and_then(super::room::shortage));
     match workload.status.as_ref().and_then(super::room::for_failover) {
-        Some(Ok(room)) => promises.push(room),
+        Some(Ok(capacity)) => promises.push(capacity),
         Some(Err(note)) => notes.push(note),
         None => {}
     }
@@ -203,10 +203,12 @@ fn rules_of_lease(workload: &Workload) -> Vec<String> {
         let seconds = terms.duration.as_secs();
         format!("failover takes {seconds} s for the failed node's lease to expire, plus the workload's startup time")
     };
-    let silence = format::duration(terms.usable().saturating_sub(terms.ending()));
+    let tolerated_outage = format::duration(terms.usable().saturating_sub(terms.ending()));
     vec![
         takeover,
-        format!("a node stops its replica if it cannot reach a majority of the workload's relays for {silence}"),
+        format!(
+            "a node stops its replica if it cannot reach a majority of the workload's relays for {tolerated_outage}"
+        ),
     ]
 }
 
@@ -214,22 +216,26 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
     let name = &workload.name;
     let mut found = Vec::new();
     let mut add = |code, message: String, hint: String| found.push(finding(code, message, hint));
-    let look = || format!("For details: postroad workload show {name}");
+    let details_hint = || format!("For details: postroad workload show {name}");
     if !matches!(status.state, WorkloadState::Running | WorkloadState::Stopped) {
         let reason = status.reason.clone().unwrap_or_default();
-        add("AVAILABILITY_NOT_REACHED", format!("it is {}: {reason}", status.state.as_str()), look());
+        add("AVAILABILITY_NOT_REACHED", format!("it is {}: {reason}", status.state.as_str()), details_hint());
     }
     for candidate in &status.candidates {
         if let Some(obstacle) = &candidate.obstacle {
-            add("AVAILABILITY_NODE_UNFIT", format!("{} cannot run it: {obstacle}", candidate.node), look());
+            add("AVAILABILITY_NODE_UNFIT", format!("{} cannot run it: {obstacle}", candidate.node), details_hint());
         }
     }
     for voter in &status.voters {
         if let Some(obstacle) = &voter.obstacle {
-            add("AVAILABILITY_FEW_RELAYS", format!("relay {} cannot vote on it: {obstacle}", voter.relay), look());
+            add(
+                "AVAILABILITY_FEW_RELAYS",
+                format!("relay {} cannot vote on it: {obstacle}", voter.relay),
+                details_hint(),
+            );
         }
     }
-    if losses::lacks_spare(workload, status) {
+    if losses::has_no_spare(workload, status) {
         let hint = if status.candidates.iter().any(|candidate| candidate.is_preparing) {
             format!("Wait until another node has the images: postroad workload show {name}")
         } else if workload.spec.on.is_empty() && workload.spec.containers.is_some() {
@@ -254,7 +260,7 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
         } else if status.unreached.is_empty() {
             "Failover requires three separate hosts. Bring back any that are down, or add one: postroad node add TARGET"
                 .to_owned()
-        } else if lacks_control_nodes(status, node) {
+        } else if loses_control_quorum(status, node) {
             "Bring back the control nodes that are down: postroad control list".to_owned()
         } else {
             format!("Bring back {}: postroad status", some(status.unreached.iter().map(|(node, _)| node)))
@@ -265,7 +271,7 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
         && let Some(problem) = &original.problem
     {
         let message = format!("its original {} on {}: {problem}", original.name, original.node);
-        add("AVAILABILITY_ORIGINAL", message, look());
+        add("AVAILABILITY_ORIGINAL", message, details_hint());
     }
     let is_untied = workload.spec.containers.as_ref().is_some_and(|containers| containers.is_untied);
     for replica in &status.replicas {
@@ -285,11 +291,11 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
 }
 
 /// Returns whether losing this node's host breaks the quorum of the control nodes rather than of the voting relays.
-fn lacks_control_nodes(status: &WorkloadStatus, node: &str) -> bool {
+fn loses_control_quorum(status: &WorkloadStatus, node: &str) -> bool {
     let forecasts = status.verdict.iter().flat_map(|verdict| &verdict.hosts);
-    let mut of_node =
+    let mut node_forecasts =
         forecasts.filter(|forecast| forecast.name == node || forecast.replicas.iter().any(|on| on == node));
-    of_node.any(|forecast| {
+    node_forecasts.any(|forecast| {
         let lost_majority = forecast.reasons.iter().find(|reason| reason.is_lost_majority());
         matches!(lost_majority, Some(Reason::TooFewControlNodes { .. }))
     })

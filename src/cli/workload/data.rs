@@ -40,13 +40,13 @@ fn mounts(spec: &WorkloadSpec, kind: MountKind) -> impl Iterator<Item = &Mount> 
 }
 
 /// Lists all volumes and paths that hold a workload's data.
-fn places(spec: &WorkloadSpec) -> String {
+fn storage_locations(spec: &WorkloadSpec) -> String {
     let all = mounts(spec, MountKind::Data).map(Mount::storage).chain(spec.data.directories.clone()).collect_set();
     printable(&all.into_iter().collect::<Vec<_>>().join(", ")).into_owned()
 }
 
 /// Returns the message and hint for a workload that has no standby.
-pub(super) fn lack_of_standby(workload: &Workload) -> (String, String) {
+pub(super) fn describe_missing_standby(workload: &Workload) -> (String, String) {
     let name = &workload.name;
     match data::owner(workload).filter(|_| data::has_data(&workload.spec)) {
         Some(owner) => (
@@ -68,28 +68,29 @@ pub(super) fn lack_of_standby(workload: &Workload) -> (String, String) {
 /// Returns the data status, or fails if the workload has no standby.
 fn required(workload: &Workload) -> Result<&DataStatus, Failure> {
     data::status(workload).ok_or_else(|| {
-        let (message, hint) = lack_of_standby(workload);
+        let (message, hint) = describe_missing_standby(workload);
         Failure::refused(code::DATA_NO_COPY.as_str(), message).hint(hint)
     })
 }
 
 pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
-    let answer = present::settled_workload(&context.client()?, name)?;
-    let workload: Workload = read(&answer)?;
+    let response = present::settled_workload(&context.client()?, name)?;
+    let workload: Workload = read(&response)?;
     let Some(data) = data::status(&workload) else {
-        let (message, hint) = lack_of_standby(&workload);
-        let places = places(&workload.spec);
+        let (message, hint) = describe_missing_standby(&workload);
+        let places = storage_locations(&workload.spec);
         let places = if places.is_empty() { places } else { format!(", in {places}") };
         let owner = data::owner(&workload).filter(|_| !places.is_empty());
-        let data = kept::with_fields(json!({ "owner": owner, "standby": null, "copy": null }), &answer.data["status"]);
+        let data =
+            kept::with_fields(json!({ "owner": owner, "standby": null, "copy": null }), &response.data["status"]);
         let mut text = vec![format!("{message}{places}"), hint];
-        let mut line = |word: &str, said: String| text.push(format!("  {word:<9} {said}"));
+        let mut line = |word: &str, value: String| text.push(format!("  {word:<9} {value}"));
         kept::describe_all(&workload, context.style, &mut line);
-        return Ok(Output { data, human: text.join("\n"), ..answer });
+        return Ok(Output { data, human: text.join("\n"), ..response });
     };
     let mut text = vec![context.style.heading(name)];
-    let mut line = |word: &str, said: String| text.push(format!("  {word:<9} {said}"));
-    line("data in", places(&workload.spec));
+    let mut line = |word: &str, value: String| text.push(format!("  {word:<9} {value}"));
+    line("data in", storage_locations(&workload.spec));
     describe(name, data, context.style, &mut line);
     if let Some(change) = &data.change {
         line("now", change.summary());
@@ -111,9 +112,9 @@ pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
         line("last", format!("{}: {}", relative_time(ended.ended, now()), ended.summary()));
     }
     kept::describe_all(&workload, context.style, &mut line);
-    let status = &answer.data["status"];
+    let status = &response.data["status"];
     let data = kept::with_fields(status["data"].clone(), status);
-    Ok(Output { data, human: text.join("\n"), ..answer })
+    Ok(Output { data, human: text.join("\n"), ..response })
 }
 
 /// Prints the lines that are shared with `workload show`.
@@ -144,8 +145,8 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
     } else if data.standby.is_some() {
         line("copy", style.warning(data.copy_summary()));
     }
-    if let Some(lack) = data.why_copy_is_incomplete() {
-        line("problem", style.warning(lack));
+    if let Some(no_standby) = data.why_copy_is_incomplete() {
+        line("problem", style.warning(no_standby));
     }
     for link in &data.stray_links {
         line("problem", style.warning(link.summary()));
@@ -164,17 +165,17 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
             ),
         );
     }
-    for trouble in &data.troubles {
-        line("problem", style.warning(format!("{}: {}", trouble.node, trouble.reason)));
-        if data.is_set_back && trouble.node == data.owner {
+    for problem in &data.troubles {
+        line("problem", style.warning(format!("{}: {}", problem.node, problem.reason)));
+        if data.is_set_back && problem.node == data.owner {
             line("next", format!("To accept its older files: postroad workload promote {name} {}", data.owner));
-        } else if trouble.kind == DataFault::Lost && trouble.node == data.owner {
+        } else if problem.kind == DataFault::Lost && problem.node == data.owner {
             line(
                 "next",
                 "If the disk is not mounted, mount it. The workload will then start with no data loss".to_owned(),
             );
         }
-        if trouble.kind == DataFault::PauseTooShort {
+        if problem.kind == DataFault::PauseTooShort {
             line("next", format!("To see how long a pause it needs: postroad workload check {name}"));
         }
     }
@@ -182,9 +183,9 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
         && data.promotable().is_some()
         && (data.is_unreachable(&data.owner) || data.loss().is_some())
     {
-        let way =
+        let promotion_source =
             if data.is_set_back { "the standby's newer copy" } else { "the standby's copy and lose all newer writes" };
-        line("next", format!("To continue from {way}: postroad workload promote {name}"));
+        line("next", format!("To continue from {promotion_source}: postroad workload promote {name}"));
     }
     for old in data.replaced.iter().filter(|old| !data.discarding.contains(&old.node)) {
         let since = relative_time(old.since, now());
@@ -214,7 +215,7 @@ pub(super) fn introduction(workload: &Workload) -> Vec<String> {
     )];
     let voters = workload.status.iter().flat_map(|status| &status.voters);
     let voters: Vec<&str> = voters.map(|voter| voter.relay.as_str()).collect();
-    lines.push(fencing::describe_price(name.as_str(), &voters));
+    lines.push(fencing::describe_tradeoff(name.as_str(), &voters));
     lines.extend(
         (!provided.is_empty()).then(|| format!("These are not copied, so provide them on each host: {provided}")),
     );
@@ -226,19 +227,21 @@ pub(super) fn introduction(workload: &Workload) -> Vec<String> {
 }
 
 /// Describes where a removed workload's data remains.
-pub(super) fn remains(workload: &Workload) -> Vec<String> {
+pub(super) fn describe_leftovers(workload: &Workload) -> Vec<String> {
     let Some(owner) = data::owner(workload) else { return Vec::new() };
     if !data::has_data(&workload.spec) {
-        return workload.status.iter().flat_map(kept::remains).collect();
+        return workload.status.iter().flat_map(kept::describe_leftovers).collect();
     }
-    let mut lines = vec![format!("Its data remains on {owner}: {}", places(&workload.spec))];
+    let mut lines = vec![format!("Its data remains on {owner}: {}", storage_locations(&workload.spec))];
     if let Some(data) = data::status(workload) {
         let standbys = data.standby.iter().chain(&data.next_standby);
         lines.extend(standbys.map(|node| format!("The copy on {node} remains in the same locations")));
-        let former = data.replaced.iter().map(|old| &old.node);
-        lines.extend(former.map(|node| format!("The data on the former owner {node} remains in the same locations")));
+        let previous_owners = data.replaced.iter().map(|old| &old.node);
+        lines.extend(
+            previous_owners.map(|node| format!("The data on the former owner {node} remains in the same locations")),
+        );
     }
-    lines.extend(workload.status.iter().flat_map(kept::remains));
+    lines.extend(workload.status.iter().flat_map(kept::describe_leftovers));
     lines
 }
 
@@ -246,7 +249,7 @@ pub(super) fn discard(context: &Context, name: &Name, node: &str, yes: bool) -> 
     let client = context.client()?;
     let before: Workload = read(&present::settled_workload(&client, name)?)?;
     let data = required(&before)?;
-    let places = places(&before.spec);
+    let places = storage_locations(&before.spec);
     // Check that the node exists, so that the prompt does not describe a mistyped name as a standby.
     client.send(endpoint::NODE_SHOW.request(segment(node)?))?;
     let whose = match data.replaced.iter().find(|old| old.node == node) {
@@ -264,16 +267,16 @@ pub(super) fn discard(context: &Context, name: &Name, node: &str, yes: bool) -> 
     }
     confirm_by(node, yes, &printable(&what))?;
     let order = WorkloadDataOrder::Discard { node: node.to_owned() };
-    let answer = client.send(endpoint::WORKLOAD_DATA_ORDER.with(name, &order))?;
+    let response = client.send(endpoint::WORKLOAD_DATA_ORDER.with(name, &order))?;
     ProgressOutput::new(context.style, context.global.json).line(printable(&format!("deleting the data on {node}")));
-    let (outcome, view) = data::await_discard(&client, answer, node)?;
+    let (outcome, view) = data::await_discard(&client, response, node)?;
     let data = data::status(&view.workload);
     let human = if outcome == Outcome::Done {
         format!("deleted the data of {name} on {node}: {places}")
     } else {
-        let trouble = data.and_then(|data| data.trouble_of(node)).map(|trouble| trouble.reason.as_str());
-        let silence = data.filter(|data| data.is_unreachable(node)).map(|_| "it is unreachable");
-        let why = silence.or(trouble).map(|why| format!(": {why}")).unwrap_or_default();
+        let problem = data.and_then(|data| data.trouble_of(node)).map(|problem| problem.reason.as_str());
+        let unreachable = data.filter(|data| data.is_unreachable(node)).map(|_| "it is unreachable");
+        let why = unreachable.or(problem).map(|why| format!(": {why}")).unwrap_or_default();
         format!(
             "{node} has not deleted its data yet{why}\nThe deletion is still pending. Check its progress: postroad \
              workload data {name}"

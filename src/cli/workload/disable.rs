@@ -19,9 +19,9 @@ use postroad_cluster::{id::Name, printable::printable, workload::container::Cont
 use postroad_host::output::progress::ProgressOutput;
 
 use super::{
-    change::{Undo, set_draft, waited},
+    change::{Undo, set_draft, with_wait_outcome},
     follow::Following,
-    give_back::give_back,
+    give_back::release_original,
     wait::wait,
 };
 use crate::cli::{Context, confirm_by, read};
@@ -29,7 +29,7 @@ use crate::cli::{Context, confirm_by, read};
 pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: bool) -> Result<Output, Failure> {
     let (before, _) = present::workload_to_change(&context.client()?, name)?;
     let survivor = match failover::survivor(&before, on)? {
-        Survivor::Original(original) => return give_back(context, &before, original, yes),
+        Survivor::Original(original) => return release_original(context, &before, original, yes),
         Survivor::Replica(node) => node,
     };
     let has_standby = data::status(&before).is_some();
@@ -91,7 +91,7 @@ fn await_move(context: &Context, before: &Workload, survivor: &str, changed: Out
         return Ok(changed);
     }
     ProgressOutput::new(context.style, context.global.json).line(format!("moving workload {name} to {survivor}"));
-    let mut output = waited(wait(context, name, after.status.as_ref(), Goal::ServedOnlyBy(survivor), None)?);
+    let mut output = with_wait_outcome(wait(context, name, after.status.as_ref(), Goal::ServedOnlyBy(survivor), None)?);
     if output.exit.is_some() {
         output.human = format!("it has not moved to {survivor} yet; {}", output.human);
     }

@@ -22,7 +22,7 @@ const DNS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Waits until the leader's DNS command has removed a drained node. Returns `false` on timeout. Adds a warning if the
 /// operator has to update DNS manually.
 fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings: &mut Vec<String>) -> bool {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let mut page = match context.call(endpoint::HEALTH_PAGE.request()) {
             Ok((page, _)) => page,
@@ -43,7 +43,7 @@ fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings:
             warnings.push(format!("if you manage DNS manually, remove the records of {names} that point to {ips}"));
             return true;
         }
-        if began.elapsed() >= DNS_WAIT {
+        if started.elapsed() >= DNS_WAIT {
             warnings.push(format!(
                 "health.dns_command has not removed {ips} from {names} yet. For details: postroad status"
             ));
@@ -54,7 +54,7 @@ fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings:
 }
 
 /// Drains a node, and waits until it is out of DNS and all its workloads have moved.
-pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Failure> {
+pub(in crate::cli) fn start(context: &Context, node: &str) -> Result<Output, Failure> {
     let node = segment(node)?;
     let (page, _) = context.call(endpoint::NODE_DRAIN.request(node))?;
     let progress = ProgressOutput::new(context.style, context.global.json);

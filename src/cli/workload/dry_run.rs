@@ -50,9 +50,9 @@ pub(super) fn set(context: &Context, name: &Name, flags: &Flags, yes: bool) -> R
     let storage = check_storage(context, &mut draft)?;
     let definition_base64 = draft.definition_base64.clone();
     let body = WorkloadSet { spec: draft.spec.clone(), changed: before.changed, definition_base64 };
-    let answer = client.send(endpoint::WORKLOAD_REHEARSE.with(name, &body))?;
-    let mut warnings = answer.warnings.clone();
-    let after: Workload = read(&with_exact_spec(answer))?;
+    let response = client.send(endpoint::WORKLOAD_REHEARSE.with(name, &body))?;
+    let mut warnings = response.warnings.clone();
+    let after: Workload = read(&with_exact_spec(response))?;
 
     let mut plan = Vec::new();
     let mut heading = format!("nothing to change in workload {name}");
@@ -76,7 +76,7 @@ pub(super) fn set(context: &Context, name: &Name, flags: &Flags, yes: bool) -> R
     let report = if keeps_status(&before.spec, &after.spec) {
         examine(&client, &Workload { status: before.status, ..after })
     } else {
-        foresee(&client, &before, after)?
+        predict(&client, &before, after)?
     };
 
     let mut lines = vec![heading];
@@ -95,7 +95,7 @@ fn check_storage(context: &Context, draft: &mut Draft) -> Result<Vec<String>, Fa
         settled.refills.iter().map(|refill| format!("~ the changed files are deployed to {}", refill.source));
     let lines = moved.chain(refilled).collect();
     draft.is_preview = true;
-    mounts::provide(context, draft, true)?;
+    mounts::create_sources(context, draft, true)?;
     Ok(lines)
 }
 
@@ -131,26 +131,26 @@ fn keeps_status(before: &WorkloadSpec, after: &WorkloadSpec) -> bool {
 
 /// Checks the spec, data and nodes of a workload that the leader has not placed yet. There is no failure forecast,
 /// because the leader only chooses voters and spares after the change.
-fn foresee(client: &Client, before: &Workload, mut after: Workload) -> Result<Report, Failure> {
+fn predict(client: &Client, before: &Workload, mut after: Workload) -> Result<Report, Failure> {
     let name = &before.name;
     let engines = jobs::engines(client)?;
     let home = data::owner(before);
-    let lacks_relays =
+    let needs_more_relays =
         after.spec.on.is_empty() && after.spec.policy.mode().needs_lease() && engines.relays < VOTERS_MIN;
-    if lacks_relays {
+    if needs_more_relays {
         after.spec.on.extend(home.cloned());
     }
     let spec = &after.spec;
     let mut report = check::report(&after);
     let owner = home.filter(|node| spec.on.contains(node)).or(spec.on.first()).map_or("", String::as_str);
     Subject { name, spec, owner, original: Vec::new() }.check(client, &mut report);
-    check::stored::add_life(client, &after, &mut report);
-    if lacks_relays {
+    check::stored::add_lifecycle_notes(client, &after, &mut report);
+    if needs_more_relays {
         let message = format!("failover requires {VOTERS_MIN} relays, but the cluster has {}", engines.relays);
         let hint = "Add hosts (the first three become relays): postroad node add root@HOST";
         report.notes.push(finding("AVAILABILITY_FEW_RELAYS", message, hint));
     }
-    judge_nodes(before, spec, &hosts::list(client)?, &engines, &mut report);
+    check_nodes(before, spec, &hosts::list(client)?, &engines, &mut report);
     report
         .promises
         .push(format!("to see which failures it survives, run this after the change: postroad workload check {name}"));
@@ -158,7 +158,7 @@ fn foresee(client: &Client, before: &Workload, mut after: Workload) -> Result<Re
 }
 
 /// Reports the listed nodes that could not run the workload, and whether enough nodes remain.
-fn judge_nodes(before: &Workload, spec: &WorkloadSpec, page: &HostPage, engines: &EnginePage, report: &mut Report) {
+fn check_nodes(before: &Workload, spec: &WorkloadSpec, page: &HostPage, engines: &EnginePage, report: &mut Report) {
     let is_for_any = spec.on.is_empty();
     let mut fit = 0;
     for host in page.hosts.iter().filter(|host| is_for_any || spec.on.contains(&host.node)) {
@@ -171,12 +171,12 @@ fn judge_nodes(before: &Workload, spec: &WorkloadSpec, page: &HostPage, engines:
             report.found.push(finding("AVAILABILITY_NODE_UNFIT", message, "Fix that node, or choose another"));
         }
     }
-    let wanted = u64::from(spec.policy.replicas);
-    let message = format!("{} could run its {}", plural(fit, "node"), plural(wanted, "replica"));
+    let replica_count = u64::from(spec.policy.replicas);
+    let message = format!("{} could run its {}", plural(fit, "node"), plural(replica_count, "replica"));
     let hint = "Allow another node, or add a host: postroad node add root@HOST";
-    if fit < wanted {
+    if fit < replica_count {
         report.found.push(finding("AVAILABILITY_NOT_REACHED", message, hint));
-    } else if fit == wanted && spec.on.len() != 1 {
+    } else if fit == replica_count && spec.on.len() != 1 {
         report.found.push(finding(
             "AVAILABILITY_NO_SPARE",
             format!("{message}, so there is no spare node for failover"),
@@ -249,7 +249,7 @@ mod tests {
         ] {
             let (before, after) = changed(flags);
             let mut report = check::report(&after);
-            judge_nodes(&before, &after.spec, &page, &engines, &mut report);
+            check_nodes(&before, &after.spec, &page, &engines, &mut report);
             let codes: Vec<&str> = report.found.iter().map(|found| found.code.as_str()).collect();
             assert_eq!(codes.join(" ").replace("AVAILABILITY_", ""), expected, "{flags}");
         }

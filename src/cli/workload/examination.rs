@@ -11,6 +11,6 @@ use super::{
 pub(super) fn examine(client: &Client, workload: &Workload) -> Report {
     let mut report = check::report(workload);
     measure::check(client, workload, &mut report);
-    check::stored::add_life(client, workload, &mut report);
+    check::stored::add_lifecycle_notes(client, workload, &mut report);
     report
 }

@@ -25,7 +25,7 @@ use crate::cli::{Context, read};
 
 /// The arguments shared by `exec` and `run`.
 #[derive(Debug, Args)]
-pub(super) struct Wanted {
+pub(super) struct CommandOptions {
     /// The workload's name
     workload: Name,
     /// The node to run the command on [default: the first node with a healthy replica]
@@ -48,7 +48,7 @@ pub(super) struct Wanted {
 #[derive(Debug, Args)]
 pub(super) struct Exec {
     #[command(flatten)]
-    wanted: Wanted,
+    options: CommandOptions,
     /// Without -i or -t, kill the command after this many seconds and exit with status 5
     #[arg(
         long,
@@ -62,12 +62,12 @@ pub(super) struct Exec {
 
 impl Exec {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
-        if self.wanted.interactive || self.wanted.tty {
-            return self.wanted.stream(context, false);
+        if self.options.interactive || self.options.tty {
+            return self.options.stream(context, false);
         }
         let client = context.client()?;
-        let workload = read(&present::settled_workload(&client, &self.wanted.workload)?)?;
-        let node = self.wanted.node(&workload)?;
+        let workload = read(&present::settled_workload(&client, &self.options.workload)?)?;
+        let node = self.options.node(&workload)?;
         let done = self.job(&client, &node, &workload)?;
         if !context.global.json {
             // Ignore write errors. The reader may have closed the pipe, as `head` does.
@@ -79,17 +79,18 @@ impl Exec {
             Some(status) => (Some(Kind::Failed), Some(format!("the command exited with status {status} on {node}"))),
             None => (Some(Kind::TimedOut), Some(format!("the command was killed after {} s on {node}", self.timeout))),
         };
-        let whole = (done.is_cut && !context.global.json).then(|| "to get the complete output, use -i".to_owned());
-        Ok(Output { exit, ..answer(&node, &done) }.warn(whole).warn(end))
+        let truncation_note =
+            (done.is_cut && !context.global.json).then(|| "to get the complete output, use -i".to_owned());
+        Ok(Output { exit, ..to_output(&node, &done) }.warn(truncation_note).warn(end))
     }
 
     fn job(&self, client: &Client, node: &str, workload: &Workload) -> Result<ExecOutput, Failure> {
-        let Wanted { workload: name, service, command, .. } = &self.wanted;
+        let CommandOptions { workload: name, service, command, .. } = &self.options;
         let service = service.clone();
         let command = command.clone();
         let task = Task::Exec { workload: name.clone(), service, command, timeout_seconds: self.timeout };
         let result: ExecResult = jobs::run(client, node, task).map_err(|failure| {
-            if workload.spec.containers.is_some() || !is_refusal_of_a_process_by_release_0_2(&failure) {
+            if workload.spec.containers.is_some() || !is_unsupported_by_release_0_2(&failure) {
                 return failure;
             }
             Failure::refused(
@@ -106,11 +107,11 @@ impl Exec {
 
 /// Release 0.2.0 only runs commands in containers. If its node has an engine, the error has no specific code, so this
 /// matches the message. No later release produces that message.
-fn is_refusal_of_a_process_by_release_0_2(failure: &Failure) -> bool {
+fn is_unsupported_by_release_0_2(failure: &Failure) -> bool {
     failure.code == "NO_ENGINE" || failure.message.contains(": no container of ")
 }
 
-impl Wanted {
+impl CommandOptions {
     /// Runs the command and streams its input and output.
     pub(super) fn stream(&self, context: &Context, is_one_off: bool) -> Result<Output, Failure> {
         let client = context.client()?;
@@ -134,12 +135,14 @@ impl Wanted {
             check_service(workload, service)?;
         }
         let replicas = workload.status.iter().flat_map(|status| &status.replicas);
-        let wanted = replicas.filter(|replica| self.on.as_ref().is_none_or(|node| *node == replica.node));
-        wanted.min_by_key(|replica| replica.obstacle.is_some()).map(|replica| replica.node.clone()).ok_or_else(|| {
-            let place = self.on.as_ref().map(|node| format!(" on {}", printable(node))).unwrap_or_default();
-            Failure::refused("REPLICA_ABSENT", format!("no replica of {name} is running{place}"))
-                .hint(format!("See where it runs: postroad workload show {name}"))
-        })
+        let candidates = replicas.filter(|replica| self.on.as_ref().is_none_or(|node| *node == replica.node));
+        candidates.min_by_key(|replica| replica.obstacle.is_some()).map(|replica| replica.node.clone()).ok_or_else(
+            || {
+                let place = self.on.as_ref().map(|node| format!(" on {}", printable(node))).unwrap_or_default();
+                Failure::refused("REPLICA_ABSENT", format!("no replica of {name} is running{place}"))
+                    .hint(format!("See where it runs: postroad workload show {name}"))
+            },
+        )
     }
 }
 
@@ -161,7 +164,7 @@ pub(super) fn check_service(workload: &Workload, service: &str) -> Result<(), Fa
 }
 
 /// Builds the `--json` result of a finished command.
-fn answer(node: &str, ExecOutput { exit_code, stdout, stderr, is_cut }: &ExecOutput) -> Output {
+fn to_output(node: &str, ExecOutput { exit_code, stdout, stderr, is_cut }: &ExecOutput) -> Output {
     let cut = is_cut.then(|| "the command's output was truncated, because it exceeded the size limit".to_owned());
     let data = json!({ "node": node, "exit_code": exit_code, "stdout": stdout, "stderr": stderr, "is_cut": is_cut });
     Output::new(data, "").warn(cut)

@@ -51,10 +51,11 @@ pub(super) fn output(workload: &Workload, style: Style) -> Output {
 }
 
 fn reasons(spec: &WorkloadSpec, status: &WorkloadStatus) -> Vec<Reason> {
-    let here = status.replicas.iter().map(|replica| (replica.node.clone(), true, why_here(spec, status, replica)));
+    let here =
+        status.replicas.iter().map(|replica| (replica.node.clone(), true, placement_reason(spec, status, replica)));
     let runs = |node: &str| status.replicas.iter().any(|replica| replica.node == node);
     let others = status.candidates.iter().filter(|candidate| !runs(&candidate.node));
-    here.chain(others.map(|candidate| (candidate.node.clone(), false, why_not(status, candidate)))).collect()
+    here.chain(others.map(|candidate| (candidate.node.clone(), false, rejection_reason(status, candidate)))).collect()
 }
 
 /// Returns whether the workload's state is unknown and the control node has no report from this node.
@@ -72,7 +73,7 @@ fn has_data(status: &WorkloadStatus, node: &str) -> bool {
 }
 
 /// Explains why a replica is on its node rather than on a preferred one.
-fn why_here(spec: &WorkloadSpec, status: &WorkloadStatus, replica: &ReplicaStatus) -> String {
+fn placement_reason(spec: &WorkloadSpec, status: &WorkloadStatus, replica: &ReplicaStatus) -> String {
     let since = relative_time(replica.since, now());
     let runs = |node: &str| status.replicas.iter().any(|replica| replica.node == node);
     let mut before = spec.on.iter().take_while(|node| **node != replica.node).filter(|node| !runs(node));
@@ -101,7 +102,7 @@ fn why_here(spec: &WorkloadSpec, status: &WorkloadStatus, replica: &ReplicaStatu
     format!("since {since}; {why}")
 }
 
-fn why_not(status: &WorkloadStatus, candidate: &CandidateStatus) -> String {
+fn rejection_reason(status: &WorkloadStatus, candidate: &CandidateStatus) -> String {
     if is_unobserved(status, &candidate.node) {
         return "it is unknown whether a replica runs there".to_owned();
     }

@@ -59,7 +59,9 @@ pub(in crate::cli) fn source(path: &Path, text: &str) -> Result<Source, Vec<Conf
     let mut source = FORM.parse(path, text);
     if !source.has("image") && !source.has("compose") {
         source.require("run", SCHEMA.find(SECTION, "run").map_or("", |key| key.reason));
-        let wrong = source.all("run").find_map(|said| Some(source.invalid(said, command(&said.value).err()?)));
+        let wrong = source
+            .all("run")
+            .find_map(|flag_value| Some(source.invalid(flag_value, command(&flag_value.value).err()?)));
         source.errors.extend(wrong);
     }
     source.finish()
@@ -239,7 +241,7 @@ mod tests {
             assert_eq!(field.only_in(&after, &before).is_empty(), is_for_host, "{flag}");
 
             let mut exported = export(&after);
-            exported.extend(source.into_iter().filter(|it| ![flag, "run", "on"].contains(&it.flag)));
+            exported.extend(source.into_iter().filter(|value| ![flag, "run", "on"].contains(&value.flag)));
             exported.extend(example.into_iter().filter(|_| is_for_host));
             let (from_file, from_flags) =
                 (parse(Path::new("a.toml"), &file(&exported)).unwrap().1, flags(&written(&exported)));

@@ -26,13 +26,13 @@ const HEADINGS: [(&str, &[&str]); 9] = [
 ];
 
 /// The heading for all other options.
-const REST: &str = "Failover and updates";
+const DEFAULT_HEADING: &str = "Failover and updates";
 
 /// The heading for flags that control prompting and waiting.
-pub(super) const OF_COMMAND: &str = "This command";
+pub(super) const COMMAND_HEADING: &str = "This command";
 
 /// The `adopt` options that `check` also accepts.
-pub(super) const OF_ADOPTION: [&str; 3] = ["service", "port", "url"];
+pub(super) const ADOPTION_FLAGS: [&str; 3] = ["service", "port", "url"];
 
 fn under_headings(mut arguments: Vec<Arg>) -> Vec<Arg> {
     let mut sorted = Vec::new();
@@ -42,7 +42,7 @@ fn under_headings(mut arguments: Vec<Arg>) -> Vec<Arg> {
             sorted.extend(place.map(|place| arguments.remove(place).help_heading(heading)));
         }
     }
-    sorted.extend(arguments.into_iter().map(|argument| argument.help_heading(REST)));
+    sorted.extend(arguments.into_iter().map(|argument| argument.help_heading(DEFAULT_HEADING)));
     sorted
 }
 
@@ -98,14 +98,14 @@ pub(super) struct Check;
 
 impl Table for Check {
     fn arguments() -> Vec<Arg> {
-        const OF_PROJECT: [&str; 5] = ["on", "replicas", "mode", "mount", "env"];
+        const PROJECT_FLAGS: [&str; 5] = ["on", "replicas", "mode", "mount", "env"];
         let mut arguments = Vec::new();
         for field in &TABLE {
             if field.flag == "compose" {
                 arguments.push(argument(field).conflicts_with_all(["container", "project"]));
-            } else if OF_ADOPTION.contains(&field.flag) {
+            } else if ADOPTION_FLAGS.contains(&field.flag) {
                 arguments.push(argument(field));
-            } else if OF_PROJECT.contains(&field.flag) {
+            } else if PROJECT_FLAGS.contains(&field.flag) {
                 arguments.push(argument(field).requires("compose"));
             } else if field.flag == "env-file" {
                 // Compose users try this flag, and should get the same advice as from `add`.

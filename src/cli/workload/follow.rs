@@ -105,7 +105,8 @@ impl<'a> Follower<'a> {
         };
         let history = if silence.is_none() { self.history_after_rollback(&view) } else { None };
         let output = report(outcome, &view, written.as_deref(), history.as_ref());
-        let kills = view.workload.status.iter().flat_map(|now| wait::kills(&view.workload, before.as_ref(), now));
+        let kills =
+            view.workload.status.iter().flat_map(|now| wait::kill_warnings(&view.workload, before.as_ref(), now));
         Ok(Some(output.warn(kills).warn(unread).warn(silence.map(|failure| failure.message))))
     }
 

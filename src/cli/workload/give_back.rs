@@ -15,7 +15,7 @@ use postroad_host::output::progress::ProgressOutput;
 use super::text;
 use crate::cli::{Context, confirm_by, read};
 
-pub(super) fn give_back(
+pub(super) fn release_original(
     context: &Context,
     workload: &Workload,
     original: &OriginalStatus,
@@ -38,7 +38,7 @@ pub(super) fn give_back(
         return Ok(Outcome::Done.mark(Output { human, ..last }).warn(images));
     }
     let status = read::<Workload>(&last)?.status;
-    let step = status.as_ref().and_then(text::ways_out);
+    let step = status.as_ref().and_then(text::recovery_options);
     let step =
         step.unwrap_or_else(|| format!("The cluster keeps trying. Check its progress: postroad workload show {name}"));
     let why = status.and_then(|status| status.reason).map(|why| format!(": {why}")).unwrap_or_default();
@@ -75,7 +75,7 @@ fn wait(context: &Context, workload: &Workload) -> Result<(bool, Output), Failur
 
 /// Warns about images that changed since the adoption. An older version may corrupt data that a newer one has migrated.
 fn other_images(history: &WorkloadHistory) -> Option<String> {
-    const RISK: &str = "The original images may not work with data that the current images wrote";
+    const IMAGE_WARNING: &str = "The original images may not work with data that the current images wrote";
     let images = |number: u32| {
         let revision = history.revisions.iter().find(|revision| revision.number == number)?;
         Some(&revision.spec.containers.as_ref()?.images)
@@ -90,7 +90,7 @@ fn other_images(history: &WorkloadHistory) -> Option<String> {
     let changed: Vec<String> = now.iter().filter_map(line).collect();
     // The history is bounded, so it may no longer contain the first revision.
     let have = if adopted.is_some() { "have changed" } else { "may have changed" };
-    let sentence = format!("these images {have} since the adoption: {}. {RISK}", changed.join(", "));
+    let sentence = format!("these images {have} since the adoption: {}. {IMAGE_WARNING}", changed.join(", "));
     (!changed.is_empty()).then(|| printable(&sentence).into_owned())
 }
 
@@ -119,9 +119,9 @@ mod tests {
             let (revisions, current) = (versions.iter().map(revision).collect::<Vec<_>>(), versions.last().unwrap().0);
             let history =
                 json!({ "name": "shop", "now": 0, "current": current, "revisions": revisions, "rollouts": [] });
-            let said = other_images(&serde_json::from_value(history).unwrap());
-            assert_eq!(said.is_some(), expected.is_some(), "{said:?}");
-            assert!(said.as_deref().unwrap_or_default().contains(expected.unwrap_or_default()), "{said:?}");
+            let warning = other_images(&serde_json::from_value(history).unwrap());
+            assert_eq!(warning.is_some(), expected.is_some(), "{warning:?}");
+            assert!(warning.as_deref().unwrap_or_default().contains(expected.unwrap_or_default()), "{warning:?}");
         }
     }
 }

@@ -13,8 +13,8 @@ pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
     let change = |revision: &WorkloadRevision| grid::rollout::describe_revision(history, revision);
     let mut lines = vec![grid::rollout::revisions(history, "runs", change).list(style)];
     for RolloutRecord { rollout, output, .. } in history.rollouts.iter().rev() {
-        let began = relative_time(rollout.began, history.now);
-        lines.push(printable(&format!("{began}: {}", rollout.summary())).into_owned());
+        let started = relative_time(rollout.began, history.now);
+        lines.push(printable(&format!("{started}: {}", rollout.summary())).into_owned());
         match output {
             _ if !rollout.has_failed => {}
             Some(output) => lines.extend(text::failed_output(output).into_iter().map(|line| format!("  {line}"))),

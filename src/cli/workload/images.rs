@@ -30,7 +30,7 @@ use postroad_services::workload::docker::{
 use super::{
     check::forwarded,
     mounts,
-    place::{Choice, is_afar},
+    place::{HostCandidates, is_remote},
     push::{self, Push},
     urls,
 };
@@ -54,10 +54,10 @@ pub(super) fn resolve(
     yes: bool,
 ) -> Result<Update, Failure> {
     push::check(flags)?;
-    urls::spread(context, draft, flags, before)?;
+    urls::assign(context, draft, flags, before)?;
     let client = context.client()?;
     let files = flags.compose();
-    let choice = Choice::prepare(&client, draft, flags, before)?;
+    let choice = HostCandidates::prepare(&client, draft, flags, before)?;
     let mut project = None;
     let mut origin = None;
     let mut built = BTreeSet::new();
@@ -66,11 +66,11 @@ pub(super) fn resolve(
         let kept = origin.clone().unwrap_or_default();
         // The client only knows which host it is connected to after a request.
         jobs::engines(&client)?;
-        let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_afar(&client));
+        let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_remote(&client));
         let mut description;
         (description, built) = context.block_on(async { Ok(tool.read_project(&files, &kept).await) })?;
         if before.is_some() && !kept.follows_start_first {
-            settle_start_first(draft, &mut description, flags, yes)?;
+            confirm_start_first(draft, &mut description, flags, yes)?;
         }
         mounts::store_configs(context, &mut description, draft, before, None)?;
         draft.define(&description, flags, service_with_port)?;
@@ -97,7 +97,7 @@ pub(super) fn resolve(
     let mut push = Push::prepare(context, draft, flags, project.as_ref(), &built)?;
     let pushed = push.images();
     let mut send = |host: &EngineHost, image: &PinnedImage| push.send(host, image);
-    let mut supply = Supply { pushed: None, preferred: choice.as_ref().and_then(Choice::roomiest) };
+    let mut supply = Supply { pushed: None, preferred: choice.as_ref().and_then(HostCandidates::most_capacity) };
     if !pushed.is_empty() {
         supply.pushed = Some((pushed, &mut send));
     }
@@ -121,9 +121,9 @@ pub(super) fn resolve(
     if let Some(choice) = &choice {
         choice.make_for_process(context, draft)?;
     }
-    mounts::settle(context, draft, before, choice.as_ref(), yes)?;
+    mounts::resolve(context, draft, before, choice.as_ref(), yes)?;
     draft.settle_failover(flags, before);
-    settle_loopback(&client, draft, before)?;
+    resolve_loopback(&client, draft, before)?;
     if !draft.is_preview {
         forwarded::warn(&client, draft, before)?;
     }
@@ -150,7 +150,7 @@ pub(super) fn resolve(
 ///
 /// Only `workload set` can give the consent. Scripts apply files with `--yes` routinely, and an unchanged file must not
 /// change a workload.
-pub(super) fn settle_start_first(
+pub(super) fn confirm_start_first(
     draft: &mut Draft,
     description: &mut Description,
     flags: &Flags,
@@ -175,7 +175,7 @@ pub(super) fn settle_start_first(
 
 /// Drops `loopback = true` from a file's draft if that is the workload's default. `export` writes the key for such a
 /// workload, because a newer cluster has the other default.
-fn settle_loopback(client: &Client, draft: &mut Draft, before: Option<&Workload>) -> Result<(), Failure> {
+fn resolve_loopback(client: &Client, draft: &mut Draft, before: Option<&Workload>) -> Result<(), Failure> {
     if !draft.is_declared || draft.spec.loopback != Some(true) {
         return Ok(());
     }

@@ -27,10 +27,10 @@ use super::exec::check_service;
 use crate::cli::Context;
 
 /// The interval for polling new lines.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The number of lines shown per node without `--lines` or `--since`.
-const LINES: usize = 100;
+const DEFAULT_LINES: usize = 100;
 
 #[derive(Debug, Args)]
 pub(super) struct Logs {
@@ -66,9 +66,9 @@ impl Logs {
         let mut parts = Vec::new();
         let mut warnings = Vec::new();
         for node in &nodes {
-            match self.ask(context, node, "after", "") {
+            match self.fetch(context, node, "after", "") {
                 Ok((mut part, old)) => {
-                    let earlier = |before: &str| Ok(self.ask(context, node, "before", before)?.0);
+                    let earlier = |before: &str| Ok(self.fetch(context, node, "before", before)?.0);
                     warnings.extend(old.into_iter().chain(self.filter().select(&mut part, earlier)));
                     parts.push(part);
                 }
@@ -101,7 +101,7 @@ impl Logs {
         Filter {
             prefix: self.service.as_ref().map(|service| format!("{service} | ")).unwrap_or_default(),
             since: self.since,
-            count: self.lines.unwrap_or(if self.since.is_some() { usize::MAX } else { LINES }),
+            count: self.lines.unwrap_or(if self.since.is_some() { usize::MAX } else { DEFAULT_LINES }),
         }
     }
 
@@ -111,13 +111,13 @@ impl Logs {
             return Ok(self.on.clone());
         }
         let (workload, _) = present::workload(&context.client()?, &self.workload)?;
-        let found = workload.status.as_ref().map(wrote_last).unwrap_or_default();
+        let found = workload.status.as_ref().map(last_active_nodes).unwrap_or_default();
         // If there are none, ask the local node, which reports that there are no logs.
         Ok(if found.is_empty() { vec![String::new()] } else { found })
     }
 
     /// Fetches a node's log lines `after` or `before` a position. Returns a warning if the response is stale.
-    fn ask(
+    fn fetch(
         &self,
         context: &Context,
         node: &str,
@@ -161,7 +161,7 @@ impl Logs {
             let known = waiting.last().map(|line| line.at);
             for part in &mut parts {
                 part.lines.clear();
-                if let Ok((newer, old)) = self.ask(context, &part.node, "after", &part.position.to_string())
+                if let Ok((newer, old)) = self.fetch(context, &part.node, "after", &part.position.to_string())
                     && old.is_empty()
                 {
                     *part = newer;
@@ -175,7 +175,7 @@ impl Logs {
             out.write_all(text(&waiting).as_bytes())?;
             out.flush()?;
             waiting = later;
-            sleep(ASK_EVERY);
+            sleep(POLL_INTERVAL);
         }
     }
 
@@ -209,7 +209,7 @@ impl Logs {
 }
 
 /// Returns the nodes whose replicas are running or ran last, and the node of the most recent failure.
-fn wrote_last(status: &WorkloadStatus) -> Vec<String> {
+fn last_active_nodes(status: &WorkloadStatus) -> Vec<String> {
     let mut nodes: Vec<String> = status.replicas.iter().map(|replica| replica.node.clone()).collect();
     nodes.extend(status.ran_last.iter().cloned());
     let failed = status.candidates.iter().filter_map(|candidate| Some((candidate.failure.as_ref()?.0, candidate)));

@@ -37,7 +37,8 @@ impl Command {
 /// Serves requests until the client closes stdin or stdout.
 pub(super) fn serve(context: &Context) -> Result<Output, Failure> {
     // Pin the session to its cluster, even if the user switches the current context.
-    let cluster = context.saved()?.map(|saved| saved.name.to_string()).or_else(|| context.wish.context.clone());
+    let cluster =
+        context.saved()?.map(|saved| saved.name.to_string()).or_else(|| context.route_options.context.clone());
     let server = Server { global: context.global.clone(), cluster, turn: Mutex::new(()) };
     context.block_on(async {
         let (transport, reader) = StdioTransport::start();
@@ -57,7 +58,7 @@ fn failed(failure: &Failure) -> (String, bool) {
 }
 
 /// Returns the requested help, or an error if the arguments are not a command that a tool may run.
-fn answer_without_running(words: &[String]) -> Option<(String, bool)> {
+fn respond_without_running(words: &[String]) -> Option<(String, bool)> {
     match parser().try_get_matches_from(words).and_then(|parsed| Command::from_arg_matches(&parsed)) {
         Err(error) => Some((error.to_string(), error.use_stderr())),
         Ok(Command { verb: Verb::Mcp | Verb::Logs(Logs { follow: true, .. }) }) => {
@@ -82,7 +83,7 @@ struct Server {
 
 impl Server {
     /// An invalid value is returned as a tool result rather than a protocol error, so that a model can correct it.
-    async fn answer(&self, call: Result<Call, Failure>) -> CallToolResult {
+    async fn respond(&self, call: Result<Call, Failure>) -> CallToolResult {
         let (text, is_error) = match call {
             Err(failure) => failed(&failure),
             Ok(Call::Read(words)) => self.run(&words).await,
@@ -93,8 +94,8 @@ impl Server {
     }
 
     async fn change(&self, words: &[String]) -> (String, bool) {
-        if let Some(answer) = answer_without_running(words) {
-            return answer;
+        if let Some(response) = respond_without_running(words) {
+            return response;
         }
         let _turn = self.turn.lock().await;
         self.run(words).await
@@ -174,7 +175,7 @@ impl ServerHandler for Server {
             biased;
             // This response is never delivered.
             () = context.ct.cancelled() => Err(ErrorData::invalid_request("the call was cancelled", None)),
-            result = self.answer(call) => Ok(result.into()),
+            result = self.respond(call) => Ok(result.into()),
         }
     }
 }

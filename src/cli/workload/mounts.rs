@@ -50,16 +50,17 @@ use postroad_services::workload::docker::{
 };
 use serde::de::DeserializeOwned;
 
-use super::place::{Choice, inherited_owner, is_afar};
+use super::place::{HostCandidates, inherited_owner, is_remote};
 use crate::cli::{Context, confirm};
 
 /// The chunk size for uploading an archive. Encoded as Base64, a chunk stays below the API's request limit.
 const PART_BYTES: usize = 84 << 10;
 
 /// Warnings about other hosts and lost leases, which do not apply to a workload that stays on one node.
-pub(super) const OF_OTHER_HOSTS: [&str; 2] = ["AVAILABILITY_HOST_PORTS_NOT_REPLICATED", "AVAILABILITY_STOP_TIMEOUT"];
+pub(super) const MULTI_HOST_WARNINGS: [&str; 2] =
+    ["AVAILABILITY_HOST_PORTS_NOT_REPLICATED", "AVAILABILITY_STOP_TIMEOUT"];
 
-fn ask<T: DeserializeOwned>(client: &Client, node: &str, task: StorageTask) -> Result<T, Failure> {
+fn run_storage_task<T: DeserializeOwned>(client: &Client, node: &str, task: StorageTask) -> Result<T, Failure> {
     jobs::run(client, node, Task::Storage(task))
 }
 
@@ -80,10 +81,10 @@ pub(super) fn store_configs(
     let Some(definition) = &mut description.definition else { return Ok(()) };
     let all = description.mounted.mounts.clone();
     let before = containers(before).map_or(&[][..], |containers| &containers.mounts);
-    for wanted in &mut description.mounted.mounts {
-        let Some(is_required) = mounts::is_config(wanted, &all, before, &spec.mount_kinds) else { continue };
-        let mount = &wanted.mount;
-        let path = Path::new(&wanted.mount.source);
+    for requested in &mut description.mounted.mounts {
+        let Some(is_required) = mounts::is_config(requested, &all, before, &spec.mount_kinds) else { continue };
+        let mount = &requested.mount;
+        let path = Path::new(&requested.mount.source);
         // An empty directory is meant to be filled later, so it is not configuration.
         if !is_required && path.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
             continue;
@@ -91,7 +92,7 @@ pub(super) fn store_configs(
         let packed = match host {
             Some(node) => {
                 let task = StorageTask::Read { path: mount.source.clone() };
-                ask(&context.client()?, node, task).map_err(|failure| failure.message)
+                run_storage_task(&context.client()?, node, task).map_err(|failure| failure.message)
             }
             None => archive::for_definition(path).map_err(|error| error.to_string()),
         };
@@ -99,8 +100,8 @@ pub(super) fn store_configs(
         match packed.and_then(|packed| with_files(definition, &packed).ok_or_else(too_large)) {
             Ok((larger, digest)) => {
                 *definition = larger;
-                wanted.mount.kind = MountKind::Config;
-                wanted.mount.source = digest;
+                requested.mount.kind = MountKind::Config;
+                requested.mount.source = digest;
             }
             Err(why) if is_required => {
                 let message = format!("{} cannot be stored as config: {why}", mount.name);
@@ -116,11 +117,11 @@ pub(super) fn store_configs(
 /// Resolves a draft's mounts, after its definition and images are set. With a `choice`, it also picks the node that the
 /// mounts need. Nothing is created yet. Without `yes`, an interactive user is asked whether to overwrite files on the
 /// node.
-pub(super) fn settle(
+pub(super) fn resolve(
     context: &Context,
     draft: &mut Draft,
     before: Option<&Workload>,
-    choice: Option<&Choice>,
+    choice: Option<&HostCandidates>,
     yes: bool,
 ) -> Result<(), Failure> {
     let Some(mut spec) = draft.spec.containers.clone() else { return Ok(()) };
@@ -149,7 +150,7 @@ pub(super) fn settle(
     if let Some(choice) = choice {
         choice.make(context, draft, &ContainerSpec { mounts: trial.mounts, ..spec.clone() }, &trial.new)?;
     }
-    let node = home(draft, before, has_data);
+    let node = source_node(draft, before, has_data);
     let original = before.and_then(|before| before.status.as_ref()?.original.as_ref());
     // On the original's node the ports are published anyway, but a workload with data may later move elsewhere.
     let is_adopted = draft.original.is_some() || original.is_some_and(|original| Some(&original.node) == node.as_ref());
@@ -157,34 +158,36 @@ pub(super) fn settle(
         spec.host_uses.remove(&HostUse::Ports);
     }
     let mut port_warning = None;
-    let mut wanted_ports = Vec::new();
+    let mut requested_ports = Vec::new();
     if let (Some(node), Some(definition)) = (&node, &mut definition)
         && spec.host_uses.contains(&HostUse::Ports)
     {
         port_warning = ports::leave_out_ingress(&client, node, definition, &mut spec, containers(before))?;
         if spec.host_uses.contains(&HostUse::Ports) {
-            wanted_ports = published(definition);
+            requested_ports = published(definition);
         }
-        if choice.is_some() && !draft.is_preview && !wanted_ports.is_empty() {
+        if choice.is_some() && !draft.is_preview && !requested_ports.is_empty() {
             draft.warnings.push(format!("the project's ports are published on {node}, as they would be with Compose"));
         }
     }
     if let Some(warning) = &port_warning {
         draft.warnings.insert(0, warning.clone());
     }
-    labels::settle(&client, draft, &mut mounted, &earlier.mounts)?;
+    labels::prune(&client, draft, &mut mounted, &earlier.mounts)?;
     if let Some(failure) = too_old.take_if(|_| !mounted.mounts.is_empty() || !spec.host_uses.is_empty()) {
         return Err(failure);
     }
     if node.is_some() && too_old.is_none() {
         let notes = described.iter().flat_map(|description| &description.warnings);
-        let needless: Vec<String> = notes.filter(|note| OF_OTHER_HOSTS.contains(&&*note.code)).map(sentence).collect();
+        let needless: Vec<String> =
+            notes.filter(|note| MULTI_HOST_WARNINGS.contains(&&*note.code)).map(sentence).collect();
         draft.warnings.retain(|warning| !needless.contains(warning));
     }
 
-    let is_open = mounted.mounts.iter().any(|wanted| wanted.mount.is_relative() && wanted.state == SourceState::Open);
+    let is_open =
+        mounted.mounts.iter().any(|requested| requested.mount.is_relative() && requested.state == SourceState::Open);
     let directory: String = match node.as_ref() {
-        Some(node) if is_open => ask(&client, node, StorageTask::Directory { workload: name.clone() })?,
+        Some(node) if is_open => run_storage_task(&client, node, StorageTask::Directory { workload: name.clone() })?,
         _ => String::new(),
     };
     let mut settled = mounts::settle(&mounted, Known { directory: &directory, ..known })?;
@@ -195,9 +198,10 @@ pub(super) fn settle(
     // An original already holds its ports, and a stopped workload does not need them yet.
     let is_stopped = before.and_then(|before| before.status.as_ref()).is_some_and(|status| !status.is_wanted());
     if !is_adopted && !is_stopped {
-        settled.ports = wanted_ports;
+        settled.ports = requested_ports;
     }
-    let named: Vec<&Mount> = settled.mounts.iter().chain(mounted.mounts.iter().map(|wanted| &wanted.mount)).collect();
+    let named: Vec<&Mount> =
+        settled.mounts.iter().chain(mounted.mounts.iter().map(|requested| &requested.mount)).collect();
     let is_unknown = |word: &&String| {
         !earlier.mount_kinds.contains_key(*word) && !named.iter().any(|mount| mounts::is_named(mount, word))
     };
@@ -210,7 +214,7 @@ pub(super) fn settle(
     if earlier.anchor().is_none() {
         check_anchor(draft, &spec)?;
     }
-    if is_afar(&client) && draft.original.is_none() {
+    if is_remote(&client) && draft.original.is_none() {
         settled.warnings.extend(afar::check(&client, &name, node.as_deref(), &spec, &settled.new)?);
     }
     let is_moved = before.and_then(data::owner).is_some_and(|owner| !draft.spec.on.contains(owner));
@@ -221,7 +225,7 @@ pub(super) fn settle(
         return Err(anchor.holds(&name).into());
     }
     if let (Some(node), Some(definition)) = (&node, &mut definition) {
-        refill::Kept { client: &client, node, workload: &name, yes }.plan(&mut settled, definition)?;
+        refill::KeptSources { client: &client, node, workload: &name, yes }.plan(&mut settled, definition)?;
     }
     if let Some(definition) = definition.filter(|definition| Some(definition) != described_as) {
         draft.redefine(&client, &definition, containers(before))?;
@@ -241,7 +245,7 @@ pub(super) fn settle(
 
 /// Returns the node that holds a draft's mount sources: its only node, or the owner of its data. An adoption lists the
 /// original's node first.
-fn home(draft: &Draft, before: Option<&Workload>, has_data: bool) -> Option<String> {
+fn source_node(draft: &Draft, before: Option<&Workload>, has_data: bool) -> Option<String> {
     let on = &draft.spec.on;
     let owner = before.and_then(data::owner).filter(|owner| on.contains(owner));
     owner.or(on.first()).filter(|_| has_data || on.len() == 1).cloned()
@@ -258,7 +262,7 @@ pub(super) fn check_anchor(draft: &Draft, containers: &ContainerSpec) -> Result<
 
 /// Asks for confirmation if a mount's source changes, then has the node create the new sources. Existing sources are
 /// only touched to deploy changed files. For a preview, this only checks for obstacles.
-pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result<(), Failure> {
+pub(super) fn create_sources(context: &Context, draft: &mut Draft, yes: bool) -> Result<(), Failure> {
     let settled = std::mem::take(&mut draft.mounts);
     if !settled.changed.is_empty() {
         let what = format!("{}. The old data remains on the node, but is not copied", settled.changed.join("; "));
@@ -271,9 +275,10 @@ pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result
     let images = spec.images.values().cloned().collect();
     let progress = ProgressOutput::new(context.style, context.global.json);
     let mut provider = Provider { client: &client, node, workload: &draft.name, images, made: Vec::new(), progress };
-    let unused = || settled.new.iter().map(|new| &new.wanted).filter(|wanted| wanted.state != SourceState::Present);
+    let unused =
+        || settled.new.iter().map(|new| &new.wanted).filter(|requested| requested.state != SourceState::Present);
     let mut left_behind = Vec::new();
-    for mount in spec.mounts.iter().filter(|mount| unused().any(|wanted| wanted.mount.source == mount.source)) {
+    for mount in spec.mounts.iter().filter(|mount| unused().any(|requested| requested.mount.source == mount.source)) {
         left_behind.extend(provider.check_writers(mount)?.map(|note| printable(&note).into_owned()));
     }
     if !left_behind.is_empty() && draft.original.is_none() && settled.changed.is_empty() {
@@ -295,18 +300,18 @@ pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result
         others.clear();
     }
     for new in required.into_iter().chain(others) {
-        draft.warnings.extend(provider.provide(new)?.map(|note| printable(&note).into_owned()));
+        draft.warnings.extend(provider.create_source(new)?.map(|note| printable(&note).into_owned()));
     }
     for refill in settled.refills.iter().filter(|_| !draft.is_preview) {
         provider.progress.line(printable(&format!("deploying the changed files to {} on {node}", refill.source)));
-        provider.ask::<()>(refill::task(&draft.name, refill))?;
+        provider.run_task::<()>(refill::task(&draft.name, refill))?;
     }
     Ok(())
 }
 
 /// Returns whether the source is in the directory that the node manages for the workload.
-fn is_kept_by_node(NewSource { wanted, .. }: &NewSource) -> bool {
-    wanted.mount.is_relative() && wanted.state == SourceState::Open && wanted.mount.kind == MountKind::Data
+fn is_kept_by_node(NewSource { wanted: requested, .. }: &NewSource) -> bool {
+    requested.mount.is_relative() && requested.state == SourceState::Open && requested.mount.kind == MountKind::Data
 }
 
 struct Provider<'a> {
@@ -327,7 +332,7 @@ impl Provider<'_> {
         if mount.kind != MountKind::Data || mount.is_read_only {
             return Ok(None);
         }
-        let writers: Vec<Writer> = self.ask(StorageTask::Writers { target: mount.target.clone() })?;
+        let writers: Vec<Writer> = self.run_task(StorageTask::Writers { target: mount.target.clone() })?;
         if let Some(Writer { container, project, .. }) =
             writers.iter().find(|writer| writer.is_live && writer.source == mount.source)
         {
@@ -357,22 +362,28 @@ impl Provider<'_> {
     }
 
     /// Creates or checks one source. Returns a warning for the operator, if any.
-    fn provide(&mut self, new: &NewSource) -> Result<Option<String>, Failure> {
+    fn create_source(&mut self, new: &NewSource) -> Result<Option<String>, Failure> {
         let mount = &new.wanted.mount;
         let creation = &new.wanted.creation;
         let node = self.node;
         let path = mount.source.clone();
         let workload = self.workload.clone();
         let is_in_directory = is_kept_by_node(new)
-            && Path::new(&path).starts_with(self.ask::<String>(StorageTask::Directory { workload: workload.clone() })?);
-        let was_there: bool = if mount.origin != MountOrigin::Bind {
-            self.ask(StorageTask::Volume { name: path, creation: creation.clone() })?
+            && Path::new(&path)
+                .starts_with(self.run_task::<String>(StorageTask::Directory { workload: workload.clone() })?);
+        let existed: bool = if mount.origin != MountOrigin::Bind {
+            self.run_task(StorageTask::Volume { name: path, creation: creation.clone() })?
         } else if is_in_directory {
-            self.ask(StorageTask::Find { workload, path })?
+            self.run_task(StorageTask::Find { workload, path })?
         } else {
-            self.ask(StorageTask::Path { path, is_made: creation.is_some(), workload, images: self.images.clone() })?
+            self.run_task(StorageTask::Path {
+                path,
+                is_made: creation.is_some(),
+                workload,
+                images: self.images.clone(),
+            })?
         };
-        if was_there {
+        if existed {
             let is_own = self.made.iter().any(|made| Path::new(&mount.source).starts_with(made));
             let is_news = new.wanted.state == SourceState::Open && mount.kind == MountKind::Data && !is_own;
             let mut note =
@@ -400,9 +411,9 @@ impl Provider<'_> {
             }
             let workload = self.workload.clone();
             let path = mount.source.clone();
-            self.ask::<()>(StorageTask::Place { workload, path, is_filled })?;
+            self.run_task::<()>(StorageTask::Place { workload, path, is_filled })?;
             self.made.push(mount.source.clone());
-            if is_filled && !afar::is_empty(Path::new(&new.local)) && is_afar(self.client) {
+            if is_filled && !afar::is_empty(Path::new(&new.local)) && is_remote(self.client) {
                 return Ok(Some(format!(
                     "{} was copied from this machine to {} on {node}. The two are not kept in sync: an update copies \
                      only small files, and only while the node's copy is unmodified",
@@ -412,7 +423,7 @@ impl Provider<'_> {
         }
         // Compose names volumes after the project, whose name may have differed from the workload's.
         let is_renamed = mount.origin == MountOrigin::Volume && !new.local.is_empty() && new.local != mount.source;
-        if is_renamed && self.ask(StorageTask::Volume { name: new.local.clone(), creation: None })? {
+        if is_renamed && self.run_task(StorageTask::Volume { name: new.local.clone(), creation: None })? {
             return Ok(Some(format!(
                 "{} gets {}, which is new. To use the existing volume {2} on {node}, set `name: {2}` and `external: \
                  true` under volumes.{3}",
@@ -425,8 +436,8 @@ impl Provider<'_> {
         Ok(None)
     }
 
-    fn ask<T: DeserializeOwned>(&self, task: StorageTask) -> Result<T, Failure> {
-        ask(self.client, self.node, task)
+    fn run_task<T: DeserializeOwned>(&self, task: StorageTask) -> Result<T, Failure> {
+        run_storage_task(self.client, self.node, task)
     }
 
     fn upload(&self, local: &Path) -> Result<(), Failure> {
@@ -450,7 +461,7 @@ impl Write for Parts<'_> {
         let part = &bytes[..bytes.len().min(PART_BYTES)];
         let workload = self.provider.workload.clone();
         let task = StorageTask::Upload { workload, offset: self.offset, base64: BASE64.encode(part) };
-        self.provider.ask::<()>(task).map_err(|failure| io::Error::other(failure.message))?;
+        self.provider.run_task::<()>(task).map_err(|failure| io::Error::other(failure.message))?;
         self.offset += part.len() as u64;
         Ok(part.len())
     }

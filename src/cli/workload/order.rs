@@ -15,21 +15,21 @@ use super::{
     data,
     follow::{Follower, Following},
     text,
-    wait::{unreached, wait},
+    wait::{undelivered_warnings, wait},
 };
 use crate::cli::{Context, confirm, read};
 
 pub(super) fn move_to(context: &Context, name: &Name, to: &str, detach: bool) -> Result<Output, Failure> {
-    let (before, answer) = present::workload(&context.client()?, name)?;
-    let wanted = WorkloadOrder::Move { to: to.to_owned() };
+    let (before, response) = present::workload(&context.client()?, name)?;
+    let move_order = WorkloadOrder::Move { to: to.to_owned() };
     if plan::data::status(&before).is_some() {
-        data::follow::move_to(context, answer, to, detach)
+        data::follow::move_to(context, response, to, detach)
     } else if detach {
         let human = format!("The move continues. Check its progress: postroad workload show {name}");
-        let accepted = context.send(endpoint::WORKLOAD_ORDER.with(name, &wanted));
-        accepted.map(|answer| Outcome::Detached.mark(Output { human, ..answer }))
+        let accepted = context.send(endpoint::WORKLOAD_ORDER.with(name, &move_order));
+        accepted.map(|response| Outcome::Detached.mark(Output { human, ..response }))
     } else {
-        order(context, name, &wanted)
+        order(context, name, &move_order)
     }
 }
 
@@ -46,25 +46,25 @@ pub(super) fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Re
         let stopped = self::order(context, name, &WorkloadOrder::Stop)?;
         return if stopped.exit.is_some() { Ok(stopped) } else { self::order(context, name, &WorkloadOrder::Start) };
     }
-    let (accepted, answer) = context.call(endpoint::WORKLOAD_ORDER.with(name, order))?;
+    let (accepted, response) = context.call(endpoint::WORKLOAD_ORDER.with(name, order))?;
     let queued = match order {
-        WorkloadOrder::Restart => Follower::new(context, &Following::default()).await_turn(answer)?,
+        WorkloadOrder::Restart => Follower::new(context, &Following::default()).await_turn(response)?,
         _ => None,
     };
     let before = queued.as_ref().or(before.status.as_ref());
     let mut output = wait(context, name, before, Goal::of_order(order, accepted.entry.unwrap_or_default()), None)?;
     match (order, output.exit) {
         (WorkloadOrder::Move { to }, Some(_)) => {
-            output.human = format!("{}\n{}", output.human, text::why_not(&read(&output)?, to));
+            output.human = format!("{}\n{}", output.human, text::rejection_reason(&read(&output)?, to));
         }
         (WorkloadOrder::Move { .. }, None) => {
-            let back = before.and_then(|before| before.replicas.first());
-            let undo = back.map(|replica| format!("\nTo undo: postroad workload move {name} {}", replica.node));
+            let previous = before.and_then(|before| before.replicas.first());
+            let undo = previous.map(|replica| format!("\nTo undo: postroad workload move {name} {}", replica.node));
             output.human.extend(undo);
         }
         (WorkloadOrder::Reload, None) => {
             let status = read::<Workload>(&output)?.status;
-            output.warnings.extend(status.iter().flat_map(unreached));
+            output.warnings.extend(status.iter().flat_map(undelivered_warnings));
             output.human = format!("{}\nSent the reload signal to its replicas", output.human);
         }
         _ => {}
@@ -92,7 +92,7 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
         workload.spec.on[..=place].rotate_right(1);
     }
     let is_defined = workload.spec.containers.as_ref().is_some_and(|containers| containers.definition.is_some());
-    let data: String = data::remains(&workload).iter().flat_map(|line| ["\n", line]).collect();
+    let data: String = data::describe_leftovers(&workload).iter().flat_map(|line| ["\n", line]).collect();
     let rest = match workload.status.and_then(|status| status.original) {
         Some(original) => {
             let name = original.name;

@@ -23,13 +23,13 @@ pub(super) struct DataChange {
 impl DataChange {
     /// Returns `None` if either revision is missing from the history.
     pub(super) fn between(history: &WorkloadHistory, from: u32, to: u32) -> Option<Self> {
-        Some(Self::new(from, mounts_of(history, from)?, to, mounts_of(history, to)?))
+        Some(Self::new(from, revision_mounts(history, from)?, to, revision_mounts(history, to)?))
     }
 
     fn new(from: u32, before: &[Mount], to: u32, after: &[Mount]) -> Self {
-        let left = data_apart(before, after);
+        let left = unshared_data(before, after);
         let is_replaced = left.iter().any(|mount| in_same_place(mount, after).is_some());
-        let returned = data_apart(after, before);
+        let returned = unshared_data(after, before);
         Self { from, to, returned: storages(&returned), left: storages(&left), is_replaced }
     }
 
@@ -56,13 +56,13 @@ impl DataChange {
     }
 }
 
-fn mounts_of(history: &WorkloadHistory, number: u32) -> Option<&[Mount]> {
+fn revision_mounts(history: &WorkloadHistory, number: u32) -> Option<&[Mount]> {
     let revision = history.revisions.iter().find(|revision| revision.number == number)?;
     Some(revision.spec.containers.as_ref().map_or(&[][..], |containers| &containers.mounts))
 }
 
 /// Returns the `data` mounts that the other revision does not have, or has replaced.
-fn data_apart<'a>(mounts: &'a [Mount], others: &[Mount]) -> Vec<&'a Mount> {
+fn unshared_data<'a>(mounts: &'a [Mount], others: &[Mount]) -> Vec<&'a Mount> {
     let mut apart = Vec::new();
     for mount in mounts.iter().filter(|mount| mount.kind == MountKind::Data) {
         let has_same_files = |other: &Mount| other.is_lasting() && storage(other) == storage(mount);

@@ -35,7 +35,7 @@ use postroad_host::output::progress::ProgressOutput;
 use crate::cli::Context;
 
 /// Returns whether this machine appears not to be one of the hosts. The client must already have sent a request.
-pub(super) fn is_afar(client: &Client) -> bool {
+pub(super) fn is_remote(client: &Client) -> bool {
     client.target().is_some_and(|target| !target.is_this_host())
 }
 
@@ -45,8 +45,8 @@ pub(super) const SELINUX: &str = "for SELinux";
 /// Returns whether any of these nodes has `SELinux` or cannot be asked. An empty `on` means all nodes.
 pub(super) fn may_have_selinux(client: &Client, on: &[String]) -> bool {
     let Ok(mut hosts) = jobs::engines(client).and_then(|page| Hosts::choose(&page, None, on)) else { return true };
-    let Ok(answers) = hosts.ask::<bool>(client, &Task::Storage(StorageTask::HasSelinux)) else { return true };
-    !hosts.warnings.is_empty() || answers.iter().any(|(_, has_selinux)| *has_selinux)
+    let Ok(responses) = hosts.ask::<bool>(client, &Task::Storage(StorageTask::HasSelinux)) else { return true };
+    !hosts.warnings.is_empty() || responses.iter().any(|(_, has_selinux)| *has_selinux)
 }
 
 /// Returns the node that will own a new workload's data, if it inherits the data of a removed workload with the same
@@ -57,19 +57,19 @@ pub(super) fn inherited_owner(client: &Client, draft: &Draft, mounts: &[Mount]) 
         return Ok(None);
     }
     let last = hosts::last_owner(client, &draft.name)?;
-    Ok(last.filter(|last| passes_on(last, &draft.spec.on, &roots)).map(|last| last.node))
+    Ok(last.filter(|last| starts_on_last_owner(last, &draft.spec.on, &roots)).map(|last| last.node))
 }
 
 /// Returns whether a workload with these nodes and data roots starts on the last owner.
-fn passes_on(last: &LastOwner, on: &[String], roots: &[DataRoot]) -> bool {
+fn starts_on_last_owner(last: &LastOwner, on: &[String], roots: &[DataRoot]) -> bool {
     let is_shared = |old: &DataRoot| roots.iter().any(|new| old.contains(new) || new.contains(old));
     on.contains(&last.node) && last.roots.iter().any(is_shared)
 }
 
 /// The candidate hosts for a new workload.
-pub(super) struct Choice(HostPage);
+pub(super) struct HostCandidates(HostPage);
 
-impl Choice {
+impl HostCandidates {
     /// Fetches the candidate hosts, or returns `None` if there is no choice to make. If a file lists no nodes, an
     /// existing workload keeps the nodes that it needs.
     pub(super) fn prepare(
@@ -89,7 +89,7 @@ impl Choice {
         Ok(None)
     }
 
-    pub(super) fn roomiest(&self) -> Option<NodeId> {
+    pub(super) fn most_capacity(&self) -> Option<NodeId> {
         hosts::by_room(&self.0).first().map(|host| host.id)
     }
 
@@ -161,7 +161,7 @@ fn has_data(client: &Client, node: &str, workload: &Name, sources: &[NewSource])
         let workload = workload.clone();
         let task = StorageTask::Writers { target: mount.target.clone() };
         let writers: Vec<Writer> = jobs::run(client, node, Task::Storage(task))?;
-        let is_there = if writers.iter().any(|writer| writer.project == workload.as_str()) {
+        let exists = if writers.iter().any(|writer| writer.project == workload.as_str()) {
             true
         } else if mount.is_relative() {
             let task = StorageTask::Directory { workload: workload.clone() };
@@ -174,7 +174,7 @@ fn has_data(client: &Client, node: &str, workload: &Name, sources: &[NewSource])
             let has_volume = |name: &String| has(StorageTask::Volume { name: name.clone(), creation: None });
             has_volume(&mount.source)? || !local.is_empty() && *local != mount.source && has_volume(local)?
         };
-        if is_there {
+        if exists {
             return Ok(true);
         }
     }
@@ -194,7 +194,11 @@ mod tests {
             (["a", "b"], "/srv/shop2", false),
             (["a", "c"], "/srv/shop", false),
         ] {
-            assert_eq!(passes_on(&last, &on.map(str::to_owned), &[DataRoot::of_path(path)]), expected, "{on:?} {path}");
+            assert_eq!(
+                starts_on_last_owner(&last, &on.map(str::to_owned), &[DataRoot::of_path(path)]),
+                expected,
+                "{on:?} {path}"
+            );
         }
     }
 }

@@ -29,7 +29,7 @@ use serde_json::json;
 use self::differences::{Difference, Project, Topic};
 use super::{
     adopt,
-    check::{addresses::find_taken, finding, forwarded::outline_of},
+    check::{addresses::find_taken, finding, forwarded::project_outline},
     images, mounts,
 };
 use crate::cli::Context;
@@ -63,7 +63,7 @@ pub(super) fn check(
     };
     let client = context.client()?;
     if present::workload(&client, &name).is_ok() {
-        return Err(adopt::taken(&name));
+        return Err(adopt::name_in_use(&name));
     }
     let mut draft = Draft::added(&name, &flags)?;
     draft.is_preview = true;
@@ -80,7 +80,7 @@ pub(super) fn check(
     let port_warning = draft.mounts.port_warning.clone();
     preview.found.extend(mounts::ports::find_busy(&client, &name, &draft.mounts));
     preview.found.extend(find_taken(&client, &draft.spec)?);
-    match mounts::provide(context, &mut draft, true) {
+    match mounts::create_sources(context, &mut draft, true) {
         Ok(()) => {}
         Err(failure) if failure.kind == Kind::Refused => preview.found.extend(obstacles(failure)),
         Err(failure) => return Err(failure),
@@ -119,7 +119,7 @@ fn find_differences(client: &Client, draft: &Draft, port_warning: Option<&str>) 
     let project = Project {
         name: draft.name.as_str(),
         spec,
-        outline: &outline_of(draft),
+        outline: &project_outline(draft),
         has_lease: wants_lease && !awaits_relays,
         awaits_relays,
         has_level_4: nodes.level >= Level(4),

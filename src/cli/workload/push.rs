@@ -27,13 +27,13 @@ use serde_json::{Value, json};
 
 use crate::cli::Context;
 
-fn is_wanted(flags: &Flags) -> bool {
+fn is_requested(flags: &Flags) -> bool {
     flags.has("push") || flags.has("build")
 }
 
 /// Rejects a push that cannot work, before anything is built.
 pub(super) fn check(flags: &Flags) -> Result<(), Failure> {
-    if !is_wanted(flags) {
+    if !is_requested(flags) {
         return Ok(());
     }
     if !flags.has_source() {
@@ -54,23 +54,23 @@ pub(super) fn build_platform(
     let platforms: Vec<&str> = hosts.usable.iter().map(|host| host.engine.platform.as_str()).collect();
     let containers = before.and_then(|before| before.spec.containers.as_ref());
     let pushed = containers.and_then(|containers| containers.images.values().find(|image| image.upstream.is_none()));
-    let present = pushed.map(|image| image.platform.as_str());
-    Ok(choose_platform(&platforms, present, local::platform().as_deref()).map(str::to_owned))
+    let current = pushed.map(|image| image.platform.as_str());
+    Ok(choose_platform(&platforms, current, local::platform().as_deref()).map(str::to_owned))
 }
 
-/// Picks the single platform of a pushed image. If the hosts differ, prefers `present`, which keeps the workload on its
+/// Picks the single platform of a pushed image. If the hosts differ, prefers `current`, which keeps the workload on its
 /// node, and then `own`, which needs no emulator.
-fn choose_platform<'a>(hosts: &[&'a str], present: Option<&str>, own: Option<&str>) -> Option<&'a str> {
+fn choose_platform<'a>(hosts: &[&'a str], current: Option<&str>, own: Option<&str>) -> Option<&'a str> {
     // An engine that has not responded yet has no platform.
     let known = || hosts.iter().copied().filter(|platform| !platform.is_empty());
-    let find = |wanted: Option<&str>| known().find(|platform| Some(*platform) == wanted);
-    let chosen = find(present).or_else(|| find(own)).or_else(|| known().next());
+    let find = |preferred: Option<&str>| known().find(|platform| Some(*platform) == preferred);
+    let chosen = find(current).or_else(|| find(own)).or_else(|| known().next());
     chosen.filter(|platform| Some(*platform) != own)
 }
 
 /// Adds a hint to a missing-image error on how to upload the image. `built` lists the services that the project builds.
 pub(super) fn advise(failure: Failure, flags: &Flags, built: &BTreeSet<String>) -> Failure {
-    if failure.code != "IMAGE_NOT_PINNED" || is_wanted(flags) {
+    if failure.code != "IMAGE_NOT_PINNED" || is_requested(flags) {
         return failure;
     }
     let hint = if built.is_empty() {
@@ -100,7 +100,7 @@ impl<'a> Push<'a> {
         built: &BTreeSet<String>,
     ) -> Result<Self, Failure> {
         let mut push = Self { context, workload: draft.name.clone(), exported: Vec::new(), sent: Vec::new() };
-        if !is_wanted(flags) {
+        if !is_requested(flags) {
             return Ok(push);
         }
         let hosts = Hosts::choose(&jobs::engines(&context.client()?)?, flags.host(), &draft.spec.on)?;
@@ -126,7 +126,7 @@ impl<'a> Push<'a> {
                 }
                 None if own.contains(reference) => return Err(missing(reference)),
                 _ => {
-                    push.say(&format!(
+                    push.print_line(&format!(
                         "a host will pin {reference}, because this machine does not have it for the hosts' platform"
                     ));
                 }
@@ -156,7 +156,7 @@ impl<'a> Push<'a> {
         let node = &host.node;
         let reference = &image.reference;
         let client = self.context.client()?;
-        self.say(&format!("pushing {reference} to {node}"));
+        self.print_line(&format!("pushing {reference} to {node}"));
         let request =
             endpoint::WORKLOAD_PUSH.with(&self.workload, &ImagePush { node: node.clone(), image: image.clone() });
         let progress = self.progress();
@@ -171,14 +171,14 @@ impl<'a> Push<'a> {
             exported.send(client.upgrade(&request, CommandStart::PROTOCOL).await?, &mut count).await
         });
         progress.end_progress();
-        let is_whole = ended.map_err(|failure| Failure {
+        let is_complete = ended.map_err(|failure| Failure {
             message: printable(&format!("could not push {reference} to {node}: {}", failure.message)).into_owned(),
             hint: failure.hint.as_deref().map(|hint| printable(hint).into_owned()),
             ..failure
         })?;
-        self.say(&format!("  sent {} (image size: {})", bytes(sent), bytes(image.size)));
+        self.print_line(&format!("  sent {} (image size: {})", bytes(sent), bytes(image.size)));
         self.sent.push(json!({ "reference": reference, "node": node, "bytes": sent }));
-        Ok(is_whole)
+        Ok(is_complete)
     }
 
     pub(super) fn report(self, draft: &mut Draft) {
@@ -191,7 +191,7 @@ impl<'a> Push<'a> {
         ProgressOutput::new(self.context.style, self.context.global.json)
     }
 
-    fn say(&self, line: &str) {
+    fn print_line(&self, line: &str) {
         self.progress().line(printable(line));
     }
 }
@@ -209,7 +209,7 @@ mod tests {
     fn build_targets_host_platform_and_emulates_only_when_needed() {
         const OWN: &str = "linux/amd64";
         const OTHER: &str = "linux/arm64";
-        for (hosts, present, expected) in [
+        for (hosts, current, expected) in [
             ([OWN, OWN], None, None),
             ([OTHER, OTHER], None, Some(OTHER)),
             ([OTHER, OTHER], Some(OWN), Some(OTHER)),
@@ -217,7 +217,7 @@ mod tests {
             ([OTHER, OWN], None, None),
             ([OWN, OTHER], Some(OTHER), Some(OTHER)),
         ] {
-            assert_eq!(choose_platform(&hosts, present, Some(OWN)), expected, "{hosts:?} {present:?}");
+            assert_eq!(choose_platform(&hosts, current, Some(OWN)), expected, "{hosts:?} {current:?}");
         }
     }
 }

@@ -66,27 +66,27 @@ impl Restore {
             progress.line(format!("Looking for the latest restore point at or before {}", date(time)));
         }
         let client = context.client()?;
-        let answer = present::settled_workload(&client, &self.workload)?;
-        let workload: Workload = read(&answer)?;
-        let (status, host) = host_of_restore(&workload)?;
+        let response = present::settled_workload(&client, &self.workload)?;
+        let workload: Workload = read(&response)?;
+        let (status, host) = restore_host(&workload)?;
         let standby = status.standby_for_restore();
         let mut points = RestorePoints::of_copies(status);
         let Some(when) = when else {
             moments::add_backups(&mut points, &client, standby.unwrap_or(host));
-            if status.silent_hosts.iter().any(|silent| silent == standby.unwrap_or(host)) {
+            if status.silent_hosts.iter().any(|unreachable| unreachable == standby.unwrap_or(host)) {
                 points.add_recorded_backups(now());
             }
             let data = json!({ "moments": points.all, "silent_hosts": status.silent_hosts });
             let human = moments::list(&points, context.style);
-            return Ok(Output { data, human, ..answer }.warn(moments::warnings(&points)));
+            return Ok(Output { data, human, ..response }.warn(moments::warnings(&points)));
         };
-        super::data::promote::require_leader(&answer, &format!("{} cannot be restored", self.workload))?;
+        super::data::promote::require_leader(&response, &format!("{} cannot be restored", self.workload))?;
         // If the command is repeated, follow the restore in progress. Its restore point may no longer be listed.
         if let Some(restore) = &status.restore
             && when == Selector::Id(restore.moment.clone())
             && restore.directory == self.to
         {
-            return follow::follow(context, answer, status, restore.id, self.detach);
+            return follow::follow(context, response, status, restore.id, self.detach);
         }
         let standby = standby.filter(|_| self.to.is_none());
         status.check_host_for_restore(standby.unwrap_or(host))?;
@@ -96,21 +96,21 @@ impl Restore {
         // A restore on an owner that has become unreachable ends when the standby takes over.
         if let Some(restore) = status.restore.as_ref().filter(|restore| standby.is_none_or(|node| node == restore.node))
         {
-            if !self.repeats(restore, &when, &points) {
+            if !self.is_same_restore(restore, &when, &points) {
                 return Err(in_progress(&self.workload, restore));
             }
-            return follow::follow(context, answer, status, restore.id, self.detach);
+            return follow::follow(context, response, status, restore.id, self.detach);
         }
         let point = moments::choose(&points, &when)?;
         // A promotion gives the same data, and needs no disk space.
         if standby.is_some() && points.choose(&Selector::StandbyCopy) == Ok(point) {
             return super::data::promote::promote(context, &self.workload, standby, self.yes, self.detach);
         }
-        self.begin(context, &points, point, host, standby)
+        self.start(context, &points, point, host, standby)
     }
 
     /// Whether this command asks for the restore that is in progress.
-    fn repeats(&self, restore: &RestoreStatus, when: &Selector, points: &RestorePoints<'_>) -> bool {
+    fn is_same_restore(&self, restore: &RestoreStatus, when: &Selector, points: &RestorePoints<'_>) -> bool {
         let is_same_point = match when {
             // Once an undo starts writing, it has made its own held copy, which is newer than the copy that it
             // restores.
@@ -123,7 +123,7 @@ impl Restore {
     }
 
     /// If `standby` is set, that node replaces the unreachable `owner` first.
-    fn begin(
+    fn start(
         &self,
         context: &Context,
         points: &RestorePoints<'_>,
@@ -166,10 +166,10 @@ impl Restore {
             Some(node) => WorkloadRestoreOrder::BeginOnStandby { node: node.to_owned(), source },
             None => WorkloadRestoreOrder::Begin { source, directory: self.to.clone() },
         };
-        let (accepted, answer) = context.call(endpoint::WORKLOAD_RESTORE.with(name, &order))?;
-        let under_way = accepted.status.as_ref().and_then(|status| status.restore.as_ref());
-        let id = under_way.map(|restore| restore.id).or(accepted.entry).unwrap_or(accepted.as_of);
-        let mut output = follow::follow(context, answer, status, id, self.detach)?;
+        let (accepted, response) = context.call(endpoint::WORKLOAD_RESTORE.with(name, &order))?;
+        let running = accepted.status.as_ref().and_then(|status| status.restore.as_ref());
+        let id = running.map(|restore| restore.id).or(accepted.entry).unwrap_or(accepted.as_of);
+        let mut output = follow::follow(context, response, status, id, self.detach)?;
         output.data["moment"] = json!(point);
         // Without `--json`, the warnings were printed before the confirmation.
         Ok(if context.global.json { output.warn(moments::warnings(points)) } else { output })
@@ -196,7 +196,7 @@ fn describe_revision(points: &RestorePoints<'_>, point: &Moment, host: &str) -> 
 }
 
 /// Returns a workload's status, and the host that restores its data or images.
-fn host_of_restore(workload: &Workload) -> Result<(&WorkloadStatus, &str), Failure> {
+fn restore_host(workload: &Workload) -> Result<(&WorkloadStatus, &str), Failure> {
     if let (Some(status), Some(host)) = (&workload.status, data::owner(workload))
         && status.has_data
     {
@@ -214,7 +214,7 @@ fn host_of_restore(workload: &Workload) -> Result<(&WorkloadStatus, &str), Failu
         };
         return Ok((status, host));
     }
-    let (message, hint) = super::data::lack_of_standby(workload);
+    let (message, hint) = super::data::describe_missing_standby(workload);
     Err(Refusal::new(code::DATA_NO_COPY, message, hint).into())
 }
 
@@ -230,18 +230,18 @@ fn in_progress(name: &Name, restore: &RestoreStatus) -> Failure {
 }
 
 /// Describes a restore point and where it is stored.
-fn describe(status: &WorkloadStatus, moment: &Moment) -> Vec<String> {
-    let taken = date(moment.taken);
+fn describe(status: &WorkloadStatus, point: &Moment) -> Vec<String> {
+    let taken = date(point.taken);
     let mut line =
-        format!("Restore point {} is the {}, taken at {taken}, {} ago", moment.id, moment.summary(), moment.age());
-    if moment.bytes.is_some() {
-        line = format!("{line}: {}", size(moment));
+        format!("Restore point {} is the {}, taken at {taken}, {} ago", point.id, point.summary(), point.age());
+    if point.bytes.is_some() {
+        line = format!("{line}: {}", size(point));
     }
     let mut lines = vec![line];
-    if moment.kind == MomentKind::NewestCopy {
+    if point.kind == MomentKind::NewestCopy {
         lines.push("It is only available until the next copy replaces it".to_owned());
     }
-    let is_before_deletion = |copy: &&Moment| copy.kind == MomentKind::BeforeDeletion && copy.taken < moment.taken;
+    let is_before_deletion = |copy: &&Moment| copy.kind == MomentKind::BeforeDeletion && copy.taken < point.taken;
     if let Some(held) = status.kept_copies.iter().find(is_before_deletion) {
         lines.push(format!(
             "Most of the data was deleted before this restore point. The copy from before the deletion is {}: {}",
@@ -249,7 +249,7 @@ fn describe(status: &WorkloadStatus, moment: &Moment) -> Vec<String> {
             size(held)
         ));
     } else if let Some(held) = status.backup.as_ref().and_then(|backup| backup.held.as_ref())
-        && held.taken < moment.taken
+        && held.taken < point.taken
     {
         lines.push(format!("It may be missing data: {}. The last full backup is {}", held.reason, held.id()));
     }
@@ -277,11 +277,11 @@ fn consequences(status: &WorkloadStatus, host: &str) -> [String; 2] {
 }
 
 /// Returns the loss that the operator is asked to confirm.
-fn loss(name: &Name, moment: &Moment) -> String {
+fn loss(name: &Name, point: &Moment) -> String {
     format!(
         "{name} reverts to its data from {}, and everything written in the {} since then is set aside",
-        date(moment.taken),
-        moment.age()
+        date(point.taken),
+        point.age()
     )
 }
 

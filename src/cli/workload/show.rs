@@ -15,7 +15,7 @@ use postroad_host::output::{
     result::Style,
 };
 
-use super::text::{data_after_rollback, loopback_warning, ways_out};
+use super::text::{data_after_rollback, loopback_warning, recovery_options};
 use crate::cli::certificate;
 
 /// The label of the definition lines that are shown as addresses.
@@ -111,7 +111,7 @@ fn describe_original(status: &WorkloadStatus, style: Style, line: &mut impl FnMu
     if original.is_lost() {
         line("note", "the original cannot be given back, because it no longer exists in the engine".to_owned());
     }
-    if let Some(ways) = ways_out(status) {
+    if let Some(ways) = recovery_options(status) {
         line("next", ways);
     }
 }

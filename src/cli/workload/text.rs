@@ -73,7 +73,7 @@ pub(super) fn loopback_warning(workload: &Workload) -> Option<(String, String)> 
 
 /// Returns the options while an adoption or give-back waits for the original's node. Neither can be cancelled, and the
 /// node cannot be removed before the workload.
-pub(super) fn ways_out(status: &WorkloadStatus) -> Option<String> {
+pub(super) fn recovery_options(status: &WorkloadStatus) -> Option<String> {
     let original = status
         .original
         .as_ref()
@@ -128,7 +128,7 @@ pub(super) fn nodes(status: &WorkloadStatus) -> String {
 }
 
 /// Explains why a workload did not move to a node.
-pub(super) fn why_not(workload: &Workload, to: &str) -> String {
+pub(super) fn rejection_reason(workload: &Workload, to: &str) -> String {
     let candidates = workload.status.iter().flat_map(|status| &status.candidates);
     let known = candidates.into_iter().find(|candidate| candidate.node == to);
     let reason = known.and_then(|known| known.obstacle.clone().or_else(|| Some(known.failure.as_ref()?.1.clone())));

@@ -24,7 +24,7 @@ use self::records::{DnsRecord, ask_host};
 use crate::cli::{Context, certificate::LETS_ENCRYPT, confirm};
 
 /// Assigns the URLs from the flags to the draft's ingress nodes.
-pub(super) fn spread(
+pub(super) fn assign(
     context: &Context,
     draft: &mut Draft,
     flags: &Flags,
@@ -76,7 +76,7 @@ pub(in crate::cli) fn publish(
     let names = new.iter().filter_map(|(node, address)| Some((address.host.as_deref()?, node.as_str())));
     let names = names.filter(|(name, _)| name.parse::<IpAddr>().is_err()).collect_set();
     let records = records::list(&page, &names, |node| ask_host(context, node));
-    let uncertified = some(uncertified(&page, &new));
+    let uncertified = some(hosts_without_certificate(&page, &new));
     if !records.is_empty() {
         draft.done.lines.push("Set these DNS records:".to_owned());
         draft.done.lines.extend(records.iter().map(|record| record.line.clone()));
@@ -97,9 +97,9 @@ pub(in crate::cli) fn publish(
     );
     // If the user declines, the workload still runs, and its warnings explain how to get a certificate.
     if !uncertified.is_empty() && yes.is_some_and(|yes| confirm(yes, &question).is_ok()) {
-        let wanted =
+        let requested =
             CertificateEnable { directory: LETS_ENCRYPT.to_owned(), roots_base64: Vec::new(), agree_terms: true };
-        context.send(endpoint::CERTIFICATE_ENABLE.with(&wanted))?;
+        context.send(endpoint::CERTIFICATE_ENABLE.with(&requested))?;
         ProgressOutput::new(context.style, context.global.json).line(
             "ACME is enabled with Let's Encrypt, under the terms at https://letsencrypt.org/repository/. To undo: \
              postroad certificate disable",
@@ -110,7 +110,7 @@ pub(in crate::cli) fn publish(
 
 /// Returns the host names to offer ACME for. It is not offered if the operator has already chosen a CA, disabled ACME
 /// or put certificate files on a node.
-fn uncertified<'a>(page: &HostPage, new: &'a [(&String, HttpAddress)]) -> BTreeSet<&'a str> {
+fn hosts_without_certificate<'a>(page: &HostPage, new: &'a [(&String, HttpAddress)]) -> BTreeSet<&'a str> {
     let needs_acme = |node: &String| {
         page.hosts
             .iter()
@@ -145,7 +145,7 @@ mod tests {
         ] {
             let spec = WorkloadSpec { from: [("a".to_owned(), urls.to_owned())].into(), ..WorkloadSpec::default() };
             let page = HostPage { hosts: vec![host("0.0.0.0:443", "", needs_acme)], has_authority, last_owner: None };
-            assert_eq!(some(uncertified(&page, &addresses(&spec).collect::<Vec<_>>())), expected);
+            assert_eq!(some(hosts_without_certificate(&page, &addresses(&spec).collect::<Vec<_>>())), expected);
         }
     }
 
@@ -166,7 +166,7 @@ mod tests {
             let own: Vec<IpAddr> = own.split_whitespace().map(|ip| ip.parse().unwrap()).collect();
             let found = values(&host(listener, advertised, false), || own);
             let mut shown: Vec<String> = found.ips.iter().map(ToString::to_string).collect();
-            if found.lacks_ipv4 {
+            if found.is_ipv4_missing {
                 shown.push("?".to_owned());
             }
             assert_eq!(shown.join(" "), expected, "{listener} {advertised}");

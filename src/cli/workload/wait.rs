@@ -31,11 +31,11 @@ pub(super) fn wait(
     let printer = ProgressOutput::new(context.style, context.global.json);
     let mut report = |progress: Progress<'_>| printer.line(describe(progress));
     let waited = plan::wait::wait(&context.client()?, name, before, goal, deadline, &mut report)?;
-    conclude(context, name, before, waited)
+    build_result(context, name, before, waited)
 }
 
 /// Reports the workload's state at the end of a wait.
-pub(super) fn conclude(
+pub(super) fn build_result(
     context: &Context,
     name: &Name,
     before: Option<&WorkloadStatus>,
@@ -44,7 +44,7 @@ pub(super) fn conclude(
     let Waited { is_reached, workload, answer: mut output } = waited;
     let Some(status) = &workload.status else { return Ok(output) };
     output.human = text::state(&workload);
-    output.warnings.extend(kills(&workload, before, status));
+    output.warnings.extend(kill_warnings(&workload, before, status));
     if let Some(failed) = status.failed_command()
         && !is_reached
     {
@@ -57,7 +57,7 @@ pub(super) fn conclude(
             .extend(written.iter().flat_map(|written| text::failed_output(written)).map(|line| format!("\n{line}")));
     } else if !is_reached {
         output.exit = Some(Kind::TimedOut);
-        output.warnings.extend(unreached(status));
+        output.warnings.extend(undelivered_warnings(status));
         if let Some(written) = last_output(context, &workload) {
             output.human.extend(text::failed_output(&written).iter().flat_map(|line| ["\n", line.as_str()]));
             output.data["output"] = written.into();
@@ -77,9 +77,9 @@ fn last_output(context: &Context, workload: &Workload) -> Option<String> {
     let failed = idle.filter_map(|host| Some((host.failure.as_ref()?.0, &host.node))).max().map(|(_, node)| node);
     let node = halted.or(unhealthy).or(failed)?;
     let request = endpoint::WORKLOAD_LAST_OUTPUT.request(&workload.name).query("node", node.as_str());
-    let (lines, answer) = context.call(request).ok()?;
+    let (lines, response) = context.call(request).ok()?;
     // A warning means that the response is a stale cached copy.
-    if lines.is_empty() || !answer.warnings.is_empty() {
+    if lines.is_empty() || !response.warnings.is_empty() {
         return None;
     }
     Some(lines.join("\n"))
@@ -96,14 +96,18 @@ pub(super) fn describe(progress: Progress<'_>) -> String {
             if let Some(period) = start_period(workload) {
                 lines.push(format!("a replica has a start period of {} s to become healthy", period.as_secs()));
             }
-            lines.extend(workload.status.iter().flat_map(unreached));
+            lines.extend(workload.status.iter().flat_map(undelivered_warnings));
             format!("still waiting: {}", lines.join("\n  "))
         }
     }
 }
 
 /// Returns a warning for each replica that was killed since the change.
-pub(super) fn kills(workload: &Workload, before: Option<&WorkloadStatus>, status: &WorkloadStatus) -> Vec<String> {
+pub(super) fn kill_warnings(
+    workload: &Workload,
+    before: Option<&WorkloadStatus>,
+    status: &WorkloadStatus,
+) -> Vec<String> {
     let new = status.killed.iter().filter(|kill| before.is_some_and(|before| !before.killed.contains(kill)));
     let longer = (2 * workload.spec.stop_timeout().as_secs()).min(STOP_TIMEOUT_SECONDS_MAX.into());
     let warnings = new.map(|kill| {
@@ -116,6 +120,6 @@ pub(super) fn kills(workload: &Workload, before: Option<&WorkloadStatus>, status
     warnings.collect()
 }
 
-pub(super) fn unreached(status: &WorkloadStatus) -> impl Iterator<Item = String> {
+pub(super) fn undelivered_warnings(status: &WorkloadStatus) -> impl Iterator<Item = String> {
     status.unreached.iter().take(NAMED_MAX).map(|(node, why)| format!("this change has not reached {node}: {why}"))
 }

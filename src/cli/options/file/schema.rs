@@ -15,22 +15,22 @@ pub(in crate::cli) const fn name_key(section: &'static str, example: &'static st
 }
 
 /// Fixed-size storage for a schema's slices, because a constant cannot allocate.
-pub(in crate::cli) struct Parts<const ROOM: usize> {
+pub(in crate::cli) struct Parts<const CAPACITY: usize> {
     section: &'static str,
-    keys: [Key; ROOM],
+    keys: [Key; CAPACITY],
     key_count: usize,
-    lists: [List; ROOM],
+    lists: [List; CAPACITY],
     list_count: usize,
-    aliases: [(&'static str, &'static str); ROOM],
+    aliases: [(&'static str, &'static str); CAPACITY],
     alias_count: usize,
 }
 
-impl<const ROOM: usize> Parts<ROOM> {
+impl<const CAPACITY: usize> Parts<CAPACITY> {
     /// Collects the keys of `fields`. `section` holds all keys that are not sections themselves.
     pub(in crate::cli) const fn new<R>(section: &'static str, name: Option<Key>, mut fields: &[Field<R>]) -> Self {
-        let keys = [UNUSED_KEY; ROOM];
-        let lists = [UNUSED_LIST; ROOM];
-        let aliases = [("", ""); ROOM];
+        let keys = [UNUSED_KEY; CAPACITY];
+        let lists = [UNUSED_LIST; CAPACITY];
+        let aliases = [("", ""); CAPACITY];
         let mut parts = Self { section, keys, key_count: 0, lists, list_count: 0, aliases, alias_count: 0 };
         if let Some(name) = name {
             parts.keys[0] = name;
@@ -86,8 +86,8 @@ impl<const ROOM: usize> Parts<ROOM> {
         self.key_count += 1;
     }
 
-    const fn add_alias(&mut self, old: &'static str, present: &'static str) {
-        self.aliases[self.alias_count] = (old, present);
+    const fn add_alias(&mut self, old: &'static str, current: &'static str) {
+        self.aliases[self.alias_count] = (old, current);
         self.alias_count += 1;
     }
 }

@@ -42,12 +42,12 @@ pub(super) fn read<R>(schema: &'static Schema, fields: &[Field<R>], path: &Path,
     for section in schema.sections() {
         let is_list = schema.lists.iter().any(|list| list.section == section);
         for (name, item) in document.get(section).and_then(Item::as_table_like).into_iter().flat_map(TableLike::iter) {
-            let present = if is_list { name } else { schema.present_name(name) };
-            spans.insert((section, present.to_owned()), item.span().unwrap_or(0..0));
-            let is_meant = |key: Key| {
+            let current = if is_list { name } else { schema.present_name(name) };
+            spans.insert((section, current.to_owned()), item.span().unwrap_or(0..0));
+            let is_match = |key: Key| {
                 matches!(key.kind, KeyKind::Section(_)) == is_list && key.name == if is_list { section } else { name }
             };
-            let field = fields.iter().find(|field| field.key.is_some_and(is_meant));
+            let field = fields.iter().find(|field| field.key.is_some_and(is_match));
             let Some(text) = field.zip(item.as_value()).and_then(|(field, value)| text(field, value, source)) else {
                 continue;
             };
@@ -72,25 +72,25 @@ pub(super) const fn start(location: &Location) -> (usize, usize) {
 
 /// Converts a value to its string form. Returns `None` if the schema's reader already handles it correctly.
 fn text<R>(field: &Field<R>, value: &Toml, source: &str) -> Option<String> {
-    let words = || value.as_array()?.iter().map(|word| word_of(word, source)).collect::<Option<Vec<_>>>();
+    let words = || value.as_array()?.iter().map(|word| scalar_text(word, source)).collect::<Option<Vec<_>>>();
     match field.key?.kind {
         // An empty address overrides the address that would otherwise be derived.
         _ if field.rules.contains(&Rule::Address) && value.as_str() == Some("") => Some(String::new()),
         KeyKind::Words => shlex::try_join(words()?.iter().map(String::as_str)).ok(),
         KeyKind::Items | KeyKind::Section(Section { values: SectionValues::Items, .. }) => Some(words()?.join(" ")),
-        KeyKind::TextOrNumber if field.value_name == "SECONDS" && value.is_float() => word_of(value, source),
+        KeyKind::TextOrNumber if field.value_name == "SECONDS" && value.is_float() => scalar_text(value, source),
         KeyKind::TextOrNumber => value.as_integer().map(|number| number.to_string()),
         KeyKind::Section(Section { values: SectionValues::Literal, .. })
             if value.as_str().is_none_or(str::is_empty) =>
         {
-            word_of(value, source)
+            scalar_text(value, source)
         }
         _ => None,
     }
 }
 
 /// Returns a scalar as it was written, so that version 1.10 does not become 1.1.
-fn word_of(value: &Toml, source: &str) -> Option<String> {
+fn scalar_text(value: &Toml, source: &str) -> Option<String> {
     match value {
         Toml::String(text) => Some(text.value().clone()),
         Toml::Array(_) | Toml::InlineTable(_) => None,

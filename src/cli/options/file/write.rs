@@ -16,7 +16,7 @@ pub(in crate::cli) struct Entry {
 }
 
 impl Entry {
-    pub(in crate::cli) fn has_key_of(&self, other: &Self) -> bool {
+    pub(in crate::cli) fn has_same_key(&self, other: &Self) -> bool {
         self.section == other.section && self.key == other.key
     }
 }
@@ -31,7 +31,8 @@ pub(in crate::cli) fn entries<R>(main: &'static str, fields: &[Field<R>], argume
             arguments.iter().filter(|argument| argument.flag == field.flag).map(Argument::text).collect();
         let value: Value = match (key.kind, values.first().copied()) {
             (KeyKind::Section(section), _) => {
-                let mut all: Vec<Entry> = values.iter().map(|value| of_section(key.name, section, value)).collect();
+                let mut all: Vec<Entry> =
+                    values.iter().map(|value| section_entries(key.name, section, value)).collect();
                 all.stable_sort_by(|one, other| one.key.cmp(&other.key));
                 sections.append(&mut all);
                 continue;
@@ -50,7 +51,7 @@ pub(in crate::cli) fn entries<R>(main: &'static str, fields: &[Field<R>], argume
     keys
 }
 
-fn of_section(name: &'static str, section: Section, text: &str) -> Entry {
+fn section_entries(name: &'static str, section: Section, text: &str) -> Entry {
     let (left, right) = text.split_once('=').unwrap_or((text, text));
     let (key, value) = if (section.join)(left, right) == text { (left, right) } else { (right, left) };
     let value = match section.values {
@@ -90,11 +91,12 @@ pub(in crate::cli) fn text(main: &str, name: Option<&Name>, entries: &[Entry]) -
 /// Updates the entries in `text` that differ between `old` and `new`, preserving comments and all other lines.
 pub(in crate::cli) fn edited(schema: &Schema, text: &str, old: &[Entry], new: &[Entry]) -> Option<String> {
     let mut document: DocumentMut = text.parse().ok()?;
-    let gone = old.iter().filter(|entry| !new.iter().any(|other| other.has_key_of(entry))).map(|entry| (entry, false));
+    let gone =
+        old.iter().filter(|entry| !new.iter().any(|other| other.has_same_key(entry))).map(|entry| (entry, false));
     for (entry, stays) in gone.chain(new.iter().filter(|entry| !old.contains(entry)).map(|entry| (entry, true))) {
         let table = document.entry(entry.section).or_insert_with(toml_edit::table).as_table_like_mut()?;
         let is_option = schema.find(entry.section, &entry.key).is_some();
-        for (alias, _) in schema.aliases.iter().filter(|(_, present)| is_option && *present == entry.key) {
+        for (alias, _) in schema.aliases.iter().filter(|(_, current)| is_option && *current == entry.key) {
             table.remove(alias);
         }
         if !stays {

@@ -8,7 +8,7 @@ use postroad_host::output::{errors::Failure, shell::quoted};
 use super::{CLUSTER_PORT, Host, Plan, given};
 use crate::cli::setup::{
     configuration::Configuration,
-    fitness::unfit,
+    fitness::unsuitable_host,
     inputs::{DesiredCluster, split, with_port},
 };
 
@@ -40,16 +40,20 @@ pub(super) fn choose(
     let address = flag.or_else(|| known.clone()).or(stated).or_else(|| dialled(host));
     let Some(address) = address.and_then(|address| crate::cli::host_port(&with_port(&address, port)).ok()) else {
         let hint = format!("Add --advertise {}=ADDRESS", target.host());
-        return Err(unfit(inspected, "has no known address at which other nodes can reach it", &hint));
+        return Err(unsuitable_host(inspected, "has no known address at which other nodes can reach it", &hint));
     };
     if let Some(known) = known.filter(|known| *known != address) {
         let why = format!("already has the address {known} in the cluster");
-        return Err(unfit(inspected, &why, "Omit --advertise, because setup only sets the address of new nodes"));
+        return Err(unsuitable_host(
+            inspected,
+            &why,
+            "Omit --advertise, because setup only sets the address of new nodes",
+        ));
     }
     if let Some(other) = plan.hosts.iter().find(|other| other.address.as_ref() == Some(&address)) {
         let why = format!("would have the same address ({address}) as {}", other.target());
         let hint = format!("Add --advertise {}", quoted(format!("{target}=ADDRESS")));
-        return Err(unfit(inspected, &why, &hint));
+        return Err(unsuitable_host(inspected, &why, &hint));
     }
     Ok(Some(address))
 }

@@ -7,7 +7,7 @@ pub(super) struct Edits<'a> {
     pub(super) configuration: &'a Configuration,
     /// The node name that a new host had previously. Another host may have taken over that name and its failure
     /// domains.
-    pub(super) former_name: Option<String>,
+    pub(super) previous_name: Option<String>,
     pub(super) list: Vec<Edit>,
 }
 
@@ -21,7 +21,7 @@ impl Edits<'_> {
 
     /// Sets a key unless the operator has already set it, and returns the effective value.
     pub(super) fn fill(&mut self, key: &'static str, value: &str) -> String {
-        let is_inherited = |value: &String| key.starts_with("domain.") && self.former_name.as_ref() == Some(value);
+        let is_inherited = |value: &String| key.starts_with("domain.") && self.previous_name.as_ref() == Some(value);
         let own = self.configuration.get(key).filter(|value| !is_inherited(value));
         let value = own.unwrap_or_else(|| value.to_owned());
         self.set(key, value.clone());

@@ -94,8 +94,8 @@ fn each_host_gets_binary_for_its_architecture() {
     let programs: Vec<&str> = mixed.hosts.iter().map(|host| host.program.as_str()).collect();
     assert_eq!(programs, ["/usr/local/bin/postroad", "/usr/bin/postroad"]);
     for (facts, says) in [("machine aarch64", "cannot install a Debian package"), ("machine riscv64", "is riscv64")] {
-        let refusal = plan(&desired, &[host("a", facts)], None).unwrap_err();
-        assert!(refusal.message.contains(says), "{refusal:?}");
+        let failure = plan(&desired, &[host("a", facts)], None).unwrap_err();
+        assert!(failure.message.contains(says), "{failure:?}");
     }
 }
 
@@ -156,18 +156,23 @@ fn plan_includes_only_missing_steps() {
     let three = [("a", true), ("b", true), ("c", true)];
     let new = "Program Configure Join Start";
     for (hosts, nodes, expected) in [
-        (vec![empty("a")], &[][..], "a control Program Configure Found Start".to_owned()),
-        (vec![empty("a"), empty("b")], &[], format!("a control Program Configure Found Start; b control {new}")),
+        (vec![empty("a")], &[][..], "a control Program Configure CreateCluster Start".to_owned()),
+        (
+            vec![empty("a"), empty("b")],
+            &[],
+            format!("a control Program Configure CreateCluster Start; b control {new}"),
+        ),
         (
             ["a", "b", "c", "d"].map(empty).into(),
             &[],
             format!(
-                "a control Program Configure Found Start; b control {new} Vote; c control {new} Vote; d node {new}"
+                "a control Program Configure CreateCluster Start; b control {new} Vote; c control {new} Vote; \
+                 d node {new}"
             ),
         ),
         // Interrupted after installing the binary, configuring, founding the cluster, an admission, and a promotion.
-        (vec![host("a", PROGRAM)], &[], "a control Configure Found Start".to_owned()),
-        (vec![host("a", &format!("{PROGRAM};{}", written("a")))], &[], "a control Found Start".to_owned()),
+        (vec![host("a", PROGRAM)], &[], "a control Configure CreateCluster Start".to_owned()),
+        (vec![host("a", &format!("{PROGRAM};{}", written("a")))], &[], "a control CreateCluster Start".to_owned()),
         (vec![host("a", &member("a", 1, "ff", false)), empty("b")], &[], format!("a control Start; b control {new}")),
         (
             vec![running("a", 1), host("b", &format!("{PROGRAM};{};token", written("b")))],
@@ -262,9 +267,12 @@ fn context_host_is_not_promoted_based_on_self_reported_role() {
 fn missing_restic_is_installed_or_noted() {
     let facts = format!(";hostname a;distribution debian;release 12;{}", EMPTY.replace(";restic restic 0.14.0", ""));
     let hosts = [InspectedHost { facts: Facts::parse(&facts.replace(';', "\n@postroad ")), ..host("a", "") }];
-    assert_eq!(summary(&plan(&desired(), &hosts, None).unwrap()), "a control Program Restic Configure Found Start");
+    assert_eq!(
+        summary(&plan(&desired(), &hosts, None).unwrap()),
+        "a control Program Restic Configure CreateCluster Start"
+    );
     let declined = plan(&DesiredCluster { installs_restic: false, ..desired() }, &hosts, None).unwrap();
-    assert_eq!(summary(&declined), "a control Program Configure Found Start");
+    assert_eq!(summary(&declined), "a control Program Configure CreateCluster Start");
     assert!(declined.hosts[0].notes.concat().contains("backups are unavailable"), "{declined:?}");
 }
 

@@ -26,14 +26,14 @@ use crate::cli::{
     backup::file,
     backups::input::{read_key, read_variables},
     confirm,
-    contexts::saved::{self, Saved},
+    contexts::saved::{self, SavedContext},
     init::remote,
     setup::{
-        fitness::unfit,
+        fitness::unsuitable_host,
         inputs::InspectedHost,
         plan::{Plan, Step},
         restic::{self, Restic},
-        shell::{self, say},
+        shell::{self, print_progress},
     },
 };
 
@@ -64,7 +64,7 @@ impl BackupSource {
         yes: bool,
     ) -> Result<OpenedBackup, Failure> {
         let Some(place) = &self.backups else {
-            if inspected.iter().all(|host| host.is_named) && Saved::read(cluster)?.is_none() {
+            if inspected.iter().all(|host| host.is_named) && SavedContext::read(cluster)?.is_none() {
                 let hint = format!(
                     "Check the name: postroad context list\n\
                      If a host survived: postroad context add {cluster} TARGET\n\
@@ -126,15 +126,15 @@ impl BackupSource {
                 )?;
                 shell::run(target, "install restic", &["restic"], &[])?;
             }
-            Restic::Lacking(_) => {
-                return Err(unfit(
+            Restic::Unavailable(_) => {
+                return Err(unsuitable_host(
                     host,
                     "cannot read backups",
                     "Install restic 0.12.1 or later on that host: https://restic.net",
                 ));
             }
         }
-        say(&format!("{target}: reading the cluster's backup"));
+        print_progress(&format!("{target}: reading the cluster's backup"));
         // Names and values contain no newlines, so each line is one variable.
         let mut lines = String::new();
         for (name, value) in &variables {
@@ -154,7 +154,7 @@ impl BackupSource {
         if let Some(other) =
             snapshots.iter().rfind(|other| other.cluster != chosen.cluster && other.taken > chosen.taken)
         {
-            say(&format!(
+            print_progress(&format!(
                 "Using snapshot {}. The newer snapshot {} belongs to another cluster, such as a test restore",
                 &chosen.id[..8],
                 &other.id[..8]
@@ -166,7 +166,7 @@ impl BackupSource {
 
 /// Returns the fingerprint in the authority file, which identifies the cluster's snapshots. No passphrase is needed.
 fn stated_fingerprint(cluster: &Name, given: Option<&Path>) -> Result<String, Failure> {
-    let saved = Saved::read(cluster)?.and_then(|saved| saved.authority);
+    let saved = SavedContext::read(cluster)?.and_then(|saved| saved.authority);
     let path = match given.map(Path::to_owned).or(saved) {
         Some(path) => path,
         None => saved::directory()?.join(format!("{cluster}.authority")),
@@ -189,10 +189,10 @@ pub(super) fn restore(
 ) -> Result<(), Failure> {
     let Some(host) = plan.hosts.iter().find(|host| host.steps.contains(&Step::Restore)) else { return Ok(()) };
     let authority = authority.ok_or_else(|| Failure::usage("a restore needs --authority"))?;
-    say(&format!("{}: restoring the cluster", host.name));
+    print_progress(&format!("{}: restoring the cluster", host.name));
     let founding = remote::arguments(authority, &host.name, host.address.as_deref().unwrap_or_default());
     let mut step = vec!["run", host.program.as_str()];
     step.extend(founding.iter().map(String::as_str));
     step.extend(recovery.declared.iter().flat_map(|node| ["--off", node.as_str()]));
-    remote::found(shell::quiet_command(host.target(), &step)?, authority, Some(&opened.document))
+    remote::create_cluster(shell::quiet_command(host.target(), &step)?, authority, Some(&opened.document))
 }

@@ -19,14 +19,14 @@ use crate::cli::setup::{
 };
 
 /// A node's current or planned location.
-struct Place<'a> {
+struct NodeLocation<'a> {
     node: &'a str,
     role: Role,
     address: &'a str,
     machine: Option<&'a Name>,
 }
 
-impl<'a> Place<'a> {
+impl<'a> NodeLocation<'a> {
     fn recorded(node: &'a EnrolledNode) -> Option<Self> {
         let address = node.address.as_deref()?;
         Some(Self { node: &node.name, role: node.role, address, machine: node.machine.as_ref() })
@@ -60,17 +60,17 @@ impl<'a> Place<'a> {
 /// `roster` includes the lost nodes. Each keeps its location until its replacement announces a new one, and the
 /// replacements do so in any order.
 pub(super) fn check(plan: &Plan, roster: &Roster) -> Result<(), Failure> {
-    let recorded = roster.nodes.iter().filter_map(Place::recorded);
-    let places: Vec<Place> = recorded.chain(plan.named().filter_map(Place::planned)).collect();
+    let recorded = roster.nodes.iter().filter_map(NodeLocation::recorded);
+    let places: Vec<NodeLocation> = recorded.chain(plan.named().filter_map(NodeLocation::planned)).collect();
     for host in plan.named() {
-        let Some(own) = Place::planned(host) else { continue };
+        let Some(own) = NodeLocation::planned(host) else { continue };
         for other in places.iter().filter(|other| other.node != own.node) {
             // Apply the cluster's own rule to a state that contains only these two nodes.
             let nodes =
                 collect::map([(NodeId(1), own.to_record(&host.name)), (NodeId(2), other.to_record(&host.name))]);
             let state = ClusterState { level: Level::NEWEST, nodes, ..ClusterState::default() };
-            if let Err(refusal) = state.check_new_role(NodeId(1), own.role, None) {
-                return Err(explain(refusal, host, &own, other).into());
+            if let Err(failure) = state.check_new_role(NodeId(1), own.role, None) {
+                return Err(explain(failure, host, &own, other).into());
             }
         }
     }
@@ -78,14 +78,14 @@ pub(super) fn check(plan: &Plan, roster: &Roster) -> Result<(), Failure> {
 }
 
 /// Replaces the cluster's hints, which require a leader and would remove the other node.
-fn explain(refusal: Refusal, host: &Host, own: &Place, other: &Place) -> Refusal {
-    if refusal.code != code::RELAY_EXISTS && refusal.code != code::ADDRESS_TAKEN {
-        return refusal;
+fn explain(failure: Refusal, host: &Host, own: &NodeLocation, other: &NodeLocation) -> Refusal {
+    if failure.code != code::RELAY_EXISTS && failure.code != code::ADDRESS_TAKEN {
+        return failure;
     }
     let target = host.target();
     let node = other.node;
     let (why, remedy) = match own.machine {
-        Some(machine) if refusal.code == code::RELAY_EXISTS && own.machine == other.machine => (
+        Some(machine) if failure.code == code::RELAY_EXISTS && own.machine == other.machine => (
             format!("it would have the same domain.host ({machine}) as {node}, and a host can have only one relay"),
             format!("Change domain.host in {PATH} on {target} and run this command again"),
         ),
@@ -97,5 +97,5 @@ fn explain(refusal: Refusal, host: &Host, own: &Place, other: &Place) -> Refusal
     let own_place = quoted(format!("{node}={target}"));
     let hint =
         format!("{remedy}. If {node} is lost and this was its host, let the host replace that node: --off {own_place}");
-    Refusal::new(refusal.code, format!("{target} cannot become {}: {why}", host.name), hint)
+    Refusal::new(failure.code, format!("{target} cannot become {}: {why}", host.name), hint)
 }

@@ -57,7 +57,7 @@ impl DnsReport {
         let reachable = pairs.filter(|(_, node)| is_listening(node)).collect_set();
         let mut records = records::list(&page, &reachable, |node| {
             let host = plan.hosts.iter().find(|host| host.name.as_str() == node);
-            host.map(|host| records::addresses_of(host.target())).unwrap_or_default()
+            host.map(|host| records::host_addresses(host.target())).unwrap_or_default()
         });
         let names = served.iter().map(|(name, _)| name.clone()).collect_set();
         let resolved = resolve(&names);
@@ -106,10 +106,11 @@ impl DnsReport {
 fn served_names(client: &Client) -> Result<BTreeSet<(String, String)>, Failure> {
     let (workloads, _) = client.call(endpoint::WORKLOAD_LIST.request())?;
     let (list, _) = client.call(endpoint::LINK_LIST.request())?;
-    let of_workloads = workloads.iter().flat_map(|workload| &workload.spec.from);
-    let of_links = list.links.iter().flat_map(|link| &link.from).map(|consumer| (&consumer.node, &consumer.listen));
+    let workload_listeners = workloads.iter().flat_map(|workload| &workload.spec.from);
+    let link_listeners =
+        list.links.iter().flat_map(|link| &link.from).map(|consumer| (&consumer.node, &consumer.listen));
     let mut served = BTreeSet::new();
-    for (node, text) in of_workloads.chain(of_links) {
+    for (node, text) in workload_listeners.chain(link_listeners) {
         let Some(Ok(addresses)) = HttpAddresses::new(text).map(HttpAddresses::parse_each) else { continue };
         for name in addresses.into_iter().filter_map(|address| address.host) {
             if name.parse::<IpAddr>().is_err() {
@@ -133,9 +134,9 @@ fn resolve(names: &BTreeSet<String>) -> BTreeMap<String, BTreeSet<IpAddr>> {
         });
     }
     drop(sender);
-    let began = Instant::now();
+    let started = Instant::now();
     let mut resolved = BTreeMap::new();
-    while let Ok((name, ips)) = results.recv_timeout(LOOKUP_TIMEOUT.saturating_sub(began.elapsed())) {
+    while let Ok((name, ips)) = results.recv_timeout(LOOKUP_TIMEOUT.saturating_sub(started.elapsed())) {
         resolved.insert(name, ips);
     }
     resolved

@@ -11,18 +11,19 @@ use postroad_cluster::{
 use postroad_core::level::Level;
 
 /// The level that is needed to declare hosts off.
-const NEEDED: Level = Level(4);
+const REQUIRED_LEVEL: Level = Level(4);
 
 /// Control nodes whose release supports this level can raise the level without the lost hosts.
 const RAISES_SINCE: Level = Level(5);
 
 /// Checks that the cluster is at the needed level, or that it can get there without the `lost` nodes.
 pub(in super::super) fn check(level: Level, nodes: &[Node], lost: &[Name], is_restore: bool) -> Result<(), Refusal> {
-    if level >= NEEDED {
+    if level >= REQUIRED_LEVEL {
         return Ok(());
     }
     let too_low = |why: String, hint: String| {
-        let message = format!("recover requires format level {NEEDED}, but the cluster is at level {level}. {why}");
+        let message =
+            format!("recover requires format level {REQUIRED_LEVEL}, but the cluster is at level {level}. {why}");
         Err(Refusal::new(code::LEVEL_TOO_LOW, message, hint))
     };
     if is_restore {
@@ -32,7 +33,7 @@ pub(in super::super) fn check(level: Level, nodes: &[Node], lost: &[Name], is_re
     }
     let survivors = || nodes.iter().filter(|node| lost.iter().all(|name| name.as_str() != node.name));
     let is_outdated = |node: &&Node| {
-        let needed = if node.roles.contains(&Role::Control) { RAISES_SINCE } else { NEEDED };
+        let needed = if node.roles.contains(&Role::Control) { RAISES_SINCE } else { REQUIRED_LEVEL };
         node.level.is_some_and(|supported| supported < needed)
     };
     let outdated: Vec<&str> = survivors().filter(is_outdated).map(|node| node.name.as_str()).collect();
@@ -51,13 +52,13 @@ pub(in super::super) fn check(level: Level, nodes: &[Node], lost: &[Name], is_re
 
 /// Returns the plan's sentence about the format level.
 pub(super) fn describe(level: Level) -> Option<String> {
-    if level >= NEEDED {
+    if level >= REQUIRED_LEVEL {
         return None;
     }
     Some(format!(
         "You will no longer be able to roll back the last upgrade. The recovery raises the format level from {level} \
-         to {NEEDED}, so every node needs {}.",
-        NEEDED.releases()
+         to {REQUIRED_LEVEL}, so every node needs {}.",
+        REQUIRED_LEVEL.releases()
     ))
 }
 

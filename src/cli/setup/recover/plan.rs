@@ -12,7 +12,7 @@ use postroad_api::{
 use postroad_client::{Client, ssh::Target};
 use postroad_cluster::{
     command::highest_role,
-    id::{Name, NodeId, Role},
+    id::{Name, NameError, NodeId, Role},
     printable::some,
     refusal::{Refusal, code},
 };
@@ -25,7 +25,7 @@ use postroad_trust::Fingerprint;
 
 use super::{backup::OpenedBackup, clash, level};
 use crate::cli::setup::{
-    fitness::unfit,
+    fitness::unsuitable_host,
     inputs::{DesiredCluster, EnrolledNode, InspectedHost, Roster},
     plan::{self, Plan, Step},
     steps,
@@ -38,11 +38,19 @@ pub(super) struct LostNode {
     pub(super) target: Option<Target>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LostNodeError {
+    #[error("{0}; expected a node name, as in fra-1=root@new-server")]
+    InvalidName(NameError),
+    #[error("{}", .0.message)]
+    InvalidTarget(Failure),
+}
+
 /// Parses `NODE` or `NODE=TARGET`.
-pub(super) fn parse_lost_node(text: &str) -> Result<LostNode, String> {
+pub(super) fn parse_lost_node(text: &str) -> Result<LostNode, LostNodeError> {
     let (node, target) = text.split_once('=').map_or((text, None), |(node, target)| (node, Some(target)));
-    let node = node.parse().map_err(|error| format!("{error}; expected a node name, as in fra-1=root@new-server"))?;
-    let target = target.map(str::parse).transpose().map_err(|failure: Failure| failure.message)?;
+    let node = node.parse().map_err(LostNodeError::InvalidName)?;
+    let target = target.map(str::parse).transpose().map_err(LostNodeError::InvalidTarget)?;
     Ok(LostNode { node, target })
 }
 
@@ -147,9 +155,9 @@ pub(super) struct RecoveryPlan {
     /// The nodes that still have to be declared off. An earlier run has replaced the others.
     pub(super) declared: Vec<Name>,
     /// The nodes that get no replacement host.
-    pub(super) vacant: Vec<Name>,
+    pub(super) unreplaced: Vec<Name>,
     /// The context's hosts that did not respond and were not given with `--off`.
-    silent: Vec<String>,
+    unreachable: Vec<String>,
     /// The declared hosts that could not be checked over SSH, because they are not in the context.
     unchecked: Vec<Name>,
     pub(super) strategy: Strategy,
@@ -180,19 +188,19 @@ impl RecoveryPlan {
         }
         let named: Vec<Name> = all.iter().map(|lost_node| lost_node.node.clone()).collect();
         level::check(view.level, &view.nodes, &named, view.taken.is_some())?;
-        let vacant =
+        let unreplaced =
             all.iter().filter(|lost_node| lost_node.target.is_none()).map(|lost_node| lost_node.node.clone()).collect();
-        let unseen = in_context
+        let not_inspected = in_context
             .iter()
-            .filter(|node| !named.contains(node) && host_of(cluster, inspected, node.as_str()).is_none());
-        let silent = unseen.map(ToString::to_string).collect();
+            .filter(|node| !named.contains(node) && find_host(cluster, inspected, node.as_str()).is_none());
+        let unreachable = not_inspected.map(ToString::to_string).collect();
         let strategy = if view.taken.is_some() {
             strategy_from_backup(cluster, all, view, inspected)?
         } else {
             strategy_with_survivors(cluster, &declared, view, inspected)?
         };
         let unchecked = declared.iter().filter(|node| !in_context.contains(node)).cloned().collect();
-        Ok(Self { named, declared, vacant, silent, unchecked, strategy })
+        Ok(Self { named, declared, unreplaced, unreachable, unchecked, strategy })
     }
 
     /// Builds the `setup` plan for the new hosts, against the cluster as it will be once the lost hosts are declared
@@ -203,10 +211,10 @@ impl RecoveryPlan {
         view: &ClusterView,
         inspected: &[InspectedHost],
     ) -> Result<Plan, Failure> {
-        desired.replaces = self.named.iter().filter(|node| !self.vacant.contains(node)).cloned().collect();
+        desired.replaces = self.named.iter().filter(|node| !self.unreplaced.contains(node)).cloned().collect();
         let is_among = |names: &[Name], node: &EnrolledNode| names.iter().any(|name| name.as_str() == node.name);
         let mut roster = view.roster.clone();
-        roster.nodes.retain(|node| !is_among(&self.vacant, node));
+        roster.nodes.retain(|node| !is_among(&self.unreplaced, node));
         let first = match &self.strategy {
             Strategy::Restore { target } => desired.names.iter().find(|(host, _)| host == target.as_str()),
             Strategy::Quorum | Strategy::SoleSurvivor { .. } => None,
@@ -227,11 +235,11 @@ impl RecoveryPlan {
         let mut plan = plan::plan(desired, inspected, Some(&roster))?;
         clash::check(&plan, &view.roster)?;
         for host in plan.hosts.iter_mut().filter(|host| Some(&host.name) == first.as_ref()) {
-            for step in host.steps.iter_mut().filter(|step| **step == Step::TakePlace) {
+            for step in host.steps.iter_mut().filter(|step| **step == Step::Replace) {
                 *step = Step::Restore;
             }
         }
-        if !self.vacant.is_empty() {
+        if !self.unreplaced.is_empty() {
             // The notes would suggest adding other hosts, but this command already explains how to replace the lost
             // hosts.
             plan.notes.clear();
@@ -280,11 +288,11 @@ impl RecoveryPlan {
             }
         }
         sentences.extend(self.describe_workloads(view));
-        if !self.silent.is_empty() {
+        if !self.unreachable.is_empty() {
             sentences.push(format!(
                 "Not responding, but not listed with --off: {}. The cluster keeps waiting for any replicas that may \
                  be running there.",
-                some(&self.silent)
+                some(&self.unreachable)
             ));
         }
         if self.declared.is_empty() {
@@ -306,7 +314,7 @@ impl RecoveryPlan {
 
     pub(super) fn lost_hosts(&self, view: &ClusterView) -> LostHosts {
         let names = |nodes: &[Name]| nodes.iter().map(Name::to_string).collect();
-        LostHosts { nodes: names(&self.named), unreplaced: names(&self.vacant), level: view.level }
+        LostHosts { nodes: names(&self.named), unreplaced: names(&self.unreplaced), level: view.level }
     }
 
     fn describe_workloads(&self, view: &ClusterView) -> Vec<String> {
@@ -320,9 +328,9 @@ impl RecoveryPlan {
 
 /// Whether an earlier run already made this host the node. Rejects a host that may still run the lost node's replicas.
 fn has_replaced(cluster: &Name, host: &InspectedHost, node: &Name, view: &ClusterView) -> Result<bool, Failure> {
-    let Some(member) = host.member_of(cluster).filter(|member| member.name == *node) else {
+    let Some(member) = host.membership_in(cluster).filter(|member| member.name == *node) else {
         if host.facts.has("keepers") && host.facts.membership() == Ok(None) {
-            return Err(unfit(
+            return Err(unsuitable_host(
                 host,
                 "is still running replicas of a previous node",
                 "Reboot it and run this command again",
@@ -341,8 +349,8 @@ fn has_replaced(cluster: &Name, host: &InspectedHost, node: &Name, view: &Cluste
     Ok(true)
 }
 
-fn host_of<'a>(cluster: &Name, inspected: &'a [InspectedHost], node: &str) -> Option<&'a InspectedHost> {
-    inspected.iter().find(|host| host.member_of(cluster).is_some_and(|member| member.name.as_str() == node))
+fn find_host<'a>(cluster: &Name, inspected: &'a [InspectedHost], node: &str) -> Option<&'a InspectedHost> {
+    inspected.iter().find(|host| host.membership_in(cluster).is_some_and(|member| member.name.as_str() == node))
 }
 
 fn strategy_with_survivors(
@@ -354,23 +362,23 @@ fn strategy_with_survivors(
     let is_declared = |voter: &&String| declared.iter().any(|node| node.as_str() == *voter);
     let (lost, left): (Vec<&String>, Vec<&String>) = view.voters.iter().partition(is_declared);
     let runs = |voter: &&String| {
-        host_of(cluster, inspected, voter)
-            .and_then(|host| host.member_of(cluster))
+        find_host(cluster, inspected, voter)
+            .and_then(|host| host.membership_in(cluster))
             .is_some_and(|member| member.is_running)
     };
-    let (running, silent): (Vec<&String>, Vec<&String>) = left.iter().copied().partition(runs);
+    let (running, unreachable): (Vec<&String>, Vec<&String>) = left.iter().copied().partition(runs);
     let is_majority = |count: usize| count > view.voters.len() / 2;
     if is_majority(running.len()) || is_majority(left.len()) && view.has_leader {
         return Ok(Strategy::Quorum);
     }
     if let [only] = left[..]
-        && let Some(host) = host_of(cluster, inspected, only)
+        && let Some(host) = find_host(cluster, inspected, only)
     {
         return Ok(Strategy::SoleSurvivor { target: host.target.clone(), lost: lost.into_iter().cloned().collect() });
     }
-    if !silent.is_empty() {
+    if !unreachable.is_empty() {
         let message =
-            format!("the cluster has no quorum, because these control nodes are not responding: {}", some(silent));
+            format!("the cluster has no quorum, because these control nodes are not responding: {}", some(unreachable));
         return Err(refused(message, "Start them. If one is permanently lost, list it with --off too"));
     }
     let message = format!(
@@ -400,7 +408,7 @@ fn strategy_from_backup(
     let replaced: Vec<&LostNode> =
         all.iter().filter(|lost_node| lost_node.target.is_some() && view.is_control(&lost_node.node)).collect();
     // An earlier run may have restored the backup without starting the node.
-    let restored = replaced.iter().find(|lost_node| host_of(cluster, inspected, lost_node.node.as_str()).is_some());
+    let restored = replaced.iter().find(|lost_node| find_host(cluster, inspected, lost_node.node.as_str()).is_some());
     let Some(target) = restored.or(replaced.first()).and_then(|lost_node| lost_node.target.clone()) else {
         return Err(
             Failure::usage("a restore needs a new server for a control node").hint("Add one: --off NODE=TARGET")

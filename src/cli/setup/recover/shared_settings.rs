@@ -16,7 +16,7 @@ use crate::cli::{
     setup::{
         configuration::{Configuration, PATH},
         plan::{Host, Plan, Step},
-        shell::{self, say},
+        shell::{self, print_progress},
         steps,
     },
 };
@@ -115,17 +115,18 @@ impl<'a> SharedSettings<'a> {
         if !has_new_control || survivors.iter().any(|host| host.role == Role::Control) {
             return Vec::new();
         }
-        let mut present: Vec<&Key> = self.recipients.iter().flat_map(|recipient| &recipient.keys).copied().collect();
+        let mut copied_keys: Vec<&Key> =
+            self.recipients.iter().flat_map(|recipient| &recipient.keys).copied().collect();
         for host in plan.named() {
             if let Ok(configuration) = Configuration::parse(&host.inspected.facts.configuration()) {
-                present.extend(KEYS.iter().filter(|key| configuration.get(&key.path()).is_some()));
+                copied_keys.extend(KEYS.iter().filter(|key| configuration.get(&key.path()).is_some()));
             }
         }
         let mut missing = Vec::new();
-        if present.iter().all(|key| key.section != "alert") {
+        if copied_keys.iter().all(|key| key.section != "alert") {
             missing.push("[alert]: without it, nobody is notified of problems");
         }
-        if present.iter().all(|key| key.path() != "health.dns_command") {
+        if copied_keys.iter().all(|key| key.path() != "health.dns_command") {
             missing.push("health.dns_command and its script: without them, DNS records are not updated automatically");
         }
         missing.push("any other custom settings in postroad.toml, such as update.keys");
@@ -141,7 +142,7 @@ impl<'a> SharedSettings<'a> {
         for recipient in &self.recipients {
             let name = &recipient.host.name;
             if !recipient.keys.is_empty() || !self.deploy_keys.is_empty() {
-                say(&format!("{name}: copying the configuration of the other hosts"));
+                print_progress(&format!("{name}: copying the configuration of the other hosts"));
             }
             warnings.extend(recipient.apply_settings());
             if let Err(failure) = shared::install(recipient.host.target(), &self.deploy_keys) {
@@ -178,7 +179,7 @@ impl Recipient<'_> {
         let Some(reference) = &self.reference else { return Ok(()) };
         let target = self.host.target();
         let what = "write the configuration";
-        let text = steps::read_configuration(target, what)?.with_keys_of(reference, keys);
+        let text = steps::read_configuration(target, what)?.with_keys_from(reference, keys);
         shell::run(target, what, &["configure", &self.host.program, &text.len().to_string()], text.as_bytes()).map(drop)
     }
 }
@@ -200,7 +201,7 @@ mod tests {
             keys.iter().map(|key| key.path()).collect::<Vec<_>>(),
             ["alert.webhook", "alert.begins_after_seconds"]
         );
-        let written = parse(&own.with_keys_of(&references[0], &keys));
+        let written = parse(&own.with_keys_from(&references[0], &keys));
         assert_eq!(written.get("alert.webhook").as_deref(), Some("https://hooks.invalid/secret"));
         assert_eq!(written.get("alert.begins_after_seconds").as_deref(), Some("5"));
         assert_eq!(written.get("log.format").as_deref(), Some("human"));

@@ -18,7 +18,7 @@ use postroad_cluster::{id::Name, printable::some};
 use postroad_host::output::{errors::Failure, format::now};
 use serde::Serialize;
 
-use crate::cli::setup::{shell::say, steps::patiently};
+use crate::cli::setup::{shell::print_progress, steps::retry};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -66,13 +66,13 @@ impl<'a> Workloads<'a> {
     /// Runs this phase for each workload, and waits until all workloads have finished it.
     pub(super) fn recover(&mut self, phase: Phase) -> Result<Vec<Outcome>, Failure> {
         if phase == Phase::AfterNewHosts {
-            say("waiting for the workloads to start");
+            print_progress("waiting for the workloads to start");
         }
         self.recoveries.values_mut().for_each(WorkloadRecovery::start_phase);
         let started = Instant::now();
         let mut ended: BTreeMap<Name, Option<String>> = BTreeMap::new();
         loop {
-            let (page, _) = patiently(|| self.client.call(endpoint::WORKLOAD_PAGE.request()))?;
+            let (page, _) = retry(|| self.client.call(endpoint::WORKLOAD_PAGE.request()))?;
             let mut outcomes = Vec::new();
             for status in &page.workloads {
                 let name = &status.name;
@@ -158,6 +158,6 @@ fn send(client: &Client, lost: &LostHosts, status: &WorkloadStatus, order: &Orde
         }
     };
     let (accepted, _) = client.call(request)?;
-    say(&format!("{name}: {doing}"));
+    print_progress(&format!("{name}: {doing}"));
     Ok(accepted.entry.unwrap_or(accepted.as_of))
 }

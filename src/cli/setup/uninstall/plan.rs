@@ -49,11 +49,11 @@ pub(super) struct Project<'a> {
 #[derive(Default)]
 pub(super) struct Plan<'a> {
     pub(super) projects: Vec<Project<'a>>,
-    pub(super) given_back: Vec<&'a Workload>,
+    pub(super) released: Vec<&'a Workload>,
     /// All other workloads, including the projects.
     pub(super) stopped: Vec<&'a Workload>,
     /// A sentence about each workload.
-    pub(super) fates: Vec<String>,
+    pub(super) outcomes: Vec<String>,
 }
 
 /// Whether the hosts may still be running workloads, in which case the cluster must be queried.
@@ -66,8 +66,8 @@ pub(super) fn needs_cluster(hosts: &[Host]) -> Result<bool, Failure> {
         let hint = "Remove the host that does not belong in the context: postroad context remove NAME NODE";
         return Err(Failure::refused("CONTEXT_MIXED", message).hint(hint));
     }
-    let is_given_up = hosts.iter().any(|host| host.is_leaving && !host.is_running);
-    Ok(!is_given_up && hosts.iter().any(|host| host.fingerprint.is_some() || host.has_service))
+    let is_abandoned = hosts.iter().any(|host| host.is_leaving && !host.is_running);
+    Ok(!is_abandoned && hosts.iter().any(|host| host.fingerprint.is_some() || host.has_service))
 }
 
 /// `cluster` is `None` once the cluster has stopped managing its workloads.
@@ -76,7 +76,7 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
     let Some(cluster) = cluster else {
         for host in hosts {
             for name in &host.marks {
-                plan.fates.push(format!("{name} keeps running under Compose on {}.", host.node));
+                plan.outcomes.push(format!("{name} keeps running under Compose on {}.", host.node));
                 plan.projects.push(Project { name, host, services: None });
             }
         }
@@ -92,10 +92,10 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
             return Err(Failure::unreachable(message).hint("To find the cause: postroad status"));
         };
         if status.restore.is_some() || status.data.as_ref().is_some_and(|data| data.change.is_some()) {
-            return Err(unsettled(name, "is moving or restoring its data"));
+            return Err(in_transition_error(name, "is moving or restoring its data"));
         }
-        let mut fate = if let Some(original) = original_to_give_back(workload, status) {
-            plan.given_back.push(workload);
+        let mut outcome = if let Some(original) = original_to_release(workload, status) {
+            plan.released.push(workload);
             let risk = if is_updated(status) {
                 " It does not include the later updates, and may not work with newer data."
             } else {
@@ -109,9 +109,9 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
             plan.stopped.push(workload);
             match project(hosts, workload, status)? {
                 Some(project) => {
-                    let fate = describe(&project, status);
+                    let outcome = describe(&project, status);
                     plan.projects.push(project);
-                    fate
+                    outcome
                 }
                 None if is_project(workload) => format!(
                     "{name} is REMOVED without a Compose file, because it is stopped. To keep it, first run: \
@@ -124,9 +124,9 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
         let links = workload.spec.links.keys().map(|link| format!("its link to {link}"));
         let lost: Vec<String> = addresses.chain(links).collect();
         if !lost.is_empty() {
-            fate = format!("{fate} It loses {}.", lost.join(", "));
+            outcome = format!("{outcome} It loses {}.", lost.join(", "));
         }
-        plan.fates.push(fate);
+        plan.outcomes.push(outcome);
     }
     Ok(plan)
 }
@@ -160,7 +160,7 @@ fn may_run_on(status: &WorkloadStatus, node: &str) -> bool {
 }
 
 /// An updated project keeps its current version, because the original's images may no longer work with its data.
-fn original_to_give_back<'a>(workload: &Workload, status: &'a WorkloadStatus) -> Option<&'a OriginalStatus> {
+fn original_to_release<'a>(workload: &Workload, status: &'a WorkloadStatus) -> Option<&'a OriginalStatus> {
     let original = status.original.as_ref()?;
     let is_outdated = is_project(workload) && is_updated(status);
     let is_fit = !original.is_lost() && !is_outdated && may_run_on(status, &original.node);
@@ -191,7 +191,7 @@ fn project<'a>(
             return Ok(Some(Project { name, host, services: Some(services) }));
         }
     }
-    Err(unsettled(name, "has no healthy replica to hand over to Compose"))
+    Err(in_transition_error(name, "has no healthy replica to hand over to Compose"))
 }
 
 /// A seed job or migration must not run again, and Docker would restart it forever.
@@ -201,7 +201,7 @@ fn keeps_running(service: &ServiceReport) -> bool {
     is_engine_name(&service.name) && !service.is_one_off && !rests
 }
 
-fn unsettled(name: &Name, why: &str) -> Failure {
+fn in_transition_error(name: &Name, why: &str) -> Failure {
     Failure::refused(code::AVAILABILITY_NOT_STOPPED.as_str(), format!("{name} {why}"))
         .hint(format!("Try again once it is running. If you do not need to keep it: postroad workload stop {name}"))
 }
@@ -268,7 +268,7 @@ mod tests {
 
     fn outcome(hosts: &[Host], cluster: &Cluster) -> Result<String, Failure> {
         let plan = plan(hosts, needs_cluster(hosts)?.then_some(cluster))?;
-        let mut steps = vec!["give back".to_owned(); plan.given_back.len()];
+        let mut steps = vec!["give back".to_owned(); plan.released.len()];
         steps.extend(vec!["stop".to_owned(); plan.stopped.len()]);
         for project in &plan.projects {
             let services = project.services.as_ref().map_or_else(|| "as marked".to_owned(), |all| all.join("+"));

@@ -10,7 +10,7 @@ use postroad_host::output::errors::Failure;
 
 use crate::cli::setup::{
     configuration::Configuration,
-    fitness::{self, unfit},
+    fitness::{self, unsuitable_host},
     host_program::node_release,
     inputs::{InspectedHost, Roster},
     program::Program,
@@ -49,24 +49,28 @@ impl<'a> Members<'a> {
             return Err(Failure::usage(format!("the cluster has no node {name}")).hint(hint));
         }
         let mut members = Self { all: Vec::new(), notes: Vec::new() };
-        let mut lacking = Vec::new();
+        let mut missing = Vec::new();
         for node in &roster.nodes {
             let name = node.name.as_str();
             if skip.iter().any(|skipped| skipped.as_str() == name) {
                 continue;
             }
             let Some(host) = inspected.iter().find(|host| is_host_of(host, roster, name)) else {
-                lacking.push(name);
+                missing.push(name);
                 continue;
             };
             let leave_out = format!("skip it with --skip {name}");
             fitness::check_system(host)
                 .map_err(|failure| failure.hint(format!("Upgrade it manually, and {leave_out}")))?;
             if !host.facts.has("active") {
-                return Err(unfit(host, "is not running a node under systemd", &format!("Start it, or {leave_out}")));
+                return Err(unsuitable_host(
+                    host,
+                    "is not running a node under systemd",
+                    &format!("Start it, or {leave_out}"),
+                ));
             }
             let configuration = Configuration::parse(&host.facts.configuration()).map_err(|why| {
-                unfit(
+                unsuitable_host(
                     host,
                     &format!("has an invalid configuration: {why}"),
                     &format!("Fix the configuration, or {leave_out}"),
@@ -89,8 +93,8 @@ impl<'a> Members<'a> {
             }
             members.all.push(Member { name, role: node.role, host, is_outdated });
         }
-        if let Some(first) = lacking.first() {
-            let message = format!("the context has no reachable host for {}", some(&lacking));
+        if let Some(first) = missing.first() {
+            let message = format!("the context has no reachable host for {}", some(&missing));
             let hint =
                 format!("Add each host: postroad context add NAME TARGET. To skip a node instead, add --skip {first}");
             return Err(Failure::not_found("HOST_NOT_IN_CONTEXT", message).hint(hint));
@@ -108,7 +112,7 @@ impl<'a> Members<'a> {
 
     /// Returns the nodes that must trust the key: those that install the release, and a control node to accept the
     /// upload.
-    pub(super) fn trusting(&self) -> Vec<&Member<'a>> {
+    pub(super) fn nodes_needing_key(&self) -> Vec<&Member<'a>> {
         let mut trusting: Vec<&Member<'a>> = self.outdated().collect();
         if trusting.iter().all(|member| member.role != Role::Control) {
             trusting.extend(self.all.iter().find(|member| member.role == Role::Control));
@@ -169,8 +173,8 @@ mod tests {
             let inspected = [host("a", "ff", "active;node-release 0.4.0"), host("b", fingerprint, facts)];
             let skip: Vec<Name> = skip.split_whitespace().map(|name| name.parse().unwrap()).collect();
             let found = match Members::find(&roster, &inspected, &skip, &programs, "0.4.0") {
-                Ok(members) => some(members.trusting().iter().map(|member| member.name)),
-                Err(refusal) => refusal.code.into_owned(),
+                Ok(members) => some(members.nodes_needing_key().iter().map(|member| member.name)),
+                Err(failure) => failure.code.into_owned(),
             };
             assert_eq!(found, expected, "{fingerprint} {facts} {skip:?}");
         }

@@ -44,7 +44,7 @@ pub(in crate::cli::workload) fn warn(
         Some(before) => before.status.as_ref().is_some_and(|status| status.loopback == Some(false)),
         None => avoids_loopback_by_default(client)?,
     };
-    if avoids_loopback && !is_configured(spec, &outline_of(draft)) {
+    if avoids_loopback && !is_configured(spec, &project_outline(draft)) {
         draft.warnings.push(format!("{EFFECT}. {REMEDY}"));
     }
     Ok(())
@@ -56,7 +56,7 @@ pub(in crate::cli::workload) fn avoids_loopback_by_default(client: &Client) -> R
 }
 
 /// The name and services of a draft's new definition, or null if it has none.
-pub(in crate::cli::workload) fn outline_of(draft: &Draft) -> Value {
+pub(in crate::cli::workload) fn project_outline(draft: &Draft) -> Value {
     let encoded = draft.definition_base64.as_deref().unwrap_or_default();
     outline(&Definition(BASE64.decode(encoded.as_bytes()).unwrap_or_default()))
 }

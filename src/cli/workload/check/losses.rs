@@ -16,7 +16,7 @@ pub(super) fn has_outage(workload: &Workload) -> bool {
 }
 
 /// Returns whether a replica could be lost with no other node available to run it.
-pub(super) fn lacks_spare(workload: &Workload, status: &WorkloadStatus) -> bool {
+pub(super) fn has_no_spare(workload: &Workload, status: &WorkloadStatus) -> bool {
     if let Some(verdict) = &status.verdict {
         return verdict.applies_to_a_host(&Reason::NoOtherNode) || verdict.applies_to_a_host(&Reason::StandbyLost);
     }

@@ -5,7 +5,7 @@ use postroad_cluster::printable::printable;
 use serde_json::json;
 
 use super::Report;
-use crate::cli::workload::data::{fencing::describe_price, measure::Subject};
+use crate::cli::workload::data::{fencing::describe_tradeoff, measure::Subject};
 
 /// The result field that holds the findings. If it is present, the result does not promise copies or promotion.
 pub(in crate::cli::workload) const OBSTACLES: &str = "copy_obstacles";
@@ -26,7 +26,7 @@ pub(in crate::cli::workload) fn warn(client: &Client, data: &Subject<'_>, draft:
     for obstacle in &report.found {
         sentences.push(format!("Cause: {} ({}). {}", obstacle.message, obstacle.code, obstacle.hint));
     }
-    sentences.push(describe_price(data.name.as_str(), &[]));
+    sentences.push(describe_tradeoff(data.name.as_str(), &[]));
     let warning = printable(&sentences.join(". ")).into_owned();
     draft.warnings.push(warning.clone());
     draft.done.fields.insert(OBSTACLES.to_owned(), json!(report.found));

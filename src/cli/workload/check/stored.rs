@@ -22,7 +22,7 @@ use super::{Report, finding, has_no_failover};
 const UPDATE_GAP: &str = "AVAILABILITY_UPDATE_GAP";
 
 /// Returns why each replica gets new containers, and a hint. Returns `None` if the containers are reused.
-pub(in crate::cli::workload) fn why_renewed(
+pub(in crate::cli::workload) fn recreation_reason(
     spec: &WorkloadSpec,
     has_lease: bool,
 ) -> Option<(&'static str, &'static str)> {
@@ -49,22 +49,23 @@ pub(in crate::cli::workload) fn updates_elsewhere(spec: &WorkloadSpec) -> bool {
     }
 }
 
-pub(in crate::cli::workload) fn add_life(client: &Client, workload: &Workload, report: &mut Report) {
+pub(in crate::cli::workload) fn add_lifecycle_notes(client: &Client, workload: &Workload, report: &mut Report) {
     if !WorkloadKind::new(workload.spec.kind()).has_services() {
         return;
     }
-    report.promises.extend(cost_of_renewal(workload));
+    report.promises.extend(recreation_cost(workload));
     let unchanged = WorkloadDefinition { definition_base64: String::new() };
-    let answer = client.send(endpoint::WORKLOAD_COMPARE.with(&workload.name, &unchanged));
+    let response = client.send(endpoint::WORKLOAD_COMPARE.with(&workload.name, &unchanged));
     // Only a control node at format level 4 knows the services. Without them, keep the general note.
-    if let Ok(Comparison { services: Some(services), .. }) = answer.and_then(|answer| read::<Comparison>(&answer)) {
-        name_gaps(workload, &services, report);
+    if let Ok(Comparison { services: Some(services), .. }) = response.and_then(|response| read::<Comparison>(&response))
+    {
+        add_downtime_notes(workload, &services, report);
     }
 }
 
-fn cost_of_renewal(workload: &Workload) -> Option<String> {
+fn recreation_cost(workload: &Workload) -> Option<String> {
     let has_lease = workload.spec.policy.mode().needs_lease() && !has_no_failover(workload);
-    let (why, _) = why_renewed(&workload.spec, has_lease)?;
+    let (why, _) = recreation_reason(&workload.spec, has_lease)?;
     let has_data = has_mount(&workload.spec, MountKind::Data);
     let finished = if has_data { "" } else { ", completed services run again," };
     Some(format!(
@@ -73,7 +74,7 @@ fn cost_of_renewal(workload: &Workload) -> Option<String> {
     ))
 }
 
-fn name_gaps(workload: &Workload, services: &BTreeMap<String, ServiceTraits>, report: &mut Report) {
+fn add_downtime_notes(workload: &Workload, services: &BTreeMap<String, ServiceTraits>, report: &mut Report) {
     let Some(status) = &workload.status else { return };
     let mut engines = status.candidates.iter().filter_map(|host| host.engine.as_ref());
     if updates_elsewhere(&workload.spec) || engines.any(|engine| engine.starts_with("Podman")) {
@@ -125,7 +126,7 @@ mod tests {
             (None, json!([{ "kind": "data" }]), Some("because it has a lease"), false),
             (Some("a"), json!([{ "kind": "scratch" }]), Some("because it has a scratch mount"), true),
         ] {
-            let cost = cost_of_renewal(&project(only_node, &mounts));
+            let cost = recreation_cost(&project(only_node, &mounts));
             assert_eq!(
                 cost.as_deref().and_then(|cost| cost.split([',', ':']).nth(2)).map(str::trim),
                 cause,
@@ -141,7 +142,7 @@ mod tests {
         for (services, expected) in [(json!({ "web": overlaps }), 0), (json!({ "web": overlaps, "db": {} }), 1)] {
             let workload = project(Some("a"), &json!([]));
             let mut report = super::super::report(&workload);
-            name_gaps(&workload, &read_traits(&services), &mut report);
+            add_downtime_notes(&workload, &read_traits(&services), &mut report);
             assert_eq!(report.promises.last().unwrap(), "web can be updated without downtime");
             report.notes.retain(|note| note.code == UPDATE_GAP);
             assert_eq!(report.notes.len(), expected, "{:?}", report.notes);

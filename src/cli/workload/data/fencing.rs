@@ -3,7 +3,7 @@
 use postroad_cluster::workload::limits::VOTERS_MIN;
 
 /// `voters` lists the names of the voting relays, which may not have been chosen yet.
-pub(in crate::cli::workload) fn describe_price(workload: &str, voters: &[&str]) -> String {
+pub(in crate::cli::workload) fn describe_tradeoff(workload: &str, voters: &[&str]) -> String {
     let condition = if voters.len() < VOTERS_MIN {
         "a majority of the relays that vote on its lease. Without that majority".to_owned()
     } else {
@@ -30,7 +30,7 @@ mod tests {
             (4, "can reach 3 of the relays a, b, c, d. If 2 of them are down, it stops"),
             (5, "can reach 3 of the relays a, b, c, d, e. If 3 of them are down, it stops"),
         ] {
-            let price = describe_price("shop", &relays[..count]);
+            let price = describe_tradeoff("shop", &relays[..count]);
             assert!(price.contains(expected), "{price}");
         }
     }

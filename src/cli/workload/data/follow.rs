@@ -22,31 +22,31 @@ use super::super::{follow::interrupt::Interrupt, wait::wait};
 use crate::cli::{Context, read};
 
 /// How often the transfer progress is printed when the output goes to a log.
-const LINE_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Moves a workload with its data. `answer` describes the workload's current state.
+/// Moves a workload with its data. `response` describes the workload's current state.
 pub(in crate::cli::workload) fn move_to(
     context: &Context,
-    answer: Output,
+    response: Output,
     to: &str,
     detach: bool,
 ) -> Result<Output, Failure> {
-    let before: Workload = read(&answer)?;
+    let before: Workload = read(&response)?;
     let name = &before.name;
     let data = data::status(&before);
     // If the command is repeated, follow the move that is already in progress.
-    let (entry, answer) =
+    let (entry, response) =
         if let Some(change) = data.and_then(|data| data.change.as_ref()).filter(|change| change.to == to) {
-            (change.id, answer)
+            (change.id, response)
         } else {
             let order = WorkloadOrder::Move { to: to.to_owned() };
-            let (accepted, answer) = context.call(endpoint::WORKLOAD_ORDER.with(name, &order))?;
-            (accepted.entry.unwrap_or(accepted.as_of), answer)
+            let (accepted, response) = context.call(endpoint::WORKLOAD_ORDER.with(name, &order))?;
+            (accepted.entry.unwrap_or(accepted.as_of), response)
         };
     if detach {
-        return Ok(Outcome::Detached.mark(Output { human: continues(name, "The move continues"), ..answer }));
+        return Ok(Outcome::Detached.mark(Output { human: continuation_hint(name, "The move continues"), ..response }));
     }
-    let mut output = follow(context, answer, before.status.as_ref(), Aim::To(entry, to))?;
+    let mut output = follow(context, response, before.status.as_ref(), Aim::To(entry, to))?;
     if let Some(old) = data.map(|data| &data.owner).filter(|old| output.exit.is_none() && *old != to) {
         output.human = format!("{}\nTo undo: postroad workload move {name} {old}", output.human);
     }
@@ -55,21 +55,21 @@ pub(in crate::cli::workload) fn move_to(
 
 pub(in crate::cli::workload) fn cancel(context: &Context, name: &Name) -> Result<Output, Failure> {
     let (before, _) = present::workload(&context.client()?, name)?;
-    let (after, answer) = context.call(endpoint::WORKLOAD_DATA_ORDER.with(name, &WorkloadDataOrder::Cancel))?;
+    let (after, response) = context.call(endpoint::WORKLOAD_DATA_ORDER.with(name, &WorkloadDataOrder::Cancel))?;
     let data = super::required(&after)?;
-    let said = match data::status(&before).and_then(|data| data.change.as_ref()) {
+    let summary = match data::status(&before).and_then(|data| data.change.as_ref()) {
         Some(change) => format!("the {} to {} was cancelled", change.cause.as_str(), change.to),
         None => "no move or promotion is in progress".to_owned(),
     };
-    let mut output = Output { human: format!("{said}. {} owns the data", data.owner), ..answer };
+    let mut output = Output { human: format!("{summary}. {} owns the data", data.owner), ..response };
     if after.status.as_ref().is_some_and(WorkloadStatus::is_wanted) && !data.is_unreachable(&data.owner) {
         let waited = wait(context, name, None, Goal::On(&data.owner), None)?;
         output = Output { human: format!("{}\n{}", output.human, waited.human), ..waited };
     }
-    Ok(super::super::change::waited(output))
+    Ok(super::super::change::with_wait_outcome(output))
 }
 
-pub(super) fn continues(name: &Name, what: &str) -> String {
+pub(super) fn continuation_hint(name: &Name, what: &str) -> String {
     format!(
         "{what}. Check its progress: postroad workload data {name}\nTo cancel it: postroad workload move {name} \
          --cancel"
@@ -90,7 +90,7 @@ pub(in crate::cli::workload) fn follow(
     let followed = data::follow(&context.client()?, first, aim, &mut |progress| match progress {
         Progress::Continues(view) => {
             let human = match data::status(&view.workload).and_then(|data| data.change.as_ref()) {
-                Some(change) => continues(
+                Some(change) => continuation_hint(
                     name,
                     &format!("The command was interrupted, but the {} continues", change.cause.as_str()),
                 ),
@@ -104,10 +104,10 @@ pub(in crate::cli::workload) fn follow(
     });
     printer.output.end_progress();
     drop(interrupt);
-    conclude(context, followed?, before)
+    build_result(context, followed?, before)
 }
 
-fn conclude(context: &Context, followed: Followed, before: Option<&WorkloadStatus>) -> Result<Output, Failure> {
+fn build_result(context: &Context, followed: Followed, before: Option<&WorkloadStatus>) -> Result<Output, Failure> {
     let Followed { outcome, view, ended, gap } = followed;
     let name = &view.workload.name;
     let data = data::status(&view.workload);
@@ -140,7 +140,7 @@ fn conclude(context: &Context, followed: Followed, before: Option<&WorkloadStatu
     });
     output.human = lines.join("\n");
     output.data["down_ms"] = json!(gap.map(|gap| gap.as_millis() as u64));
-    Ok(if outcome == Outcome::Failed { outcome.mark(output) } else { super::super::change::waited(output) })
+    Ok(if outcome == Outcome::Failed { outcome.mark(output) } else { super::super::change::with_wait_outcome(output) })
 }
 
 /// Prints a line for each step, and the transfer progress between steps.
@@ -182,7 +182,7 @@ impl Printer {
             && self.output.is_terminal()
         {
             self.output.progress(sending.read_bytes as f64 / sending.total_bytes as f64, &sending.progress());
-        } else if self.printed.elapsed() >= LINE_EVERY {
+        } else if self.printed.elapsed() >= PROGRESS_INTERVAL {
             self.output
                 .line(format!("  {}", sending.map_or_else(|| change.waits_for.clone(), SendingStatus::progress)));
             self.printed = Instant::now();

@@ -128,7 +128,7 @@ pub(super) fn describe_all(workload: &Workload, style: Style, line: &mut impl Fn
 }
 
 /// Describes what else remains of a removed workload, and what can be deleted. Never suggests deleting the newest data.
-pub(super) fn remains(status: &WorkloadStatus) -> Vec<String> {
+pub(super) fn describe_leftovers(status: &WorkloadStatus) -> Vec<String> {
     let mut lines = Vec::new();
     let holders = status.held_copies().filter_map(|copy| copy.node.as_ref()).collect_set();
     if !holders.is_empty() {
@@ -162,8 +162,8 @@ pub(super) fn remains(status: &WorkloadStatus) -> Vec<String> {
 
 pub(in crate::cli::workload) fn release(context: &Context, name: &Name, yes: bool) -> Result<Output, Failure> {
     let client = context.client()?;
-    let answer = present::settled_workload(&client, name)?;
-    let workload: Workload = read(&answer)?;
+    let response = present::settled_workload(&client, name)?;
+    let workload: Workload = read(&response)?;
     let mut held = Vec::new();
     let mut warnings = Vec::new();
     if let Some(status) = &workload.status {
@@ -176,7 +176,7 @@ pub(in crate::cli::workload) fn release(context: &Context, name: &Name, yes: boo
     let mut ids: Vec<String> = held.iter().map(|copy| copy.id.clone()).collect();
     ids.extend(backup.map(HeldBackupStatus::id));
     let mut output = if ids.is_empty() {
-        Output { human: format!("{name} has no held copies"), ..answer }
+        Output { human: format!("{name} has no held copies"), ..response }
     } else {
         let progress = ProgressOutput::new(context.style, context.global.json);
         for copy in &held {
@@ -193,9 +193,9 @@ pub(in crate::cli::workload) fn release(context: &Context, name: &Name, yes: boo
         )?;
         // List the copies explicitly, so that only the copies that were shown are released.
         let order = WorkloadRestoreOrder::Release { copies: ids.clone() };
-        let answer = client.send(endpoint::WORKLOAD_RESTORE.with(name, &order))?;
+        let response = client.send(endpoint::WORKLOAD_RESTORE.with(name, &order))?;
         let freed = if held.is_empty() { "" } else { "; the hosts will free the disk space shortly" };
-        Output { human: format!("released {count} of {name}{freed}"), ..answer }
+        Output { human: format!("released {count} of {name}{freed}"), ..response }
     };
     output.data = json!({ "released": ids });
     Ok(Outcome::Done.mark(output).warn(warnings))
@@ -225,8 +225,8 @@ mod tests {
             (json!({ "kept_copies": [{ "kind": "before-restore" }] }), "postroad workload data shop --release"),
         ] {
             let mut lines = Vec::new();
-            describe_all(&workload(&more), Style::default(), &mut |word: &str, said: String| {
-                lines.push(format!("{word} {said}"));
+            describe_all(&workload(&more), Style::default(), &mut |word: &str, value: String| {
+                lines.push(format!("{word} {value}"));
             });
             assert!(lines.iter().any(|line| line.contains(expected)), "{expected} is not in {lines:?}");
         }
@@ -243,7 +243,7 @@ mod tests {
             (json!({ "data": sound, "kept_copies": held }), "Held copies remain in the data directory of b", false),
             (json!({ "backup": {} }), "Its backups are kept", false),
         ] {
-            let text = remains(&workload(&more).status.unwrap()).join("\n");
+            let text = describe_leftovers(&workload(&more).status.unwrap()).join("\n");
             assert!(text.contains(expected), "{text}");
             assert_eq!(text.contains("docker volume rm"), names_deletion, "{text}");
         }

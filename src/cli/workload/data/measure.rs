@@ -78,9 +78,9 @@ impl Subject<'_> {
             }
         };
         let mut found = Vec::new();
-        for refusal in measured.roots.iter().filter_map(|root| root.refusal.as_ref()).chain(&measured.refusal) {
+        for reason in measured.roots.iter().filter_map(|root| root.refusal.as_ref()).chain(&measured.refusal) {
             let hint = format!("Until this is fixed, {name} can run only on {owner}");
-            found.push(finding("AVAILABILITY_NOT_COPYABLE", format!("its data cannot be copied: {refusal}"), hint));
+            found.push(finding("AVAILABILITY_NOT_COPYABLE", format!("its data cannot be copied: {reason}"), hint));
         }
         let pause = measured.pause_ms.max(1);
         let limit = spec.data.max_pause().as_millis() as u64;
@@ -110,7 +110,7 @@ impl Subject<'_> {
         }
         if data::has_standby(spec) { &mut report.found } else { &mut report.notes }.append(&mut found);
         // If there is a standby, the workload's status already reports this.
-        if !data::has_standby(spec) && takes_majority(client, owner) {
+        if !data::has_standby(spec) && loses_quorum(client, owner) {
             let message = format!(
                 "a promotion would be impossible if the host of {owner} failed, because the control plane would lose \
                  quorum"
@@ -127,7 +127,7 @@ impl Subject<'_> {
 }
 
 /// Whether losing a node's host would cost the control plane its quorum.
-fn takes_majority(client: &Client, node: &str) -> bool {
+fn loses_quorum(client: &Client, node: &str) -> bool {
     let Ok((overview, _)) = client.call(endpoint::OVERVIEW_PAGE.request()) else { return false };
     let Some(control) = &overview.control else { return false };
     survival::takes_control_majority(control, &overview.relays, node)
@@ -142,12 +142,12 @@ pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, repo
     if !data::has_standby(&workload.spec) {
         return;
     }
-    let look = || format!("For details: postroad workload data {name}");
-    for trouble in &data.troubles {
+    let details_hint = || format!("For details: postroad workload data {name}");
+    for problem in &data.troubles {
         report.found.push(finding(
             "AVAILABILITY_NOT_COPYABLE",
-            format!("{}: {}", trouble.node, trouble.reason),
-            look(),
+            format!("{}: {}", problem.node, problem.reason),
+            details_hint(),
         ));
     }
     // If the standby is a candidate with an obstacle, that is already listed with the other nodes' obstacles.
@@ -160,7 +160,7 @@ pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, repo
     }
     if data.promotable().is_none() || data.is_stale {
         let message = format!("there is no recent copy to promote: {}", data.copy_summary());
-        report.found.push(finding("AVAILABILITY_NO_SPARE", message, look()));
+        report.found.push(finding("AVAILABILITY_NO_SPARE", message, details_hint()));
     } else {
         report.promises.push(data.copy_summary());
     }

@@ -21,7 +21,7 @@ use postroad_host::output::{
     progress::ProgressOutput,
 };
 
-use super::follow::{continues, follow};
+use super::follow::{continuation_hint, follow};
 use crate::cli::{Context, confirm_by, read};
 
 pub(in crate::cli::workload) fn promote(
@@ -31,17 +31,17 @@ pub(in crate::cli::workload) fn promote(
     yes: bool,
     detach: bool,
 ) -> Result<Output, Failure> {
-    let answer = present::settled_workload(&context.client()?, name)?;
-    require_leader(&answer, &format!("{name} cannot be promoted"))?;
-    let before: Workload = read(&answer)?;
+    let response = present::settled_workload(&context.client()?, name)?;
+    require_leader(&response, &format!("{name} cannot be promoted"))?;
+    let before: Workload = read(&response)?;
     let data = super::required(&before)?;
     let to = node.or(data.standby.as_deref()).ok_or_else(|| no_copy(name, data, format!("{name} has no standby")))?;
     let (mut facts, mut loss) = consequences(&before, data, to)?;
     // If the operator accepts a node's own files, the node starts with whatever it has.
     let takes_copy = !data.is_doubted && data.standby.as_deref() == Some(to);
-    let lack = if takes_copy { data.why_copy_is_incomplete() } else { None };
-    if let Some(lack) = &lack {
-        facts.push(format!("{to} has only part of the data: {lack}"));
+    let incomplete_reason = if takes_copy { data.why_copy_is_incomplete() } else { None };
+    if let Some(incomplete_reason) = &incomplete_reason {
+        facts.push(format!("{to} has only part of the data: {incomplete_reason}"));
         if data.uncopied.iter().any(|place| place.starts_with('/')) {
             facts.push(format!(
                 "If the path does not exist on {to}, create it as an empty directory owned by the workload's user"
@@ -65,16 +65,18 @@ pub(in crate::cli::workload) fn promote(
         progress.line(&loss);
     }
     // Name the node explicitly, so that only the node that was shown can be promoted.
-    let order = if lack.is_some() {
+    let order = if incomplete_reason.is_some() {
         WorkloadDataOrder::PromoteIncomplete { node: to.to_owned() }
     } else {
         WorkloadDataOrder::Promote { node: Some(to.to_owned()) }
     };
-    let (accepted, answer) = context.call(endpoint::WORKLOAD_DATA_ORDER.with(name, &order))?;
+    let (accepted, response) = context.call(endpoint::WORKLOAD_DATA_ORDER.with(name, &order))?;
     if detach {
-        return Ok(Outcome::Detached.mark(Output { human: continues(name, "The promotion continues"), ..answer }));
+        return Ok(
+            Outcome::Detached.mark(Output { human: continuation_hint(name, "The promotion continues"), ..response })
+        );
     }
-    let mut output = follow(context, answer, None, Aim::To(accepted.entry.unwrap_or(accepted.as_of), to))?;
+    let mut output = follow(context, response, None, Aim::To(accepted.entry.unwrap_or(accepted.as_of), to))?;
     let after: Workload = read(&output)?;
     let old = &data.owner;
     if data::status(&after)
@@ -84,7 +86,7 @@ pub(in crate::cli::workload) fn promote(
             "{}\n{old} will not start {name} again. Its data remains untouched in {}, and is not merged.\nWhen you no \
              longer need that data: postroad workload data {name} --discard {old}",
             output.human,
-            super::places(&after.spec)
+            super::storage_locations(&after.spec)
         );
     }
     Ok(output)
@@ -92,8 +94,8 @@ pub(in crate::cli::workload) fn promote(
 
 /// Rejects a status that the leader has not confirmed, because every host appears unreachable in it. That is the only
 /// case in which a status has a warning.
-pub(in crate::cli::workload) fn require_leader(answer: &Output, effect: &str) -> Result<(), Failure> {
-    let Some(warning) = answer.warnings.first() else { return Ok(()) };
+pub(in crate::cli::workload) fn require_leader(response: &Output, effect: &str) -> Result<(), Failure> {
+    let Some(warning) = response.warnings.first() else { return Ok(()) };
     let message = format!("{effect}, because the control plane has no leader or has lost quorum: {warning}");
     let hint = "If an election is in progress, try again in a few seconds. If hosts are permanently lost, list each of \
         them: postroad recover CLUSTER --off NODE";
@@ -154,8 +156,8 @@ fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec
     let name = &workload.name;
     let owner = &data.owner;
     let state = match data.loss() {
-        Some(trouble) if data.is_set_back => format!("The data on the owner {owner} is outdated: {}", trouble.reason),
-        Some(trouble) => format!("The owner {owner} cannot run the workload: {}", trouble.reason),
+        Some(problem) if data.is_set_back => format!("The data on the owner {owner} is outdated: {}", problem.reason),
+        Some(problem) => format!("The owner {owner} cannot run the workload: {}", problem.reason),
         None if data.is_unreachable(owner) => {
             format!(
                 "The owner {owner} is unreachable. If it comes back before the promotion, {name} starts there with no \
@@ -233,9 +235,9 @@ mod tests {
 
     #[test]
     fn reports_no_leader_instead_of_blaming_a_host() {
-        let answer = Output::new(json!({}), "");
-        assert_eq!(require_leader(&answer, "shop cannot be promoted"), Ok(()));
-        let unconfirmed = answer.warn(vec!["the leader was not reached".to_owned()]);
+        let response = Output::new(json!({}), "");
+        assert_eq!(require_leader(&response, "shop cannot be promoted"), Ok(()));
+        let unconfirmed = response.warn(vec!["the leader was not reached".to_owned()]);
         let failure = require_leader(&unconfirmed, "shop cannot be promoted").unwrap_err();
         assert!(failure.code == code::NO_LEADER.as_str() && failure.hint.unwrap().contains("postroad recover"));
     }

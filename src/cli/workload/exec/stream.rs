@@ -56,7 +56,7 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
         let (from_host, mut to_host) = split(connection);
         tokio::select! {
             biased;
-            kind = first_of(signals) => Ok(SIGNALLED + kind.as_raw_value()),
+            kind = next_signal(signals) => Ok(SIGNALLED + kind.as_raw_value()),
             failure = pass_input(&mut to_host, start) => Err(failure),
             status = pass_output(BufReader::with_capacity(READ_BYTES, from_host), kept.as_mut()) => status,
         }
@@ -67,7 +67,7 @@ pub(super) fn run(context: &Context, start: &CommandStart) -> Result<Output, Fai
         ended.map_err(|failure| Failure { message: format!("{}: {}", start.node, failure.message), ..failure })?;
     // Clamp to 255. Truncating to the low byte could give 0, which means success.
     let _ = context.exit.set(u8::try_from(status).unwrap_or(u8::MAX).into());
-    Ok(kept.map(|kept| super::answer(&start.node, &kept.with(Some(status)))).unwrap_or_default())
+    Ok(kept.map(|kept| super::to_output(&start.node, &kept.with(Some(status)))).unwrap_or_default())
 }
 
 fn local(what: &str, error: &io::Error) -> Failure {
@@ -77,7 +77,7 @@ fn local(what: &str, error: &io::Error) -> Failure {
     )
 }
 
-async fn first_of(mut signals: Vec<(SignalKind, Signal)>) -> SignalKind {
+async fn next_signal(mut signals: Vec<(SignalKind, Signal)>) -> SignalKind {
     if signals.is_empty() {
         return pending().await;
     }
@@ -140,7 +140,7 @@ async fn pass_output(mut host: impl AsyncRead + Unpin, mut kept: Option<&mut Kep
     let open = |stream: &dyn AsFd| stream.as_fd().try_clone_to_owned().map(File::from).map(Arc::new).map_err(unwritten);
     let files = [open(&io::stdout())?, open(&io::stderr())?];
     loop {
-        let (is_error, bytes) = match Frame::read(&mut host).await.map_err(|error| cut(&error))? {
+        let (is_error, bytes) = match Frame::read(&mut host).await.map_err(|error| stream_error(&error))? {
             Frame::Output(bytes) => (false, bytes),
             Frame::ErrorOutput(bytes) => (true, bytes),
             Frame::Exit(status) => return Ok(status),
@@ -162,7 +162,7 @@ async fn pass_output(mut host: impl AsyncRead + Unpin, mut kept: Option<&mut Kep
     }
 }
 
-fn cut(error: &io::Error) -> Failure {
+fn stream_error(error: &io::Error) -> Failure {
     let cause = if error.kind() == io::ErrorKind::InvalidData { format!(": {error}") } else { String::new() };
     Failure::unreachable(format!(
         "the output is incomplete, because the connection was lost before the command finished{cause}"

@@ -31,17 +31,17 @@ use crate::cli::{Context, read};
 /// The size of the sliding window of additions, counted from the oldest workload that is not running yet. It limits
 /// concurrent starts, and how much is added after a workload that later fails. A cluster accepts about this many
 /// workloads in the time that one takes to start.
-const AHEAD_MAX: usize = 32;
+const PENDING_MAX: usize = 32;
 
 /// The workloads that were added and are still starting.
 pub(in crate::cli) struct Additions<'a> {
     context: &'a Context,
     timeout: Option<Duration>,
     /// Oldest first.
-    under_way: Vec<Addition>,
+    pending: Vec<Addition>,
     /// The number of workloads added so far.
     count: usize,
-    answered: Instant,
+    last_response: Instant,
 }
 
 struct Addition {
@@ -58,7 +58,7 @@ struct Addition {
 
 /// The response to a request for all workloads.
 #[derive(Default)]
-struct Listed {
+struct WorkloadListing {
     statuses: BTreeMap<Name, WorkloadStatus>,
     warnings: Vec<String>,
 }
@@ -66,23 +66,23 @@ struct Listed {
 impl<'a> Additions<'a> {
     pub(in crate::cli) fn new(context: &'a Context, following: &Following) -> Self {
         let timeout = following.timeout.map(|seconds| Duration::from_secs(seconds.into()));
-        Self { context, timeout, under_way: Vec::new(), count: 0, answered: Instant::now() }
+        Self { context, timeout, pending: Vec::new(), count: 0, last_response: Instant::now() }
     }
 
     pub(in crate::cli) fn is_empty(&self) -> bool {
-        self.under_way.is_empty()
+        self.pending.is_empty()
     }
 
-    pub(in crate::cli) fn has_room(&self) -> bool {
-        self.under_way.first().is_none_or(|oldest| self.count - oldest.number < AHEAD_MAX)
+    pub(in crate::cli) fn has_capacity(&self) -> bool {
+        self.pending.first().is_none_or(|oldest| self.count - oldest.number < PENDING_MAX)
     }
 
     /// Submits a new workload, and returns once the cluster has accepted it.
     pub(in crate::cli) fn add(&mut self, place: usize, prepared: Prepared, yes: bool) -> Result<(), Failure> {
-        let (draft, _) = prepared.provide(self.context, yes)?;
+        let (draft, _) = prepared.create_prerequisites(self.context, yes)?;
         let workload = read(&self.context.change(Wanted::Workload(&draft))?)?;
         let wait = Wait::new(None, Goal::Added);
-        self.under_way.push(Addition { place, number: self.count, draft, workload, wait, deadline: None });
+        self.pending.push(Addition { place, number: self.count, draft, workload, wait, deadline: None });
         self.count += 1;
         Ok(())
     }
@@ -90,24 +90,24 @@ impl<'a> Additions<'a> {
     /// Polls the workloads once after a delay, and returns the index and result of each one that has finished. If
     /// `is_stopping`, all timeouts run concurrently so that the command exits soon.
     pub(in crate::cli) fn follow(&mut self, is_stopping: bool) -> Vec<(usize, Result<Output, Failure>)> {
-        let pause = self.answered.elapsed();
+        let pause = self.last_response.elapsed();
         sleep(ASK_EVERY.saturating_sub(pause));
         // Do not count time spent on prompts, uploads or other additions, because no polling happened then.
-        for addition in &mut self.under_way {
+        for addition in &mut self.pending {
             addition.deadline = addition.deadline.map(|deadline| deadline + pause.saturating_sub(ASK_EVERY));
         }
         let listed = self.list();
-        self.answered = Instant::now();
+        self.last_response = Instant::now();
         let mut ended = Vec::new();
-        for mut addition in mem::take(&mut self.under_way) {
-            let is_due = is_stopping || self.under_way.is_empty();
-            let looked = match &listed {
-                Ok(listed) => self.look(&mut addition, listed, is_due),
+        for mut addition in mem::take(&mut self.pending) {
+            let is_due = is_stopping || self.pending.is_empty();
+            let polled = match &listed {
+                Ok(listed) => self.poll_result(&mut addition, listed, is_due),
                 Err(failure) => Err(failure.clone()),
             };
-            match looked {
-                Ok(None) => self.under_way.push(addition),
-                Ok(Some(waited)) => ended.push((addition.place, conclude(self.context, addition.draft, waited))),
+            match polled {
+                Ok(None) => self.pending.push(addition),
+                Ok(Some(waited)) => ended.push((addition.place, build_result(self.context, addition.draft, waited))),
                 Err(failure) => ended.push((addition.place, Err(failure))),
             }
         }
@@ -115,27 +115,32 @@ impl<'a> Additions<'a> {
     }
 
     /// Fetches all workloads. The list is long, so it is skipped if only one workload is starting.
-    fn list(&self) -> Result<Listed, Failure> {
-        let mut listed = Listed::default();
-        if self.under_way.len() > 1 {
-            let (page, answer) = self.context.call(endpoint::WORKLOAD_PAGE.request())?;
+    fn list(&self) -> Result<WorkloadListing, Failure> {
+        let mut listed = WorkloadListing::default();
+        if self.pending.len() > 1 {
+            let (page, response) = self.context.call(endpoint::WORKLOAD_PAGE.request())?;
             for status in page.workloads {
                 listed.statuses.insert(status.name.clone(), status);
             }
-            listed.warnings = answer.warnings;
+            listed.warnings = response.warnings;
         }
         Ok(listed)
     }
 
     /// Returns the result of a workload's wait, if it has finished. Its timeout only runs if `is_due`.
-    fn look(&self, addition: &mut Addition, listed: &Listed, is_due: bool) -> Result<Option<Waited>, Failure> {
+    fn poll_result(
+        &self,
+        addition: &mut Addition,
+        listed: &WorkloadListing,
+        is_due: bool,
+    ) -> Result<Option<Waited>, Failure> {
         let warnings = if let Some(status) = listed.statuses.get(&addition.draft.name) {
             addition.workload.status = Some(status.clone());
             listed.warnings.clone()
         } else {
-            let (workload, answer) = present::workload(&self.context.client()?, &addition.draft.name)?;
+            let (workload, response) = present::workload(&self.context.client()?, &addition.draft.name)?;
             addition.workload = workload;
-            answer.warnings
+            response.warnings
         };
         let verdict = if is_due {
             if addition.deadline.is_none() {
@@ -148,13 +153,13 @@ impl<'a> Additions<'a> {
             addition.wait.is_reached_early(&addition.workload).then_some(true)
         };
         let Some(is_reached) = verdict else { return Ok(None) };
-        let answer = endpoint::WORKLOAD_SHOW.answer(&addition.workload).warn(warnings);
-        Ok(Some(Waited { is_reached, workload: addition.workload.clone(), answer }))
+        let response = endpoint::WORKLOAD_SHOW.answer(&addition.workload).warn(warnings);
+        Ok(Some(Waited { is_reached, workload: addition.workload.clone(), answer: response }))
     }
 }
 
 /// Builds the same result that `workload add` would return after this wait.
-fn conclude(context: &Context, draft: Draft, waited: Waited) -> Result<Output, Failure> {
-    let output = wait::conclude(context, &draft.name, None, waited)?;
-    change::conclude_addition(context, draft, output)
+fn build_result(context: &Context, draft: Draft, waited: Waited) -> Result<Output, Failure> {
+    let output = wait::build_result(context, &draft.name, None, waited)?;
+    change::addition_result(context, draft, output)
 }

@@ -30,7 +30,7 @@ use super::super::{
     Following,
     change::{self, Undo},
     images, mounts, order,
-    place::{Choice, is_afar},
+    place::{HostCandidates, is_remote},
     urls,
     wait::wait,
 };
@@ -72,7 +72,7 @@ pub(in crate::cli) fn prepare(
     notes: &mut Vec<String>,
 ) -> Result<Option<Prepared>, Failure> {
     let flags = Flags::from(source.given());
-    let kept = before.map(|before| with_pins_of(context, before, source)).transpose()?.flatten();
+    let kept = before.map(|before| draft_with_pinned_images(context, before, source)).transpose()?.flatten();
     let resolve = |flags: &Flags| {
         let mut draft = Draft::declared(name, flags)?;
         images::resolve(context, &mut draft, flags, before, true).map(|update| (draft, update))
@@ -126,10 +126,10 @@ fn define(
 ) -> Result<(Description, Origin), Failure> {
     let client = context.client()?;
     let origin = update::origin(&client, before)?;
-    let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_afar(&client));
+    let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_remote(&client));
     let (mut description, _) = context.block_on(async { Ok(tool.read_project(&flags.compose(), &origin).await) })?;
     if !origin.follows_start_first {
-        images::settle_start_first(draft, &mut description, flags, false)?;
+        images::confirm_start_first(draft, &mut description, flags, false)?;
     }
     mounts::store_configs(context, &mut description, draft, Some(before), None)?;
     draft.define(&description, flags, service_with_port)?;
@@ -137,7 +137,11 @@ fn define(
 }
 
 /// Builds a draft that keeps the pinned images, if the file refers to the same images as the workload.
-fn with_pins_of(context: &Context, before: &Workload, source: &Source) -> Result<Option<(Draft, Update)>, Failure> {
+fn draft_with_pinned_images(
+    context: &Context,
+    before: &Workload,
+    source: &Source,
+) -> Result<Option<(Draft, Update)>, Failure> {
     let flags = Flags::from(source.given());
     let client = context.client()?;
     let Some(old) = &before.spec.containers else { return Ok(None) };
@@ -175,7 +179,7 @@ fn with_pins_of(context: &Context, before: &Workload, source: &Source) -> Result
         ..new
     });
     let mut rest = source.clone();
-    rest.said.retain(|said| !["image", "compose", "host"].contains(&said.flag));
+    rest.values.retain(|flag_value| !["image", "compose", "host"].contains(&flag_value.flag));
     images::resolve(context, &mut draft, &rest.given().into(), Some(before), true)?;
     let update = origin.map(|origin| Update::of(&client, &draft, old, &origin, &flags.compose())).transpose()?;
     Ok(Some((draft, update.unwrap_or_default())))
@@ -194,11 +198,11 @@ pub(in crate::cli) fn arguments(
     if flags.has("compose") && define(context, &mut defined, &flags, before).is_ok() {
         draft = defined;
     }
-    Choice::prepare(&context.client()?, &mut draft, &flags, Some(before))?;
+    HostCandidates::prepare(&context.client()?, &mut draft, &flags, Some(before))?;
     // Keep the URLs as long as they produce each node's current addresses.
     let mut spread = draft.clone();
     let has_urls =
-        urls::spread(context, &mut spread, &flags, Some(before)).is_ok() && spread.spec.from == before.spec.from;
+        urls::assign(context, &mut spread, &flags, Some(before)).is_ok() && spread.spec.from == before.spec.from;
     if has_urls {
         draft = spread;
     }
@@ -216,9 +220,13 @@ pub(in crate::cli) fn arguments(
 
 impl Prepared {
     /// Creates the workload's prerequisites, prompting if needed. Returns its draft and its current state.
-    pub(super) fn provide(self, context: &Context, yes: bool) -> Result<(Draft, Option<Workload>), Failure> {
+    pub(super) fn create_prerequisites(
+        self,
+        context: &Context,
+        yes: bool,
+    ) -> Result<(Draft, Option<Workload>), Failure> {
         let Self { mut draft, before, flags, .. } = self;
-        mounts::provide(context, &mut draft, yes)?;
+        mounts::create_sources(context, &mut draft, yes)?;
         // Confirming a plan does not accept an ACME CA's terms, so those need a separate prompt. With `--yes`, the user
         // expects no prompt, so none is shown.
         let asks = !(yes && passphrase::is_interactive());
@@ -227,7 +235,7 @@ impl Prepared {
     }
 
     /// Submits the workload. If `waits` is set, waits until it is running or its rollout has finished.
-    pub(in crate::cli) fn carry_out(
+    pub(in crate::cli) fn submit(
         self,
         context: &Context,
         yes: bool,
@@ -235,7 +243,7 @@ impl Prepared {
         waits: bool,
     ) -> Result<Output, Failure> {
         let following = &Following { detach: following.detach || !waits, ..following.clone() };
-        let (draft, before) = self.provide(context, yes)?;
+        let (draft, before) = self.create_prerequisites(context, yes)?;
         match before {
             Some(before) => change::set_draft(context, &before, draft, following, Subject::deploy, Undo::LeftOut),
             None => change::add_draft(context, draft, following),
@@ -243,15 +251,15 @@ impl Prepared {
     }
 }
 
-/// Adds the links of `wanted`, which were deferred until their targets existed.
+/// Adds the links of `desired`, which were deferred until their targets existed.
 pub(in crate::cli) fn link(
     context: &Context,
     name: &Name,
-    wanted: &WorkloadSpec,
+    desired: &WorkloadSpec,
     following: &Following,
 ) -> Result<Output, Failure> {
     let before = stored(&context.client()?, name)?;
-    let spec = WorkloadSpec { links: wanted.links.clone(), aliases: wanted.aliases.clone(), ..before.spec.clone() };
+    let spec = WorkloadSpec { links: desired.links.clone(), aliases: desired.aliases.clone(), ..before.spec.clone() };
     let output =
         change::set_draft(context, &before, Draft::new(name, spec), following, Subject::change, Undo::LeftOut)?;
     if following.detach || !before.status.is_some_and(|status| status.is_wanted()) {
@@ -261,7 +269,7 @@ pub(in crate::cli) fn link(
     if before.rollouts.len() > 1 {
         change::await_rollout(context, name, following.timeout)
     } else {
-        wait(context, name, None, Goal::Added, following.timeout).map(change::waited)
+        wait(context, name, None, Goal::Added, following.timeout).map(change::with_wait_outcome)
     }
 }
 

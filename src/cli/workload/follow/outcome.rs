@@ -24,7 +24,7 @@ pub(super) fn report(
     written: Option<&str>,
     history: Option<&WorkloadHistory>,
 ) -> Output {
-    let View { answer, workload, .. } = view;
+    let View { answer: response, workload, .. } = view;
     let rollout = view.rollout.as_ref();
     let name = &workload.name;
     let course = rollout.map_or_else(|| "the cluster accepted the change".to_owned(), RolloutStatus::summary);
@@ -39,7 +39,7 @@ pub(super) fn report(
     }
     lines.extend(workload.status.as_ref().filter(|_| outcome != Outcome::Unknown).map(serving));
     lines.extend(next_step(outcome, workload, rollout));
-    let mut output = outcome.mark(Output { human: lines.join("\n"), ..answer.clone() });
+    let mut output = outcome.mark(Output { human: lines.join("\n"), ..response.clone() });
     output.data["rollout"] = json!(rollout);
     output.data["output"] = json!(written);
     output.warn(rollout.and_then(|rollout| text::data_after_rollback(&workload.spec, rollout, history)))
@@ -48,7 +48,7 @@ pub(super) fn report(
 fn next_step(outcome: Outcome, workload: &Workload, rollout: Option<&RolloutStatus>) -> Option<String> {
     let name = &workload.name;
     let follow = format!("To follow it: postroad workload wait {name}");
-    let look = format!("Check its nodes and health check: postroad workload show {name}");
+    let inspect_hint = format!("Check its nodes and health check: postroad workload show {name}");
     let state = rollout.map(|rollout| rollout.state);
     Some(match outcome {
         Outcome::Done => return None,
@@ -66,7 +66,7 @@ fn next_step(outcome: Outcome, workload: &Workload, rollout: Option<&RolloutStat
         }
         Outcome::TimedOut => {
             let step = workload.status.as_ref().and_then(|status| text::next_step(name, status));
-            step.unwrap_or(look)
+            step.unwrap_or(inspect_hint)
         }
         Outcome::Failed => match rollout {
             Some(rollout) if rollout.state == RolloutState::RolledBack => format!(
@@ -75,7 +75,7 @@ fn next_step(outcome: Outcome, workload: &Workload, rollout: Option<&RolloutStat
                 rollout.target()
             ),
             Some(rollout) if rollout.state.is_under_way() => format!("The rollback continues. {follow}"),
-            _ => format!("{look}\nFor the program's full output: postroad workload logs {name}"),
+            _ => format!("{inspect_hint}\nFor the program's full output: postroad workload logs {name}"),
         },
     })
 }

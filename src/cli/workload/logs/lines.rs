@@ -50,7 +50,7 @@ impl Filter {
         let mut before = newest.earlier.take();
         let mut kept = Vec::new();
         let mut is_past = false;
-        let mut lacks_times = false;
+        let mut has_missing_times = false;
         for _ in 0..PARTS_MAX {
             let is_recent = |time: Option<WallTime>| time >= self.since;
             let is_last = !lines.is_empty() && !lines.iter().any(|(_, time)| is_recent(*time));
@@ -58,7 +58,7 @@ impl Filter {
                 if !is_recent(time) {
                     // A line without a timestamp is certainly too old if a later line is.
                     is_past |= time.is_some();
-                    lacks_times |= !is_past;
+                    has_missing_times |= !is_past;
                 } else if text.starts_with(&self.prefix) {
                     kept.push((text, time));
                 }
@@ -75,7 +75,7 @@ impl Filter {
                 None => break,
             }
         }
-        if lacks_times {
+        if has_missing_times {
             warnings.push(format!("--since skipped lines that an older release recorded without timestamps ({node})"));
         }
         kept.truncate(self.count);
@@ -85,10 +85,10 @@ impl Filter {
 
     /// Filters a part that was just written. Lines without a timestamp are kept, because they are known to be new.
     pub(super) fn select_new(&self, part: &mut WorkloadOutput) {
-        let is_wanted = |(text, time): &(String, Option<WallTime>)| {
+        let is_selected = |(text, time): &(String, Option<WallTime>)| {
             text.starts_with(&self.prefix) && (time.is_none() || *time >= self.since)
         };
-        (part.lines, part.times) = timed(part).into_iter().filter(is_wanted).unzip();
+        (part.lines, part.times) = timed(part).into_iter().filter(is_selected).unzip();
     }
 }
 
@@ -141,7 +141,13 @@ mod tests {
     fn part(node: &str, lines: &[&str], earlier: Option<usize>) -> WorkloadOutput {
         let time = |line: &&str| line.split_once('@').map(|(_, time)| WallTime(time.parse().unwrap()));
         let (times, lines) = (lines.iter().map(time).collect(), lines.iter().map(ToString::to_string).collect());
-        WorkloadOutput { node: node.to_owned(), position: 0, lines, times, earlier: earlier.map(|it| it.to_string()) }
+        WorkloadOutput {
+            node: node.to_owned(),
+            position: 0,
+            lines,
+            times,
+            earlier: earlier.map(|earlier| earlier.to_string()),
+        }
     }
 
     #[test]

@@ -32,7 +32,7 @@ const OPERATIONS: [(&str, &str); 10] = [
 const SWITCH: ParameterKind = Boolean("false", "true");
 
 /// The parameters that are not in the workload option table, as `(name, type, flag, description)`.
-const OF_VERBS: [(&str, ParameterKind, &str, &str); 6] = [
+const VERB_PARAMETERS: [(&str, ParameterKind, &str, &str); 6] = [
     (
         "confirm",
         Text,
@@ -49,8 +49,9 @@ const OF_VERBS: [(&str, ParameterKind, &str, &str); 6] = [
 
 /// Iterates over all parameters with their flags.
 fn parameters() -> impl Iterator<Item = (Parameter, &'static str)> {
-    let of_verbs = OF_VERBS.map(|(name, kind, flag, description)| (Parameter { name, kind, description }, flag));
-    TABLE.iter().filter_map(|field| Some((field.parameter?, field.flag))).chain(of_verbs)
+    let verb_parameters =
+        VERB_PARAMETERS.map(|(name, kind, flag, description)| (Parameter { name, kind, description }, flag));
+    TABLE.iter().filter_map(|field| Some((field.parameter?, field.flag))).chain(verb_parameters)
 }
 
 fn schema(kind: ParameterKind) -> Value {

@@ -12,7 +12,7 @@ use postroad_cluster::workload::container::{
     mount::{Mount, MountOrigin},
 };
 
-use super::ask;
+use super::run_storage_task;
 
 /// The paths that the image of each service declares as volumes.
 pub(super) type ImageVolumes = BTreeMap<String, Vec<String>>;
@@ -32,7 +32,7 @@ pub(super) fn find(
             .hint("Run the command again")
     })?;
     let of = |images: &BTreeMap<String, PinnedImage>| -> Result<ImageVolumes, Failure> {
-        ask(client, &host.node, StorageTask::ImageVolumes { images: images.clone() })
+        run_storage_task(client, &host.node, StorageTask::ImageVolumes { images: images.clone() })
     };
     let mut found = match of(&spec.images) {
         Ok(found) => found,

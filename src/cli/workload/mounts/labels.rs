@@ -19,7 +19,7 @@ use postroad_core::level::Level;
 
 /// Removes labels that the cluster cannot store, and labels that would needlessly recreate a service. `before` has the
 /// current mounts. Earlier releases recorded no labels, regardless of the Compose files.
-pub(super) fn settle(
+pub(super) fn prune(
     client: &Client,
     draft: &mut Draft,
     mounted: &mut Mounted,
@@ -28,10 +28,10 @@ pub(super) fn settle(
     let find_earlier =
         |mount: &Mount| before.iter().find(|other| other.service == mount.service && other.target == mount.target);
     let mut added: Vec<&mut Mount> = Vec::new();
-    for wanted in &mut mounted.mounts {
-        let had_label = find_earlier(&wanted.mount).is_some_and(|earlier| !earlier.selinux.is_empty());
-        if !wanted.mount.selinux.is_empty() && !had_label {
-            added.push(&mut wanted.mount);
+    for requested in &mut mounted.mounts {
+        let had_label = find_earlier(&requested.mount).is_some_and(|earlier| !earlier.selinux.is_empty());
+        if !requested.mount.selinux.is_empty() && !had_label {
+            added.push(&mut requested.mount);
         }
     }
     if added.is_empty() {
@@ -66,6 +66,6 @@ pub(super) fn settle(
 /// Returns whether any of these nodes reports `SELinux`. An empty `on` means all nodes.
 fn has_selinux(client: &Client, on: &[String]) -> bool {
     let Ok(mut hosts) = jobs::engines(client).and_then(|page| Hosts::choose(&page, None, on)) else { return false };
-    let answers = hosts.ask::<bool>(client, &Task::Storage(StorageTask::HasSelinux));
-    answers.is_ok_and(|answers| answers.iter().any(|(_, has_selinux)| *has_selinux))
+    let responses = hosts.ask::<bool>(client, &Task::Storage(StorageTask::HasSelinux));
+    responses.is_ok_and(|responses| responses.iter().any(|(_, has_selinux)| *has_selinux))
 }

@@ -34,7 +34,7 @@ use crate::cli::{confirm, passphrase};
 const PACKED_BYTES_MAX: usize = 84 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum Decision {
     Keep,
     Deploy,
     /// Both sides have changed, or the node has no record of what it received.
@@ -42,14 +42,14 @@ enum Verdict {
 }
 
 /// Decides what to do with a source. `local` is the fingerprint of the local files.
-fn judge(local: &str, is_directory: bool, copy: &Filling) -> Verdict {
+fn decide(local: &str, is_directory: bool, copy: &Filling) -> Decision {
     let is_known = copy.present.as_deref() == Some(local) || copy.placed.as_deref() == Some(local);
     if is_known || is_directory != copy.is_directory {
-        Verdict::Keep
+        Decision::Keep
     } else if copy.is_untouched() {
-        Verdict::Deploy
+        Decision::Deploy
     } else {
-        Verdict::Ask
+        Decision::Ask
     }
 }
 
@@ -59,7 +59,7 @@ pub(super) fn task(workload: &Name, refill: &Refill) -> StorageTask {
 }
 
 /// Handles the sources that a node keeps across an update.
-pub(super) struct Kept<'a> {
+pub(super) struct KeptSources<'a> {
     pub(super) client: &'a Client,
     pub(super) node: &'a str,
     pub(super) workload: &'a Name,
@@ -67,7 +67,7 @@ pub(super) struct Kept<'a> {
     pub(super) yes: bool,
 }
 
-impl Kept<'_> {
+impl KeptSources<'_> {
     /// Records the refills and warnings, and changes the definition so that services with changed files are recreated.
     pub(super) fn plan(&self, settled: &mut Settled, definition: &mut Definition) -> Result<(), Failure> {
         let mut deployed = Fingerprints::new();
@@ -118,7 +118,7 @@ impl Kept<'_> {
         let task = StorageTask::Filling { workload: self.workload.clone(), path: source.to_owned() };
         match jobs::run(self.client, self.node, Task::Storage(task)) {
             Err(failure) if jobs::is_too_old(&failure) => Ok(None),
-            answer => answer,
+            response => response,
         }
     }
 
@@ -131,12 +131,12 @@ impl Kept<'_> {
         difference: Option<&str>,
     ) -> Option<(Refill, String)> {
         let fingerprint = archive::fingerprint(local)?;
-        let verdict = judge(&fingerprint, local.is_dir(), copy?);
-        if verdict == Verdict::Keep {
+        let verdict = decide(&fingerprint, local.is_dir(), copy?);
+        if verdict == Decision::Keep {
             return None;
         }
         let packed = archive::for_node(local, Vec::new()).ok().filter(|packed| packed.len() <= PACKED_BYTES_MAX)?;
-        let is_forced = verdict == Verdict::Ask;
+        let is_forced = verdict == Decision::Ask;
         if is_forced && !self.may_overwrite(difference?) {
             return None;
         }
@@ -185,21 +185,21 @@ mod tests {
     #[test]
     fn deploys_files_without_confirmation_only_if_just_the_local_copy_changed() {
         for (local, placed, present, expected) in [
-            ("one", Some("one"), Some("one"), Verdict::Keep),
-            ("two", Some("one"), Some("one"), Verdict::Deploy),
-            ("one", Some("one"), Some("written"), Verdict::Keep),
-            ("two", Some("one"), Some("two"), Verdict::Keep),
-            ("two", Some("one"), Some("written"), Verdict::Ask),
-            ("two", None, Some("one"), Verdict::Ask),
-            ("two", None, None, Verdict::Ask),
+            ("one", Some("one"), Some("one"), Decision::Keep),
+            ("two", Some("one"), Some("one"), Decision::Deploy),
+            ("one", Some("one"), Some("written"), Decision::Keep),
+            ("two", Some("one"), Some("two"), Decision::Keep),
+            ("two", Some("one"), Some("written"), Decision::Ask),
+            ("two", None, Some("one"), Decision::Ask),
+            ("two", None, None, Decision::Ask),
         ] {
             let copy = Filling {
                 placed: placed.map(str::to_owned),
                 present: present.map(str::to_owned),
                 ..Filling::default()
             };
-            assert_eq!(judge(local, false, &copy), expected, "{local} {copy:?}");
-            assert_eq!(judge(local, true, &copy), Verdict::Keep, "a directory never replaces a file");
+            assert_eq!(decide(local, false, &copy), expected, "{local} {copy:?}");
+            assert_eq!(decide(local, true, &copy), Decision::Keep, "a directory never replaces a file");
         }
     }
 }

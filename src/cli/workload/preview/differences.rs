@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::super::check::{
     forwarded,
-    stored::{has_mount, updates_elsewhere, why_renewed},
+    stored::{has_mount, recreation_reason, updates_elsewhere},
 };
 
 #[derive(Debug, Serialize)]
@@ -106,7 +106,7 @@ fn is_one_off(service: &Value) -> bool {
 }
 
 /// Returns whether the engine would restart the service after any exit.
-fn always_returns(service: &Value) -> bool {
+fn always_restarts(service: &Value) -> bool {
     matches!(policy(service), "always" | "unless-stopped")
 }
 
@@ -119,7 +119,7 @@ impl Project<'_> {
     pub(super) fn differences(&self) -> Vec<Difference> {
         let mut all = Differences::default();
         self.add_ports(&mut all);
-        self.add_renewal(&mut all);
+        self.add_recreation(&mut all);
         self.add_files(&mut all);
         for warning in self.warnings {
             let is_about_ports = warning.contains("AVAILABILITY_HOST_PORTS_NOT_REPLICATED");
@@ -127,14 +127,14 @@ impl Project<'_> {
                 all.add_warning(Topic::Settings, "warning", warning);
             }
         }
-        self.add_visitors(&mut all);
+        self.add_requests(&mut all);
         all.add(
             Topic::General,
             "compose-up",
             "if docker compose up or run creates containers in place of the node's own, the node stops them",
             "Update with workload set. docker exec, stop and start work while the workload is running",
         );
-        self.add_gaps(&mut all);
+        self.add_downtime(&mut all);
         self.add_restarts(&mut all);
         self.add_details(&mut all);
         all.0
@@ -153,9 +153,9 @@ impl Project<'_> {
         self.spec.containers.as_ref().map(|containers| containers.mounts.as_slice()).unwrap_or_default()
     }
 
-    fn why_renewed(&self) -> Option<(&'static str, &'static str)> {
+    fn recreation_reason(&self) -> Option<(&'static str, &'static str)> {
         if self.has_level_4 {
-            why_renewed(self.spec, self.has_lease)
+            recreation_reason(self.spec, self.has_lease)
         } else {
             Some(("the cluster is below format level 4", "Store them in a volume, or upgrade all nodes"))
         }
@@ -164,16 +164,16 @@ impl Project<'_> {
     /// Returns whether exit status 0 means that the service has completed.
     fn may_finish(&self, name: &str, service: &Value) -> bool {
         let awaiting = self.select(|_, other| other["depends_on"][name]["condition"] == "service_healthy");
-        !self.is_main(name) && !always_returns(service) && awaiting.is_empty()
+        !self.is_main(name) && !always_restarts(service) && awaiting.is_empty()
     }
 
     /// Returns whether a new replica runs the service again although it had completed.
-    fn is_forgotten(&self, name: &str, service: &Value) -> bool {
+    fn reruns_after_completion(&self, name: &str, service: &Value) -> bool {
         let needs_scratch = self.mounts().iter().any(|mount| {
             let is_concerned = mount.service == name || !service["depends_on"][&mount.service].is_null();
             mount.kind == MountKind::Scratch && is_concerned
         });
-        self.why_renewed().is_some() && (needs_scratch || !has_mount(self.spec, MountKind::Data))
+        self.recreation_reason().is_some() && (needs_scratch || !has_mount(self.spec, MountKind::Data))
     }
 
     fn add_ports(&self, all: &mut Differences) {
@@ -191,8 +191,8 @@ impl Project<'_> {
         }
     }
 
-    fn add_renewal(&self, all: &mut Differences) {
-        let Some((why, hint)) = self.why_renewed() else {
+    fn add_recreation(&self, all: &mut Differences) {
+        let Some((why, hint)) = self.recreation_reason() else {
             if self.awaits_relays {
                 let message =
                     "once the cluster has three relays, it gets a lease, and a reboot then loses files outside volumes";
@@ -210,7 +210,7 @@ impl Project<'_> {
         all.add_for(
             Topic::Data,
             "runs-again",
-            self.select(|name, service| self.may_finish(name, service) && self.is_forgotten(name, service)),
+            self.select(|name, service| self.may_finish(name, service) && self.reruns_after_completion(name, service)),
             "runs again in each new replica, even if it has completed",
             "Make seed scripts and migrations idempotent",
         );
@@ -241,9 +241,10 @@ impl Project<'_> {
                 "Deploy each edit with workload set --compose",
             );
         }
-        let former = self.outline["name"].as_str().unwrap_or_default();
-        if former != self.name {
-            let message = format!("containers, networks and volumes are named after {}, not {former}", self.name);
+        let original_name = self.outline["name"].as_str().unwrap_or_default();
+        if original_name != self.name {
+            let message =
+                format!("containers, networks and volumes are named after {}, not {original_name}", self.name);
             all.add(
                 Topic::Settings,
                 "project-name",
@@ -253,7 +254,7 @@ impl Project<'_> {
         }
     }
 
-    fn add_visitors(&self, all: &mut Differences) {
+    fn add_requests(&self, all: &mut Differences) {
         let addresses: Vec<&str> = self.spec.from.values().map(String::as_str).collect();
         if !forwarded::has_urls(self.spec) {
             return;
@@ -281,7 +282,7 @@ impl Project<'_> {
         );
     }
 
-    fn add_gaps(&self, all: &mut Differences) {
+    fn add_downtime(&self, all: &mut Differences) {
         if updates_elsewhere(self.spec) {
             all.add(
                 Topic::Updates,
@@ -333,7 +334,7 @@ impl Project<'_> {
         let returns = |name: &str, service: &Value| {
             let is_needed = !self.select(|_, other| !other["depends_on"][name].is_null()).is_empty();
             let stays_down = policy(service) == "no" && !self.is_main(name) && !is_needed;
-            !always_returns(service) && !is_one_off(service) && !stays_down
+            !always_restarts(service) && !is_one_off(service) && !stays_down
         };
         all.add_for(
             Topic::General,
@@ -343,7 +344,7 @@ impl Project<'_> {
             "To keep a service down, set restart: \"no\", provided that nothing depends on it",
         );
         let finishing =
-            self.select(|name, service| self.may_finish(name, service) && !self.is_forgotten(name, service));
+            self.select(|name, service| self.may_finish(name, service) && !self.reruns_after_completion(name, service));
         // A server without a restart policy could finish too, but only a one-off service is expected to.
         let has_one_off = finishing.iter().any(|name| is_one_off(&self.outline["services"][name]));
         all.add_for(

@@ -19,10 +19,10 @@ use serde_json::json;
 
 use crate::cli::{
     Context, read,
-    workload::{change::waited, follow::interrupt::Interrupt, text, wait::wait},
+    workload::{change::with_wait_outcome, follow::interrupt::Interrupt, text, wait::wait},
 };
 
-fn continues(name: &Name, what: &str) -> String {
+fn continuation_hint(name: &Name, what: &str) -> String {
     format!(
         "{what}. Check its progress: postroad workload data {name}\nTo cancel it: postroad workload restore {name} \
          --cancel"
@@ -39,16 +39,16 @@ pub(super) fn follow(
 ) -> Result<Output, Failure> {
     let name = &before.name;
     if detach {
-        return Ok(Outcome::Detached.mark(Output { human: continues(name, "The restore continues"), ..first }));
+        return Ok(Outcome::Detached.mark(Output { human: continuation_hint(name, "The restore continues"), ..first }));
     }
     let interrupt = Interrupt::catch(context.global.json);
     let output = ProgressOutput::new(context.style, context.global.json);
     let mut printed = String::new();
     let followed = restore::follow(&context.client()?, first, id, &mut |progress| match progress {
         Progress::Continues(view) => {
-            let under_way = view.workload.status.as_ref().and_then(|status| status.restore.as_ref());
-            let human = if under_way.is_some() {
-                continues(name, "The command was interrupted, but the restore continues")
+            let running = view.workload.status.as_ref().and_then(|status| status.restore.as_ref());
+            let human = if running.is_some() {
+                continuation_hint(name, "The command was interrupted, but the restore continues")
             } else {
                 format!("The command was interrupted. Check the current state: postroad workload data {name}")
             };
@@ -64,7 +64,7 @@ pub(super) fn follow(
         Progress::Queued(_) => {}
     });
     drop(interrupt);
-    conclude(context, followed?, before)
+    build_result(context, followed?, before)
 }
 
 /// Returns what the restore is currently waiting for.
@@ -77,7 +77,7 @@ fn step(workload: &Workload, id: u64) -> Option<String> {
     Some(format!("starting {} on {}", workload.name, last.node))
 }
 
-fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> Result<Output, Failure> {
+fn build_result(context: &Context, followed: Followed, before: &WorkloadStatus) -> Result<Output, Failure> {
     let Followed { outcome, view, ended, gap } = followed;
     let name = &before.name;
     let (Some(ended), Some(status)) = (ended, &view.workload.status) else {
@@ -85,8 +85,8 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
             Outcome::Superseded => {
                 format!("Another restore finished in the meantime. Check its result: postroad workload data {name}")
             }
-            Outcome::Unknown => continues(name, "The result is unknown, because the node stopped responding"),
-            _ => continues(name, "The command timed out, and the restore has not finished yet"),
+            Outcome::Unknown => continuation_hint(name, "The result is unknown, because the node stopped responding"),
+            _ => continuation_hint(name, "The command timed out, and the restore has not finished yet"),
         };
         return Ok(outcome.mark(Output { human, ..view.answer }));
     };
@@ -98,7 +98,7 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
         let human = format!(
             "{name} cannot start, because {} does not have its images: {why}\n{}",
             ended.node,
-            advice_on_images(name, points.rollback_target_of_last_restore())
+            image_advice(name, points.rollback_target_of_last_restore())
         );
         Outcome::Failed.mark(Output { human, ..view.answer.clone() })
     } else if status.is_wanted() && (ended.was_writing || has_loaded_images) {
@@ -108,16 +108,16 @@ fn conclude(context: &Context, followed: Followed, before: &WorkloadStatus) -> R
     };
     lines.push(output.human.clone());
     lines.extend(gap.map(|gap| format!("Downtime was at most {:.1} s", gap.as_secs_f64())));
-    lines.extend(aftermath(status, &ended));
+    lines.extend(describe_leftovers(status, &ended));
     output.human = lines.join("\n");
     output.data["down_ms"] = json!(gap.map(|gap| gap.as_millis() as u64));
     let has_failed = outcome == Outcome::Failed || missing_images.is_some();
-    Ok(if has_failed { Outcome::Failed.mark(output) } else { waited(output) })
+    Ok(if has_failed { Outcome::Failed.mark(output) } else { with_wait_outcome(output) })
 }
 
 /// Explains what to do if the current revision's images are lost. `target` is the revision that wrote the restored
 /// data.
-fn advice_on_images(name: &Name, target: Option<u32>) -> String {
+fn image_advice(name: &Name, target: Option<u32>) -> String {
     match target {
         Some(revision) => {
             format!("Roll back to the revision that wrote this data: postroad workload rollback {name} {revision}")
@@ -127,7 +127,7 @@ fn advice_on_images(name: &Name, target: Option<u32>) -> String {
 }
 
 /// Describes what a finished restore leaves behind.
-fn aftermath(status: &WorkloadStatus, ended: &RestoreOutcomeStatus) -> Vec<String> {
+fn describe_leftovers(status: &WorkloadStatus, ended: &RestoreOutcomeStatus) -> Vec<String> {
     let name = &status.name;
     let node = &ended.node;
     let mut lines = Vec::new();
@@ -159,9 +159,9 @@ fn aftermath(status: &WorkloadStatus, ended: &RestoreOutcomeStatus) -> Vec<Strin
 }
 
 pub(super) fn cancel(context: &Context, name: &Name) -> Result<Output, Failure> {
-    let (before, answer) = present::workload(&context.client()?, name)?;
+    let (before, response) = present::workload(&context.client()?, name)?;
     let Some(restore) = before.status.and_then(|status| status.restore) else {
-        return Ok(Outcome::Done.mark(Output { human: format!("no restore of {name} is in progress"), ..answer }));
+        return Ok(Outcome::Done.mark(Output { human: format!("no restore of {name} is in progress"), ..response }));
     };
     let (accepted, mut output) = context.call(endpoint::WORKLOAD_RESTORE.with(name, &WorkloadRestoreOrder::Cancel))?;
     let starts_again = accepted.status.as_ref().is_some_and(|status| {
@@ -182,12 +182,12 @@ pub(super) fn cancel(context: &Context, name: &Name) -> Result<Output, Failure> 
         return Ok(Outcome::Done.mark(Output { human, ..output }));
     };
     let mut lines = vec![format!("workload {name}: {}", ended.summary())];
-    lines.extend(aftermath(status, ended));
+    lines.extend(describe_leftovers(status, ended));
     if starts_again {
         lines.push(output.human.clone());
     }
     output.human = lines.join("\n");
-    Ok(waited(output))
+    Ok(with_wait_outcome(output))
 }
 
 #[cfg(test)]
@@ -213,7 +213,7 @@ mod tests {
                 "voters": [], "kept_copies": copies,
             });
             let ended = RestoreOutcomeStatus { node: "a".to_owned(), ..serde_json::from_value(ended).unwrap() };
-            let lines = aftermath(&serde_json::from_value(status).unwrap(), &ended);
+            let lines = describe_leftovers(&serde_json::from_value(status).unwrap(), &ended);
             assert_eq!(lines.len(), expected.len(), "{lines:?}");
             assert!(lines.iter().zip(expected).all(|(line, part)| line.contains(part)), "{lines:?}");
         }

@@ -13,8 +13,8 @@ use postroad_host::output::{format::now, result::Style, table::Table};
 use super::when::date;
 
 /// Describes the size of a restore point, as far as it is known.
-pub(super) fn size(moment: &Moment) -> String {
-    match (moment.bytes, moment.files) {
+pub(super) fn size(point: &Moment) -> String {
+    match (point.bytes, point.files) {
         (Some(size), Some(files)) => format!("{} in {}", bytes(size), plural(files, "file")),
         (Some(size), None) => bytes(size),
         (None, _) => String::new(),
@@ -27,7 +27,7 @@ pub(super) fn add_backups(points: &mut RestorePoints<'_>, client: &Client, host:
     if status.backup.is_none() {
         return;
     }
-    if status.silent_hosts.iter().any(|silent| silent == host) {
+    if status.silent_hosts.iter().any(|unreachable| unreachable == host) {
         points.backups_failure = Some(format!("{host}, which lists them, is unreachable"));
         return;
     }
@@ -165,14 +165,14 @@ mod tests {
         serde_json::from_value(status).unwrap()
     }
 
-    fn add(moments: &mut RestorePoints<'_>, snapshot: &str, taken: u64) {
+    fn add(points: &mut RestorePoints<'_>, snapshot: &str, taken: u64) {
         let backup = ListedBackup { snapshot: snapshot.to_owned(), taken: WallTime(taken), ..ListedBackup::default() };
-        moments.add_listed_backups(&[backup], WallTime(taken));
+        points.add_listed_backups(&[backup], WallTime(taken));
     }
 
     /// Returns the ID of the chosen restore point, or the error code.
-    fn chosen(moments: &RestorePoints<'_>, when: &Selector) -> String {
-        choose(moments, when).map_or_else(|failure| failure.code.into_owned(), |moment| moment.id.clone())
+    fn chosen(points: &RestorePoints<'_>, when: &Selector) -> String {
+        choose(points, when).map_or_else(|failure| failure.code.into_owned(), |point| point.id.clone())
     }
 
     fn at(ms: u64) -> Selector {
@@ -182,10 +182,10 @@ mod tests {
     #[test]
     fn time_selects_latest_restore_point_at_or_before_it() {
         let status = status(&json!({}));
-        let mut moments = RestorePoints::of_copies(&status);
-        add(&mut moments, "aaaaaaaa11", 20_000);
-        add(&mut moments, "bbbbbbbb22", 30_000);
-        add(&mut moments, "cccccccc33", 10_000);
+        let mut points = RestorePoints::of_copies(&status);
+        add(&mut points, "aaaaaaaa11", 20_000);
+        add(&mut points, "bbbbbbbb22", 30_000);
+        add(&mut points, "cccccccc33", 10_000);
         for (when, expected) in [
             (Selector::Latest, "newest"),
             (at(60_000), "newest"),
@@ -200,9 +200,9 @@ mod tests {
             (Selector::Id("dddddddd".to_owned()), "DATA_NO_COPY"),
             (Selector::Undo, "replaced"),
         ] {
-            assert_eq!(chosen(&moments, &when), expected, "{when:?}");
+            assert_eq!(chosen(&points, &when), expected, "{when:?}");
         }
-        let failure = choose(&moments, &at(0)).unwrap_err();
+        let failure = choose(&points, &at(0)).unwrap_err();
         assert!(failure.message.contains("The oldest is the backup from 1970-01-01 00:00:10 UTC"), "{failure}");
         assert!(failure.hint.unwrap().ends_with("postroad workload restore shop --at cccccccc"));
     }
@@ -210,11 +210,11 @@ mod tests {
     #[test]
     fn a_damaged_backup_is_chosen_only_by_its_id() {
         let status = status(&json!({ "kept_copies": [], "backup": { "damage": { "incomplete": ["bbbbbbbb"] } } }));
-        let mut moments = RestorePoints::of_copies(&status);
-        add(&mut moments, "bbbbbbbb22", 30_000);
-        add(&mut moments, "cccccccc33", 10_000);
-        assert_eq!(chosen(&moments, &Selector::Latest), "cccccccc");
-        assert_eq!(chosen(&moments, &Selector::Id("bbbbbbbb".to_owned())), "bbbbbbbb");
+        let mut points = RestorePoints::of_copies(&status);
+        add(&mut points, "bbbbbbbb22", 30_000);
+        add(&mut points, "cccccccc33", 10_000);
+        assert_eq!(chosen(&points, &Selector::Latest), "cccccccc");
+        assert_eq!(chosen(&points, &Selector::Id("bbbbbbbb".to_owned())), "bbbbbbbb");
     }
 
     #[test]
@@ -227,10 +227,10 @@ mod tests {
             (json!(null), Selector::Id("earlier".to_owned()), "earlier"),
         ] {
             let status = status(&json!({ "backup": { "last": last } }));
-            let moments =
+            let points =
                 RestorePoints { backups_failure: Some("it is locked".to_owned()), ..RestorePoints::of_copies(&status) };
-            assert_eq!(chosen(&moments, &when), expected, "{last} {when:?}");
-            assert!(warnings(&moments)[0].ends_with("it is locked"));
+            assert_eq!(chosen(&points, &when), expected, "{last} {when:?}");
+            assert!(warnings(&points)[0].ends_with("it is locked"));
         }
     }
 
@@ -250,11 +250,11 @@ mod tests {
     #[test]
     fn empty_list_reports_unreachable_hosts_and_how_to_get_restore_points() {
         let status = status(&json!({ "kept_copies": [], "silent_hosts": ["b"] }));
-        let moments = RestorePoints::of_copies(&status);
-        let text = list(&moments, Style::default());
+        let points = RestorePoints::of_copies(&status);
+        let text = list(&points, Style::default());
         assert!(text.contains("workload set shop --on NODE") && text.contains("backups set LOCATION"), "{text}");
         assert!(
-            choose(&moments, &Selector::Latest)
+            choose(&points, &Selector::Latest)
                 .unwrap_err()
                 .message
                 .contains("on b are not listed, because it is unreachable")

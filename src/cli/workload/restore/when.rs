@@ -11,14 +11,14 @@ use super::spellings;
 use crate::cli::workload::logs::lines::parse_since;
 
 /// How far ahead of this machine's clock a time may be, to allow for clock skew.
-const AHEAD_MAX: Duration = Duration::from_mins(1);
+const CLOCK_SKEW_MAX: Duration = Duration::from_mins(1);
 
 pub(super) fn parse(text: &str, now: WallTime) -> Result<Selector, Failure> {
     let word = text.trim().to_ascii_lowercase();
     if word == "latest" || word == "now" {
         return Ok(Selector::Latest);
     }
-    if is_snapshot_id(&word) || is_id_of_copy(&word) {
+    if is_snapshot_id(&word) || is_copy_id(&word) {
         return Ok(Selector::Id(word));
     }
     let is_date = word.as_bytes().get(4) == Some(&b'-');
@@ -32,7 +32,7 @@ pub(super) fn parse(text: &str, now: WallTime) -> Result<Selector, Failure> {
         ));
     };
     // A future time would select the latest restore point, which is wrong for a user who entered a local time.
-    if time > now.after(AHEAD_MAX) {
+    if time > now.after(CLOCK_SKEW_MAX) {
         return Err(Failure::usage(format!("{shown:?} is in the future: the current time is {}", date(now)))
             .hint("Times are in UTC unless they have an offset, such as 2026-03-01T10:00+01:00"));
     }
@@ -48,7 +48,7 @@ pub(super) fn may_mean_backup(selector: &Selector) -> bool {
     }
 }
 
-fn is_id_of_copy(word: &str) -> bool {
+fn is_copy_id(word: &str) -> bool {
     let Some((node, time)) = word.strip_prefix('c').and_then(|rest| rest.split_once('-')) else { return false };
     node.parse::<u64>().is_ok() && u64::from_str_radix(time, 16).is_ok()
 }

@@ -57,15 +57,15 @@ pub(in crate::cli) fn list(
         let found =
             values_by_node.entry(node).or_insert_with(|| match page.hosts.iter().find(|host| host.node == node) {
                 Some(host) => values(host, || ask_host(node)),
-                None => Values { ips: BTreeSet::new(), lacks_ipv4: true },
+                None => Values { ips: BTreeSet::new(), is_ipv4_missing: true },
             });
         let mut add = |ip: Option<IpAddr>, line: String| {
             let line = printable(&line).into_owned();
             records.push(DnsRecord { name: name.to_owned(), node: node.to_owned(), ip, line });
         };
-        if found.lacks_ipv4 {
-            let doubt = if found.ips.is_empty() { "" } else { ", if it has an IPv4 address" };
-            add(None, format!("  {name}  A  the public address of {node}{doubt}"));
+        if found.is_ipv4_missing {
+            let caveat = if found.ips.is_empty() { "" } else { ", if it has an IPv4 address" };
+            add(None, format!("  {name}  A  the public address of {node}{caveat}"));
         }
         for &ip in &found.ips {
             let note = if is_private(ip) {
@@ -83,18 +83,18 @@ pub(in crate::cli) fn list(
 pub(super) struct Values {
     pub(super) ips: BTreeSet<IpAddr>,
     /// Whether the operator has to look up the address for an A record.
-    pub(super) lacks_ipv4: bool,
+    pub(super) is_ipv4_missing: bool,
 }
 
 /// Returns the addresses of a node's host, if that host is in the context and reachable.
 pub(super) fn ask_host(context: &Context, node: &str) -> Vec<IpAddr> {
     let Ok(Some(saved)) = context.saved() else { return Vec::new() };
     let Some(host) = saved.hosts.iter().find(|host| host.node.as_str() == node) else { return Vec::new() };
-    addresses_of(&host.target)
+    host_addresses(&host.target)
 }
 
 /// The addresses of a host, or none if it does not respond.
-pub(in crate::cli) fn addresses_of(target: &Target) -> Vec<IpAddr> {
+pub(in crate::cli) fn host_addresses(target: &Target) -> Vec<IpAddr> {
     let Ok(output) = target.consult(&["sh", "-c", LIST_ADDRESSES], &[]) else { return Vec::new() };
     let text = String::from_utf8_lossy(&output.stdout);
     text.lines().filter_map(|line| line.split_once(MARK)?.1.parse().ok()).collect()
@@ -106,7 +106,7 @@ pub(super) fn values(host: &Host, ask_host: impl FnOnce() -> Vec<IpAddr>) -> Val
         host.ingress.iter().flat_map(|ingress| &ingress.listeners).map(SocketAddr::ip).collect();
     let bound = listeners.iter().copied().filter(|ip| !ip.is_unspecified()).collect_set();
     if !bound.is_empty() {
-        return Values { ips: bound, lacks_ipv4: false };
+        return Values { ips: bound, is_ipv4_missing: false };
     }
     // An IPv6 record is useless if the ingress only listens on IPv4. A listener on `[::]` accepts both.
     let takes_ipv6 = listeners.iter().any(IpAddr::is_ipv6);
@@ -123,6 +123,6 @@ pub(super) fn values(host: &Host, ask_host: impl FnOnce() -> Vec<IpAddr>) -> Val
     if needs_ipv6 {
         ips.extend(own.iter().copied().find(|ip| ip.is_ipv6() && !is_private(*ip)));
     }
-    let lacks_ipv4 = ips.is_empty() || (needs_ipv4 && own.is_empty());
-    Values { ips, lacks_ipv4 }
+    let is_ipv4_missing = ips.is_empty() || (needs_ipv4 && own.is_empty());
+    Values { ips, is_ipv4_missing }
 }

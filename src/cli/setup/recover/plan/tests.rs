@@ -6,13 +6,13 @@ use serde_json::json;
 use super::*;
 use crate::cli::setup::{facts::Facts, plan::tests as setup};
 
-fn recovery(named: &[&str], vacant: &[&str]) -> RecoveryPlan {
+fn recovery(named: &[&str], unreplaced: &[&str]) -> RecoveryPlan {
     let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Name>>();
     RecoveryPlan {
         named: names(named),
         declared: names(named),
-        vacant: names(vacant),
-        silent: Vec::new(),
+        unreplaced: names(unreplaced),
+        unreachable: Vec::new(),
         unchecked: Vec::new(),
         strategy: Strategy::Quorum,
     }
@@ -119,7 +119,7 @@ fn rejects_new_host_that_conflicts_with_another_node() {
                 recovery.named.push(node.clone());
                 match target {
                     Some(target) => desired.names.push((target.to_string(), node)),
-                    None => recovery.vacant.push(node),
+                    None => recovery.unreplaced.push(node),
                 }
             }
             recovery.declared.clone_from(&recovery.named);
