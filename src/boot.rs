@@ -82,7 +82,7 @@ pub const RELEASE: &str = env!("POSTROAD_RELEASE");
 const OPEN_FILES: u64 = 1 << 20;
 
 /// The key under which a directory records that its node has left.
-const LEAVE_RECORD_FILE: &[u8] = b"left";
+const LEAVE_RECORD_KEY: &[u8] = b"left";
 
 /// A data directory that this process has locked, with everything that a node needs from it and from the host.
 pub struct OpenedNode {
@@ -240,7 +240,7 @@ pub(crate) fn stored(error: StoreError) -> Failure {
 }
 
 fn reject_if_left(databases: &Databases, config: &Config) -> Result<(), Failure> {
-    let Some(bytes) = databases.node.get(Table::Setting, LEAVE_RECORD_FILE).map_err(stored)? else {
+    let Some(bytes) = databases.node.get(Table::Setting, LEAVE_RECORD_KEY).map_err(stored)? else {
         return Ok(());
     };
     let whose = serde_json::from_slice::<LeaveRecord>(&bytes)
@@ -261,7 +261,7 @@ pub fn mark_left(databases: &Databases) -> Result<(), Failure> {
     };
     let left = LeaveRecord { cluster: kept.cluster, name: kept.name };
     let value = serde_json::to_vec(&left).map_err(|error| Failure::failed("LEFT_UNWRITABLE", error.to_string()))?;
-    let marker = KeyWrite { table: Table::Setting, key: LEAVE_RECORD_FILE.to_vec(), value: Some(value) };
+    let marker = KeyWrite { table: Table::Setting, key: LEAVE_RECORD_KEY.to_vec(), value: Some(value) };
     databases.node.write(vec![NodeIdentity::forget(), marker]).map_err(stored)
 }
 

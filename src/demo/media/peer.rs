@@ -77,7 +77,7 @@ impl Peer {
                 }
             }
             kind::PUBLISH_NAMESPACE | kind::SUBSCRIBE_NAMESPACE => {
-                accept_until_canceled(&mut stream, &Message::ok()).await
+                accept_until_canceled(&mut stream, &Message::ok()).await;
             }
             _ => stream.end_with(&Message::error(error::DOES_NOT_EXIST, None, "no publisher for this track")).await,
         }
