@@ -3,12 +3,12 @@
 
 const dialog = document.getElementById("operation");
 
-// --- authentication ---------------------------------------------------------------------------------------------------
+// --- authentication --------------------------------------------------------------------------------------------------
 
 // The operator's name, or null in a read-only session.
 let operator = null;
 
-// Storage is scoped to this origin, including the port. Tokens never expire, so they are kept only until the tab closes.
+// Storage is scoped to this origin, including the port. Tokens never expire, so they only last until the tab closes.
 function key() {
   return sessionStorage.getItem("token") || localStorage.getItem("key");
 }
@@ -104,7 +104,7 @@ function addLines(pre, lines) {
   if (isAtEnd) pre.scrollTop = pre.scrollHeight;
 }
 
-// --- forms ------------------------------------------------------------------------------------------------------------
+// --- forms -----------------------------------------------------------------------------------------------------------
 
 // Aborts the output stream of the command that a form started. The command itself keeps running.
 let following = null;
@@ -291,7 +291,7 @@ document.addEventListener("keydown", (event) => {
   if (event.target.matches(".log input")) findInLog(event.target.closest(".log"), event.shiftKey ? 1 : -1);
 });
 
-// --- page sections that require a key -----------------------------------------------------------------------------------
+// --- page sections that require a key --------------------------------------------------------------------------------
 
 // The delay before requesting a log again after its command exits or its connection closes.
 const LOG_RETRY_MS = 5000;

@@ -160,7 +160,7 @@ document.addEventListener("click", (event) => {
   go(to.href, true).then(() => { if (far) window.scrollTo(0, 0); });
 });
 
-// --- filters and the slider -------------------------------------------------------------------------------------------
+// --- filters and the slider ------------------------------------------------------------------------------------------
 
 function submit(form) {
   // The end of a time slider means "now", so omit the value to keep the page live.
@@ -196,7 +196,7 @@ function slide(input) {
   output.firstChild.nodeValue = input.dataset.time ? time() : "event " + Number(input.value).toLocaleString("en");
 }
 
-// --- keyboard shortcuts -----------------------------------------------------------------------------------------------
+// --- keyboard shortcuts ----------------------------------------------------------------------------------------------
 
 const dialog = document.getElementById("keys");
 document.querySelector(".help").addEventListener("click", () => dialog.showModal());
