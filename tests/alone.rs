@@ -14,10 +14,10 @@ fn demo_loses_nothing_when_two_relays_die_and_one_is_drained() {
     let temporary = tempfile::tempdir().unwrap();
     let output = demo(temporary.path(), &["--once", "--json"]).output().unwrap();
     let story = String::from_utf8_lossy(&output.stderr);
-    let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert!(output.status.success(), "{answer:#} {story}");
-    let data = &answer["data"];
-    assert_eq!((answer["version"].as_u64(), data["ok"].as_bool()), (Some(1), Some(true)), "{answer:#}");
+    let response: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(output.status.success(), "{response:#} {story}");
+    let data = &response["data"];
+    assert_eq!((response["version"].as_u64(), data["ok"].as_bool()), (Some(1), Some(true)), "{response:#}");
     for direction in ["upload", "download"] {
         let direction = &data["transfer"][direction];
         assert_eq!((direction["received"].as_u64(), direction["equal"].as_bool()), (Some(4 << 20), Some(true)));

@@ -80,37 +80,37 @@ fn node_runs_balancer_from_the_cluster_list() {
     hosts.join_as(1, "web-1", "node");
     let status = format!("balancer status --admin {}", ports.admin);
     // A node answers `status` before it opens its other ports.
-    let is_unlisted = |hosts: &Hosts| hosts.say(1, &status).json["error"]["code"] == "BALANCER_NOT_LISTED";
+    let is_unlisted = |hosts: &Hosts| hosts.cli(1, &status).json["error"]["code"] == "BALANCER_NOT_LISTED";
     eventually("the admin port answers", || is_unlisted(&hosts));
-    let waits = hosts.say(1, &status).failed(3, "BALANCER_NOT_LISTED");
+    let waits = hosts.cli(1, &status).failed(3, "BALANCER_NOT_LISTED");
     assert!(waits.contains("postroad balancer add orders --to ID=HOST:PORT --on web-1"), "{waits}");
     assert!(TcpStream::connect(ports.rw).is_err(), "nobody has it run yet");
 
     // Invalid changes are refused by the cluster, with a hint.
-    hosts.say(0, "balancer add orders --to n1=127.0.0.1 --on web-1").failed(2, "USAGE");
-    let near = hosts.say(0, &format!("balancer add orders --to n1={one} --on web-2")).failed(3, "NODE_UNKNOWN");
+    hosts.cli(0, "balancer add orders --to n1=127.0.0.1 --on web-1").failed(2, "USAGE");
+    let near = hosts.cli(0, &format!("balancer add orders --to n1={one} --on web-2")).failed(3, "NODE_UNKNOWN");
     assert!(near.contains("did you mean web-1"), "{near}");
-    hosts.say(0, &format!("balancer add orders --to n1={one} --to n2={one} --on web-1")).failed(3, "BALANCER_INVALID");
-    hosts.say(1, &format!("balancer add orders --to n1={one} --on web-1")).failed(3, "NOT_CONTROL");
-    let made = hosts.say(0, &format!("balancer add orders --to n1={one} --on web-1")).done();
+    hosts.cli(0, &format!("balancer add orders --to n1={one} --to n2={one} --on web-1")).failed(3, "BALANCER_INVALID");
+    hosts.cli(1, &format!("balancer add orders --to n1={one} --on web-1")).failed(3, "NOT_CONTROL");
+    let made = hosts.cli(0, &format!("balancer add orders --to n1={one} --on web-1")).done();
     assert_eq!(made["databases"], json!({ "n1": one.to_string() }), "{made}");
     hosts.until(1, &status, |status| status["primary"] == "n1");
     let mut writer = Client::until(ports.rw, "n1");
 
     // The list grows while a connection is open, which stays.
-    let changed = hosts.say(0, &format!("balancer set orders --to n2={two}")).done();
+    let changed = hosts.cli(0, &format!("balancer set orders --to n2={two}")).done();
     assert_eq!((&changed["changed"], &changed["before"]["databases"]), (&json!(true), &made["databases"]));
     let found = hosts.until(1, &status, |status| ids(status, "reads") == ["n2"]);
     assert_eq!(ids(&found, ""), ["n1", "n2"]);
     Client::until(ports.ro, "n2");
     assert!(writer.is_open(), "a change of the list drops nothing");
-    let again = hosts.say(0, &format!("balancer set orders --to n2={two}")).done();
+    let again = hosts.cli(0, &format!("balancer set orders --to n2={two}")).done();
     assert_eq!(again["changed"], false);
-    hosts.say(0, "balancer set orders").failed(2, "USAGE");
-    let missed = hosts.say(0, "balancer set orders --without n3").failed(3, "DATABASE_UNKNOWN");
+    hosts.cli(0, "balancer set orders").failed(2, "USAGE");
+    let missed = hosts.cli(0, "balancer set orders --without n3").failed(3, "DATABASE_UNKNOWN");
     assert!(missed.contains("did you mean n"), "{missed}");
-    hosts.say(0, "balancer set orders --off ams-1").failed(3, "BALANCER_NOT_ASSIGNED");
-    hosts.say(0, "balancer show order").failed(3, "BALANCER_UNKNOWN");
+    hosts.cli(0, "balancer set orders --off ams-1").failed(3, "BALANCER_NOT_ASSIGNED");
+    hosts.cli(0, "balancer show order").failed(3, "BALANCER_UNKNOWN");
 
     // The node itself shows its state, and the cluster by its reports. What a node shows of its actors may be
     // a tenth of a second old, while the balancer's own port above is not.
@@ -126,9 +126,9 @@ fn node_runs_balancer_from_the_cluster_list() {
     // Without a control node it continues, follows a failover, and restarts with the last snapshot.
     hosts.signal(0, Signal::KILL);
     {
-        let mut says = second.says.lock().unwrap();
-        says.role = "PRIMARY".to_owned();
-        says.epoch = 2;
+        let mut state = second.state.lock().unwrap();
+        state.role = "PRIMARY".to_owned();
+        state.epoch = 2;
     }
     Client::until(ports.rw, "n2");
     eventually("the connection to the old primary is closed", || !writer.is_open());
@@ -137,31 +137,32 @@ fn node_runs_balancer_from_the_cluster_list() {
     hosts.start(1);
     let mut writer = Client::until(ports.rw, "n2");
     hosts.start(0);
-    let took = |said: &Value| said["balancer"]["databases"].as_object().is_some_and(|databases| databases.len() == 1);
+    let took =
+        |output: &Value| output["balancer"]["databases"].as_object().is_some_and(|databases| databases.len() == 1);
     hosts.until(0, "balancer set orders --without n1", took);
     hosts.until(1, &status, |status| ids(status, "") == ["n2"]);
     assert!(writer.is_open(), "a change of the list drops nothing");
 
     // A node without a file for an assigned balancer reports that, also in the cluster's status.
-    hosts.say(0, &format!("balancer add stock --to s1={one} --on web-1 --on ams-1")).done();
-    let told = |status: &Value| {
+    hosts.cli(0, &format!("balancer add stock --to s1={one} --on web-1 --on ams-1")).done();
+    let balancer_problems = |status: &Value| {
         let problems = status["problems"].as_array().into_iter().flatten();
         problems
-            .filter(|problem| problem["subject"].as_str().is_some_and(|about| about.starts_with("balancer stock")))
+            .filter(|problem| problem["subject"].as_str().is_some_and(|subject| subject.starts_with("balancer stock")))
             .count()
     };
-    hosts.until(1, "status", |status| told(status) == 1);
-    hosts.until(0, "status", |status| told(status) == 2);
-    hosts.say(0, "balancer remove stock --yes").done();
+    hosts.until(1, "status", |status| balancer_problems(status) == 1);
+    hosts.until(0, "status", |status| balancer_problems(status) == 2);
+    hosts.cli(0, "balancer remove stock --yes").done();
 
     // It stops once it is removed.
-    hosts.say(1, "leave --yes").failed(3, "NODE_HAS_BALANCERS");
-    hosts.say(0, "balancer remove orders").failed(3, "NOT_CONFIRMED");
-    let removed = hosts.say(0, "balancer remove orders --yes").done();
+    hosts.cli(1, "leave --yes").failed(3, "NODE_HAS_BALANCERS");
+    hosts.cli(0, "balancer remove orders").failed(3, "NOT_CONFIRMED");
+    let removed = hosts.cli(0, "balancer remove orders --yes").done();
     assert_eq!(removed["on"][0]["node"], "web-1");
     hosts.until(1, "balancer list", |list| list["balancers"][0]["on"] == json!([]));
     eventually("the balancer has stopped", || {
         !writer.is_open() && TcpStream::connect(ports.rw).is_err() && is_unlisted(&hosts)
     });
-    hosts.say(1, &status).failed(3, "BALANCER_NOT_LISTED");
+    hosts.cli(1, &status).failed(3, "BALANCER_NOT_LISTED");
 }

@@ -35,12 +35,12 @@ fn server_voted_unreachable_is_removed_from_its_route() {
         hosts.join_as(host, name, "node");
     }
     // These are the lowest values, which give the earliest verdict.
-    hosts.say(0, "setting set health_probe_seconds 10").done();
-    hosts.say(0, "setting set health_run_length 2").done();
+    hosts.cli(0, "setting set health_probe_seconds 10").done();
+    hosts.cli(0, "setting set health_run_length 2").done();
     let failing = TcpListener::bind(free_address()).unwrap();
     let working = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
     for (name, address) in [("web-1", failing.local_addr().unwrap()), ("web-2", working)] {
-        hosts.say(0, &format!("health server add {name} --address {address} --route web")).done();
+        hosts.cli(0, &format!("health server add {name} --address {address} --route web")).done();
     }
     until(&hosts, 0, "health explain web-1", |explained| votes(explained, "reached") >= QUORUM);
     until(&hosts, 2, "health route show web", |route| servers_of(route) == ["web-1", "web-2"]);

@@ -33,7 +33,7 @@ fn open_connection_survives_relay_failure() {
     hosts.join_as(DB, "db-1", "node");
     let listen = free_address();
     let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
-    hosts.say(0, &format!("link add db --from web-1={listen} --to db-1={target}")).done();
+    hosts.cli(0, &format!("link add db --from web-1={listen} --to db-1={target}")).done();
     let connection = echo::open(listen);
 
     // Each relay dies once, so the connection loses its relay whichever one it began on.

@@ -28,7 +28,7 @@ fn start_cluster(hosts: &mut Hosts, listen: &str, console: &str) -> String {
     hosts.promote(FOLLOWER, "ams-2").done();
     let config = format!("[console]\nserve = 'on'\nlisten = '{console}'\n[media]\nlisten = '{listen}'\n");
     hosts.configure(WEB, &config);
-    hosts.say(WEB, "config check").failed(3, "MEDIA_CERTIFICATE");
+    hosts.cli(WEB, "config check").failed(3, "MEDIA_CERTIFICATE");
     let files = hosts.path("media");
     hosts.configure(WEB, &format!("{config}certificate = '{0}.pem'\nkey = '{0}.key'\n", files.display()));
     hosts.join_as(WEB, "web-1", "node");
@@ -39,7 +39,7 @@ fn start_cluster(hosts: &mut Hosts, listen: &str, console: &str) -> String {
 }
 
 fn publish(hosts: &Hosts, table: &str, flags: &str) -> hosts::CommandOutput {
-    hosts.say(FOLLOWER, &format!("media publish {} {flags}", file(hosts, "media.toml", table)))
+    hosts.cli(FOLLOWER, &format!("media publish {} {flags}", file(hosts, "media.toml", table)))
 }
 
 /// Whether the balancer serves by the newest version, with its relay up.
@@ -72,7 +72,7 @@ fn a_table_is_published_compared_and_restored() {
     // A port in use does not stop the node, and is tried again.
     hosts.until(WEB, "status", |status| status["media"]["unavailable"].to_string().contains("could not listen"));
     drop(taken);
-    hosts.say(CONTROL, "media show").failed(3, "MEDIA_VERSION_UNKNOWN");
+    hosts.cli(CONTROL, "media show").failed(3, "MEDIA_VERSION_UNKNOWN");
     let first = publish(&hosts, &table, "").done()["version"].as_u64().unwrap();
 
     let shown = printed(&hosts, CONTROL, "media show");
@@ -86,14 +86,14 @@ fn a_table_is_published_compared_and_restored() {
     assert_eq!(publish(&hosts, &shown, "").done()["changed"], false, "none of these has changed the table");
 
     let second = publish(&hosts, &pinned, "--reason final").done()["version"].as_u64().unwrap();
-    assert_eq!(hosts.say(CONTROL, &format!("media diff {first} v{second}")).done()["changes"][0], pin);
-    let unknown = hosts.say(CONTROL, "media restore 1 --reason oops").failed(3, "MEDIA_VERSION_UNKNOWN");
+    assert_eq!(hosts.cli(CONTROL, &format!("media diff {first} v{second}")).done()["changes"][0], pin);
+    let unknown = hosts.cli(CONTROL, "media restore 1 --reason oops").failed(3, "MEDIA_VERSION_UNKNOWN");
     assert_has(&unknown, &["postroad media history"]);
     assert_has(&printed(&hosts, WEB, "media history"), &[&format!("v{first} "), "published: final"]);
-    let third = hosts.say(CONTROL, &format!("media restore v{first} --reason oops")).done()["version"].as_u64();
+    let third = hosts.cli(CONTROL, &format!("media restore v{first} --reason oops")).done()["version"].as_u64();
     assert!(first < second && Some(second) < third);
     assert_eq!(publish(&hosts, &table, "").done()["changed"], false);
-    assert_has(&hosts.say(CONTROL, "audit").text, &[&format!("media table restored from v{first}: oops")]);
+    assert_has(&hosts.cli(CONTROL, "audit").text, &[&format!("media table restored from v{first}: oops")]);
 
     for host in [CONTROL, FOLLOWER, WEB] {
         hosts.until(host, "media status", |status| {
@@ -105,7 +105,7 @@ fn a_table_is_published_compared_and_restored() {
         &["maximum age 30 s", "to reach the slowest balancer, web-1"],
     );
     // Such a node has no admin port, so the command asks the node itself.
-    assert_eq!(hosts.say(WEB, "balancer status").done()["relays"][0]["name"], "fra");
+    assert_eq!(hosts.cli(WEB, "balancer status").done()["relays"][0]["name"], "fra");
     until_it_has(|| printed(&hosts, WEB, "status"), &["media     table v"]);
     let page = |path| request(&console, "GET", path, "").2;
     until_it_has(|| page("/media"), &["<svg class=\"versions\"", &hosts.address(ALONE), "published: final"]);

@@ -19,12 +19,12 @@ const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
 pub(crate) fn until(hosts: &Hosts, host: usize, line: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let said = hosts.say(host, line);
-        let data = &said.json["data"];
+        let output = hosts.cli(host, line);
+        let data = &output.json["data"];
         if !data.is_null() && wanted(data) {
             return data.clone();
         }
-        assert!(Instant::now() < deadline, "{line} on host {host}: {}", said.text);
+        assert!(Instant::now() < deadline, "{line} on host {host}: {}", output.text);
         thread::sleep(BETWEEN_LOOKS);
     }
 }

@@ -51,7 +51,7 @@ fn a_workload_fails_over_when_its_node_is_killed() {
     join_relays(hosts);
     until(hosts, 0, "status", |status| status["relays"]["ready"] == NAMES.len());
     let add = format!("workload add api --run {} --on fra-1 --on par-1 --detach", hosts.path("api").display());
-    hosts.say(0, &add).done();
+    hosts.cli(0, &add).done();
     let before = until(hosts, 0, SHOW, |workload| is_writing(hosts, workload) || refusal_of_host(workload).is_some());
     if let Some(refusal) = refusal_of_host(&before) {
         skip(format!("this user may run no workload here: {refusal}"));

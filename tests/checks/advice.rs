@@ -95,7 +95,7 @@ fn parses(words: &[&str]) -> bool {
 }
 
 /// The problem with a recommended command, if any. Prose may follow the command, as in `postroad top shows it`.
-pub(crate) fn wrong(line: &str) -> Option<String> {
+pub(crate) fn command_error(line: &str) -> Option<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let noun = ROOT.find_subcommand(words[0])?;
     if let ["explain", "link" | "relay" | "node", _, ..] = words[..] {
@@ -124,7 +124,7 @@ fn every_suggested_command_exists_and_is_complete() {
                 if CONTINUED.contains(&(source.path.as_str(), line.as_str())) {
                     continue;
                 }
-                if let Some(why) = wrong(&line) {
+                if let Some(why) = command_error(&line) {
                     bad.push(format!("{}:{number}: postroad {line}: {why}", source.path));
                 }
             }
@@ -138,11 +138,11 @@ fn every_suggested_command_exists_and_is_complete() {
 fn detects_unknown_or_incomplete_commands() {
     let wrongs = ["relay reinstall x", "node remov x", "join --advertise x:1", "token create --role operator"];
     for line in wrongs.into_iter().chain(["explain link NAME"]) {
-        assert!(wrong(line).is_some(), "{line}");
+        assert!(command_error(line).is_some(), "{line}");
     }
     let whole = ["relay show {name}", "link retarget {} --to {before}", "node", "node remove", "setting set {} {}"];
     for line in whole.into_iter().chain(["top shows it", "status before you try again"]) {
-        assert_eq!(wrong(line), None, "{line}");
+        assert_eq!(command_error(line), None, "{line}");
     }
     let text = "x = \"See it: postroad relay show {name}, or postroad{data} node. More\"";
     assert_eq!(commands(text), ["relay show {name}", "node"]);

@@ -24,8 +24,8 @@ fn check(text: &str, mode: u32) -> (String, Option<i32>) {
     fs::write(&file, text).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
     let output = postroad(directory.path(), &["balancer", "check", "proxy.toml"]);
-    let said = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
-    (said, output.status.code())
+    let printed = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
+    (printed, output.status.code())
 }
 
 // DB-40: only `rw`, `[nodes]` and `user` are required.
@@ -36,9 +36,10 @@ fn minimal_configuration_is_valid() {
 
 #[test]
 fn check_with_warnings_does_not_report_no_problems() {
-    let (said, status) = check(&format!("[proxy]\nengine = \"mysql\"\n{}", &MINIMAL[8..]).replace("db-1", "1"), 0o600);
-    assert!(said.contains("MySQL does not support PROXY headers"), "{said}");
-    assert!(said.ends_with("proxy.toml: no errors, 1 warning; 1 nodes\n") && status == Some(0), "{said}");
+    let (output, status) =
+        check(&format!("[proxy]\nengine = \"mysql\"\n{}", &MINIMAL[8..]).replace("db-1", "1"), 0o600);
+    assert!(output.contains("MySQL does not support PROXY headers"), "{output}");
+    assert!(output.ends_with("proxy.toml: no errors, 1 warning; 1 nodes\n") && status == Some(0), "{output}");
 }
 
 // DB-46: syntax errors, unknown keys and out-of-range values are each reported with line and column.
@@ -79,9 +80,9 @@ fn errors_have_line_and_column() {
         (MINIMAL.replace("[monitor]", &format!("{many}[monitor]")), "[nodes] lists 65 nodes, but the limit is 64"),
     ];
     for (text, expected) in table {
-        let (said, status) = check(&text, 0o600);
-        assert!(said.contains(expected), "{text}\n{said}");
-        assert_eq!(status, Some(1), "{said}");
+        let (output, status) = check(&text, 0o600);
+        assert!(output.contains(expected), "{text}\n{output}");
+        assert_eq!(status, Some(1), "{output}");
     }
 }
 
@@ -93,8 +94,8 @@ fn invalid_config_or_log_path_prevents_startup() {
         fs::write(directory.path().join("proxy.toml"), format!("{MINIMAL}{more}")).unwrap();
         let output =
             postroad(directory.path(), &["balancer", "database", "--config", "proxy.toml", "--log", "absent/log"]);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(said.contains(expected) && output.status.code() == Some(1), "{said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert!(printed.contains(expected) && output.status.code() == Some(1), "{printed}");
     }
 }
 
@@ -107,8 +108,8 @@ fn warns_about_readable_passwords_and_never_prints_them() {
     );
     assert!(!check(&text, 0o640).0.contains("warning"));
     for wrong in ["password = 12345", "password = \"12345", "password = \"12345\"\nperiod_ms = 1"] {
-        let (said, status) = check(&format!("{MINIMAL}{wrong}\n"), 0o600);
-        assert!(!said.contains("12345"), "{said}");
+        let (output, status) = check(&format!("{MINIMAL}{wrong}\n"), 0o600);
+        assert!(!output.contains("12345"), "{output}");
         assert_eq!(status, Some(1));
     }
 }
@@ -130,17 +131,17 @@ fn accepts_bom_crlf_utf_16_and_home_paths() {
 
 #[test]
 fn suggests_disabling_proxy_protocol_for_mysql() {
-    let (said, status) = check(&MINIMAL.replace("[nodes]", "engine = \"mysql\"\n[nodes]"), 0o600);
-    assert!(said.contains("Set [routing] proxy_protocol = false") && status == Some(0), "{said}");
+    let (output, status) = check(&MINIMAL.replace("[nodes]", "engine = \"mysql\"\n[nodes]"), 0o600);
+    assert!(output.contains("Set [routing] proxy_protocol = false") && status == Some(0), "{output}");
 }
 
 // DB-35, together with `mariadb_sees_client_address_and_balancer_follows_failover_by_epoch`.
 #[test]
 fn missing_proxy_headers_cause_a_warning() {
     let text = format!("{MINIMAL}[routing]\nproxy_protocol = false\n");
-    let (said, status) = check(&text, 0o600);
-    assert!(said.contains("warning: the nodes see this balancer's address"), "{said}");
-    assert!(said.contains("because routing.proxy_protocol is false"), "{said}");
+    let (output, status) = check(&text, 0o600);
+    assert!(output.contains("warning: the nodes see this balancer's address"), "{output}");
+    assert!(output.contains("because routing.proxy_protocol is false"), "{output}");
     assert_eq!(status, Some(0));
     let postgres = text.replace("[proxy]\n", "[proxy]\nengine = \"postgres\"\n");
     assert!(!check(&postgres, 0o600).0.contains("warning"));
@@ -167,8 +168,8 @@ fn example_configuration_is_valid() {
     }
     let live = text.lines().map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line));
     let live: Vec<&str> = live.filter(|line| !line.starts_with("tls_ca")).collect();
-    let (said, status) = check(&live.join("\n"), 0o600);
-    assert_eq!(status, Some(0), "{said}");
+    let (printed, status) = check(&live.join("\n"), 0o600);
+    assert_eq!(status, Some(0), "{printed}");
 }
 
 // No balancer is listening on this address.
@@ -176,8 +177,8 @@ fn example_configuration_is_valid() {
 fn reports_when_balancer_is_not_running() {
     let directory = tempfile::tempdir().unwrap();
     let output = postroad(directory.path(), &["balancer", "status", "--admin", "127.0.0.1:1"]);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("could not connect to a balancer on 127.0.0.1:1"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(printed.contains("could not connect to a balancer on 127.0.0.1:1"), "{printed}");
     assert_eq!(output.status.code(), Some(4));
     let output = postroad(directory.path(), &["balancer", "database"]);
     assert_eq!(output.status.code(), Some(2));

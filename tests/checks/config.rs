@@ -46,9 +46,10 @@ fn the_output_of_each_case_is_as_expected() {
         let name = path.file_name().unwrap().to_str().unwrap();
         let expected = fs::read_to_string(path.with_extension("expected")).unwrap();
         let output = postroad(&["config", "check", name]);
-        let said = [output.stdout, output.stderr].concat();
-        let said: String = String::from_utf8(said).unwrap().lines().flat_map(|line| [line.trim_end(), "\n"]).collect();
-        assert_eq!(said, expected, "{name}");
+        let printed = [output.stdout, output.stderr].concat();
+        let printed: String =
+            String::from_utf8(printed).unwrap().lines().flat_map(|line| [line.trim_end(), "\n"]).collect();
+        assert_eq!(printed, expected, "{name}");
         assert_eq!(output.status.code(), Some(i32::from(!name.starts_with("good"))), "{name}");
         seen += 1;
     }

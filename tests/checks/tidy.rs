@@ -15,7 +15,7 @@ use rules::{
 };
 
 /// One violation of a rule.
-struct Breach {
+struct Violation {
     path: String,
     line: usize,
     what: String,
@@ -23,25 +23,25 @@ struct Breach {
     instead: String,
 }
 
-impl fmt::Display for Breach {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}: {}: {}; {}", self.path, self.line, self.what, self.why, self.instead)
     }
 }
 
-fn breach(source: &Source, line: usize, what: impl Into<String>, why: &str, instead: &str) -> Breach {
+fn violation(source: &Source, line: usize, what: impl Into<String>, why: &str, instead: &str) -> Violation {
     let what = what.into();
     let why = why.to_owned();
     let instead = instead.to_owned();
-    Breach { path: source.path.clone(), line, what, why, instead }
+    Violation { path: source.path.clone(), line, what, why, instead }
 }
 
-fn begins(path: &str, beginnings: &[&str]) -> bool {
-    beginnings.iter().any(|beginning| path.starts_with(beginning))
+fn has_prefix(path: &str, prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|prefix| path.starts_with(prefix))
 }
 
 /// Whether `word` appears in `code` as a whole word, and not as part of a longer name.
-fn stands(code: &str, word: &str) -> bool {
+fn contains_word(code: &str, word: &str) -> bool {
     code.match_indices(word).any(|(at, _)| {
         let before = code[..at].chars().next_back();
         let after = code[at + word.len()..].chars().next();
@@ -63,10 +63,10 @@ fn names_crate(code: &str, library: &str) -> bool {
     })
 }
 
-fn imports(source: &Source) -> Vec<Breach> {
+fn imports(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
     for Import { library, allowed, why } in IMPORTS {
-        if begins(&source.path, allowed) || begins(&source.path, RULE_FILES) {
+        if has_prefix(&source.path, allowed) || has_prefix(&source.path, RULE_FILES) {
             continue;
         }
         let excepted =
@@ -74,7 +74,7 @@ fn imports(source: &Source) -> Vec<Breach> {
         for line in source.lines.iter().filter(|line| !line.test && names_crate(&line.code, library)) {
             if !excepted(&line.code) {
                 let instead = format!("move it to {}", allowed.join(" or "));
-                found.push(breach(source, line.number, format!("names {library}"), why, &instead));
+                found.push(violation(source, line.number, format!("names {library}"), why, &instead));
             }
         }
     }
@@ -82,7 +82,7 @@ fn imports(source: &Source) -> Vec<Breach> {
 }
 
 /// Checks the import rules in a crate's manifest. Development dependencies are exempt, because tests may use internals.
-fn edges(source: &Source) -> Vec<Breach> {
+fn edges(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut section = "";
     for line in &source.lines {
@@ -95,41 +95,43 @@ fn edges(source: &Source) -> Vec<Breach> {
             continue;
         }
         let law = IMPORTS.iter().find(|import| import.library == named);
-        if let Some(Import { allowed, why, .. }) = law.filter(|law| !begins(&source.path, law.allowed))
+        if let Some(Import { allowed, why, .. }) = law.filter(|law| !has_prefix(&source.path, law.allowed))
             && !MANIFEST_EXCEPTIONS.contains(&(named, &source.path))
         {
             let instead = format!("only {} may depend on it", allowed.join(" and "));
-            found.push(breach(source, line.number, format!("depends on {named}"), why, &instead));
+            found.push(violation(source, line.number, format!("depends on {named}"), why, &instead));
         }
     }
     found
 }
 
-fn bans(source: &Source) -> Vec<Breach> {
+fn bans(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
-    for ban in BANS.iter().filter(|ban| begins(&source.path, ban.within) && !begins(&source.path, ban.except)) {
-        for line in source.lines.iter().filter(|line| !line.test && stands(&line.code, ban.word)) {
+    for ban in BANS.iter().filter(|ban| has_prefix(&source.path, ban.within) && !has_prefix(&source.path, ban.except)) {
+        for line in source.lines.iter().filter(|line| !line.test && contains_word(&line.code, ban.word)) {
             // A panic in a constant is a compile-time error.
             if line.code.contains("const ") && ban.word == ".unwrap()" {
                 continue;
             }
-            found.push(breach(source, line.number, format!("`{}`", ban.word), ban.why, ban.instead));
+            found.push(violation(source, line.number, format!("`{}`", ban.word), ban.why, ban.instead));
         }
     }
     found
 }
 
-fn left_over(source: &Source) -> Vec<Breach> {
-    if begins(&source.path, RULE_FILES) {
+fn left_over(source: &Source) -> Vec<Violation> {
+    if has_prefix(&source.path, RULE_FILES) {
         return Vec::new();
     }
     let lines = source.lines.iter().flat_map(|line| LEFT_OVER.iter().map(move |left| (line, left)));
-    let found = lines.filter(|(line, (word, ..))| stands(&line.raw, word));
-    found.map(|(line, (word, why, instead))| breach(source, line.number, format!("`{word}`"), why, instead)).collect()
+    let found = lines.filter(|(line, (word, ..))| contains_word(&line.raw, word));
+    found
+        .map(|(line, (word, why, instead))| violation(source, line.number, format!("`{word}`"), why, instead))
+        .collect()
 }
 
-fn old_words(source: &Source) -> Vec<Breach> {
-    if begins(&source.path, RULE_FILES) || begins(&source.path, OLD_WORD_FILES) {
+fn old_words(source: &Source) -> Vec<Violation> {
+    if has_prefix(&source.path, RULE_FILES) || has_prefix(&source.path, OLD_WORD_FILES) {
         return Vec::new();
     }
     let mut found = Vec::new();
@@ -141,34 +143,34 @@ fn old_words(source: &Source) -> Vec<Breach> {
         let text = text.to_lowercase();
         for (old, standard) in OLD_WORDS.iter().filter(|(old, _)| text.contains(old)) {
             let instead = format!("write {standard}, or add a released name to WIRE_NAMES");
-            found.push(breach(source, line.number, format!("`{old}`"), "one thing has one name", &instead));
+            found.push(violation(source, line.number, format!("`{old}`"), "one thing has one name", &instead));
         }
     }
     found
 }
 
-fn shape(source: &Source) -> Vec<Breach> {
+fn shape(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
     let first: Vec<&str> = source.lines.iter().map_while(|line| line.raw.strip_prefix("//!")).map(str::trim).collect();
     let sentence = first.iter().take_while(|line| !line.is_empty()).copied().collect::<Vec<_>>().join(" ");
     if !sentence.contains(['.', '!', '?', ':']) {
         let why = "a reader wants to know what lives in a file before reading it";
-        found.push(breach(source, 1, "no first sentence", why, "begin the file with `//!` and a sentence"));
+        found.push(violation(source, 1, "no first sentence", why, "begin the file with `//!` and a sentence"));
     }
     if source.path.ends_with("/mod.rs") {
         let why = "ten files of one name are hard to tell apart";
-        found.push(breach(source, 1, "a mod.rs", why, "name it after its noun, beside its directory"));
+        found.push(violation(source, 1, "a mod.rs", why, "name it after its noun, beside its directory"));
     }
     let length = source.lines.iter().filter(|line| !line.test).count();
     if length > LINES_MAX {
         let what = format!("{length} lines, at most {LINES_MAX} without tests");
-        found.push(breach(source, 1, what, "two things live in it", "split it: foo.rs beside foo/"));
+        found.push(violation(source, 1, what, "two things live in it", "split it: foo.rs beside foo/"));
     }
     found
 }
 
 /// Finds context structs that expose too much to their owner.
-fn contexts(source: &Source) -> Vec<Breach> {
+fn contexts(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
     for (at, line) in source.lines.iter().enumerate().filter(|(_, line)| !line.test && line.code.ends_with('{')) {
         let Some((_, name)) = line.code.split_once("struct ") else { continue };
@@ -178,13 +180,13 @@ fn contexts(source: &Source) -> Vec<Breach> {
         if name.ends_with("Context") && fields > CONTEXT_FIELDS_MAX {
             let what = format!("{name} has {fields} fields, at most {CONTEXT_FIELDS_MAX}");
             let why = "whoever is handed it depends on all of them";
-            found.push(breach(source, line.number, what, why, "give what belongs together a type of its own"));
+            found.push(violation(source, line.number, what, why, "give what belongs together a type of its own"));
         }
     }
     found
 }
 
-fn selects(source: &Source) -> Vec<Breach> {
+fn selects(source: &Source) -> Vec<Violation> {
     let code: String = source.lines.iter().flat_map(|line| [line.code.as_str(), "\n"]).collect();
     let mut found = Vec::new();
     for (at, _) in code.match_indices("select!") {
@@ -192,48 +194,48 @@ fn selects(source: &Source) -> Vec<Breach> {
         if !body.starts_with("biased;") {
             let line = code[..at].matches('\n').count() + 1;
             let why = "it picks a branch by chance";
-            found.push(breach(source, line, "`select!` without order", why, "begin it with `biased;`"));
+            found.push(violation(source, line, "`select!` without order", why, "begin it with `biased;`"));
         }
     }
     found
 }
 
-fn unsafety(source: &Source) -> Vec<Breach> {
+fn unsafe_code(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
-    for (index, line) in source.lines.iter().enumerate().filter(|(_, line)| stands(&line.code, "unsafe")) {
+    for (index, line) in source.lines.iter().enumerate().filter(|(_, line)| contains_word(&line.code, "unsafe")) {
         let above = source.lines[..index].iter().rev().map(|line| line.raw.trim());
         let comment: Vec<&str> = above.take_while(|line| line.starts_with("//") || line.starts_with("#[")).collect();
         if !comment.iter().any(|line| line.starts_with("// SAFETY:")) || comment.len() < 2 {
             let why = "nobody can check what nobody explained";
             let instead = "do without, or explain it in a paragraph above that begins with `// SAFETY:`";
-            found.push(breach(source, line.number, "`unsafe` without a paragraph", why, instead));
+            found.push(violation(source, line.number, "`unsafe` without a paragraph", why, instead));
         }
     }
     found
 }
 
 /// Finds files that tests share through `#[path]`, and the dead code allowances that this requires.
-fn included_files(source: &Source) -> Vec<Breach> {
+fn included_files(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
     if !source.path.starts_with("tests/") || source.path == INCLUDES_PRODUCT_FILES {
         return found;
     }
     for line in &source.lines {
-        if stands(&line.code, "#[path") {
+        if contains_word(&line.code, "#[path") {
             let why = "every program that includes a file compiles it again";
-            found.push(breach(source, line.number, "`#[path]`", why, "move what is shared to tests/support"));
+            found.push(violation(source, line.number, "`#[path]`", why, "move what is shared to tests/support"));
         }
-        if stands(&line.code, "dead_code") {
+        if contains_word(&line.code, "dead_code") {
             let why = "it hides helpers that nobody uses";
             let instead = "remove the helper, or move it to tests/support if other tests use it";
-            found.push(breach(source, line.number, "`dead_code` is allowed", why, instead));
+            found.push(violation(source, line.number, "`dead_code` is allowed", why, instead));
         }
     }
     found
 }
 
 /// Finds modules and functions that a `pub use` re-exports under another name. That is only allowed for released names.
-fn renamed_exports(source: &Source) -> Vec<Breach> {
+fn renamed_exports(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
     if source.path.ends_with("/deprecated.rs") {
         return found;
@@ -252,7 +254,7 @@ fn renamed_exports(source: &Source) -> Vec<Breach> {
             if is_export && alias.starts_with(char::is_lowercase) && !is_folder {
                 let what = format!("`{name}` is exported as `{alias}`");
                 let instead = "use its own name, and keep a released one in deprecated.rs";
-                found.push(breach(source, line.number, what, "a path must lead to its file", instead));
+                found.push(violation(source, line.number, what, "a path must lead to its file", instead));
             }
         }
         if code.contains(';') {
@@ -263,11 +265,11 @@ fn renamed_exports(source: &Source) -> Vec<Breach> {
 }
 
 /// All rule violations in a file.
-fn check(source: &Source) -> Vec<Breach> {
+fn check(source: &Source) -> Vec<Violation> {
     let mut found = left_over(source);
     found.extend(old_words(source));
     if source.is_rust() {
-        let rules = [imports, bans, shape, contexts, selects, included_files, renamed_exports, unsafety];
+        let rules = [imports, bans, shape, contexts, selects, included_files, renamed_exports, unsafe_code];
         found.extend(rules.iter().flat_map(|rule| rule(source)));
         found.extend(dialect::assigned_tuples(source));
         found.extend(dialect::vague_names(source));
@@ -282,9 +284,9 @@ fn check(source: &Source) -> Vec<Breach> {
 fn the_workspace_is_tidy() {
     let sources = source::all(Path::new(env!("CARGO_MANIFEST_DIR")));
     assert!(sources.len() > 30, "the workspace is not where it was");
-    let breaches = sources.iter().flat_map(check).chain(order::order(&sources));
-    let breaches: Vec<String> = breaches.map(|breach| breach.to_string()).collect();
-    assert!(breaches.is_empty(), "{} breaches\n{}", breaches.len(), breaches.join("\n"));
+    let violations = sources.iter().flat_map(check).chain(order::order(&sources));
+    let violations: Vec<String> = violations.map(|violation| violation.to_string()).collect();
+    assert!(violations.is_empty(), "{} breaches\n{}", violations.len(), violations.join("\n"));
 }
 
 #[test]
@@ -294,7 +296,7 @@ fn every_crate_has_its_own_clippy_toml() {
         let directory = source.path.trim_end_matches("Cargo.toml");
         // Clippy uses the nearest `clippy.toml` in a parent directory, which is only correct for the binary's own
         // crates.
-        let needed = !begins(directory, &["src/", "tests/"]);
+        let needed = !has_prefix(directory, &["src/", "tests/"]);
         assert!(!needed || root.join(directory).join("clippy.toml").exists(), "{directory} has no clippy.toml");
     }
 }
@@ -334,8 +336,8 @@ fn each_rule_detects_its_violation() {
         ("actors/src/a.rs", &wide, "AContext has 18 fields"),
     ];
     for (path, text, expected) in faults {
-        let said: Vec<String> = check(&Source::new(path, text, &[])).iter().map(ToString::to_string).collect();
-        assert!(said.iter().any(|said| said.contains(expected)), "{path} {text:?}: {said:?}");
+        let output: Vec<String> = check(&Source::new(path, text, &[])).iter().map(ToString::to_string).collect();
+        assert!(output.iter().any(|output| output.contains(expected)), "{path} {text:?}: {output:?}");
     }
     let faults: [(&[(&str, &str)], &str); 7] = [
         (&[("cluster/src/id.rs", "use crate::{a, command::{B, C}};"), ("cluster/src/command.rs", "X")], "`id` imports"),
@@ -369,8 +371,8 @@ fn each_rule_detects_its_violation() {
     ];
     for (files, expected) in faults {
         let sources: Vec<Source> = files.iter().map(|(path, text)| Source::new(path, text, &[])).collect();
-        let said: Vec<String> = order::order(&sources).iter().map(ToString::to_string).collect();
-        assert!(said.iter().any(|said| said.contains(expected)), "{files:?}: {said:?}");
+        let output: Vec<String> = order::order(&sources).iter().map(ToString::to_string).collect();
+        assert!(output.iter().any(|output| output.contains(expected)), "{files:?}: {output:?}");
     }
 }
 
@@ -395,8 +397,8 @@ fn allowed_code_passes() {
         ("cluster/raft/Cargo.toml", "[dev-dependencies]\nredb.workspace = true\n"),
     ];
     for (path, text) in fine {
-        let said: Vec<String> = check(&Source::new(path, text, &[])).iter().map(ToString::to_string).collect();
-        assert!(said.is_empty(), "{path} {text:?}: {said:?}");
+        let output: Vec<String> = check(&Source::new(path, text, &[])).iter().map(ToString::to_string).collect();
+        assert!(output.is_empty(), "{path} {text:?}: {output:?}");
     }
     // A list of pages is not a cycle, although each page imports the list's file.
     let pages = [("src/cli/a.rs", "list(&[super::b::c::PAGE]);"), ("src/cli/b/c.rs", "use crate::cli::a::Page;")];
@@ -423,8 +425,8 @@ fn actors_cannot_import_another_capabilitys_decision_logic() {
             ("cluster/src/workload.rs", "X"),
         ];
         let sources = files.map(|(path, text)| Source::new(path, text, &[]));
-        let said: Vec<String> = order::order(&sources).iter().map(ToString::to_string).collect();
-        let named = said.iter().filter(|said| said.contains("which is another capability")).count();
-        assert_eq!((named, said.len()), (is_breach.into(), is_breach.into()), "{path} {text:?}: {said:?}");
+        let output: Vec<String> = order::order(&sources).iter().map(ToString::to_string).collect();
+        let named = output.iter().filter(|output| output.contains("which is another capability")).count();
+        assert_eq!((named, output.len()), (is_breach.into(), is_breach.into()), "{path} {text:?}: {output:?}");
     }
 }

@@ -33,7 +33,7 @@ fn linked(serve: fn(TcpStream)) -> (Hosts, SocketAddr) {
         }
     });
     let listen = ports::free_address();
-    hosts.say(0, &format!("link add db --from web-1={listen} --to db-1={target}")).done();
+    hosts.cli(0, &format!("link add db --from web-1={listen} --to db-1={target}")).done();
     await_link(&hosts);
     (hosts, listen)
 }
@@ -100,7 +100,7 @@ fn killing_a_node_resets_streams_instead_of_closing_them_cleanly() {
 fn dead_and_partitioned_hosts_are_reported_on_another_host() {
     const NAMES: [&str; 8] = ["ams-1", "fra-1", "web-1", "db-1", "cph-1", "nyc-1", "osl-1", "par-1"];
     let [relay, web, db, cut, observer] = [1, 2, 3, 4, 5];
-    let Some(mut hosts) = Hosts::apart(NAMES.len()) else { return };
+    let Some(mut hosts) = Hosts::in_namespaces(NAMES.len()) else { return };
     let networks = hosts.networks();
     hosts.init_cluster();
     for (host, name) in NAMES.into_iter().enumerate().skip(1) {
@@ -109,12 +109,12 @@ fn dead_and_partitioned_hosts_are_reported_on_another_host() {
         } else {
             ("node", String::new())
         };
-        hosts.say(host, &format!("{}{more}", Hosts::join(&hosts.token(role), name))).done();
+        hosts.cli(host, &format!("{}{more}", Hosts::join(&hosts.token(role), name))).done();
         hosts.start(host);
     }
     let listener = networks.on(db, || TcpListener::bind("127.0.0.1:5432").unwrap());
     std::thread::spawn(move || listener.incoming().flatten().for_each(endless));
-    hosts.say(0, "link add db --from web-1=127.0.0.1:5432 --to db-1=127.0.0.1:5432").done();
+    hosts.cli(0, "link add db --from web-1=127.0.0.1:5432 --to db-1=127.0.0.1:5432").done();
     hosts.until(web, "status", |status| {
         status["links"][0]["listener"] == "open" && status["circuits"][0]["connected"] == true
     });
@@ -135,7 +135,7 @@ fn dead_and_partitioned_hosts_are_reported_on_another_host() {
     };
     let both = BTreeSet::from(["node web-1".to_owned(), "node cph-1".to_owned()]);
     hosts.until(observer, "status", |status| silent(status) == both);
-    assert_eq!(hosts.say(observer, "status").exit, 1, "for monitoring");
+    assert_eq!(hosts.cli(observer, "status").exit, 1, "for monitoring");
 
     networks.plug(cut, true);
     hosts.start(web);
@@ -199,7 +199,7 @@ fn unreachable_control_node_can_correct_its_address() {
         });
         if address != hosts.address(2) {
             // Change the leader, so that the leader that this node remembers is out of date.
-            hosts.say(0, "control step-down").done();
+            hosts.cli(0, "control step-down").done();
             hosts.until(0, "control list", |control| control["leader"] == 2);
         }
     }

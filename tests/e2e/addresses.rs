@@ -52,18 +52,18 @@ fn connect(hosts: &Hosts, host: usize, address: &str) -> TcpStream {
 
 #[test]
 fn links_and_dns_work_with_secondary_ip_multi_address_name_and_localhost() {
-    let Some(mut hosts) = Hosts::apart(3) else { return };
+    let Some(mut hosts) = Hosts::in_namespaces(3) else { return };
     shell(&hosts, AMS, &format!("ip address add {SECOND}/24 dev eth0"));
     shell(&hosts, DB, &format!("ip neighbour add {SILENT} lladdr 02:00:00:00:00:01 dev eth0"));
     shell(&hosts, DB, "echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6");
     hosts.configure(AMS, "[health]\ndns_listen = \"0.0.0.0:53\"\ndns_zone = \"fleet.example\"\n");
     let [authority, passphrase] = ["authority", "passphrase"].map(|name| hosts.path(name).display().to_string());
     let init = format!("init harbour --name ams-1 --advertise {SECOND}:9443 --authority {authority}");
-    hosts.say(AMS, &format!("{init} --passphrase-file {passphrase}")).done();
+    hosts.cli(AMS, &format!("{init} --passphrase-file {passphrase}")).done();
     let mut node = hosts.command(AMS, &["node"]);
     start(&mut hosts, AMS, node.env("POSTROAD_LISTEN_RELAY", "0.0.0.0:9443"));
     for (host, name) in [(WEB, "web-1"), (DB, "db-1")] {
-        hosts.say(host, &Hosts::join(&hosts.token("node"), name)).done();
+        hosts.cli(host, &Hosts::join(&hosts.token("node"), name)).done();
     }
     hosts.start(WEB);
     // Replace `/etc/hosts` for this node only.
@@ -77,8 +77,8 @@ fn links_and_dns_work_with_secondary_ip_multi_address_name_and_localhost() {
     for host in [AMS, WEB] {
         echo::serve(hosts.networks().on(host, || TcpListener::bind("0.0.0.0:6432").unwrap()));
     }
-    hosts.say(AMS, "link add db --from web-1=localhost:5432 --to db-1=database:6432").done();
-    hosts.say(AMS, "link add back --from db-1=localhost:5433 --to web-1=127.0.0.1:6432").done();
+    hosts.cli(AMS, "link add db --from web-1=localhost:5432 --to db-1=database:6432").done();
+    hosts.cli(AMS, "link add back --from db-1=localhost:5433 --to web-1=127.0.0.1:6432").done();
     for (host, link) in [(WEB, 0), (DB, 1)] {
         hosts.until(host, "status", |status| status["links"][link]["listener"] == "open");
     }
@@ -93,7 +93,7 @@ fn links_and_dns_work_with_secondary_ip_multi_address_name_and_localhost() {
 
 #[test]
 fn media_balancer_replies_from_the_dialled_address() {
-    let Some(mut hosts) = Hosts::apart(2) else { return };
+    let Some(mut hosts) = Hosts::in_namespaces(2) else { return };
     shell(&hosts, AMS, &format!("ip address add {SECOND}/24 dev eth0"));
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let pem = |of: &str, der: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(der));
@@ -120,12 +120,12 @@ fn init_rejects_unusable_address_and_reload_rejects_changed_data_directory() {
     let mut hosts = Hosts::new(1);
     let [authority, passphrase] = ["authority", "passphrase"].map(|name| hosts.path(name).display().to_string());
     let init = format!("init a --name b --advertise [::1]:9443 --authority {authority} --passphrase-file {passphrase}");
-    assert!(hosts.say(0, &init).failed(1, "CONFIG_INVALID").contains("[::]"));
+    assert!(hosts.cli(0, &init).failed(1, "CONFIG_INVALID").contains("[::]"));
     hosts.init_cluster();
 
     hosts.configure(0, &format!("[node]\ndata = '{}'\n", hosts.path("elsewhere").display()));
     let mut reload = Command::new(&hosts.programs[0]);
     reload.env_clear().env("POSTROAD_CONFIG", hosts.path("postroad-0.toml")).args(["node", "reload"]);
-    let said = String::from_utf8(reload.output().unwrap().stderr).unwrap();
-    assert!(said.contains("node.data") && !said.contains("no node is running here"), "{said}");
+    let output = String::from_utf8(reload.output().unwrap().stderr).unwrap();
+    assert!(output.contains("node.data") && !output.contains("no node is running here"), "{output}");
 }

@@ -27,7 +27,7 @@ fn hints_lead_from_one_host_to_three_voters_and_never_to_two() {
     // This is the state in which `setup` leaves a cluster of two hosts.
     hosts.join_control(1, "fra-1");
     hosts.promote(1, "fra-1").done();
-    hosts.say(0, "control demote fra-1").done();
+    hosts.cli(0, "control demote fra-1").done();
     let status = hosts.until(0, "status", |status| advises(status, "node add root@HOST;"));
     assert!(!status["problems"].to_string().contains("promote"), "{}", status["problems"]);
 
@@ -44,17 +44,17 @@ fn errors_and_problems_use_host_names_instead_of_ids() {
     let mut hosts = Hosts::new(2);
     hosts.init_cluster();
     hosts.join_as(1, "web-1", "node");
-    let alone = hosts.say(0, "control step-down").text;
+    let alone = hosts.cli(0, "control step-down").text;
     assert!(alone.contains("ams-1 is the leader"), "{alone}");
     let relay = hosts.until(0, "relay show ams-1", |relay| relay.to_string().contains("reached by"));
     assert_no_id(&relay.to_string());
-    let typed = hosts.say(0, "workload stop n1").failed(3, "WORKLOAD_UNKNOWN");
+    let typed = hosts.cli(0, "workload stop n1").failed(3, "WORKLOAD_UNKNOWN");
     assert!(typed.contains("n1"), "{typed}");
 
     hosts.signal(1, Signal::TERM);
     let status = hosts.until(0, "status", |status| hint(status, "NODE_SILENT").is_some());
     assert_no_id(&status["problems"].to_string());
-    let logs = hosts.say(0, "workload logs app --on web-1").failed(4, "NODE_SILENT");
+    let logs = hosts.cli(0, "workload logs app --on web-1").failed(4, "NODE_SILENT");
     assert!(logs.contains("cannot read the logs of app on web-1, because that node is unreachable"), "{logs}");
     assert_no_id(&logs);
 }
@@ -69,8 +69,8 @@ fn without_quorum_hints_do_not_blame_alerts_or_require_a_leader() {
     hosts.join_control(1, "fra-1");
     hosts.promote(1, "fra-1").done();
     hosts.signal(1, Signal::KILL);
-    eventually("a heartbeat is withheld", || hosts.say(0, "actor node/notifier").text.contains("cannot confirm"));
-    assert_eq!(hosts.say(0, "alert list").done()["failures"], serde_json::json!({}));
+    eventually("a heartbeat is withheld", || hosts.cli(0, "actor node/notifier").text.contains("cannot confirm"));
+    assert_eq!(hosts.cli(0, "alert list").done()["failures"], serde_json::json!({}));
     let status = hosts.until(0, "status", |status| hint(status, "NODE_SILENT").is_some());
     assert!(!status["problems"].to_string().contains("re-enroll"), "{}", status["problems"]);
 }

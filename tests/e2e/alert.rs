@@ -92,19 +92,19 @@ fn answer(stream: TcpStream, status: impl Fn(&Request) -> &'static str) -> Optio
     Some(request)
 }
 
-fn take_mail(stream: TcpStream) -> Option<String> {
-    take_mail_unless(stream, |_| None)
+fn receive_mail(stream: TcpStream) -> Option<String> {
+    receive_mail_unless(stream, |_| None)
 }
 
 /// Accepts one message over SMTP. Returns the commands and their replies, followed by the message. `refusal` can
 /// override the reply to any command.
-fn take_mail_unless(stream: TcpStream, refusal: impl Fn(&str) -> Option<&'static str>) -> Option<String> {
+fn receive_mail_unless(stream: TcpStream, refusal: impl Fn(&str) -> Option<&'static str>) -> Option<String> {
     let mut writer = stream.try_clone().ok()?;
-    let mut say = |text: &str| writer.write_all(format!("{text}\r\n").as_bytes()).ok();
+    let mut cli = |text: &str| writer.write_all(format!("{text}\r\n").as_bytes()).ok();
     let mut reader = BufReader::new(stream);
     let mut mail = String::new();
     let mut is_data = false;
-    say("220 mail.example.com")?;
+    cli("220 mail.example.com")?;
     loop {
         let mut line = String::new();
         if reader.read_line(&mut line).ok()? == 0 {
@@ -113,15 +113,15 @@ fn take_mail_unless(stream: TcpStream, refusal: impl Fn(&str) -> Option<&'static
         match line.trim_end() {
             "." if is_data => {
                 is_data = false;
-                say("250 taken")?;
+                cli("250 taken")?;
             }
             _ if is_data => mail.push_str(&line),
             "DATA" => {
                 is_data = true;
-                say("354 go on")?;
+                cli("354 go on")?;
             }
             "QUIT" => {
-                say("221 bye")?;
+                cli("221 bye")?;
                 return Some(mail);
             }
             command => {
@@ -132,7 +132,7 @@ fn take_mail_unless(stream: TcpStream, refusal: impl Fn(&str) -> Option<&'static
                 };
                 let reply = refusal(command).unwrap_or(usual);
                 mail.extend([command, " ", &reply[..3], "\n"]);
-                say(reply)?;
+                cli(reply)?;
             }
         }
     }
@@ -171,7 +171,7 @@ fn problem_and_resolution_are_sent_through_every_integration() {
             if is_first { "500 Internal Server Error" } else { "204 No Content" }
         })
     });
-    let mail = Server::start(take_mail);
+    let mail = Server::start(receive_mail);
     let mut hosts = Hosts::new(1);
     let secret = hosts.path("secret");
     let program = hosts.path("notify");
@@ -193,12 +193,12 @@ fn problem_and_resolution_are_sent_through_every_integration() {
         program.display()
     );
     hosts.configure(0, &config);
-    let shown = hosts.say(0, "config show").done().to_string();
+    let shown = hosts.cli(0, "config show").done().to_string();
     assert!(!shown.contains("key=7") && shown.contains("(not shown)"), "addresses may hold secrets: {shown}");
     hosts.init_cluster();
 
     // A test alert reaches every integration.
-    let tests = hosts.say(0, "alert test").done();
+    let tests = hosts.cli(0, "alert test").done();
     let integrations: Vec<&str> =
         tests.as_array().unwrap().iter().map(|test| test["integration"].as_str().unwrap()).collect();
     assert_eq!(integrations, ["webhook", "command", "mail", "heartbeat"], "{tests}");
@@ -211,7 +211,7 @@ fn problem_and_resolution_are_sent_through_every_integration() {
     });
 
     // Cause a real problem: a balancer whose node has no configuration file for it.
-    hosts.say(0, "balancer add orders --to db-1=127.0.0.1:1 --on ams-1").done();
+    hosts.cli(0, "balancer add orders --to db-1=127.0.0.1:1 --on ams-1").done();
     let messages = |event: &str| {
         let posted = web.got().into_iter().filter(|request| request.line.starts_with("POST"));
         posted.map(|request| signed(&request)).filter(|message| message["event"] == event).collect::<Vec<_>>()
@@ -231,7 +231,7 @@ fn problem_and_resolution_are_sent_through_every_integration() {
     );
 
     // Resolve the problem.
-    hosts.say(0, "balancer remove orders --yes").done();
+    hosts.cli(0, "balancer remove orders --yes").done();
     let over = until("its end is notified", || messages("end").pop());
     assert_eq!((&over["problems"][0]["code"], messages("begin").len()), (&problem["code"], 2), "{over}");
     hosts.until(0, "alert list", |list| list["open"].as_array().is_some_and(Vec::is_empty));
@@ -251,11 +251,11 @@ fn reports_undelivered_alerts() {
     let web = Server::start(|stream| answer(stream, |_| "302 Found"));
     let mut hosts = Hosts::new(1);
     hosts.configure(0, "[alert]\nmail_to = \"ops@example.com\"\n");
-    let halves = hosts.say(0, "config check").failed(3, "ALERT_INCOMPLETE");
+    let halves = hosts.cli(0, "config check").failed(3, "ALERT_INCOMPLETE");
     assert!(halves.contains("alert.mail_server"), "{halves}");
     hosts.configure(0, "");
     hosts.init_cluster();
-    hosts.say(0, "alert test").failed(3, "ALERT_NOT_CONFIGURED");
+    hosts.cli(0, "alert test").failed(3, "ALERT_NOT_CONFIGURED");
     hosts.signal(0, Signal::TERM);
 
     let config = format!(
@@ -264,10 +264,10 @@ fn reports_undelivered_alerts() {
     );
     hosts.configure(0, &config);
     hosts.start(0);
-    let test = hosts.say(0, "alert test");
+    let test = hosts.cli(0, "alert test");
     assert_eq!(test.exit, 1, "{}", test.text);
-    let said = test.json["data"].to_string();
-    assert!(said.contains("redirect") && said.contains("/nowhere") && !said.contains("/secret"), "{said}");
+    let output = test.json["data"].to_string();
+    assert!(output.contains("redirect") && output.contains("/nowhere") && !output.contains("/secret"), "{output}");
     assert!(web.got().iter().all(|request| request.line.starts_with("POST /secret ")), "no redirect is followed");
     // Having only one control node is a problem, and its alert cannot be delivered.
     let status = hosts.until(0, "status", |status| {
@@ -284,7 +284,7 @@ fn reports_undelivered_alerts() {
 async fn each_recipient_gets_one_email_even_if_others_fail() {
     let greylisted = AtomicUsize::new(0);
     let mail = Server::start(move |stream| {
-        take_mail_unless(stream, |command| match command {
+        receive_mail_unless(stream, |command| match command {
             "RCPT TO:<gone@example.com>" => Some("550 no such user"),
             "RCPT TO:<grey@example.com>" if greylisted.fetch_add(1, Ordering::Relaxed) == 0 => Some("450 come again"),
             _ => None,
@@ -344,14 +344,14 @@ fn urls_are_handled_like_curl_and_each_service_gets_its_format() {
     let closed = ports::free_port();
     let first = "[alert]\nwebhook = \"http://127.0.0.1/\"\nformat = \"alertmanager\"";
     hosts.configure(0, &format!("{first}\nmore_alertmanagers = \"http://kim:se#cret@127.0.0.1/\"\n"));
-    let refused = hosts.say(0, "config check").failed(3, "ALERT_INVALID");
+    let refused = hosts.cli(0, "config check").failed(3, "ALERT_INVALID");
     assert!(refused.contains("%23") && !refused.contains("cret"), "{refused}");
     let posted = |line: &str| until(line, || web.got().into_iter().find(|request| request.line.starts_with(line)));
 
     let webhook = format!("webhook = \"http://kim:p%23a%40ss@localhost:{port}?id=1\"\nformat = \"discord\"");
     hosts.configure(0, &format!("[alert]\n{webhook}\nheartbeat = \"http://127.0.0.1:{port}/mistyped\"\n"));
     hosts.init_cluster();
-    let tests = hosts.say(0, "alert test").json["data"].clone();
+    let tests = hosts.cli(0, "alert test").json["data"].clone();
     assert!(tests[0]["error"].is_null() && tests[1]["error"].to_string().contains("not found"), "{tests}");
     let request = posted("POST /?id=1 ");
     assert_eq!(request.headers["authorization"], "Basic a2ltOnAjYUBzcw==");
@@ -364,7 +364,7 @@ fn urls_are_handled_like_curl_and_each_service_gets_its_format() {
     proxied.env("http_proxy", format!("http://127.0.0.1:{port}")).stdout(Stdio::null()).stderr(Stdio::null());
     hosts.nodes[0] = Some(proxied.spawn().unwrap());
     hosts.until(0, "status", |_| true);
-    hosts.say(0, "alert test").done();
+    hosts.cli(0, "alert test").done();
     assert!(posted(&format!("POST http://127.0.0.1:{closed}/topic ")).headers["title"].starts_with("harbour: "));
     hosts.signal(0, Signal::TERM);
 
@@ -409,13 +409,13 @@ fn verifies_receiver_certificates_against_system_cas() {
     until("the server listens", || TcpStream::connect(("127.0.0.1", port)).ok());
     hosts.configure(0, &format!("[alert]\nheartbeat = \"https://localhost:{port}/\"\n"));
     hosts.init_cluster();
-    let unknown = hosts.say(0, "alert test");
+    let unknown = hosts.cli(0, "alert test");
     hosts.signal(0, Signal::TERM);
     let mut trusting = hosts.command(0, &["node"]);
     trusting.env("SSL_CERT_FILE", &certificate).stdout(Stdio::null()).stderr(Stdio::null());
     hosts.nodes[0] = Some(trusting.spawn().unwrap());
     hosts.until(0, "status", |_| true);
-    let known = hosts.say(0, "alert test");
+    let known = hosts.cli(0, "alert test");
     server.kill().unwrap();
     server.wait().unwrap();
     assert!(unknown.exit == 1 && unknown.text.contains("this host") && unknown.text.contains("trust"), "{unknown:?}");

@@ -76,8 +76,8 @@ fn mariadb_sees_client_address_and_balancer_follows_failover_by_epoch() {
     until("both nodes excluded", || (balancer.primary().is_none() && balancer.readers().is_empty()).then_some(()));
     assert_eq!(refused(balancer.rw), "ERROR 9043 (HY000): no node available for RW connections");
     let output = application(balancer.rw, &[], "SELECT 1");
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.trim().ends_with("9043 - no node available for RW connections"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(printed.trim().ends_with("9043 - no node available for RW connections"), "{printed}");
     assert_eq!(refused(balancer.ro), "ERROR 9043 (HY000): no node available for RO connections");
     let french = balance(&cluster, "fr");
     assert_eq!(refused(french.rw), "ERROR 9043 (HY000): aucun nœud disponible pour les connexions RW");
@@ -146,11 +146,11 @@ fn probes_accept_the_certificates_of_the_manual(cluster: &Mariadb) {
 
 fn two_writable_nodes_are_refused_until_one_has_a_higher_epoch(cluster: &Mariadb, balancer: &Balancer) {
     let mut open = session(balancer.rw);
-    let mut said = BufReader::new(open.stdout.take().unwrap());
+    let mut printed = BufReader::new(open.stdout.take().unwrap());
     let mut typed = open.stdin.take().unwrap();
     typed.write_all(b"SELECT @@server_id;\n").unwrap();
     let mut line = String::new();
-    said.read_line(&mut line).unwrap();
+    printed.read_line(&mut line).unwrap();
     assert_eq!(line, "1\n");
 
     cluster.ask(1, "STOP SLAVE; SET GLOBAL read_only = 0");
@@ -163,8 +163,8 @@ fn two_writable_nodes_are_refused_until_one_has_a_higher_epoch(cluster: &Mariadb
     typed.write_all(b"SELECT 1;\n").unwrap();
     drop(typed);
     let ended = open.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-    assert!(!ended.status.success() && (said.contains("2013") || said.contains("2006")), "{said}");
+    let printed = String::from_utf8_lossy(&ended.stderr).into_owned();
+    assert!(!ended.status.success() && (printed.contains("2013") || printed.contains("2006")), "{printed}");
 
     cluster.ask(1, "SET sql_log_bin = 0; UPDATE ops.failover SET epoch = 2");
     until("the new primary", || (balancer.primary().as_deref() == Some("2")).then_some(()));

@@ -22,7 +22,7 @@ fn probes_each_mysql_version_with_its_own_statements() {
         let node = balancer.node("2");
         assert_eq!((&node["lag_bytes"], &node["version"]), (&0.into(), &version.into()), "{node}");
         assert!(node["probe_error"].is_null(), "{node}");
-        second.says.lock().unwrap().role = "WRITABLE REPLICA".to_owned();
+        second.state.lock().unwrap().role = "WRITABLE REPLICA".to_owned();
         until("a replica that accepts writes", || (balancer.node("2")["writable"] == true).then_some(()));
         assert_eq!(balancer.primary().as_deref(), Some("1"));
     }
@@ -45,8 +45,8 @@ fn status_finds_balancer_through_node_configuration() {
         let output = command.env_clear().env("POSTROAD_CONFIG", file).args(["balancer", "status"]).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
-    let said = status("orders = \"orders.toml\"");
-    assert!(said.contains("writes go to 1"), "{said}");
-    let said = status("orders = \"orders.toml\"\nstock = \"orders.toml\"");
-    assert!(said.contains(&format!("--admin 127.0.0.1:{} for stock", balancer.admin)), "{said}");
+    let printed = status("orders = \"orders.toml\"");
+    assert!(printed.contains("writes go to 1"), "{printed}");
+    let printed = status("orders = \"orders.toml\"\nstock = \"orders.toml\"");
+    assert!(printed.contains(&format!("--admin 127.0.0.1:{} for stock", balancer.admin)), "{printed}");
 }

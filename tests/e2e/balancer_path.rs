@@ -92,9 +92,9 @@ fn custom_engine_is_routed_by_epoch_and_sees_client_addresses() {
     let mut open = connect_from("127.0.0.5", balancer.rw);
     greeting(&open).unwrap();
     {
-        let mut says = second.says.lock().unwrap();
-        says.role = "PRIMARY".to_owned();
-        says.epoch = 2;
+        let mut state = second.state.lock().unwrap();
+        state.role = "PRIMARY".to_owned();
+        state.epoch = 2;
     }
     leads(&balancer, "n2");
     let mut byte = [0; 1];
@@ -121,21 +121,21 @@ fn proxy_headers_are_required_from_trusted_addresses_and_not_parsed_from_others(
     let node = MysqlNode::start("n1", "NONE", "");
     let balancer = balance("proxy_protocol_from = \"127.0.0.1, 10.0.0.0/8\"", &node.line());
     leads(&balancer, "n1");
-    let told = Header::Proxied {
+    let proxied = Header::Proxied {
         source: "203.0.113.9:51000".parse().unwrap(),
         destination: "198.51.100.1:3306".parse().unwrap(),
     };
     // Send one byte at a time.
     let mut client = connect_from("127.0.0.1", balancer.rw);
     client.set_nodelay(true).unwrap();
-    for byte in told.encode() {
+    for byte in proxied.encode() {
         client.write_all(&[byte]).unwrap();
     }
     assert_eq!(greeting(&client).unwrap(), "n1 203.0.113.9:51000");
     // LOCAL (with or without an address block) and UNSPEC both fall back to the real peer address.
-    let mut local_with_block = told.encode();
+    let mut local_with_block = proxied.encode();
     local_with_block[12] = 0x20;
-    let mut unspecified = told.encode();
+    let mut unspecified = proxied.encode();
     unspecified[13] = 0;
     for header in [Header::Local.encode(), local_with_block, unspecified] {
         let mut client = connect_from("127.0.0.1", balancer.rw);
@@ -143,7 +143,7 @@ fn proxy_headers_are_required_from_trusted_addresses_and_not_parsed_from_others(
         assert_eq!(greeting(&client).unwrap(), format!("n1 {}", address(&client)));
     }
     // A header of maximum length. The bytes after it are client data.
-    let mut long = told.encode();
+    let mut long = proxied.encode();
     long[14..16].copy_from_slice(&u16::MAX.to_be_bytes());
     let filling = usize::from(u16::MAX) - 12 - 3;
     long.push(0x04);
@@ -158,7 +158,7 @@ fn proxy_headers_are_required_from_trusted_addresses_and_not_parsed_from_others(
     assert_eq!(&hello, b"hello");
     // An unknown command, family or version, a version 1 text header, and no header at all.
     for (at, value) in [(12, 0x22), (12, 0x11), (13, 0x41)] {
-        let mut bytes = told.encode();
+        let mut bytes = proxied.encode();
         bytes[at] = value;
         assert_refused(balancer.rw, &bytes);
     }
@@ -168,7 +168,7 @@ fn proxy_headers_are_required_from_trusted_addresses_and_not_parsed_from_others(
     assert_refused(balancer.rw, b"");
     // Headers from untrusted addresses are not parsed. They are treated as client data and echoed back.
     let mut stranger = connect_from("127.0.0.5", balancer.rw);
-    let claim = told.encode();
+    let claim = proxied.encode();
     stranger.write_all(b"e").unwrap();
     stranger.write_all(&claim).unwrap();
     assert_eq!(greeting(&stranger).unwrap(), format!("n1 {}", address(&stranger)));
@@ -249,7 +249,7 @@ fn cpu_ticks(process: u32) -> u64 {
 }
 
 /// An idle balancer only sends probes, which takes less than a tenth of a core. A busy loop would take a whole core.
-fn assert_rests(balancer: &Balancer) {
+fn assert_idle(balancer: &Balancer) {
     let before = cpu_ticks(balancer.pid());
     thread::sleep(Duration::from_secs(3));
     let used = cpu_ticks(balancer.pid()) - before;
@@ -314,7 +314,7 @@ fn random_gigabyte_is_echoed_unchanged_and_balancer_returns_to_idle() {
         });
         assert_eq!(received, (sent, size), "{size} bytes");
     }
-    assert_rests(&balancer);
+    assert_idle(&balancer);
 }
 
 // The chosen replica first refuses connections, and later silently drops them.
@@ -331,7 +331,7 @@ fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {
     let both = || until("both readers", || (balancer.readers() == ["n2", "n3"]).then_some(()));
     both();
     // The replica still counts as healthy, but refuses new connections.
-    second.close_door();
+    second.stop_listening();
     let longest = |rounds: u32| {
         let mut longest = Duration::ZERO;
         for _ in 0..rounds {
@@ -398,9 +398,9 @@ fn assert_half_close_passes(mut closing: &TcpStream, mut answering: &TcpStream) 
     assert_eq!(answering.read(&mut [0]).unwrap(), 0);
     answering.write_all(b"answer").unwrap();
     answering.shutdown(Shutdown::Write).unwrap();
-    let mut answer = String::new();
-    closing.read_to_string(&mut answer).unwrap();
-    assert_eq!(answer, "answer");
+    let mut response = String::new();
+    closing.read_to_string(&mut response).unwrap();
+    assert_eq!(response, "answer");
 }
 
 // DB-33, with `half_closed_path_is_reaped_after_idle_timeout_that_any_byte_resets`,
@@ -414,7 +414,7 @@ fn both_connections_use_keepalives_and_half_close_propagates_both_ways() {
 
     let node = MysqlNode::start("n1", "NONE", "");
     let (taker, taken) = mpsc::channel();
-    node.says.lock().unwrap().taker = Some(taker);
+    node.state.lock().unwrap().taker = Some(taker);
     // Use a long timeout, because a probe that times out on a busy machine would close the write connections.
     let patient = MONITOR.replace("timeout_ms = 2000", "timeout_ms = 30000");
     let balancer = balance_by(&patient, "", &node.line());
@@ -451,11 +451,11 @@ fn descriptor_exhaustion_pauses_accepts_but_not_probes() {
         (open >= 20).then_some(open)
     });
     assert!(served < 64, "{served} connections take two descriptors each");
-    assert_rests(&balancer);
+    assert_idle(&balancer);
     assert_eq!(balancer.node("n1")["healthy"], true, "{}", balancer.node("n1"));
     assert_eq!(balancer.primary().as_deref(), Some("n1"));
-    let said = balancer.log().lines().filter(|line| line.contains("pausing new connections")).count();
-    assert!((1..=5).contains(&said), "{said} lines:\n{}", balancer.log());
+    let output = balancer.log().lines().filter(|line| line.contains("pausing new connections")).count();
+    assert!((1..=5).contains(&output), "{output} lines:\n{}", balancer.log());
     drop(clients);
     let client = connect_from("127.0.0.5", balancer.rw);
     assert!(greeting(&client).unwrap().starts_with("n1 "));

@@ -580,8 +580,8 @@ fn queries_on_replicas_are_cancelled(cluster: &PostgresCluster, balancer: &Balan
         let client = psql_command(balancer.ro, "", "SELECT pg_sleep(20)").stderr(Stdio::piped()).spawn().unwrap();
         until("the query", || [1, 2].iter().any(|node| cluster.ask(*node, sleeping) == "1").then_some(()));
         kill_process(Pid::from_child(&client), Signal::INT).unwrap();
-        let said = String::from_utf8(client.wait_with_output().unwrap().stderr).unwrap();
-        assert!(said.contains("canceling statement due to user request"), "{said}");
+        let output = String::from_utf8(client.wait_with_output().unwrap().stderr).unwrap();
+        assert!(output.contains("canceling statement due to user request"), "{output}");
     }
 }
 

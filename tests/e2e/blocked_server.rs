@@ -100,7 +100,7 @@ fn resolved(networks: Networks) -> Vec<String> {
 #[test]
 fn server_unreachable_from_one_zone_leaves_its_route_until_it_recovers() {
     let Some(_) = programs::find(&["haproxy", "dig", "nft", "ip", "curl"]) else { return };
-    let Some(mut hosts) = Hosts::apart(HOSTS) else { return };
+    let Some(mut hosts) = Hosts::in_namespaces(HOSTS) else { return };
     let networks = hosts.networks();
     for host in 0..SERVERS[0] {
         let zone = if host < 3 { "de" } else { "us" };
@@ -109,15 +109,15 @@ fn server_unreachable_from_one_zone_leaves_its_route_until_it_recovers() {
     }
     hosts.init_cluster();
     for host in 1..SERVERS[0] {
-        hosts.say(host, &Hosts::join(&hosts.token("node"), &format!("node-{host}"))).done();
+        hosts.cli(host, &Hosts::join(&hosts.token("node"), &format!("node-{host}"))).done();
         hosts.start(host);
     }
     let _servers = SERVERS.map(|host| web_server(&hosts, host));
-    hosts.say(0, "setting set health_probe_seconds 10").done();
+    hosts.cli(0, "setting set health_probe_seconds 10").done();
     for host in SERVERS {
         let address = Networks::address(host);
         let line = format!("health server add server-{host} --address {address}:80 --probe http --route web");
-        hosts.say(0, &line).done();
+        hosts.cli(0, &line).done();
     }
     let _balancing = balancer(&hosts);
     let both = SERVERS.map(|host| format!("server-{host}"));
@@ -132,7 +132,7 @@ fn server_unreachable_from_one_zone_leaves_its_route_until_it_recovers() {
     networks.block(7, &[3, 4, 5]);
     let limit = Duration::from_secs(90);
     eventually("clients get the other server alone", limit, || answers(networks) == ["server-6"]);
-    let mesh = hosts.say(5, "health").done();
+    let mesh = hosts.cli(5, "health").done();
     let blocked = server(&mesh, "server-7");
     assert_eq!(blocked["state"], "unreachable", "{blocked:#}");
     let evidence = blocked["evidence"].as_str().unwrap_or_default();

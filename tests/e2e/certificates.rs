@@ -14,7 +14,7 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
     let hosts = &site.hosts;
     let names = "--from fra-1=https://shop.test --from par-1=https://shop.test --from par-1=https://a.files.test \
                  --from par-1=https://*.wild.test";
-    hosts.say(0, &format!("{} {names}", site.add_line())).done();
+    hosts.cli(0, &format!("{} {names}", site.add_line())).done();
 
     // No external request is made until an operator agrees.
     let page = hosts.until(1, "certificate list", |page| {
@@ -24,11 +24,11 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
     assert!(hint("shop.test").contains("certificate enable") && hint("a.files.test").is_empty(), "{page}");
     assert!(hint("*.wild.test").contains("http.certificates"), "{page}");
     assert!(site.chain(1, "shop.test").is_err(), "no certificate of another name is shown");
-    hosts.say(0, "certificate renew shop.test").failed(3, "ACME_IMPOSSIBLE");
-    assert_eq!(hosts.say(0, &site.enable_line()).exit, 2);
+    hosts.cli(0, "certificate renew shop.test").failed(3, "ACME_IMPOSSIBLE");
+    assert_eq!(hosts.cli(0, &site.enable_line()).exit, 2);
     assert!(!site.authority_log().contains("GET /dir"), "{}", site.authority_log());
 
-    hosts.say(0, &format!("{} --agree-terms", site.enable_line())).done();
+    hosts.cli(0, &format!("{} --agree-terms", site.enable_line())).done();
     let shown = hosts.until(0, "workload show shop", |shop| all_show(named(shop, "shop.test"), "acme"));
     let shop = named(&shown, "shop.test");
     let expires = shop["expires"].as_u64().unwrap();
@@ -47,13 +47,13 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
     for (name, reason) in
         [("*.wild.test", "wildcard"), ("a.files.test", "has a certificate file"), ("b.test", "no workload")]
     {
-        let refusal = hosts.say(0, &format!("certificate renew {name}")).failed(3, "ACME_IMPOSSIBLE");
+        let refusal = hosts.cli(0, &format!("certificate renew {name}")).failed(3, "ACME_IMPOSSIBLE");
         assert!(refusal.contains(reason), "{refusal}");
     }
 
     // A link's host names also get certificates, including a name that only redirects.
     let names = "--from fra-1=https://wiki.test --from fra-1=https://www.wiki.test#redirect=https://wiki.test";
-    hosts.say(0, &format!("{} {names}", site.link_line())).done();
+    hosts.cli(0, &format!("{} {names}", site.link_line())).done();
     for (name, status) in [("wiki.test", "200"), ("www.wiki.test", "308")] {
         eventually("the link is served", || site.status(1, name, "roots.pem").as_deref() == Ok(status));
     }
@@ -70,9 +70,9 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
     // A node can reload and start without the control plane, and starts despite a broken certificate file.
     let chain = site.chain(1, "shop.test").unwrap();
     site.hosts.signal(0, Signal::KILL);
-    site.hosts.say(1, "node reload").done();
+    site.hosts.cli(1, "node reload").done();
     fs::write(site.hosts.path("certificates/broken.pem"), "half a file").unwrap();
-    assert!(site.hosts.say(2, "config check").text.contains("broken.pem"));
+    assert!(site.hosts.cli(2, "config check").text.contains("broken.pem"));
     site.hosts.signal(2, Signal::KILL);
     site.hosts.start(2);
     for host in INGRESS {

@@ -39,7 +39,7 @@ fn echo() -> u16 {
 /// Waits until `status` exits with this code. The code depends on reports that may be a few seconds old.
 #[track_caller]
 fn until_status_exits(hosts: &Hosts, host: usize, exit: i32) {
-    eventually(&format!("status exits with {exit} on host {host}"), || hosts.say(host, "status").exit == exit);
+    eventually(&format!("status exits with {exit} on host {host}"), || hosts.cli(host, "status").exit == exit);
 }
 
 // RP-9, with `a_service_is_installed_and_removed`.
@@ -56,10 +56,10 @@ fn new_cluster_carries_bytes_through_a_link() {
         let passphrase = passphrase.display();
         format!("init harbour --advertise {address} --authority {authority} --passphrase-file {passphrase}")
     };
-    hosts.say(0, &line("authority", "empty")).failed(3, "PASSPHRASE_EMPTY");
+    hosts.cli(0, &line("authority", "empty")).failed(3, "PASSPHRASE_EMPTY");
     assert!(!hosts.path("authority").exists());
-    hosts.say(0, "node").failed(3, "NOT_JOINED");
-    let absent = hosts.say(0, "status").failed(4, "NOT_REACHABLE");
+    hosts.cli(0, "node").failed(3, "NOT_JOINED");
+    let absent = hosts.cli(0, "status").failed(4, "NOT_REACHABLE");
     assert!(
         absent.contains("Start it: postroad --config") && absent.contains(" --data "),
         "it says how to start the node: {absent}"
@@ -67,35 +67,35 @@ fn new_cluster_carries_bytes_through_a_link() {
     let again = line("authority", "passphrase");
     let second = line("authority-2", "passphrase");
     hosts.init_cluster();
-    hosts.say(0, &again).failed(3, "AUTHORITY_EXISTS");
+    hosts.cli(0, &again).failed(3, "AUTHORITY_EXISTS");
     // While the first process is running, a second one is rejected regardless of its command.
-    let in_use = hosts.say(0, "node");
+    let in_use = hosts.cli(0, "node");
     assert_eq!(in_use.exit, 3, "{in_use:?}");
-    hosts.say(0, &second).failed(3, "DATA_IN_USE");
+    hosts.cli(0, &second).failed(3, "DATA_IN_USE");
     assert!(!hosts.path("authority-2").exists(), "a cluster that was not created leaves no authority behind");
 
     // Invalid joins: a mistyped token, another cluster's fingerprint, and used, expired and revoked tokens.
     let token = hosts.token("node");
     let good = Hosts::join(&token, "web-1");
-    hosts.say(1, &good.replace("prt1-", "prt1-a")).failed(2, "TOKEN_MALFORMED");
+    hosts.cli(1, &good.replace("prt1-", "prt1-a")).failed(2, "TOKEN_MALFORMED");
     let fingerprint = token["fingerprint"].as_str().unwrap();
-    let wrong = hosts.say(1, &good.replace(fingerprint, &"0".repeat(64)));
+    let wrong = hosts.cli(1, &good.replace(fingerprint, &"0".repeat(64)));
     assert_eq!(wrong.exit, 3, "nothing is proved to another cluster: {wrong:?}");
-    let joined = hosts.say(1, &good).done();
+    let joined = hosts.cli(1, &good).done();
     assert_eq!((joined["node"].as_str(), joined["id"].as_u64()), (Some("web-1"), Some(2)));
-    let used = hosts.say(2, &Hosts::join(&token, "db-1")).failed(3, "TOKEN_USED");
+    let used = hosts.cli(2, &Hosts::join(&token, "db-1")).failed(3, "TOKEN_USED");
     assert!(used.contains("web-1") && used.contains("postroad token create"), "{used}");
-    let rejoined = hosts.say(1, &good).failed(3, "ALREADY_JOINED");
+    let rejoined = hosts.cli(1, &good).failed(3, "ALREADY_JOINED");
     assert!(rejoined.contains("web-1"), "it names the node: {rejoined}");
-    let expired = hosts.say(0, "token create --role node --valid-for 1s").done();
+    let expired = hosts.cli(0, "token create --role node --valid-for 1s").done();
     std::thread::sleep(Duration::from_millis(1_100));
-    hosts.say(2, &Hosts::join(&expired, "db-1")).failed(3, "TOKEN_EXPIRED");
+    hosts.cli(2, &Hosts::join(&expired, "db-1")).failed(3, "TOKEN_EXPIRED");
     let revoked = hosts.token("node");
-    hosts.say(0, &format!("token revoke {}", revoked["token"].as_str().unwrap())).done();
-    hosts.say(2, &Hosts::join(&revoked, "db-1")).failed(3, "TOKEN_REVOKED");
-    hosts.say(0, "token create --role captain").failed(2, "USAGE");
+    hosts.cli(0, &format!("token revoke {}", revoked["token"].as_str().unwrap())).done();
+    hosts.cli(2, &Hosts::join(&revoked, "db-1")).failed(3, "TOKEN_REVOKED");
+    hosts.cli(0, "token create --role captain").failed(2, "USAGE");
     let token = hosts.token("node");
-    hosts.say(2, &Hosts::join(&token, "db-1")).done();
+    hosts.cli(2, &Hosts::join(&token, "db-1")).done();
     hosts.start(1);
     hosts.start(2);
 
@@ -108,16 +108,16 @@ fn new_cluster_carries_bytes_through_a_link() {
     // Add a link and send data through it.
     let target = echo();
     let listen = ports::free_address();
-    let unknown = hosts.say(0, &format!("link add db --from web-2={listen} --to db-1=127.0.0.1:{target}"));
+    let unknown = hosts.cli(0, &format!("link add db --from web-2={listen} --to db-1=127.0.0.1:{target}"));
     assert!(unknown.failed(3, "NODE_UNKNOWN").contains("did you mean web-1"));
-    hosts.say(0, &format!("link add db --from web-1={listen} --to db-1=127.0.0.1:{target}")).done();
+    hosts.cli(0, &format!("link add db --from web-1={listen} --to db-1=127.0.0.1:{target}")).done();
     // The link's spread is limited to a range, and is visible on each of the link's nodes.
-    assert_eq!(hosts.say(0, "link show db").done()["spread"], 2);
-    let beyond = hosts.say(0, "link set db --spread 9").failed(3, "SETTING_OUT_OF_BOUNDS");
+    assert_eq!(hosts.cli(0, "link show db").done()["spread"], 2);
+    let beyond = hosts.cli(0, "link set db --spread 9").failed(3, "SETTING_OUT_OF_BOUNDS");
     assert!(beyond.contains("must be from 1 to 8"), "{beyond}");
-    let set = hosts.say(0, "link set db --spread 3").done();
+    let set = hosts.cli(0, "link set db --spread 3").done();
     assert_eq!((&set["before"], &set["link"]["spread"]), (&2.into(), &3.into()), "{set}");
-    assert_eq!(hosts.say(0, "link list").done()["links"][0]["spread"], 3);
+    assert_eq!(hosts.cli(0, "link list").done()["links"][0]["spread"], 3);
     hosts.until(1, "status", |status| status["links"][0]["spread"] == 3);
     let links = |status: &Value| status["links"][0]["listener"] == "open" && status["circuits"][0]["connected"] == true;
     let status = hosts.until(1, "status", links);
@@ -140,7 +140,7 @@ fn new_cluster_carries_bytes_through_a_link() {
 
     // Measure the link and simulate the failure of its only relay. Flows wait for the relay, and nothing is lost.
     // Then check the status output and the bounds of settings.
-    let measured = hosts.say(1, "link test db --seconds 1 --kill-relay --yes").done();
+    let measured = hosts.cli(1, "link test db --seconds 1 --kill-relay --yes").done();
     assert!(measured["latency"]["exchanges"].is_u64() && measured["throughput"]["bytes"].is_u64(), "{measured}");
     let death = &measured["relay-loss"];
     assert_eq!((death["relay"].as_str(), death["to"].as_str()), (Some("ams-1"), None), "{death}");
@@ -150,8 +150,8 @@ fn new_cluster_carries_bytes_through_a_link() {
     hosts.until(1, "link test db --seconds 1", |measured| {
         measured["latency"]["exchanges"].as_u64() > Some(10) && measured["throughput"]["bytes"].as_u64() > Some(1 << 20)
     });
-    hosts.say(1, "link test db --kill-relay").failed(3, "NOT_CONFIRMED");
-    hosts.say(0, "link test db").failed(3, "LINK_NOT_CONSUMED");
+    hosts.cli(1, "link test db --kill-relay").failed(3, "NOT_CONFIRMED");
+    hosts.cli(0, "link test db").failed(3, "LINK_NOT_CONSUMED");
 
     // The control node learns that the link is back from the next reports of both ends.
     let is_back = |status: &Value| status["link_count"] == 1 && status["severity"] == "at-risk";
@@ -162,22 +162,22 @@ fn new_cluster_carries_bytes_through_a_link() {
         status["problems"].as_array().unwrap().iter().filter_map(|problem| problem["code"].as_str()).collect();
     // The status reports that there is only one relay and one control node.
     assert!(problems.contains(&"RELAYS_ONE") && problems.contains(&"CONTROL_FEW_VOTERS"), "{problems:?}");
-    hosts.say(0, "setting set policy_lease_hours 169").failed(3, "SETTING_OUT_OF_BOUNDS");
-    let near = hosts.say(0, "setting set policy_lease_hour 48").failed(3, "SETTING_UNKNOWN");
+    hosts.cli(0, "setting set policy_lease_hours 169").failed(3, "SETTING_OUT_OF_BOUNDS");
+    let near = hosts.cli(0, "setting set policy_lease_hour 48").failed(3, "SETTING_UNKNOWN");
     assert!(near.contains("policy_lease_hours"), "{near}");
-    hosts.say(0, "setting set policy_lease_hours 48").done();
-    assert_eq!(hosts.say(0, "setting show policy_lease_hours").done()["value"], 48);
-    hosts.say(1, "setting list").failed(3, "NOT_CONTROL");
+    hosts.cli(0, "setting set policy_lease_hours 48").done();
+    assert_eq!(hosts.cli(0, "setting show policy_lease_hours").done()["value"], 48);
+    hosts.cli(1, "setting list").failed(3, "NOT_CONTROL");
 
     // The printed command either exits with the reason for a rejection, or joins the host as a relay and then runs its
     // node.
     let add = format!("relay add fra-1 --advertise {}", hosts.address(3));
-    let revoked = hosts.say(0, &add).done();
+    let revoked = hosts.cli(0, &add).done();
     let line = revoked["command"].as_str().unwrap().replace(" postroad ", " ");
     assert!(line.contains(&hosts.address(0)) && line.contains(fingerprint), "{line}");
-    hosts.say(0, &format!("token revoke {}", revoked["id"].as_str().unwrap())).done();
-    hosts.say(3, &line).failed(3, "TOKEN_REVOKED");
-    let relay = hosts.say(0, &add).done();
+    hosts.cli(0, &format!("token revoke {}", revoked["id"].as_str().unwrap())).done();
+    hosts.cli(3, &line).failed(3, "TOKEN_REVOKED");
+    let relay = hosts.cli(0, &add).done();
     let line = relay["command"].as_str().unwrap();
     let (secret, arguments) = line.split_once(" postroad ").unwrap();
     let arguments: Vec<&str> = arguments.split_whitespace().collect();
@@ -193,23 +193,23 @@ fn new_cluster_carries_bytes_through_a_link() {
 
     // A node cannot leave while it has links, and leaving is permanent. SIGTERM stops a node cleanly and removes its
     // socket.
-    hosts.say(1, "leave --yes").failed(3, "NODE_HAS_LINKS");
-    hosts.say(0, "node remove web-1").failed(3, "NOT_CONFIRMED");
-    hosts.say(0, "link remove db").done();
-    hosts.say(1, "leave --yes").done();
+    hosts.cli(1, "leave --yes").failed(3, "NODE_HAS_LINKS");
+    hosts.cli(0, "node remove web-1").failed(3, "NOT_CONFIRMED");
+    hosts.cli(0, "link remove db").done();
+    hosts.cli(1, "leave --yes").done();
     assert_eq!(hosts.nodes[1].as_mut().unwrap().wait().unwrap().code(), Some(0));
-    hosts.say(1, "node").failed(3, "NODE_LEFT");
+    hosts.cli(1, "node").failed(3, "NODE_LEFT");
     assert_eq!(hosts.signal(0, Signal::TERM), Some(0), "{}", hosts.log(0));
     assert!(!hosts.path("data-0/api.sock").exists());
-    hosts.say(0, "status").failed(4, "NOT_REACHABLE");
+    hosts.cli(0, "status").failed(4, "NOT_REACHABLE");
 }
 
 /// A drain moves all circuits and completes, and resuming restores the previous state. Errors report what is missing.
 fn drains(hosts: &mut Hosts, listen: SocketAddr) {
-    hosts.say(0, "relay drain web-1").failed(3, "ROLE_MISSING");
-    hosts.say(0, "relay drain fra-2").failed(3, "NODE_UNKNOWN");
-    hosts.say(0, "relay force-disconnect fra-1").failed(3, "NOT_CONFIRMED");
-    hosts.say(0, "relay force-disconnect fra-1 --yes").failed(3, "RELAY_NOT_DRAINING");
+    hosts.cli(0, "relay drain web-1").failed(3, "ROLE_MISSING");
+    hosts.cli(0, "relay drain fra-2").failed(3, "NODE_UNKNOWN");
+    hosts.cli(0, "relay force-disconnect fra-1").failed(3, "NOT_CONFIRMED");
+    hosts.cli(0, "relay force-disconnect fra-1 --yes").failed(3, "RELAY_NOT_DRAINING");
     let spare = |status: &Value| {
         let channels = status["circuits"][0]["channels"].as_array().cloned().unwrap_or_default();
         channels.iter().filter(|channel| channel["candidate"] == true).count() == 2
@@ -235,7 +235,7 @@ fn drains(hosts: &mut Hosts, listen: SocketAddr) {
     hosts.until(0, &format!("relay show {carrier}"), |shown| {
         shown["carries"].as_array().is_some_and(|all| all.iter().any(|circuit| circuit["flows"] == 1))
     });
-    let drained = hosts.say(0, &format!("relay drain {carrier}")).done();
+    let drained = hosts.cli(0, &format!("relay drain {carrier}")).done();
     assert_eq!((drained["over"].as_bool(), drained["flows_left"].as_u64()), (Some(true), Some(0)), "{drained:#}");
     // The two nodes may also have had a circuit without flows.
     let moved = drained["moved"].as_array().cloned().unwrap_or_default();
@@ -243,19 +243,19 @@ fn drains(hosts: &mut Hosts, listen: SocketAddr) {
     echoes(b"after");
     hosts.until(1, "status", |status| matches!(&carriers(status)[..], [other] if *other != carrier));
     hosts.until(0, "relay list", |list| list["draining"] == 1);
-    hosts.say(0, &format!("relay drain {carrier}")).done();
-    assert_eq!(hosts.say(0, &format!("relay resume {carrier}")).done()["changed"], true);
-    assert_eq!(hosts.say(0, &format!("relay resume {carrier}")).done()["changed"], false);
+    hosts.cli(0, &format!("relay drain {carrier}")).done();
+    assert_eq!(hosts.cli(0, &format!("relay resume {carrier}")).done()["changed"], true);
+    assert_eq!(hosts.cli(0, &format!("relay resume {carrier}")).done()["changed"], false);
     echoes(b"resumed");
 
     hosts.signal(3, Signal::KILL);
     hosts.until(0, "relay show fra-1", |shown| shown["relay"]["connected"] == false);
-    hosts.say(0, "relay resume fra-1").failed(3, "RELAY_NOT_CONNECTED");
-    hosts.say(0, "relay force-disconnect fra-1 --yes").failed(3, "RELAY_NOT_CONNECTED");
-    assert_eq!(hosts.say(0, "relay drain fra-1").done()["connected"], false);
+    hosts.cli(0, "relay resume fra-1").failed(3, "RELAY_NOT_CONNECTED");
+    hosts.cli(0, "relay force-disconnect fra-1 --yes").failed(3, "RELAY_NOT_CONNECTED");
+    assert_eq!(hosts.cli(0, "relay drain fra-1").done()["connected"], false);
     hosts.start(3);
     hosts.until(0, "relay show fra-1", |shown| shown["relay"]["drain"]["progress"]["phase"] == "over");
-    hosts.say(0, "relay resume fra-1").done();
+    hosts.cli(0, "relay resume fra-1").done();
 }
 
 /// Thousands of short flows leak neither flows nor memory, with a tolerance of 10 %. The first flows warm up the
@@ -305,16 +305,16 @@ fn short_flows(hosts: &Hosts, listen: SocketAddr) {
 /// Retargets a link. Connections to the old target are closed. New connections reach the new target, and are held
 /// instead of refused while it is being registered.
 fn retarget(hosts: &Hosts, listen: SocketAddr) {
-    let before = hosts.say(0, "link show db").done();
+    let before = hosts.cli(0, "link show db").done();
     let address = before["to"]["address"].as_str().unwrap().to_owned();
     let mut old = TcpStream::connect(listen).unwrap();
     old.set_read_timeout(Some(PATIENCE)).unwrap();
     old.write_all(b"old").unwrap();
     old.read_exact(&mut [0; 3]).unwrap();
     let port = echo();
-    hosts.say(0, "link retarget dc --to 127.0.0.1:1").failed(3, "LINK_UNKNOWN");
-    hosts.say(0, "link retarget db --to 127.0.0.1").failed(2, "USAGE");
-    let done = hosts.say(0, &format!("link retarget db --to 127.0.0.1:{port}")).done();
+    hosts.cli(0, "link retarget dc --to 127.0.0.1:1").failed(3, "LINK_UNKNOWN");
+    hosts.cli(0, "link retarget db --to 127.0.0.1").failed(2, "USAGE");
+    let done = hosts.cli(0, &format!("link retarget db --to 127.0.0.1:{port}")).done();
     assert_eq!((done["changed"].as_bool(), done["before"].as_str()), (Some(true), Some(&*address)));
     assert_eq!(done["link"]["generation"], 2);
     let broken = old.read(&mut [0; 8]).unwrap_err();
@@ -327,7 +327,7 @@ fn retarget(hosts: &Hosts, listen: SocketAddr) {
         new.read_exact(&mut back).unwrap();
         assert_eq!(&back, b"new");
     }
-    assert_eq!(hosts.say(0, &format!("link retarget db --to 127.0.0.1:{port}")).done()["changed"], false);
+    assert_eq!(hosts.cli(0, &format!("link retarget db --to 127.0.0.1:{port}")).done()["changed"], false);
 }
 
 #[test]
@@ -343,9 +343,9 @@ fn three_control_nodes_survive_losing_one_and_it_rejoins() {
     }
     // A control node that was never promoted has no log, and leaves like any other node.
     hosts.join_control(3, "ams-4");
-    hosts.say(3, "node list").failed(3, "NOT_CERTIFIED");
-    hosts.say(3, "leave --yes").done();
-    assert!(!hosts.say(0, "node list").text.contains("ams-4"));
+    hosts.cli(3, "node list").failed(3, "NOT_CERTIFIED");
+    hosts.cli(3, "leave --yes").done();
+    assert!(!hosts.cli(0, "node list").text.contains("ams-4"));
     fs::write(hosts.path("passphrase"), "something else").unwrap();
     // A repeated promotion does not open the authority, so the passphrase does not matter.
     assert_eq!(hosts.promote(1, "ams-2").done()["certified"], false);
@@ -369,7 +369,7 @@ fn three_control_nodes_survive_losing_one_and_it_rejoins() {
             && silent.is_some_and(|problem| problem["subject"] == "control ams-1")
     });
     // Removing another voter would lose quorum.
-    hosts.say(1, "control demote ams-3").failed(3, "QUORUM_WOULD_BE_LOST");
+    hosts.cli(1, "control demote ams-3").failed(3, "QUORUM_WOULD_BE_LOST");
 
     // The old leader restarts and catches up with the log.
     hosts.start(0);
@@ -378,7 +378,7 @@ fn three_control_nodes_survive_losing_one_and_it_rejoins() {
     let before = hosts.until(0, "control list", is_whole)["leader"].as_u64();
     hosts.until(2, "control step-down", |_| true);
     hosts.until(0, "control list", |control| is_whole(control) && control["leader"].as_u64() != before);
-    hosts.say(0, "control remove ams-3 --yes").done();
+    hosts.cli(0, "control remove ams-3 --yes").done();
     hosts.until(1, "control list", |control| voters(control) == 2 && control["members"].as_array().unwrap().len() == 2);
     hosts.until(1, "node list", |list| list["nodes"].as_array().unwrap().iter().all(|node| node["name"] != "ams-3"));
 }
@@ -389,20 +389,20 @@ fn dead_node_is_reported_on_any_node_and_removed_node_exits() {
     let mut hosts = Hosts::new(4);
     hosts.init_cluster();
     // Use a token that is tied to a name, and a seed address with a typo.
-    let token = hosts.say(0, "token create --role node --name web-1").done();
+    let token = hosts.cli(0, "token create --role node --name web-1").done();
     assert!(token["command"].as_str().unwrap().ends_with("--name web-1"), "{token}");
     let typo = Hosts::join(&token, "web-1").replace(&hosts.address(0), "no-such-host.invalid:9443");
-    let unresolved = hosts.say(1, &typo).failed(4, "SEEDS_UNRESOLVED");
+    let unresolved = hosts.cli(1, &typo).failed(4, "SEEDS_UNRESOLVED");
     assert!(unresolved.contains("no-such-host.invalid:9443"), "{unresolved}");
-    let other = hosts.say(1, &Hosts::join(&token, "web-2")).failed(3, "TOKEN_OTHER_NAME");
+    let other = hosts.cli(1, &Hosts::join(&token, "web-2")).failed(3, "TOKEN_OTHER_NAME");
     assert!(other.contains("--name web-1"), "{other}");
-    hosts.say(1, &Hosts::join(&token, "web-1")).done();
+    hosts.cli(1, &Hosts::join(&token, "web-1")).done();
     for (host, name) in [(2, "db-1"), (3, "db-2")] {
-        hosts.say(host, &Hosts::join(&hosts.token("node"), name)).done();
+        hosts.cli(host, &Hosts::join(&hosts.token("node"), name)).done();
     }
     (1..4).for_each(|host| hosts.start(host));
     let listen = ports::free_address();
-    hosts.say(0, &format!("link add db --from web-1={listen} --to db-1=127.0.0.1:1")).done();
+    hosts.cli(0, &format!("link add db --from web-1={listen} --to db-1=127.0.0.1:1")).done();
     hosts.until(1, "status", |status| status["circuits"][0]["connected"] == true);
     hosts.until(0, "node list", |list| {
         list["nodes"].as_array().unwrap().iter().any(|node| node["name"] == "db-1" && node["alive"] == true)
@@ -410,34 +410,34 @@ fn dead_node_is_reported_on_any_node_and_removed_node_exits() {
     until_status_exits(&hosts, 3, 0);
 
     hosts.signal(2, Signal::KILL);
-    let says = |status: &Value, code: &str, subject: &str| {
+    let has_problem = |status: &Value, code: &str, subject: &str| {
         let problems = status["problems"].as_array().cloned().unwrap_or_default();
         problems.iter().any(|problem| problem["code"] == code && problem["subject"] == subject)
     };
     // The last host neither uses the link nor is a control node.
     for host in [0, 1, 3] {
         hosts.until(host, "status", |status| {
-            says(status, "NODE_SILENT", "node db-1") && says(status, "LINK_DOWN", "link db")
+            has_problem(status, "NODE_SILENT", "node db-1") && has_problem(status, "LINK_DOWN", "link db")
         });
         until_status_exits(&hosts, host, 1);
     }
     hosts.until(0, "node show db-1", |node| node["alive"] == false);
 
-    hosts.say(0, "link remove db").done();
-    hosts.say(0, "node remove db-1 --yes").done();
-    hosts.until(3, "status", |status| !says(status, "NODE_SILENT", "node db-1"));
+    hosts.cli(0, "link remove db").done();
+    hosts.cli(0, "node remove db-1 --yes").done();
+    hosts.until(3, "status", |status| !has_problem(status, "NODE_SILENT", "node db-1"));
     until_status_exits(&hosts, 3, 0);
     // One node is removed while it is running, and the other while it is down. Each reports the removal and exits with
     // the status for which systemd does not restart it.
-    hosts.say(0, "node remove db-2 --yes").done();
+    hosts.cli(0, "node remove db-2 --yes").done();
     assert_eq!(hosts.nodes[3].as_mut().unwrap().wait().unwrap().code(), Some(3));
     assert!(hosts.log(3).contains("db-2 stopped because it was removed from harbour"), "{}", hosts.log(3));
-    let away = hosts.say(2, "node");
+    let away = hosts.cli(2, "node");
     assert_eq!(away.exit, 3, "{away:?}");
     assert!(away.text.contains("db-1 stopped because it was removed from harbour"), "{away:?}");
     // The node can rejoin by following the instructions in that message.
     fs::remove_dir_all(hosts.path("data-2")).unwrap();
-    hosts.say(2, &Hosts::join(&hosts.token("node"), "db-1")).done();
+    hosts.cli(2, &Hosts::join(&hosts.token("node"), "db-1")).done();
 }
 
 #[test]
@@ -445,7 +445,7 @@ fn a_changed_address_and_domain_reach_the_cluster_when_the_node_restarts() {
     let mut hosts = Hosts::new(3);
     hosts.init_cluster();
     let line = format!("{} --advertise {}", Hosts::join(&hosts.token("relay"), "fra-1"), hosts.address(1));
-    hosts.say(1, &line).done();
+    hosts.cli(1, &line).done();
     hosts.start(1);
     hosts.until(0, "status", |status| status["relays"]["ready"] == 2);
     assert_eq!(hosts.signal(1, Signal::TERM), Some(0));
@@ -484,9 +484,9 @@ fn joined_relay_that_never_connects_exits_with_the_reason() {
     let [real, own, wrong] = [0, 1, 2].map(|host| hosts.address(host));
     let [authority, passphrase] = ["authority", "passphrase"].map(|name| hosts.path(name).display().to_string());
     let init = format!("--name ams-1 --advertise {wrong} --authority {authority} --passphrase-file {passphrase}");
-    hosts.say(0, &format!("init harbour {init}")).done();
+    hosts.cli(0, &format!("init harbour {init}")).done();
     hosts.start(0);
     let join = Hosts::join(&hosts.token("relay"), "fra-1").replace(&wrong, &real);
-    let said = hosts.say(1, &format!("{join} --advertise {own} --run")).failed(3, "NOT_CONNECTED");
-    assert!(said.contains(&wrong), "{said}");
+    let output = hosts.cli(1, &format!("{join} --advertise {own} --run")).failed(3, "NOT_CONNECTED");
+    assert!(output.contains(&wrong), "{output}");
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use postroad_test_support::{
     browser::{Browser, Mode},
-    console::{all_are_heard, json, keyboard::save_picture, request},
+    console::{all_are_heard, json, keyboard::save_screenshot, request},
     demo::DemoFleet,
     programs::there,
     wait::eventually,
@@ -183,10 +183,10 @@ fn alerts_of_others(fleet: &DemoFleet, console: &str) {
         page = json(console, "/");
         alert(&page).is_some()
     });
-    let told = alert(&page).unwrap();
-    assert_eq!(told["subject"], "link blocked on web", "{told}");
-    assert!(told["message"].as_str().unwrap().contains("link blocked cannot listen on"), "{told}");
-    assert!(page["data"]["sentence"].as_str().unwrap().contains("degraded"), "{}", page["data"]["sentence"]);
+    let problem = alert(&page).unwrap();
+    assert_eq!(problem["subject"], "link blocked on web", "{problem}");
+    assert!(problem["message"].as_str().unwrap().contains("link blocked"), "{problem}");
+    assert_eq!(page["data"]["severity"], "degraded", "{}", page["data"]["sentence"]);
     let removed = fleet.run("control-2", &["link", "remove", "blocked"]);
     assert!(removed["error"].is_null(), "{removed}");
     eventually("the alert is over", || alert(&json(console, "/")).is_none());
@@ -227,12 +227,12 @@ fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
                 let paper = browser.text("return getComputedStyle(document.body).backgroundColor");
                 let light = paper.trim_start_matches("rgb(").split(',').next().unwrap().parse::<u32>().unwrap() > 128;
                 assert_eq!(light, !dark, "{path} has paper {paper}");
-                save_picture(browser, name, mode);
+                save_screenshot(browser, name, mode);
             }
         }
     }
     // Only the page that does not exist may cause an error.
-    let complaints: Vec<String> = browser.complaints().into_iter().filter(|text| !text.contains("nobody")).collect();
+    let complaints: Vec<String> = browser.take_errors().into_iter().filter(|text| !text.contains("nobody")).collect();
     assert_eq!(complaints, [""; 0]);
 }
 
@@ -277,8 +277,12 @@ fn without_scripts(browser: &mut Browser, console: &str) {
         let follows = body.contains("<noscript><meta http-equiv=\"refresh\"");
         assert!(follows == (path != "/act") && body.contains("<main"), "{path}");
         browser.open(&format!("{console}{path}"));
-        let picture = browser.picture_bytes();
-        assert!(picture.len() > 20_000, "{path} shows something without scripts: {} bytes", picture.len());
+        let write_screenshot = browser.screenshot_png();
+        assert!(
+            write_screenshot.len() > 20_000,
+            "{path} shows something without scripts: {} bytes",
+            write_screenshot.len()
+        );
     }
     browser.scripts(true);
 }

@@ -49,25 +49,25 @@ fn acting(fleet: &DemoFleet, console: &str) {
         relay["state"].as_str().unwrap().to_owned()
     };
     eventually("the relay that the demonstration has killed is back", || relay("fra") == "ready");
-    let (status, answer) = act(console, &form("drain&what=fra", &reads));
-    assert_eq!((status, answer.contains("TOKEN_WRONG")), (401, true), "{answer}");
+    let (status, response) = act(console, &form("drain&what=fra", &reads));
+    assert_eq!((status, response.contains("TOKEN_WRONG")), (401, true), "{response}");
     assert_eq!(relay("fra"), "ready", "nothing was done by a token that only reads");
     // Drain and resume.
-    let (status, answer) = act(console, &form("drain&what=fra", &acts));
-    assert_eq!(status, 303, "{answer}");
+    let (status, response) = act(console, &form("drain&what=fra", &acts));
+    assert_eq!(status, 303, "{response}");
     eventually("the relay drains", || relay("fra") == "draining");
-    let (status, answer) = act(console, &form("resume&what=fra", &acts));
-    assert_eq!(status, 303, "{answer}");
+    let (status, response) = act(console, &form("resume&what=fra", &acts));
+    assert_eq!(status, 303, "{response}");
     eventually("the relay is ready again", || relay("fra") == "ready");
-    let (status, answer) = act(console, &form("drain&what=nobody", &acts));
-    assert_eq!((status, answer.contains("NODE_UNKNOWN")), (404, true), "{answer}");
+    let (status, response) = act(console, &form("drain&what=nobody", &acts));
+    assert_eq!((status, response.contains("NODE_UNKNOWN")), (404, true), "{response}");
     // Restart an actor on a node other than the one that serves the page.
     let restarts = |node: &str| {
         json(console, &format!("/actor/node/control?node={node}"))["data"]["actor"]["restarts"].as_u64().unwrap()
     };
     let before = restarts("web");
-    let (status, answer) = act(console, &form("restart&what=node/control&on=web", &acts));
-    assert_eq!(status, 303, "{answer}");
+    let (status, response) = act(console, &form("restart&what=node/control&on=web", &acts));
+    assert_eq!(status, 303, "{response}");
     eventually("another node's actor was restarted", || restarts("web") == before + 1);
     let page = json(console, "/actor/node/control?node=web");
     let last = page["data"]["actor"]["history"].as_array().unwrap().last().unwrap().clone();
@@ -80,8 +80,8 @@ fn acting(fleet: &DemoFleet, console: &str) {
         led = leader();
         led.is_some()
     });
-    let (status, answer) = act(console, &form("step-down", &acts));
-    assert_eq!(status, 303, "{answer}");
+    let (status, response) = act(console, &form("step-down", &acts));
+    assert_eq!(status, 303, "{response}");
     eventually("another leads", || leader().is_some_and(|leader| Some(leader) != led));
     eventually("the fleet can be changed again", || act(console, &form("rebalance", &acts)).0 == 303);
     rebalance::rebalanced(fleet);
@@ -103,12 +103,12 @@ fn acting(fleet: &DemoFleet, console: &str) {
     // A plain node's console can only restart its own actors, and writes the same audit entry.
     let own = fleet.console_of("web");
     let carl = fleet.token("web", "carl", "act");
-    let (status, answer) = act(&own, &form("restart&what=node/self", &carl));
-    assert_eq!(status, 303, "{answer}");
-    let (status, answer) = act(&own, &form("restart&what=node/self&on=db", &carl));
-    assert_eq!((status, answer.contains("NOT_CONTROL")), (409, true), "{answer}");
-    let (status, answer) = act(&own, &form("drain&what=fra", &carl));
-    assert_eq!((status, answer.contains("NOT_CONTROL")), (409, true), "{answer}");
+    let (status, response) = act(&own, &form("restart&what=node/self", &carl));
+    assert_eq!(status, 303, "{response}");
+    let (status, response) = act(&own, &form("restart&what=node/self&on=db", &carl));
+    assert_eq!((status, response.contains("NOT_CONTROL")), (409, true), "{response}");
+    let (status, response) = act(&own, &form("drain&what=fra", &carl));
+    assert_eq!((status, response.contains("NOT_CONTROL")), (409, true), "{response}");
     eventually("the audit has carl's action", || {
         fleet.run("web", &["audit"]).to_string().contains("carl by the console of web: restart actor node/self")
     });
@@ -166,12 +166,12 @@ fn refused_elsewhere(fleet: &DemoFleet, console: &str) {
         last = act(console, &form(&acts, "web"));
         !last.1.contains("NODE_SILENT")
     });
-    let (status, answer) = last;
-    assert_eq!((status, answer.contains("CONSOLE_READ_ONLY")), (403, true), "{answer}");
+    let (status, response) = last;
+    assert_eq!((status, response.contains("CONSOLE_READ_ONLY")), (403, true), "{response}");
     let why = "on web from a console, because its console is read-only";
-    assert!(answer.contains(why) && answer.contains("console.act"), "{answer}");
-    let (status, answer) = act(&own, &form(&reads, ""));
-    assert_eq!((status, answer.contains("CONSOLE_READ_ONLY")), (403, true), "{answer}");
+    assert!(response.contains(why) && response.contains("console.act"), "{response}");
+    let (status, response) = act(&own, &form(&reads, ""));
+    assert_eq!((status, response.contains("CONSOLE_READ_ONLY")), (403, true), "{response}");
     let restarts = json(console, "/actor/node/links?node=web")["data"]["actor"]["restarts"].as_u64();
     assert_eq!(restarts, Some(0), "nothing was done");
     // This node's audit log records the rejection and its error code.

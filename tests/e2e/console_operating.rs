@@ -43,16 +43,16 @@ fn cluster(host_count: usize, flags: &str) -> Processes {
 }
 
 fn workload(hosts: &Hosts) -> Value {
-    hosts.say(0, "workload show api").done()
+    hosts.cli(0, "workload show api").done()
 }
 
 fn token(hosts: &Hosts, name: &str, role: &str) -> String {
-    let made = hosts.say(0, &format!("console --make-token {name} --role {role}")).done();
+    let made = hosts.cli(0, &format!("console --make-token {name} --role {role}")).done();
     made["token"].as_str().unwrap().to_owned()
 }
 
 fn audit(hosts: &Hosts) -> String {
-    hosts.say(0, "audit --limit 200").done()["lines"].to_string()
+    hosts.cli(0, "audit --limit 200").done()["lines"].to_string()
 }
 
 #[test]
@@ -62,8 +62,8 @@ fn only_operators_run_operations_and_the_audit_log_records_who() {
     hosts.join_as(1, "fra-1", "node");
     let target = TcpListener::bind("127.0.0.1:0").unwrap();
     let target = target.local_addr().unwrap();
-    hosts.say(0, &format!("link add db --from ams-1={} --to fra-1={target}", free_address())).done();
-    hosts.say(0, &format!("health server add web-1 --address {target} --on ams-1")).done();
+    hosts.cli(0, &format!("link add db --from ams-1={} --to fra-1={target}", free_address())).done();
+    hosts.cli(0, &format!("health server add web-1 --address {target} --on ams-1")).done();
     let ann = Caller::at(&operator_url(hosts, 0));
     let bob = ann.with_key(&token(hosts, "bob", "operate"));
     assert_eq!([ann.name(), bob.name(), ann.with_key("").name()], [json!(USER), json!("bob"), Value::Null]);
@@ -77,13 +77,13 @@ fn only_operators_run_operations_and_the_audit_log_records_who() {
     a_question_is_declined_and_confirmed(hosts, &ann, &bob);
 
     ann.submit("/do/link/add", &format!("name=cache&from=ams-1={}&to=fra-1={target}", free_address())).done();
-    assert_eq!(hosts.say(0, "link show cache").done()["to"]["address"], target.to_string());
+    assert_eq!(hosts.cli(0, "link show cache").done()["to"]["address"], target.to_string());
     bob.submit("/do/link/remove?of=cache", "").done();
-    hosts.say(0, "link show cache").failed(3, "LINK_UNKNOWN");
+    hosts.cli(0, "link show cache").failed(3, "LINK_UNKNOWN");
     bob.submit("/do/server/checker?of=web-1", "").done();
-    assert_eq!(hosts.say(0, "health server show web-1").done()["spec"]["checker"], true);
+    assert_eq!(hosts.cli(0, "health server show web-1").done()["spec"]["checker"], true);
 
-    hosts.say(0, "node reload").done();
+    hosts.cli(0, "node reload").done();
     ann.submit("/do/workload/stop?of=api", "").done();
     assert_eq!(workload(hosts)["status"]["state"], "stopped");
     let lines = audit(hosts);
@@ -168,8 +168,8 @@ fn others_are_refused(hosts: &Hosts, operator: &Caller) {
     let after = workload(hosts);
     assert_eq!(after["changed"], before);
     assert_eq!(after["status"]["state"], "running");
-    hosts.say(0, "link show db").done();
-    assert_eq!(hosts.say(0, "health server show web-1").done()["spec"]["checker"], false);
+    hosts.cli(0, "link show db").done();
+    assert_eq!(hosts.cli(0, "health server show web-1").done()["spec"]["checker"], false);
     let lines = audit(hosts);
     assert!(!lines.contains("by the console"), "{lines}");
 }
@@ -177,7 +177,7 @@ fn others_are_refused(hosts: &Hosts, operator: &Caller) {
 fn a_stale_form_is_refused(hosts: &Hosts, operator: &Caller) {
     let address = "/do/workload/availability?of=api";
     let form = operator.open_form(address);
-    hosts.say(0, "workload set api --drain 1").done();
+    hosts.cli(0, "workload set api --drain 1").done();
     operator.post(address, &format!("{form}&drain=2")).refused(409, "PLAN_STALE");
     assert_eq!(workload(hosts)["spec"]["policy"]["drain_seconds"], 1);
 }
@@ -217,7 +217,7 @@ fn save_asks_for_confirmation_before_adding_unreliable_standby() {
     assert!(text.contains("cannot rely on a standby") && text.contains("AVAILABILITY_NOT_COPYABLE"), "{text}");
     operator.post("/answer", &format!("id={}&answer=", question["id"])).text();
     assert_eq!(saving.event("ended")["is_done"], false);
-    assert_eq!(hosts.say(0, "workload show db").done()["spec"]["on"], json!(["ams-1"]));
+    assert_eq!(hosts.cli(0, "workload show db").done()["spec"]["on"], json!(["ams-1"]));
 }
 
 #[test]
@@ -228,20 +228,20 @@ fn console_is_usable_by_keyboard_on_narrow_screen() {
     let mut cluster = cluster(3, "--on ams-1");
     let hosts = &mut cluster.0;
     hosts.join_as(1, "fra-1", "node");
-    hosts.say(0, "workload wait api").done();
-    hosts.say(0, "workload set api --env VERSION=2").done();
+    hosts.cli(0, "workload wait api").done();
+    hosts.cli(0, "workload set api --env VERSION=2").done();
     let url = operator_url(hosts, 0);
     eventually("the form offers the second node", || {
         Caller::at(&url).get("/do/workload/availability?of=api").text().contains("value=\"fra-1\"")
     });
     let mut operator = Operator::open(&url, PHONE);
-    operator.go("/workloads");
-    operator.go("/workloads/api");
+    operator.navigate("/workloads");
+    operator.navigate("/workloads/api");
 
     operator.open_form("workload/availability", "api");
     operator.tick("fra-1");
     operator.fill("failback", "300");
-    operator.sees("dialog[open] .same", "--on ams-1 --on fra-1 --failback 300");
+    operator.await_text("dialog[open] .same", "--on ams-1 --on fra-1 --failback 300");
     operator.press("check");
     let plan = operator.succeeded();
     assert!(plan.contains("fra-1"), "{plan}");
@@ -260,9 +260,9 @@ fn console_is_usable_by_keyboard_on_narrow_screen() {
     operator.roll_back("api");
     assert_eq!(workload(hosts)["status"]["revision"], 1);
 
-    operator.go("/");
+    operator.navigate("/");
     operator.add_relay(hosts, 2, "par-1");
-    assert_eq!(operator.browser.complaints(), [""; 0]);
+    assert_eq!(operator.browser.take_errors(), [""; 0]);
 
     a_reader_enters_a_token(hosts, &mut operator, &Caller::at(&url).console);
 }
@@ -271,18 +271,18 @@ fn a_reader_enters_a_token(hosts: &Hosts, reader: &mut Operator, console: &str) 
     const INPUT: &str = "dialog[open] .rights input";
     reader.browser.run("localStorage.clear()");
     reader.browser.open(&format!("{console}/workloads/api"));
-    reader.sees("header .operator", "read-only");
+    reader.await_text("header .operator", "read-only");
     reader.open_form("workload/stop", "api");
     reader.keys_at(INPUT, &token(hosts, "eve", "act"));
     reader.press("run");
-    reader.sees("dialog[open] .outcome", "This is not a valid token with the operate role");
+    reader.await_text("dialog[open] .outcome", "This is not a valid token with the operate role");
     assert_ne!(workload(hosts)["status"]["state"], "stopped");
 
     reader.keys_at(INPUT, &token(hosts, "bob", "operate"));
     reader.press("run");
     // Until this succeeds, the form still shows the rejection of the first token.
-    reader.sees("dialog[open] .outcome", "Done.");
-    reader.sees("header .operator", "bob");
+    reader.await_text("dialog[open] .outcome", "Done.");
+    reader.await_text("header .operator", "bob");
     assert_eq!(workload(hosts)["status"]["state"], "stopped");
     assert_eq!(reader.browser.run("return localStorage.length"), 0, "the token ends with its tab");
 }

@@ -25,17 +25,17 @@ fn remove_selects_node_by_name_never_by_id() {
             .count()
     };
     hosts.until(0, "control list", |list| voters(list) == 5);
-    let said = hosts.say(0, "node remove n5 --yes").failed(3, "NODE_UNKNOWN");
-    assert!(said.contains("IDs are not accepted here"), "{said}");
+    let output = hosts.cli(0, "node remove n5 --yes").failed(3, "NODE_UNKNOWN");
+    assert!(output.contains("IDs are not accepted here"), "{output}");
 
-    assert_eq!(hosts.say(4, "control remove n1 --yes").done()["node"], "n1");
+    assert_eq!(hosts.cli(4, "control remove n1 --yes").done()["node"], "n1");
     hosts.until(0, "node list", |list| names(list) == ["ams-1", "n2", "n3", "n4"]);
-    hosts.say(2, "leave --yes").done();
+    hosts.cli(2, "leave --yes").done();
     hosts.until(0, "node list", |list| names(list) == ["ams-1", "n3", "n4"]);
-    hosts.say(4, "node remove n3 --yes").done();
-    hosts.say(0, "node remove n4 --yes").done();
+    hosts.cli(4, "node remove n3 --yes").done();
+    hosts.cli(0, "node remove n4 --yes").done();
 
     // No node's name looks like an ID any more, and a script repeats its command.
-    hosts.say(0, "node remove n1 --yes").failed(3, "NODE_UNKNOWN");
+    hosts.cli(0, "node remove n1 --yes").failed(3, "NODE_UNKNOWN");
     hosts.until(0, "node list", |list| names(list) == ["ams-1"]);
 }

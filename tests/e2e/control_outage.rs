@@ -47,7 +47,7 @@ fn five_hosts() -> Hosts {
     }
     for host in [3, 4] {
         hosts.configure(host, "[workload]\nrun = \"on\"\n");
-        hosts.say(host, &Hosts::join(&hosts.token("node"), &format!("web-{host}"))).done();
+        hosts.cli(host, &Hosts::join(&hosts.token("node"), &format!("web-{host}"))).done();
         hosts.start(host);
     }
     hosts.until(0, "status", |status| status["relays"]["ready"] == 3);
@@ -58,8 +58,8 @@ fn five_hosts() -> Hosts {
 fn add_workload(hosts: &Hosts) -> u16 {
     let port = free_port();
     let options = format!("--on web-3 --on web-4 --port {port} --env PORT={port} --prove-after 1");
-    hosts.say(0, &format!("workload add api --run {} {options}", hosts.path("api").display())).done();
-    hosts.say(0, "workload wait api").done();
+    hosts.cli(0, &format!("workload add api --run {} {options}", hosts.path("api").display())).done();
+    hosts.cli(0, "workload wait api").done();
     port
 }
 
@@ -69,19 +69,19 @@ fn check_lists_hosts_that_should_become_relays() {
     add_workload(&hosts);
     let text = until_printed(&hosts, 0, "workload check api", "postroad node role web-4 relay");
     assert!(outage_forecast(&text).starts_with("it stops, because its lease would lose quorum (0 of 3"), "{text}");
-    hosts.say(0, "workload stop api").done();
+    hosts.cli(0, "workload stop api").done();
 }
 
 #[test]
 fn av50_strict_replica_survives_loss_of_all_control_nodes() {
     let mut hosts = five_hosts();
     for host in [3, 4] {
-        hosts.say(0, &format!("node role web-{host} relay --advertise {}", hosts.address(host))).done();
+        hosts.cli(0, &format!("node role web-{host} relay --advertise {}", hosts.address(host))).done();
     }
     hosts.until(0, "status", |status| status["relays"]["ready"] == 5);
     let port = add_workload(&hosts);
     let epoch = ask(port).expect("the replica answers");
-    let check = hosts.say(0, "workload check api").text;
+    let check = hosts.cli(0, "workload check api").text;
     for host in 0..3 {
         hosts.signal(host, Signal::KILL);
     }
@@ -98,8 +98,8 @@ fn plain_node_counts_only_own_links_and_reports_control_plane_outage() {
     add_workload(&hosts);
     let listen = free_port();
     let target = free_port();
-    hosts.say(0, &format!("link add db --from web-3=127.0.0.1:{listen} --to web-4=127.0.0.1:{target}")).done();
-    hosts.say(0, &format!("workload set api --from web-4=127.0.0.1:{}", free_port())).done();
+    hosts.cli(0, &format!("link add db --from web-3=127.0.0.1:{listen} --to web-4=127.0.0.1:{target}")).done();
+    hosts.cli(0, &format!("workload set api --from web-4=127.0.0.1:{}", free_port())).done();
     let has_both_kinds = |status: &serde_json::Value| status["links"].as_array().is_some_and(|links| links.len() > 1);
     assert_eq!(hosts.until(4, "status", has_both_kinds)["link_count"], 1);
     for host in 0..3 {
@@ -112,7 +112,7 @@ fn plain_node_counts_only_own_links_and_reports_control_plane_outage() {
 fn mh24_every_view_shows_age_of_stale_health_results() {
     let mut hosts = five_hosts();
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
-    hosts.say(0, &format!("health server add shop --address {} --route web", server.local_addr().unwrap())).done();
+    hosts.cli(0, &format!("health server add shop --address {} --route web", server.local_addr().unwrap())).done();
     assert!(!until_printed(&hosts, 3, "health route show web", " ok").contains("stale"));
     for host in [1, 2] {
         hosts.signal(host, Signal::KILL);
@@ -126,7 +126,7 @@ fn mh24_every_view_shows_age_of_stale_health_results() {
             until_printed(&hosts, host, line, "server health data is ");
         }
     }
-    assert!(hosts.say(3, "health route show web").done()["stale_seconds"].as_u64() >= Some(15));
+    assert!(hosts.cli(3, "health route show web").done()["stale_seconds"].as_u64() >= Some(15));
     hosts.start(1);
     for host in [0, 1, 3] {
         hosts.until(host, "health route show web", |route| route["stale_seconds"].is_null());

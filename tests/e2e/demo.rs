@@ -19,17 +19,17 @@ fn assert_no_huge_pages(temporary: &Path) {
     for (place, line) in processes {
         // Kernels before 5.0 do not report it.
         let status = fs::read_to_string(place.join("status")).unwrap_or_default();
-        let says = status.lines().find(|line| line.starts_with("THP_enabled:"));
-        assert!(says.is_none_or(|says| says.ends_with('0')), "{line}: {says:?}");
+        let setting = status.lines().find(|line| line.starts_with("THP_enabled:"));
+        assert!(setting.is_none_or(|setting| setting.ends_with('0')), "{line}: {setting:?}");
     }
 }
 
 /// Starts the demo and waits until its first node is the leader.
-fn begun(temporary: &Path) -> Child {
+fn start_demo(temporary: &Path) -> Child {
     let mut child = demo(temporary, &[]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let told = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let progress = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
     let mut heard = Vec::new();
-    for line in told {
+    for line in progress {
         heard.push(line);
         if heard.last().is_some_and(|line| line.contains("creates the cluster")) {
             assert_no_huge_pages(temporary);
@@ -43,12 +43,12 @@ fn begun(temporary: &Path) -> Child {
 #[test]
 fn ctrl_c_cleans_up_everything() {
     let temporary = tempfile::tempdir().unwrap();
-    let child = begun(temporary.path());
+    let child = start_demo(temporary.path());
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("interrupted by Ctrl-C"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(printed.contains("interrupted by Ctrl-C"), "{printed}");
     assert!(processes(temporary.path()).is_empty(), "left: {:?}", processes(temporary.path()));
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "its directory is left");
 }
@@ -56,7 +56,7 @@ fn ctrl_c_cleans_up_everything() {
 #[test]
 fn killed_demo_leaves_no_processes() {
     let temporary = tempfile::tempdir().unwrap();
-    let mut child = begun(temporary.path());
+    let mut child = start_demo(temporary.path());
     child.kill().unwrap();
     child.wait().unwrap();
     assert_all_gone(temporary.path());
@@ -67,13 +67,13 @@ fn demo_reports_long_stall_continues_and_fails_at_end() {
     let temporary = tempfile::tempdir().unwrap();
     let steps = ["--once", "--deaths", "1", "--drains", "0", "--reloads", "0", "--blocks", "0", "--takeovers", "0"];
     let mut child = demo(temporary.path(), &steps).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut told = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-    assert!(told.any(|line| line.contains("is killed")), "it has killed no relay");
+    let mut progress = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    assert!(progress.any(|line| line.contains("is killed")), "it has killed no relay");
     kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
     thread::sleep(Duration::from_secs(6));
     kill_process(Pid::from_child(&child), Signal::CONT).unwrap();
 
-    let rest = told.collect::<Vec<_>>().join("\n");
+    let rest = progress.collect::<Vec<_>>().join("\n");
     let output = child.wait_with_output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(rest.contains("that stall exceeded the limit") && rest.contains("All steps took"), "{rest}\n{errors}");

@@ -35,7 +35,7 @@ fn wait_until(browser: &mut Browser, condition: &str) {
         if found == true {
             return;
         }
-        assert!(found == false && Instant::now() < until, "{condition}: {found} {:?}", browser.complaints());
+        assert!(found == false && Instant::now() < until, "{condition}: {found} {:?}", browser.take_errors());
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -50,10 +50,10 @@ fn assert_picture_moves(browser: &mut Browser) {
 fn once_flag_measures_playback_gap_and_cleans_up() {
     let temporary = tempfile::tempdir().unwrap();
     let output = demo(temporary.path()).args(["--once", "--json"]).output().unwrap();
-    let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let data = &answer["data"];
-    assert!(output.status.success() && data["killed"] == "ams" && data["relay"] == "fra", "{answer:#}");
-    assert!(data["silence_ms"].as_u64() > Some(0), "{answer:#}");
+    let response: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let data = &response["data"];
+    assert!(output.status.success() && data["killed"] == "ams" && data["relay"] == "fra", "{response:#}");
+    assert!(data["silence_ms"].as_u64() > Some(0), "{response:#}");
     assert_eq!(temporary.path().read_dir().unwrap().count(), 0);
 }
 
@@ -64,15 +64,17 @@ fn video_plays_in_browser_before_and_after_relay_is_killed() {
     let temporary = tempfile::tempdir().unwrap();
     let mut browser = Browser::start();
     let mut running = Process::start("the demo", &mut demo(temporary.path()), &temporary.path().join("log")).unwrap();
-    let page = running.says(WITHIN, |said| Some(said.split_once("http://")?.1.split_once('/')?.0.to_owned())).unwrap();
+    let page = running
+        .await_output(WITHIN, |output| Some(output.split_once("http://")?.1.split_once('/')?.0.to_owned()))
+        .unwrap();
 
     // Another site cannot kill a relay, even if its name resolves to this host.
     for host in [page.as_str(), "example.org"] {
         let mut stream = TcpStream::connect(&page).unwrap();
-        let mut answer = String::new();
+        let mut response = String::new();
         write!(stream, "POST /kill HTTP/1.0\r\nHost: {host}\r\nOrigin: http://example.org\r\n\r\n").unwrap();
-        stream.read_to_string(&mut answer).unwrap();
-        assert!(answer.contains("403 Forbidden"), "{answer}");
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.contains("403 Forbidden"), "{response}");
     }
 
     browser.mode(Mode { dark: true, width: 1200, height: 780 });
@@ -84,6 +86,6 @@ fn video_plays_in_browser_before_and_after_relay_is_killed() {
         "$('kill').click(), $('relay').value == 'fra' && $('reason').innerText.includes('ams is')",
     );
     assert_picture_moves(&mut browser);
-    browser.picture(&paths::cache().join("demo-media.png"));
-    assert_eq!(browser.complaints(), Vec::<String>::new());
+    browser.write_screenshot(&paths::cache().join("demo-media.png"));
+    assert_eq!(browser.take_errors(), Vec::<String>::new());
 }

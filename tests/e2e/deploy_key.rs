@@ -17,7 +17,7 @@ fn deploy_key_cannot_access_other_routes_or_workloads() {
     hosts.configure(0, "[workload]\nrun = \"on\"\n");
     hosts.init_cluster();
     for name in ["shop", "vault"] {
-        hosts.say(0, &format!("workload add {name} --run /bin/true --on ams-1 --detach")).done();
+        hosts.cli(0, &format!("workload add {name} --run /bin/true --on ams-1 --detach")).done();
     }
     let mut command = hosts.command(0, &["connect", "--key", "ci", "--workload", "shop"]);
     let mut bridge = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -31,9 +31,9 @@ fn deploy_key_cannot_access_other_routes_or_workloads() {
         let head: Vec<String> =
             output.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
-        let mut answer = vec![0; length.parse().unwrap()];
-        output.read_exact(&mut answer).unwrap();
-        serde_json::from_slice(&answer).unwrap()
+        let mut response = vec![0; length.parse().unwrap()];
+        output.read_exact(&mut response).unwrap();
+        serde_json::from_slice(&response).unwrap()
     };
 
     let mut open = Vec::new();

@@ -40,8 +40,8 @@ fn proven() -> (Hosts, String) {
     hosts.start(0);
     hosts.until(0, "control list", |control| control["leader"].is_u64());
     let flags = "--on ams-1 --mode available --drain 0 --env VERSION=1 --reload-signal HUP --prove-after 1 --detach";
-    hosts.say(0, &format!("workload add api --run {} {flags}", hosts.path("api").display())).done();
-    ended(hosts.say(0, "workload wait api"), 0, "done");
+    hosts.cli(0, &format!("workload add api --run {} {flags}", hosts.path("api").display())).done();
+    ended(hosts.cli(0, "workload wait api"), 0, "done");
     (hosts, console)
 }
 
@@ -55,7 +55,7 @@ fn ended(output: CommandOutput, exit: i32, outcome: &str) -> Value {
 #[test]
 fn failed_rollout_is_reported_until_operator_accepts_it() {
     let (hosts, console) = proven();
-    hosts.say(0, "workload rollback api").failed(3, "WORKLOAD_NO_PROVEN_REVISION");
+    hosts.cli(0, "workload rollback api").failed(3, "WORKLOAD_NO_PROVEN_REVISION");
     let failed = hosts.command(0, &["workload", "set", "api", "--env", "VERSION=bad", "--prove-after", "600"]).output();
     let failed = failed.unwrap();
     let text = String::from_utf8_lossy(&failed.stdout);
@@ -70,10 +70,10 @@ fn failed_rollout_is_reported_until_operator_accepts_it() {
     ] {
         assert!(text.contains(part), "{part:?} is not in\n{text}");
     }
-    assert_eq!(ended(hosts.say(0, "workload wait api"), 1, "failed")["rollout"]["error"]["node"], "ams-1");
+    assert_eq!(ended(hosts.cli(0, "workload wait api"), 1, "failed")["rollout"]["error"]["node"], "ams-1");
 
     // Every node can read the status, so it includes the failure but not the output.
-    let status = hosts.say(0, "status").text;
+    let status = hosts.cli(0, "status").text;
     assert!(status.contains("WORKLOAD_ROLLOUT_FAILED") && !status.contains("no database"), "{status}");
     let page = |path| request(&console, "GET", path, "").2;
     let rollouts = page("/rollouts/api");
@@ -90,28 +90,28 @@ fn failed_rollout_is_reported_until_operator_accepts_it() {
         .all(|line| metrics.contains(&format!("postroad_workload_{line}")))
     });
 
-    hosts.say(0, "workload rollback api 2").failed(3, "WORKLOAD_NO_PROVEN_REVISION");
-    hosts.say(0, "workload rollback api 9").failed(3, "WORKLOAD_REVISION_UNKNOWN");
-    assert_eq!(ended(hosts.say(0, "workload rollback api"), 0, "done")["status"]["revision"], 1);
-    assert!(!hosts.say(0, "status").text.contains("WORKLOAD_ROLLOUT_FAILED"));
+    hosts.cli(0, "workload rollback api 2").failed(3, "WORKLOAD_NO_PROVEN_REVISION");
+    hosts.cli(0, "workload rollback api 9").failed(3, "WORKLOAD_REVISION_UNKNOWN");
+    assert_eq!(ended(hosts.cli(0, "workload rollback api"), 0, "done")["status"]["revision"], 1);
+    assert!(!hosts.cli(0, "status").text.contains("WORKLOAD_ROLLOUT_FAILED"));
 
-    let good = ended(hosts.say(0, "workload set api --env VERSION=3 --prove-after 1"), 0, "done");
+    let good = ended(hosts.cli(0, "workload set api --env VERSION=3 --prove-after 1"), 0, "done");
     assert_eq!(good["status"]["copies"][0]["revision"], 3, "{good}");
     eventually("the program handles its signal", || hosts.path("ready-3").exists());
-    let reloaded = hosts.say(0, "workload reload api").done();
+    let reloaded = hosts.cli(0, "workload reload api").done();
     assert_eq!(reloaded["status"]["copies"][0]["epoch"], good["status"]["copies"][0]["epoch"]);
     eventually("the program has reloaded", || {
         fs::read_to_string(hosts.path("reloaded")).is_ok_and(|text| text == "3\n")
     });
 
-    let back = ended(hosts.say(0, "workload rollback api"), 0, "done");
+    let back = ended(hosts.cli(0, "workload rollback api"), 0, "done");
     assert_eq!(back["spec"]["program"]["environment"]["VERSION"], "1");
-    let history = hosts.say(0, "workload history api").done();
+    let history = hosts.cli(0, "workload history api").done();
     assert_eq!((&history["current"], &history["rollouts"][1]["output"]), (&1.into(), &"<i>no database</i>".into()));
     let table = hosts.command(0, &["workload", "history", "api"]).output().unwrap().stdout;
     let table = String::from_utf8_lossy(&table);
     assert!(["current, proven", "failed", "env VERSION=bad"].iter().all(|part| table.contains(part)), "{table}");
-    hosts.say(0, "workload stop api").done();
+    hosts.cli(0, "workload stop api").done();
 }
 
 // AV-6
@@ -123,9 +123,9 @@ fn distinguishes_timeout_interruption_later_change_and_stop() {
     let (hosts, _) = proven();
     let is_on_trial =
         |revision: u32| hosts.until(0, "workload show api", |shown| shown["status"]["revision"] == revision);
-    let detached = ended(hosts.say(0, "workload set api --env VERSION=2 --prove-after 600 --detach"), 0, "detached");
+    let detached = ended(hosts.cli(0, "workload set api --env VERSION=2 --prove-after 600 --detach"), 0, "detached");
     // Repeating the same command must not be mistaken for a success.
-    let again = ended(hosts.say(0, "workload set api --env VERSION=2 --timeout 1"), 5, "timed-out");
+    let again = ended(hosts.cli(0, "workload set api --env VERSION=2 --timeout 1"), 5, "timed-out");
     assert_eq!((&again["rollout"]["id"], &again["rollout"]["state"]), (&detached["rollout"]["id"], &"proving".into()));
 
     let progress = hosts.path("progress");
@@ -141,8 +141,12 @@ fn distinguishes_timeout_interruption_later_change_and_stop() {
         Some(waits)
     } else {
         let interrupted = waits.wait_with_output().unwrap();
-        let said: Value = serde_json::from_slice(&interrupted.stdout).unwrap_or_default();
-        assert_eq!((interrupted.status.signal(), &said["data"]["outcome"]), (Some(2), &"interrupted".into()), "{said}");
+        let output: Value = serde_json::from_slice(&interrupted.stdout).unwrap_or_default();
+        assert_eq!(
+            (interrupted.status.signal(), &output["data"]["outcome"]),
+            (Some(2), &"interrupted".into()),
+            "{output}"
+        );
         None
     };
 
@@ -154,7 +158,7 @@ fn distinguishes_timeout_interruption_later_change_and_stop() {
     let fourth = hosts.begin(0, "workload set api --env VERSION=4 --timeout 90");
     assert_eq!(ended(third.end(), 3, "superseded")["rollout"]["revision"], 3);
     eventually("the command follows", || fourth.progress().contains("revision 4 is on trial"));
-    hosts.say(0, "workload stop api").done();
+    hosts.cli(0, "workload stop api").done();
     ended(fourth.end(), 3, "stopped");
-    ended(hosts.say(0, "workload set api --env VERSION=5"), 0, "deferred");
+    ended(hosts.cli(0, "workload set api --env VERSION=5"), 0, "deferred");
 }

@@ -38,11 +38,11 @@ fn bundle_includes_logs_of_affected_nodes_and_works_when_node_is_down() {
     hosts.init_cluster();
     let relay = format!("{} --advertise {}", Hosts::join(&hosts.token("relay"), "fra-1"), hosts.address(FRA));
     for (host, join) in [(FRA, relay), (WEB, Hosts::join(&hosts.token("node"), "web-1"))] {
-        hosts.say(host, &join).done();
+        hosts.cli(host, &join).done();
         hosts.start(host);
     }
     fs::write(hosts.path("value"), SECRET).unwrap();
-    hosts.say(AMS, &format!("secret set password --file {}", hosts.path("value").display())).done();
+    hosts.cli(AMS, &format!("secret set password --file {}", hosts.path("value").display())).done();
     eventually("the ingress listens", || hosts.log(WEB).contains("accepting HTTP requests"));
     request(&http, "GET", &format!("/reset/{SECRET}"), "");
     eventually("the request is logged", || hosts.log(WEB).contains(SECRET));

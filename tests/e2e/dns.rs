@@ -316,7 +316,7 @@ fn node_serves_its_zone() {
     };
     for wrong in ["ns1.fleet.example", "192.0.2.1", "a b"] {
         hosts.configure(0, &served_by(wrong));
-        assert!(hosts.say(0, "config check").failed(3, "HEALTH_DNS_INCOMPLETE").contains(wrong));
+        assert!(hosts.cli(0, "config check").failed(3, "HEALTH_DNS_INCOMPLETE").contains(wrong));
     }
     hosts.configure(0, &served_by("ns1.example., ns2.example"));
     hosts.init_cluster();
@@ -326,7 +326,7 @@ fn node_serves_its_zone() {
     assert!(dig(unused, &["+tcp", "fleet.example", "SOA"])[0].starts_with("ns1.example. "));
     let web = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     hosts
-        .say(
+        .cli(
             0,
             &format!("health server add web-1 --address localhost:{} --route web", web.local_addr().unwrap().port()),
         )

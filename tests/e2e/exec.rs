@@ -24,7 +24,7 @@ fn two_hosts() -> Processes {
     let mut hosts = Hosts::new(2);
     (0..2).for_each(|host| hosts.configure(host, "[workload]\nrun = \"on\"\n"));
     hosts.init_cluster();
-    hosts.say(1, &Hosts::join(&hosts.token("node"), NAMES[1])).done();
+    hosts.cli(1, &Hosts::join(&hosts.token("node"), NAMES[1])).done();
     hosts.start(1);
     Processes(hosts)
 }
@@ -36,7 +36,7 @@ fn exec_runs_command_in_context_of_process_replica() {
     let directory = tempfile::tempdir().unwrap();
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(hosts.path("value"), "hush").unwrap();
-    hosts.say(0, &format!("secret set key --file {}", hosts.path("value").display())).done();
+    hosts.cli(0, &format!("secret set key --file {}", hosts.path("value").display())).done();
     let user = if geteuid().is_root() { 65_534 } else { geteuid().as_raw() };
     let workdir = directory.path().display();
     let flags =
@@ -46,28 +46,28 @@ fn exec_runs_command_in_context_of_process_replica() {
     let streams = Streams { hosts, from: 0, line: "exec app" };
     let script = "echo $(id -u) $PWD $COLOUR $KEY $(cat /dev/stdin); cmp /proc/1/cgroup /proc/self/cgroup >/dev/stderr";
     for flags in ["", "-i"] {
-        assert_eq!(streams.says(flags, script), format!("{user} {workdir} red hush\n"));
+        assert_eq!(streams.output_of(flags, script), format!("{user} {workdir} red hush\n"));
     }
     streams.behave_as_with_docker();
-    assert!(hosts.say(0, "audit").done().to_string().contains("`no-such-program` is run in workload app on fra-1"));
+    assert!(hosts.cli(0, "audit").done().to_string().contains("`no-such-program` is run in workload app on fra-1"));
     let one_off = Streams { line: "run app", ..streams };
-    assert_eq!(one_off.says("", "echo $(id -u) $PWD $COLOUR $KEY"), format!("{user} {workdir} red hush\n"));
+    assert_eq!(one_off.output_of("", "echo $(id -u) $PWD $COLOUR $KEY"), format!("{user} {workdir} red hush\n"));
     one_off.behave_as_with_docker();
     assert_eq!(one_off.shell("", "exit 77").output().unwrap().status.code(), Some(77));
-    hosts.say(0, "workload run app").failed(2, "USAGE");
-    hosts.say(1, "workload exec app -i -- true").failed(3, "NOT_CONTROL");
-    hosts.say(0, "workload exec app -i --service db -- true").failed(2, "USAGE");
-    hosts.say(0, "workload exec app -i --timeout 9 -- true").failed(2, "USAGE");
-    assert!(hosts.say(0, "workload exec app -i -- nothing").failed(1, "EXEC_FAILED").contains("could not run nothing"));
+    hosts.cli(0, "workload run app").failed(2, "USAGE");
+    hosts.cli(1, "workload exec app -i -- true").failed(3, "NOT_CONTROL");
+    hosts.cli(0, "workload exec app -i --service db -- true").failed(2, "USAGE");
+    hosts.cli(0, "workload exec app -i --timeout 9 -- true").failed(2, "USAGE");
+    assert!(hosts.cli(0, "workload exec app -i -- nothing").failed(1, "EXEC_FAILED").contains("could not run nothing"));
 
     // Without `-i` and `-t`, the command behaves as it does for containers.
-    let failed = hosts.say(0, "workload exec app -- head -c 99999 /dev/zero /absent");
+    let failed = hosts.cli(0, "workload exec app -- head -c 99999 /dev/zero /absent");
     let data = &failed.json["data"];
     assert_eq!((failed.exit, &data["exit_code"], &data["is_cut"]), (1, &json!(1), &json!(true)), "{}", data["stderr"]);
-    assert_eq!(hosts.say(0, "workload exec app --timeout 1 -- sleep 600").exit, 5);
-    assert_eq!(streams.says("", "sleep 600 & echo left"), "left\n", "what it leaves behind is not waited for");
+    assert_eq!(hosts.cli(0, "workload exec app --timeout 1 -- sleep 600").exit, 5);
+    assert_eq!(streams.output_of("", "sleep 600 & echo left"), "left\n", "what it leaves behind is not waited for");
 
-    let (child, mark) = streams.stubborn("-i");
+    let (child, mark) = streams.start_ignoring_signals("-i");
     cluster.0.signal(1, Signal::KILL);
     mark.ends();
     let cut = child.wait_with_output().unwrap();
@@ -77,8 +77,8 @@ fn exec_runs_command_in_context_of_process_replica() {
     cluster.0.start(1);
     let hosts = &cluster.0;
     hosts.until(0, "workload exec app -i -- true", |_| true);
-    let (child, mark) = Streams { hosts, from: 0, line: "exec app" }.stubborn("-t");
-    hosts.say(0, "workload stop app").done();
+    let (child, mark) = Streams { hosts, from: 0, line: "exec app" }.start_ignoring_signals("-t");
+    hosts.cli(0, "workload stop app").done();
     mark.ends();
     assert_eq!(child.wait_with_output().unwrap().status.code(), Some(137));
 }
@@ -124,7 +124,7 @@ fn the_output_of_all_replicas_is_merged_by_time() {
     cluster.add("app", "/bin/sleep 600", "--on ams-1 --on fra-1 --replicas 2");
     let write = |host: usize, text: &str| {
         let streams = Streams { hosts, from: 0, line: "exec app" };
-        streams.says(&format!("--on {}", NAMES[host]), &format!("echo {text} >/proc/$(pgrep -x sleep)/fd/1"));
+        streams.output_of(&format!("--on {}", NAMES[host]), &format!("echo {text} >/proc/$(pgrep -x sleep)/fd/1"));
         let is_there = |data: &Value| data["logs"][0]["lines"] == json!([text]) && data["logs"][0]["times"][0].is_u64();
         let line = format!("workload logs app --on {} --lines 1", NAMES[host]);
         hosts.until(0, &line, is_there)["logs"][0]["times"][0].as_u64().unwrap()
@@ -141,7 +141,7 @@ fn the_output_of_all_replicas_is_merged_by_time() {
     let third = third.format(&time::format_description::well_known::Rfc3339).unwrap();
     assert_eq!(text(&["--since", &third]), "fra-1: three\nams-1: four\n");
     assert!(text(&["--since", "1h"]).starts_with(&format!("{all}warning: --since skipped lines")));
-    hosts.say(0, "workload logs app --service web").failed(2, "USAGE");
+    hosts.cli(0, "workload logs app --service web").failed(2, "USAGE");
 
     let mut following = logs(&["--follow", "--lines", "1"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(following.stdout.take().unwrap()).lines().map(Result::unwrap);

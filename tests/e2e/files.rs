@@ -32,7 +32,7 @@ fn fleet() -> Hosts {
 }
 
 /// Runs a command on the control node. The line is split into words as a shell would split it.
-fn say(hosts: &Hosts, line: &str) -> CommandOutput {
+fn cli(hosts: &Hosts, line: &str) -> CommandOutput {
     let words = shlex::split(&filled(line)).unwrap();
     let words: Vec<&str> = ["--json"].into_iter().chain(words.iter().map(String::as_str)).collect();
     let output = hosts.command(0, &words).current_dir(hosts.path("")).output().unwrap();
@@ -82,9 +82,9 @@ fn planned(output: &CommandOutput) -> Vec<String> {
 
 /// Returns the audit entries that were caused by commands. The cluster may add its own entries at any time.
 fn audit(hosts: &Hosts) -> Vec<Value> {
-    let mut entries = say(hosts, "audit").done()["lines"].as_array().unwrap().clone();
+    let mut entries = cli(hosts, "audit").done()["lines"].as_array().unwrap().clone();
     entries.retain(|entry| entry["by"] == "ams-1" && !entry["action"].as_str().unwrap().starts_with("relay "));
-    assert!(!entries.is_empty(), "{}", say(hosts, "audit").text);
+    assert!(!entries.is_empty(), "{}", cli(hosts, "audit").text);
     entries
 }
 
@@ -112,7 +112,7 @@ fn configuration(hosts: &Hosts) -> Value {
             _ => {}
         }
     }
-    let of = |line: &str| say(hosts, line).done();
+    let of = |line: &str| cli(hosts, line).done();
     let lists = ["link list", "balancer list", "health server list", "setting list"].map(of);
     let workloads = ["api", "job"].map(|name| of(&format!("workload show {name}"))["spec"].clone());
     let mut all = json!([lists, workloads, of("media show")["table"], of("certificate list")["directory"]]);
@@ -149,10 +149,10 @@ fn export_recreates_fleet_on_new_cluster_and_apply_is_idempotent() {
         ),
         "workload add job --run '/bin/sleep 600' --on any --replicas 2 --detach",
     ] {
-        say(&old, line).done();
+        cli(&old, line).done();
     }
 
-    let needs = say(&old, "export fleet").done()["needs"].clone();
+    let needs = cli(&old, "export fleet").done()["needs"].clone();
     assert_eq!((&needs["secrets"], &needs["nodes"]), (&json!(["password"]), &json!(["ams-1", "fra-1", "par-1"])));
     let files = tree(&old.path("fleet"));
     assert_eq!(files.len(), 11, "{files:#?}");
@@ -162,10 +162,10 @@ fn export_recreates_fleet_on_new_cluster_and_apply_is_idempotent() {
     );
     assert_eq!(read(&old, "fleet/links/db.toml"), filled(&link));
     assert!(read(&old, "fleet/workloads/api.toml").contains("memory = \"512M\"\n"));
-    assert_eq!(say(&old, "plan fleet --prune").done()["changes"], json!([]));
+    assert_eq!(cli(&old, "plan fleet --prune").done()["changes"], json!([]));
     // An exported workload file also works with the existing `workload apply` command.
     let before = audit(&old);
-    say(&old, "workload apply fleet/workloads/job.toml --detach").done();
+    cli(&old, "workload apply fleet/workloads/job.toml --detach").done();
     assert_eq!(audit(&old), before);
     let expected = configuration(&old);
     drop(old);
@@ -174,26 +174,26 @@ fn export_recreates_fleet_on_new_cluster_and_apply_is_idempotent() {
         write(&new, &format!("fleet/{}", path.display()), text);
     }
     let before = audit(&new);
-    let refusal = say(&new, "apply fleet --yes").failed(1, "CONFIG_INVALID");
+    let refusal = cli(&new, "apply fleet --yes").failed(1, "CONFIG_INVALID");
     assert!(refusal.contains("api.toml:") && refusal.contains("postroad secret set password"), "{refusal}");
     assert_eq!(audit(&new), before);
     set_secret(&new, "password");
-    assert_eq!(planned(&say(&new, "plan fleet")).len(), 12);
-    assert_eq!(say(&new, "apply fleet --yes --detach").done()["applied"], 12);
+    assert_eq!(planned(&cli(&new, "plan fleet")).len(), 12);
+    assert_eq!(cli(&new, "apply fleet --yes --detach").done()["applied"], 12);
     assert_eq!(configuration(&new), expected);
-    say(&new, "export again").done();
+    cli(&new, "export again").done();
     assert_eq!(tree(&new.path("again")), files);
 
     let before = audit(&new);
-    assert_eq!(say(&new, "apply fleet --prune").done()["applied"], 0);
+    assert_eq!(cli(&new, "apply fleet --prune").done()["applied"], 0);
     assert_eq!(audit(&new), before);
     // Changing another option sends the multi-line variable back unchanged.
     for seconds in [4, 3] {
-        say(&new, &format!("workload set api --stop-timeout {seconds} --detach")).done();
+        cli(&new, &format!("workload set api --stop-timeout {seconds} --detach")).done();
     }
-    assert_eq!(say(&new, "plan fleet").done()["changes"], json!([]));
+    assert_eq!(cli(&new, "plan fleet").done()["changes"], json!([]));
     // Other nodes only know part of the state, and `--prune` with such an export would remove the rest.
-    assert_eq!(new.say(1, &format!("export {}", new.path("part").display())).exit, 3);
+    assert_eq!(new.cli(1, &format!("export {}", new.path("part").display())).exit, 3);
     assert!(!new.path("part").exists());
 }
 
@@ -212,47 +212,47 @@ fn apply_runs_only_reviewed_plan_and_removes_only_on_request() {
     write(&hosts, "f/cluster.toml", "[settings]\nflow_wait_seconds = 90\n");
     let job = "[workload]\nname = \"job\"\nrun = \"/bin/sleep 600\"\non = \"fra-1\"\n[secret_env]\nA = \"password\"\n";
     write(&hosts, "f/workloads/job.toml", job);
-    let id = |line: &str| say(&hosts, line).json["data"]["plan"].as_str().unwrap().to_owned();
+    let id = |line: &str| cli(&hosts, line).json["data"]["plan"].as_str().unwrap().to_owned();
     let reviewed = id("plan f");
-    say(&hosts, "apply f").failed(3, "NOT_CONFIRMED");
+    cli(&hosts, "apply f").failed(3, "NOT_CONFIRMED");
 
-    say(&hosts, "setting set flow_wait_seconds 70").done();
+    cli(&hosts, "setting set flow_wait_seconds 70").done();
     let before = audit(&hosts);
-    let hint = say(&hosts, &format!("apply f --yes --plan {reviewed}")).failed(3, "PLAN_STALE");
+    let hint = cli(&hosts, &format!("apply f --yes --plan {reviewed}")).failed(3, "PLAN_STALE");
     assert!(hint.contains("postroad plan f"), "{hint}");
     let reviewed = id("plan f");
     write(&hosts, "f/cluster.toml", "[settings]\nflow_wait_seconds = 91\n");
-    say(&hosts, &format!("apply f --yes --plan {reviewed}")).failed(3, "PLAN_STALE");
+    cli(&hosts, &format!("apply f --yes --plan {reviewed}")).failed(3, "PLAN_STALE");
     assert_eq!(audit(&hosts), before);
     // Items that the plan does not touch may change, and a repeated job succeeds.
     let reviewed = id("plan f");
-    say(&hosts, "health server add other --address 127.0.0.1:CLOSED").done();
+    cli(&hosts, "health server add other --address 127.0.0.1:CLOSED").done();
     for applied in [3, 0] {
-        assert_eq!(say(&hosts, &format!("apply f --yes --plan {reviewed}")).done()["applied"], applied);
+        assert_eq!(cli(&hosts, &format!("apply f --yes --plan {reviewed}")).done()["applied"], applied);
     }
-    assert_eq!(say(&hosts, "plan f").done()["kept"], json!([{ "kind": "server", "name": "other" }]));
+    assert_eq!(cli(&hosts, "plan f").done()["kept"], json!([{ "kind": "server", "name": "other" }]));
 
     // The new link needs the old link's port, so the old link is removed first.
     for name in ["links/db.toml", "workloads/job.toml", "cluster.toml"] {
         fs::remove_file(hosts.path("f").join(name)).unwrap();
     }
     write(&hosts, "f/links/pg.toml", link("pg", port));
-    assert!(say(&hosts, "plan f").failed(1, "CONFIG_INVALID").contains("pg.toml:5:9: from.fra-1"));
+    assert!(cli(&hosts, "plan f").failed(1, "CONFIG_INVALID").contains("pg.toml:5:9: from.fra-1"));
     let order = ["remove workload job", "remove server other", "remove link db", "add link pg"];
-    assert_eq!(planned(&say(&hosts, "plan f --prune")), [&order[..], &["remove setting flow_wait_seconds"]].concat());
-    assert!(say(&hosts, "apply f --prune").failed(3, "NOT_CONFIRMED").contains("removes workload job, server other"));
-    say(&hosts, "apply f --prune --yes").done();
-    assert_eq!(say(&hosts, "workload list").done()["workloads"], json!([]));
-    assert_eq!(say(&hosts, "secret list").done()["secrets"][0]["name"], "password");
-    assert_eq!(say(&hosts, "setting show flow_wait_seconds").done()["value"], 60);
+    assert_eq!(planned(&cli(&hosts, "plan f --prune")), [&order[..], &["remove setting flow_wait_seconds"]].concat());
+    assert!(cli(&hosts, "apply f --prune").failed(3, "NOT_CONFIRMED").contains("removes workload job, server other"));
+    cli(&hosts, "apply f --prune --yes").done();
+    assert_eq!(cli(&hosts, "workload list").done()["workloads"], json!([]));
+    assert_eq!(cli(&hosts, "secret list").done()["secrets"][0]["name"], "password");
+    assert_eq!(cli(&hosts, "setting show flow_wait_seconds").done()["value"], 60);
 
     // Neither an empty directory nor a mistyped folder name is treated as an empty cluster.
     fs::create_dir(hosts.path("empty")).unwrap();
-    say(&hosts, "apply empty --prune --yes").failed(1, "CONFIG_UNREADABLE");
+    cli(&hosts, "apply empty --prune --yes").failed(1, "CONFIG_UNREADABLE");
     write(&hosts, "f/cluster.toml", "");
     fs::rename(hosts.path("f/links"), hosts.path("f/link")).unwrap();
-    assert!(say(&hosts, "apply f --prune --yes").failed(1, "CONFIG_INVALID").contains("did you mean links?"));
-    say(&hosts, "link show pg").done();
+    assert!(cli(&hosts, "apply f --prune --yes").failed(1, "CONFIG_INVALID").contains("did you mean links?"));
+    cli(&hosts, "link show pg").done();
 }
 
 fn write_workload(hosts: &Hosts, name: &str, run: &str) {
@@ -265,7 +265,7 @@ fn new_workloads_start_concurrently_and_nothing_starts_after_failure() {
     let hosts = fleet();
     write_workload(&hosts, "a", "/bin/sleep 600");
     write_workload(&hosts, "b", "/bin/sleep 600");
-    let output = say(&hosts, "apply f --yes");
+    let output = cli(&hosts, "apply f --yes");
     let at = |line: &str| output.text.find(line).unwrap_or_else(|| panic!("no {line:?} in {}", output.text));
     assert!(at("workload b added") < at("workload a is running on"), "{}", output.text);
     assert_eq!(output.done()["applied"], 2);
@@ -277,7 +277,7 @@ fn new_workloads_start_concurrently_and_nothing_starts_after_failure() {
     let port = free_ports(1)[0];
     let text = format!("[workload]\nname = \"e\"\nrun = \"{missing}\"\nport = {port}\non = \"fra-1, par-1\"\n");
     write(&hosts, "f/workloads/e.toml", text);
-    say(&hosts, "health server add other --address 127.0.0.1:CLOSED").done();
+    cli(&hosts, "health server add other --address 127.0.0.1:CLOSED").done();
     let files = hosts.path("f").display().to_string();
     let output = hosts.command(0, &["apply", files.as_str(), "--yes", "--prune"]).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
@@ -287,8 +287,8 @@ fn new_workloads_start_concurrently_and_nothing_starts_after_failure() {
          confirmed to be running: e. Run it again to resume"
     );
     assert!(text.contains("workload d is running on") && text.contains(&stop), "{text}");
-    assert_eq!(planned(&say(&hosts, "plan f --prune")), ["remove server other"]);
-    let again = say(&hosts, "apply f --yes --prune");
+    assert_eq!(planned(&cli(&hosts, "plan f --prune")), ["remove server other"]);
+    let again = cli(&hosts, "apply f --yes --prune");
     let warnings = again.json["warnings"].to_string();
     assert!(warnings.contains("workload e matches its file, but is down"), "{warnings}");
     assert!(!warnings.contains("workload d"), "{warnings}");
@@ -341,7 +341,7 @@ fn error_in_any_file_reports_line_and_key_and_nothing_is_applied() {
         ("media.toml", "mode = \"fast\"\n".to_owned(), "media.toml:1:"),
     ] {
         write(&hosts, &format!("f/{file}"), filled(&text));
-        let output = say(&hosts, "apply f --yes");
+        let output = cli(&hosts, "apply f --yes");
         let message = output.json["error"]["message"].as_str().unwrap_or_default().to_owned();
         assert!(message.contains(expected), "{expected}: {}", output.text);
         output.failed(1, "CONFIG_INVALID");
@@ -356,7 +356,7 @@ fn accepts_manually_edited_files_and_export_preserves_edits() {
     let port = free_ports(1)[0];
     let plain = link("db", port);
     write(&hosts, "f/links/db.toml", &plain);
-    say(&hosts, "apply f --yes").done();
+    cli(&hosts, "apply f --yes").done();
     for name in [
         "db.toml~",
         ".db.toml.swp",
@@ -378,20 +378,20 @@ fn accepts_manually_edited_files_and_export_preserves_edits() {
         windows.into_bytes(),
     ] {
         write(&hosts, "f/links/db.toml", &bytes);
-        say(&hosts, "plan f --prune").done();
-        say(&hosts, "export f").done();
+        cli(&hosts, "plan f --prune").done();
+        cli(&hosts, "export f").done();
         assert_eq!(fs::read(hosts.path("f/links/db.toml")).unwrap(), bytes);
     }
 
     let edited = plain.replace("[from]", "spread = 3 # for the night\n[from]").replace('\n', "\r\n");
     write(&hosts, "f/links/db.toml", &edited);
     write(&hosts, "f/links/new.toml", link("new", 1));
-    say(&hosts, "link set db --spread 4 --reserved on").done();
-    say(&hosts, "setting set health_quorum 4").done();
+    cli(&hosts, "link set db --spread 4 --reserved on").done();
+    cli(&hosts, "setting set health_quorum 4").done();
     let settings = read(&hosts, "f/cluster.toml");
-    say(&hosts, "export f").failed(3, "NOT_CONFIRMED");
+    cli(&hosts, "export f").failed(3, "NOT_CONFIRMED");
     assert_eq!((read(&hosts, "f/links/db.toml"), read(&hosts, "f/cluster.toml")), (edited.clone(), settings.clone()));
-    let output = say(&hosts, "export f --yes");
+    let output = cli(&hosts, "export f --yes");
     assert!(
         output.json["warnings"][0].as_str().unwrap().contains("link new does not exist in the cluster"),
         "{}",
@@ -400,5 +400,5 @@ fn accepts_manually_edited_files_and_export_preserves_edits() {
     let expected = edited.replace("3 # for the night", "4 # for the night\r\nreserved = true");
     assert_eq!(read(&hosts, "f/links/db.toml"), expected);
     assert_eq!(read(&hosts, "f/cluster.toml"), settings + "health_quorum = 4\n");
-    assert_eq!(planned(&say(&hosts, "plan f")), ["add link new"]);
+    assert_eq!(planned(&cli(&hosts, "plan f")), ["add link new"]);
 }

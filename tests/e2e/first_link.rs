@@ -68,18 +68,18 @@ fn steps(page: &str) -> Vec<Step> {
 }
 
 /// Returns whether a line matches the line on the page, ignoring indentation.
-fn fits(shown: &str, line: &str) -> bool {
+fn matches_page(shown: &str, line: &str) -> bool {
     let shown = shown.trim();
     let line = line.trim();
     let Some((start, rest)) = shown.split_once('…') else { return shown == line };
     let Some(line) = line.strip_prefix(start) else { return false };
-    (0..=line.len()).filter_map(|at| line.get(at..)).any(|tail| fits(rest, tail))
+    (0..=line.len()).filter_map(|at| line.get(at..)).any(|tail| matches_page(rest, tail))
 }
 
 /// Returns whether the output contains the page's lines in order.
 fn shows(output: &str, shown: &[String]) -> bool {
     let mut lines = output.lines();
-    shown.iter().filter(|shown| shown.trim() != "…").all(|shown| lines.any(|line| fits(shown, line)))
+    shown.iter().filter(|shown| shown.trim() != "…").all(|shown| lines.any(|line| matches_page(shown, line)))
 }
 
 /// Repeats `attempt` until it succeeds. Its error describes what it found instead.
@@ -189,7 +189,7 @@ impl Reader {
     fn follow(&mut self, step: &Step, host: usize) {
         let written = step.commands.trim_end_matches(START).trim_end();
         let commands = if written.contains('…') {
-            let printed = self.printed.lines().find(|line| fits(written, line));
+            let printed = self.printed.lines().find(|line| matches_page(written, line));
             printed.unwrap_or_else(|| panic!("nothing has printed {written}:\n{}", self.printed)).to_owned()
         } else {
             written.to_owned()
@@ -280,5 +280,5 @@ fn detects_output_that_differs_from_tutorial() {
     assert!(shows("harbour · at risk · can lose 1\n\n      count: 1 flow (1 by fra-1)\nwatch", &shown));
     assert!(!shows("harbour · at risk · can lose 1\ncount: 1 flow (1 by ams-1)", &shown));
     assert!(!shows("count: 1 flow (1 by fra-1)\nharbour · at risk · can lose 1", &shown));
-    assert!(!fits("1", "12"));
+    assert!(!matches_page("1", "12"));
 }

@@ -34,8 +34,8 @@ fn fleet() -> Hosts {
     let from = NAMES.map(|name| format!("--from {name}={URL}")).join(" ");
     let run = hosts.path("api");
     let add = format!("workload add shop --run {} --on any --port {port} {from} --prove-after 1", run.display());
-    hosts.say(0, &add).done();
-    hosts.say(0, "workload wait shop").done();
+    hosts.cli(0, &add).done();
+    hosts.cli(0, "workload wait shop").done();
     hosts
 }
 
@@ -84,7 +84,7 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
         let page = &found["overview"];
         page["sentence"] == "ok. The cluster can survive the loss of any one host." && page["can_lose"]["relays"] == 1
     });
-    assert_eq!(hosts.say(0, "alert list").done()["open"], json!([]));
+    assert_eq!(hosts.cli(0, "alert list").done()["open"], json!([]));
 
     let (_, text) = screen(&hosts, &["diagnose"], |text| text.contains("13 checks passed"));
     assert!(text.contains("can slow down the control plane") && text.lines().count() <= 20, "{text}");
@@ -93,14 +93,14 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
     let add = ["workload", "add", "db", "--run", "/bin/sleep 600", "--on", "fra-1", "--prove-after", "1"];
     let added = hosts.command(0, &add).output().unwrap();
     assert!(added.status.success(), "{added:?}");
-    hosts.say(0, "workload wait db").done();
+    hosts.cli(0, "workload wait db").done();
     let (_, text) = screen(&hosts, &["status"], |text| is_well(text) && text.contains("any one host, but db may not"));
     assert!(line_of(&text, "db").ends_with("runs only on fra-1"), "{text}");
-    hosts.say(0, "workload set db --env A=1 --prove-after 600 --detach").done();
+    hosts.cli(0, "workload set db --env A=1 --prove-after 600 --detach").done();
     let (_, text) = screen(&hosts, &["status"], |text| line_of(text, "db").contains("rolling out"));
     assert!(line_of(&text, "db").ends_with("runs only on fra-1; rolling out revision 2"), "{text}");
     for name in ["shop", "db"] {
-        hosts.say(0, &format!("workload stop {name}")).done();
+        hosts.cli(0, &format!("workload stop {name}")).done();
     }
 }
 
@@ -108,19 +108,19 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
 fn down_workload_is_not_reported_as_fault_tolerant() {
     let hosts = fleet();
     std::fs::write(hosts.path("api"), "#!/bin/sh\nexit 1\n").unwrap();
-    hosts.say(0, "workload restart shop");
+    hosts.cli(0, "workload restart shop");
     let (_, text) = screen(&hosts, &["status"], |text| line_of(text, "shop").contains(" down "));
     assert!(!text.contains("survives"), "{text}");
     let verdict = "No healthy replica of shop is known to run, even with no further failures.";
     screen(&hosts, &["status"], |text| text.contains(verdict));
     hosts.until(0, "diagnose", |found| found["overview"]["sentence"].as_str().unwrap().ends_with(verdict));
-    hosts.say(0, "workload stop shop").done();
+    hosts.cli(0, "workload stop shop").done();
 }
 
 #[test]
 fn dead_host_is_reported_as_single_problem() {
     let mut hosts = fleet();
-    let shop = hosts.say(0, "workload show shop").done();
+    let shop = hosts.cli(0, "workload show shop").done();
     let dead = if node_of(&shop) == "par-1" { 1 } else { 2 };
     hosts.signal(dead, Signal::KILL);
     let codes = ["CONTROL_SILENT", "RELAY_UNREACHABLE", "WORKLOAD_FEW_VOTERS"];
@@ -132,15 +132,15 @@ fn dead_host_is_reported_as_single_problem() {
     screen(&hosts, &["status", "--verbose"], |text| codes.iter().all(|code| text.contains(code)));
     let step = format!("\n2. relay {}: ", NAMES[dead]);
     screen(&hosts, &["diagnose"], |text| text.contains(&step) && !text.contains("\n4. "));
-    hosts.say(0, "workload stop shop").done();
+    hosts.cli(0, "workload stop shop").done();
 }
 
 #[test]
 fn failed_rollout_is_shown_on_workload_line() {
     let hosts = fleet();
-    assert_eq!(hosts.say(0, "workload set shop --env DEMO_BROKEN=1 --prove-after 600").exit, 1);
+    assert_eq!(hosts.cli(0, "workload set shop --env DEMO_BROKEN=1 --prove-after 600").exit, 1);
     let (exit, text) = screen(&hosts, &["status"], |text| problem_count(text) == 1 && text.contains(" running "));
     assert!(exit == Some(1) && line_of(&text, "shop").ends_with("revision 2 failed"), "{text}");
     assert!(text.contains("postroad workload history shop"), "{text}");
-    hosts.say(0, "workload stop shop").done();
+    hosts.cli(0, "workload stop shop").done();
 }

@@ -18,8 +18,8 @@ const SLEEPER: &str = "#!/bin/sh\nexec sleep 600\n";
 fn fleet() -> Option<DataHosts> {
     let mut fleet = DataHosts::without_nodes(NAMES.len())?;
     let directory = small_disk(&fleet);
-    fleet.bed.engine(PAR).run(&format!("mkdir {directory}; mount -t tmpfs -o size=32m,mode=700 small {directory}"));
-    fleet.bed.start_fleet();
+    fleet.env.engine(PAR).run(&format!("mkdir {directory}; mount -t tmpfs -o size=32m,mode=700 small {directory}"));
+    fleet.env.start_fleet();
     Some(fleet)
 }
 
@@ -29,14 +29,14 @@ fn small_disk(fleet: &DataHosts) -> String {
 
 /// Fills the disk, and waits until the cluster has noticed.
 fn fill_disk(fleet: &DataHosts) {
-    fleet.bed.engine(PAR).run(&format!("cat /dev/zero >{}/ballast || true", small_disk(fleet)));
+    fleet.env.engine(PAR).run(&format!("cat /dev/zero >{}/ballast || true", small_disk(fleet)));
     // The store can keep working within its allocated pages, so keep giving the node more to store.
     let mut port = 5_000;
-    fleet.bed.eventually("par-1 cannot write", || {
+    fleet.env.eventually("par-1 cannot write", || {
         port += 1;
         let ends = format!("--from par-1=127.0.0.1:{port} --to fra-1=127.0.0.1:{port}");
-        fleet.hosts().say(0, &format!("link add link-{port} {ends}")).done();
-        problem(&fleet.hosts().say(0, "status").json["data"], "STORE_UNWRITABLE").is_some()
+        fleet.hosts().cli(0, &format!("link add link-{port} {ends}")).done();
+        problem(&fleet.hosts().cli(0, "status").json["data"], "STORE_UNWRITABLE").is_some()
     });
 }
 
@@ -50,19 +50,19 @@ fn a_replica_is_not_stopped_for_a_move_to_a_node_that_cannot_write() {
     let Some(fleet) = fleet() else { return };
     let hosts = fleet.hosts();
     let run = fleet.program("app", SLEEPER);
-    let added = hosts.say(0, &format!("workload add app --run {run} {PLACES}")).done();
+    let added = hosts.cli(0, &format!("workload add app --run {run} {PLACES}")).done();
     fill_disk(&fleet);
 
-    let refused = hosts.say(0, "workload move app par-1");
+    let refused = hosts.cli(0, "workload move app par-1");
     assert!(refused.text.contains("it cannot write to its disk"), "{}", refused.text);
     refused.failed(3, "AVAILABILITY_NODE_UNFIT");
-    assert_eq!(replica(&hosts.say(0, "workload show app").done()), replica(&added));
-    let checked = hosts.say(0, "workload check app").text;
+    assert_eq!(replica(&hosts.cli(0, "workload show app").done()), replica(&added));
+    let checked = hosts.cli(0, "workload check app").text;
     assert!(checked.contains("Find out why par-1 is not voting"), "{checked}");
 
-    fleet.bed.engine(PAR).run(&format!("rm {}/ballast", small_disk(&fleet)));
+    fleet.env.engine(PAR).run(&format!("rm {}/ballast", small_disk(&fleet)));
     hosts.until(0, "workload show app", |workload| workload["status"]["next"] == "par-1");
-    assert_eq!(node_of(&hosts.say(0, "workload move app par-1").done()), "par-1");
+    assert_eq!(node_of(&hosts.cli(0, "workload move app par-1").done()), "par-1");
 }
 
 #[test]
@@ -71,15 +71,15 @@ fn data_move_to_full_disk_aborts_before_replica_stops() {
     let hosts = fleet.hosts();
     let run = fleet.program("app", SLEEPER);
     fs::write(fleet.create_data(FRA).join("orders"), "three").unwrap();
-    let added = hosts.say(0, &format!("workload add app --run {run} --data-in {DATA} {PLACES}")).done();
+    let added = hosts.cli(0, &format!("workload add app --run {run} --data-in {DATA} {PLACES}")).done();
     hosts.until(0, "workload data app", |data| data["standby"] == "par-1" && data["copy"].is_object());
     fill_disk(&fleet);
 
-    let moved = hosts.say(0, "workload move app par-1");
+    let moved = hosts.cli(0, "workload move app par-1");
     assert_eq!(moved.exit, 1, "{}", moved.text);
     assert!(moved.text.contains("more on the disk"), "{}", moved.text);
-    assert_eq!(replica(&hosts.say(0, "workload show app").done()), replica(&added));
-    assert_eq!(hosts.say(0, "workload data app").done()["owner"], "fra-1");
+    assert_eq!(replica(&hosts.cli(0, "workload show app").done()), replica(&added));
+    assert_eq!(hosts.cli(0, "workload data app").done()["owner"], "fra-1");
     for host in [FRA, PAR] {
         assert_eq!(fs::read_to_string(fleet.data(host).join("orders")).unwrap(), "three");
     }

@@ -19,7 +19,7 @@ fn two_controls() -> (Hosts, Value) {
     hosts.join_control(1, "fra-1");
     hosts.promote(1, "fra-1").done();
     fs::write(hosts.path("value"), "hush").unwrap();
-    hosts.say(0, &format!("secret set db --file {}", hosts.path("value").display())).done();
+    hosts.cli(0, &format!("secret set db --file {}", hosts.path("value").display())).done();
     let token = hosts.token("node");
     (hosts, token)
 }
@@ -27,23 +27,23 @@ fn two_controls() -> (Hosts, Value) {
 #[test]
 fn forced_removal_of_demoted_node_lists_all_secrets_and_revokes_tokens() {
     let (hosts, token) = two_controls();
-    hosts.say(0, "node role fra-1 relay").done();
-    assert_eq!(hosts.say(0, "node remove fra-1 --force --yes").done()["secrets"], json!(["db"]));
-    hosts.say(2, &Hosts::join(&token, "web-1")).failed(3, "TOKEN_REVOKED");
+    hosts.cli(0, "node role fra-1 relay").done();
+    assert_eq!(hosts.cli(0, "node remove fra-1 --force --yes").done()["secrets"], json!(["db"]));
+    hosts.cli(2, &Hosts::join(&token, "web-1")).failed(3, "TOKEN_REVOKED");
 }
 
 #[test]
 fn recovery_revokes_tokens_and_forced_removal_of_lost_node_lists_all_secrets() {
     let (mut hosts, token) = two_controls();
     let ends = format!("--from fra-1=127.0.0.1:{} --to ams-1=127.0.0.1:{}", free_port(), free_port());
-    hosts.say(0, &format!("link add db {ends}")).done();
+    hosts.cli(0, &format!("link add db {ends}")).done();
     hosts.signal(1, Signal::KILL);
     hosts.signal(0, Signal::TERM);
-    hosts.say(0, "control recover --lost fra-1 --yes").done();
+    hosts.cli(0, "control recover --lost fra-1 --yes").done();
     hosts.start(0);
     hosts.token("node");
-    let joined = hosts.say(2, &Hosts::join(&token, "web-1"));
-    assert_eq!(hosts.say(0, "node remove fra-1 --force --yes").done()["secrets"], json!(["db"]));
+    let joined = hosts.cli(2, &Hosts::join(&token, "web-1"));
+    assert_eq!(hosts.cli(0, "node remove fra-1 --force --yes").done()["secrets"], json!(["db"]));
     joined.failed(3, "TOKEN_REVOKED");
 }
 
@@ -54,7 +54,7 @@ fn console_restarts_never_terminate_worker() {
     hosts.configure(0, &format!("[console]\nlisten = \"{address}\"\nact = \"on\"\n"));
     hosts.init_cluster();
     let console = format!("http://{address}");
-    let made = hosts.say(0, "console --make-token ann --role act").done();
+    let made = hosts.cli(0, "console --make-token ann --role act").done();
     let form = format!("do=restart&reason=a+test&token={}", made["token"].as_str().unwrap());
     let worker = hosts.worker(0);
     // The restart limit belongs to the supervisor, so it does not matter which of its children are restarted.
@@ -65,8 +65,8 @@ fn console_restarts_never_terminate_worker() {
             json(&console, "/actor/node/control")["data"]["actor"]["restarts"] == count
         });
     }
-    let (status, answer) = act(&console, &format!("{form}&what=node"));
-    assert!(status == 400 && answer.contains("node reload"), "{answer}");
+    let (status, response) = act(&console, &format!("{form}&what=node"));
+    assert!(status == 400 && response.contains("node reload"), "{response}");
     assert_eq!(hosts.worker(0), worker);
-    assert!(!hosts.say(0, "status").text.contains("times within a minute"));
+    assert!(!hosts.cli(0, "status").text.contains("times within a minute"));
 }

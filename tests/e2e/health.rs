@@ -54,23 +54,23 @@ fn health_commands_configure_explain_and_track_servers_during_failure() {
     let second = other.local_addr().unwrap();
 
     // Nothing is configured yet, and wrong names and invalid settings are reported.
-    assert_eq!(hosts.say(0, "health").done()["servers"].as_array().map(Vec::len), Some(0));
-    hosts.say(0, "health explain web-1").failed(3, "SERVER_UNKNOWN");
+    assert_eq!(hosts.cli(0, "health").done()["servers"].as_array().map(Vec::len), Some(0));
+    hosts.cli(0, "health explain web-1").failed(3, "SERVER_UNKNOWN");
     hosts.until(0, "health route list", |_| true);
-    hosts.say(0, "health route watch web --once").failed(3, "ROUTE_UNKNOWN");
-    hosts.say(0, "health server add web-1").failed(3, "SERVER_INVALID");
-    hosts.say(0, &format!("health server add web-1 --address {first} --path /x")).failed(3, "SERVER_INVALID");
-    hosts.say(0, "setting set health_probe_seconds 10").done();
+    hosts.cli(0, "health route watch web --once").failed(3, "ROUTE_UNKNOWN");
+    hosts.cli(0, "health server add web-1").failed(3, "SERVER_INVALID");
+    hosts.cli(0, &format!("health server add web-1 --address {first} --path /x")).failed(3, "SERVER_INVALID");
+    hosts.cli(0, "setting set health_probe_seconds 10").done();
     for name in ["health_probe_seconds", "health_knock_seconds"] {
-        let shown = hosts.say(0, &format!("setting show {name}")).done();
+        let shown = hosts.cli(0, &format!("setting show {name}")).done();
         assert!(shown["name"] == "health_knock_seconds" && shown["value"] == 10, "{shown}");
     }
 
-    let added = hosts.say(0, &format!("health server add web-1 --address {first} --on ams-1 --route web")).done();
+    let added = hosts.cli(0, &format!("health server add web-1 --address {first} --on ams-1 --route web")).done();
     assert_eq!(added["spec"]["local"], first.to_string(), "the node checks its own service: {added}");
-    hosts.say(0, &format!("health server add web-1 --address {second}")).failed(3, "NAME_TAKEN");
+    hosts.cli(0, &format!("health server add web-1 --address {second}")).failed(3, "NAME_TAKEN");
     hosts.until(0, "health route show web", |route| route["servers"][0]["name"] == "web-1");
-    let near = hosts.say(0, "health route show wep").failed(3, "ROUTE_UNKNOWN");
+    let near = hosts.cli(0, "health route show wep").failed(3, "ROUTE_UNKNOWN");
     assert!(near.contains("did you mean web"), "{near}");
 
     // Any client can read the route over HTTP, and is notified of a change while it is long polling.
@@ -99,7 +99,7 @@ fn health_commands_configure_explain_and_track_servers_during_failure() {
     let watch = hosts.command(0, &line).stdout(Stdio::piped()).spawn().unwrap();
     hosts.nodes.push(Some(watch));
     until_written(&hosts, "seen", &format!("server {first};\n"));
-    hosts.say(0, &format!("health server add web-2 --address {second} --route web")).done();
+    hosts.cli(0, &format!("health server add web-2 --address {second} --route web")).done();
     until_written(&hosts, "seen", &format!("server {first};\nserver {second};\n"));
     until_written(&hosts, "list", &format!("server {first};\nserver {second};\n"));
     let ((status, _, body), took) = waiting.join().unwrap();
@@ -115,7 +115,7 @@ fn health_commands_configure_explain_and_track_servers_during_failure() {
     hosts.until(0, "health explain web-1", |shown| shown["server"]["witnesses"]["ams-1"]["error"].is_string());
     hosts.until(0, "health", |page| page["servers"][0]["state"] == "unavailable");
     until_written(&hosts, "seen", &format!("server {second};\n"));
-    let events = hosts.say(0, "health events").done();
+    let events = hosts.cli(0, "health events").done();
     assert_eq!(
         (&events["events"][0]["server"], &events["events"][0]["verdict"]),
         (&"web-1".into(), &"unavailable".into())
@@ -123,16 +123,16 @@ fn health_commands_configure_explain_and_track_servers_during_failure() {
     hosts.until(0, "status", |status| status["health"]["by_verdict"]["unavailable"] == 1);
 
     // Clients get the best available server and never an empty list, even after the route is removed.
-    hosts.say(0, "health server remove web-2").failed(3, "NOT_CONFIRMED");
-    hosts.say(0, "health server remove web-2 --yes").done();
+    hosts.cli(0, "health server remove web-2").failed(3, "NOT_CONFIRMED");
+    hosts.cli(0, "health server remove web-2 --yes").done();
     until_written(&hosts, "seen", &format!("server {first};\n"));
     let message = "route web has no working server: web-1 is unavailable";
     hosts.until(0, "status", |status| status["severity"] == "failing" && status["problems"][0]["message"] == message);
-    hosts.say(0, "health server set web-1 --no-route web").done();
+    hosts.cli(0, "health server set web-1 --no-route web").done();
     hosts.until(0, "health route list", |routes| routes["routes"].as_object().is_some_and(serde_json::Map::is_empty));
     std::thread::sleep(Duration::from_secs(1));
     until_written(&hosts, "list", &format!("server {first};\n"));
     // The server now refers to a different service and node, so its old verdict is cleared.
-    hosts.say(0, &format!("health server set web-1 --address {second} --on=")).done();
+    hosts.cli(0, &format!("health server set web-1 --address {second} --on=")).done();
     hosts.until(0, "health", |page| page["servers"][0]["state"] == "ok");
 }

@@ -95,7 +95,7 @@ fn curl(networks: Networks, arguments: &[&str]) -> (u16, Value) {
 /// Starts a cluster with a replica on each of these nodes.
 fn cluster_with_http([first, second]: [&str; 2]) -> Option<Hosts> {
     programs::find(&["python3", "hostname", "ip", "curl"])?;
-    let hosts = Hosts::apart(NAMES.len())?;
+    let hosts = Hosts::in_namespaces(NAMES.len())?;
     let certificate = hosts.path("http.pem");
     let key = hosts.path("http.key");
     let made = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
@@ -112,7 +112,7 @@ fn cluster_with_http([first, second]: [&str; 2]) -> Option<Hosts> {
     let add = format!(
         "workload add api --run {program} --port 8080 --on {first} --on {second} --replicas 2 --from ams-1=http://example.org"
     );
-    hosts.say(0, &add).done();
+    hosts.cli(0, &add).done();
     hosts.until(0, "status", |status| status["links"][0]["listener"] == "open");
     hosts.until(0, "top --limit 100", |actors| actors.to_string().contains("\"node/ingress\""));
     Some(hosts)
@@ -137,9 +137,9 @@ fn requests_are_routed_to_responsive_replica() {
     });
 
     let claims = ["-H", "X-Forwarded-For: 6.6.6.6", "-H", "Connection: close, X-Secret", "-H", "X-Secret: 1"];
-    let (status, said) = curl(&[&claims[..], &[&at("/a?b=c")]].concat());
-    assert_eq!((status, said["path"].as_str()), (200, Some("/a?b=c")));
-    let headers = &said["headers"];
+    let (status, output) = curl(&[&claims[..], &[&at("/a?b=c")]].concat());
+    assert_eq!((status, output["path"].as_str()), (200, Some("/a?b=c")));
+    let headers = &output["headers"];
     assert_eq!((&headers["x-forwarded-for"], &headers["host"]), (&"127.0.0.1".into(), &"example.org:8000".into()));
     assert!(headers["x-secret"].is_null() && headers["x-request-id"].as_str().unwrap().len() == 16, "{headers}");
     assert_eq!(curl(&["http://127.0.0.1:8000/"]).0, 404, "that name is no workload's");
@@ -163,8 +163,8 @@ fn requests_are_routed_to_responsive_replica() {
     let upload = format!("{}", large.display());
     let chunked = ["--header", "Transfer-Encoding: chunked"];
     for (arguments, target) in [(&[][..], at("/large")), (&chunked, at("/large")), (&["--http2"], tls("/large"))] {
-        let (status, said) = curl(&[arguments, &["--data-binary", &format!("@{upload}"), &target]].concat());
-        assert_eq!((status, said["bytes"].as_u64()), (200, Some(3 << 20)), "{arguments:?}");
+        let (status, output) = curl(&[arguments, &["--data-binary", &format!("@{upload}"), &target]].concat());
+        assert_eq!((status, output["bytes"].as_u64()), (200, Some(3 << 20)), "{arguments:?}");
     }
     let unknown = ["--http2", "--upload-file", "-", &tls("/piped")];
     assert_eq!(curl(&unknown).1["bytes"], 0, "without a length, and empty");
@@ -173,19 +173,19 @@ fn requests_are_routed_to_responsive_replica() {
     }
 
     // Serve only over TLS, including HTTP/2.
-    hosts.say(0, "workload set api --from ams-1=https://example.org").done();
+    hosts.cli(0, "workload set api --from ams-1=https://example.org").done();
     eventually("plain HTTP is redirected", || curl(&[&at("/x")]).0 == 308);
     for version in ["--http1.1", "--http2"] {
-        let (status, said) = curl(&[version, "--location", &at("/x")]);
-        assert_eq!((status, &said["headers"]["x-forwarded-proto"]), (200, &"https".into()), "{version}");
+        let (status, output) = curl(&[version, "--location", &at("/x")]);
+        assert_eq!((status, &output["headers"]["x-forwarded-proto"]), (200, &"https".into()), "{version}");
     }
     // Browsers send each cookie as a separate header field.
-    let (_, said) = curl(&["--http2", "-H", "Cookie: csrftoken=1", "-H", "Cookie: sessionid=2", &tls("/login")]);
-    assert_eq!(said["headers"]["cookie"], "csrftoken=1; sessionid=2");
+    let (_, output) = curl(&["--http2", "-H", "Cookie: csrftoken=1", "-H", "Cookie: sessionid=2", &tls("/login")]);
+    assert_eq!(output["headers"]["cookie"], "csrftoken=1; sessionid=2");
     assert_eq!(curl(&["--head", "https://example.org:8443/"]).0, 501, "the program's own errors arrive");
 
     // Upgrade to another protocol, as WebSockets do.
-    hosts.say(0, "workload set api --from ams-1=http://*").done();
+    hosts.cli(0, "workload set api --from ams-1=http://*").done();
     let by_any_name = || curl(&["http://127.0.0.1:8000/"]).0;
     eventually("every name leads to the workload", || by_any_name() == 200);
     let echoed = networks.on(0, || {
@@ -194,20 +194,20 @@ fn requests_are_routed_to_responsive_replica() {
         tcp.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n").unwrap();
         thread::sleep(Duration::from_millis(300));
         tcp.write_all(b"hello\n").unwrap();
-        let mut answer = String::new();
-        tcp.read_to_string(&mut answer).unwrap();
-        answer
+        let mut response = String::new();
+        tcp.read_to_string(&mut response).unwrap();
+        response
     });
     assert!(echoed.starts_with("HTTP/1.1 101") && echoed.ends_with("HELLO\n"), "{echoed}");
 
     // Any node reports that the ingress on that node is closed.
-    hosts.say(0, "workload set api --from fra-1=http://example.org").done();
+    hosts.cli(0, "workload set api --from fra-1=http://example.org").done();
     let shown = hosts.until(2, "workload show api", |shown| shown["status"]["closed"][0][0] == "fra-1");
     assert!(shown.to_string().contains("set listen in [http]"), "{shown}");
-    hosts.say(0, "workload set api --no-from fra-1").done();
+    hosts.cli(0, "workload set api --no-from fra-1").done();
 
     // A node that is stopping lets requests finish, and is ready for requests after its next start.
-    hosts.say(0, "workload set api --from ams-1=http://a.org --from ams-1=http://example.org").done();
+    hosts.cli(0, "workload set api --from ams-1=http://a.org --from ams-1=http://example.org").done();
     eventually("only these names lead to the workload", || by_any_name() == 404);
     let slow = std::thread::spawn({
         let slow = at("/slow");
@@ -219,7 +219,7 @@ fn requests_are_routed_to_responsive_replica() {
     hosts.start(0);
     assert_eq!(curl(&["--retry", "5", "--retry-connrefused", "--max-time", "5", &at("/")]).0, 200);
 
-    hosts.say(0, "workload stop api").done();
+    hosts.cli(0, "workload stop api").done();
     assert_eq!(curl(&["--max-time", "1", &at("/gives-up")]).0, 0);
     assert_eq!(curl(&[&at("/")]).0, 503, "a stopped workload keeps nobody waiting for long");
     eventually("the failed requests are logged", || {
@@ -268,12 +268,12 @@ fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
         // The replica may receive more requests until it has been unresponsive for one second.
         eventually("the other replica answers", || curl(&["--max-time", "2"], "/").1["who"] == "2");
         for _ in 0..15 {
-            let (status, said) = curl(&[], "/");
-            assert_eq!((status, said["who"].as_str()), (200, Some("2")));
+            let (status, output) = curl(&[], "/");
+            assert_eq!((status, output["who"].as_str()), (200, Some("2")));
         }
         fs::remove_file(hosts.path("hangs-1")).unwrap();
-        let (request, answer) = waiting.unwrap();
-        assert_eq!(answer.join().unwrap().0, 200);
+        let (request, response) = waiting.unwrap();
+        assert_eq!(response.join().unwrap().0, 200);
         assert_eq!(arrived(&request), ["1"], "it has stayed with its replica");
     });
     fs::write(hosts.path("hangs-1"), "").unwrap();

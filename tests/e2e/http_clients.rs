@@ -11,15 +11,15 @@ use std::{
 
 use postroad_test_support::{
     programs,
-    site::{Answer, IngressSite, curl},
+    site::{CurlResponse, IngressSite, curl},
     wait::eventually,
 };
 
 /// Reads until the node closes the connection.
-fn rest(mut tcp: TcpStream) -> Answer {
+fn rest(mut tcp: TcpStream) -> CurlResponse {
     let mut text = String::new();
     tcp.read_to_string(&mut text).unwrap();
-    Answer(text)
+    CurlResponse(text)
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn all_request_forms_reach_their_workload() {
     // middle of a request head.
     let mut idle = site.send(1, "GET /1 HTTP/1.1\r\nHost: a\r\n\r\n");
     let mut halfway = site.send(1, "GET /1 HTTP/1.1\r\nHost: a\r\n\r\nGET /2 HTTP/1.1\r\nHo");
-    assert_eq!((Answer::read(&mut idle).status(), Answer::read(&mut halfway).status()), (200, 200));
+    assert_eq!((CurlResponse::read(&mut idle).status(), CurlResponse::read(&mut halfway).status()), (200, 200));
     let pause = thread::spawn(|| thread::sleep(Duration::from_millis(2_300)));
 
     let plain = format!("http://127.0.0.1:{}", site.plain);
@@ -49,11 +49,14 @@ fn all_request_forms_reach_their_workload() {
         ("a.kim.b.test", "/", other, "a.kim.b.test", "/"),
     ] {
         for (protocol, base) in [("--http1.1", &plain), ("--http2-prior-knowledge", &plain), ("--http2", &secure)] {
-            let answer = curl(&[protocol, "--header", &format!("Host: {host}"), &format!("{base}{path}")]);
-            let said = answer.json();
-            let is_right = said["port"] == replica && said["path"] == passed_path;
-            let headers = &said["headers"];
-            assert!(is_right && headers["host"] == passed_host && headers["via"].is_null(), "{host}{path}: {answer:?}");
+            let response = curl(&[protocol, "--header", &format!("Host: {host}"), &format!("{base}{path}")]);
+            let output = response.json();
+            let is_right = output["port"] == replica && output["path"] == passed_path;
+            let headers = &output["headers"];
+            assert!(
+                is_right && headers["host"] == passed_host && headers["via"].is_null(),
+                "{host}{path}: {response:?}"
+            );
         }
     }
 
@@ -62,15 +65,15 @@ fn all_request_forms_reach_their_workload() {
         ("GET /a/..%2fshop HTTP/1.1\r\nHost: a.test\r\n\r\n", 400),
         ("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n", 501),
     ] {
-        assert_eq!(Answer::read(&mut site.send(1, request)).status(), status, "{request}");
+        assert_eq!(CurlResponse::read(&mut site.send(1, request)).status(), status, "{request}");
     }
-    let answer = rest(site.send(1, "GET / HTTP/1.0\r\n\r\n"));
-    assert_eq!(answer.json()["headers"]["host"], "localhost", "{answer:?}");
+    let response = rest(site.send(1, "GET / HTTP/1.0\r\n\r\n"));
+    assert_eq!(response.json()["headers"]["host"], "localhost", "{response:?}");
     assert_eq!(curl(&["--http1.0", &secure]).status(), 200);
-    let answer = curl(&["--header", "Host: c.test", &format!("{plain}/x?y")]);
-    assert!(answer.status() == 308 && answer.0.contains("location: https://c.test/x?y\r\n"), "{answer:?}");
-    let answer = curl(&[&secure.replace("https", "http")]);
-    assert!(answer.status() == 400 && answer.0.ends_with("this port needs https://\n"), "{answer:?}");
+    let response = curl(&["--header", "Host: c.test", &format!("{plain}/x?y")]);
+    assert!(response.status() == 308 && response.0.contains("location: https://c.test/x?y\r\n"), "{response:?}");
+    let response = curl(&[&secure.replace("https", "http")]);
+    assert!(response.status() == 400 && response.0.ends_with("this port needs https://\n"), "{response:?}");
     // The node only waits a few seconds for such a client, and an overloaded machine may take that long for one
     // response.
     eventually("a client that has closed its sending half gets its answer", || {
@@ -82,8 +85,8 @@ fn all_request_forms_reach_their_workload() {
     let with_trailers = "POST /trailers HTTP/1.1\r\nHost: a\r\nConnection: close, TE\r\nTE: trailers\r\n\
                          Trailer: X-Sum, X-Real-IP\r\nTransfer-Encoding: chunked\r\n\r\n\
                          2\r\nhi\r\n0\r\nX-Sum: 5\r\nX-Real-IP: 6.6.6.6\r\n\r\n";
-    let answer = rest(site.send(1, with_trailers));
-    assert!(answer.json()["trailers"] == "x-sum: 5" && answer.0.ends_with("x-sum: 7\r\n\r\n"), "{answer:?}");
+    let response = rest(site.send(1, with_trailers));
+    assert!(response.json()["trailers"] == "x-sum: 5" && response.0.ends_with("x-sum: 7\r\n\r\n"), "{response:?}");
     for base in [&plain, &secure] {
         let mut nghttp = Command::new("nghttp");
         nghttp.args(["--verbose", "--header", "te: trailers", &format!("{base}/trailers")]);
@@ -94,10 +97,10 @@ fn all_request_forms_reach_their_workload() {
     pause.join().unwrap();
     for (tcp, more) in [(&mut idle, "GET /2 HTTP/1.1\r\nHost: a\r\n\r\n"), (&mut halfway, "st: a\r\n\r\n")] {
         tcp.write_all(more.as_bytes()).unwrap();
-        assert_eq!(Answer::read(tcp).json()["path"], "/2");
+        assert_eq!(CurlResponse::read(tcp).json()["path"], "/2");
     }
 
-    let set = site.hosts.say(0, "workload set shop --from ams-1=http://a.test/shop/*");
+    let set = site.hosts.cli(0, "workload set shop --from ams-1=http://a.test/shop/*");
     assert!(set.text.contains("no longer serves http://a.test/shop, http://*.b.test"), "{}", set.text);
     assert!(set.text.contains("* is not a wildcard in a path"), "{}", set.text);
 
@@ -114,7 +117,7 @@ fn request_over_limit_gets_matching_status_code() {
     let Some(site) = IngressSite::start(limits) else { return };
     site.add("site", &["http://*"]);
     let request = |path: &str, more: &str| format!("POST {path} HTTP/1.1\r\nHost: a\r\n{more}\r\n");
-    let ask = |source, request: String| Answer::read(&mut site.send(source, request));
+    let ask = |source, request: String| CurlResponse::read(&mut site.send(source, request));
 
     let late_head = site.send(1, "GET / HTTP/1.1\r\nHo");
     let late_body = site.send(1, request("/", "Content-Length: 9\r\n") + "half");
@@ -150,12 +153,12 @@ fn request_over_limit_gets_matching_status_code() {
     let held: Vec<_> = held.collect();
     for (source, client, status) in [(2, "192.0.2.4", 429), (1, "192.0.2.3", 429), (1, "192.0.2.1", 200), (3, "", 200)]
     {
-        let answer = ask(source, request("/", &named(client)));
-        assert_eq!((answer.status(), answer.0.contains("retry-after")), (status, status == 429), "{answer:?}");
+        let response = ask(source, request("/", &named(client)));
+        assert_eq!((response.status(), response.0.contains("retry-after")), (status, status == 429), "{response:?}");
     }
     for (mut tcp, mark) in held {
         fs::remove_file(mark).unwrap();
-        assert_eq!(Answer::read(&mut tcp).status(), 200);
+        assert_eq!(CurlResponse::read(&mut tcp).status(), 200);
     }
     eventually("the client has room again", || ask(2, request("/", "")).status() == 200);
 

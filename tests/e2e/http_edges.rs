@@ -16,7 +16,7 @@ use postroad_test_support::{
     hosts::PATIENCE,
     ports::free_port,
     programs,
-    site::{Answer, IngressSite, curl},
+    site::{CurlResponse, IngressSite, curl},
     wait::eventually,
 };
 
@@ -78,13 +78,13 @@ fn a_program_gets_the_same_requests_as_behind_nginx() {
         assert_eq!(curl(&[protocol, "--globoff", &secure]).json()["path"], "/<?f={\"a\":1}");
     }
     for (target, passed) in [("/a/../<?>", "/%3C?>"), ("/<#/../b", "/<"), ("http://a/<?>", "/<?>")] {
-        assert_eq!(Answer::read(&mut site.send(1, get(target.as_bytes()))).json()["path"], passed);
+        assert_eq!(CurlResponse::read(&mut site.send(1, get(target.as_bytes()))).json()["path"], passed);
     }
     for target in ["/<\tb", "/< b", "/?<#\rb", "/<\0", "/</../..", "http://a<b/"] {
-        assert_eq!(Answer::read(&mut site.send(1, get(target.as_bytes()))).status(), 400, "{target:?}");
+        assert_eq!(CurlResponse::read(&mut site.send(1, get(target.as_bytes()))).status(), 400, "{target:?}");
     }
 
-    site.hosts.say(0, &format!("link add inner --from ams-1=http://inner.test --to ams-1=127.0.0.1:{nginx}")).done();
+    site.hosts.cli(0, &format!("link add inner --from ams-1=http://inner.test --to ams-1=127.0.0.1:{nginx}")).done();
     let address = format!("http://127.0.0.1:{}/", site.plain);
     eventually("the application's own nginx compresses", || {
         curl(&["--compressed", "--header", "Host: inner.test", &address]).header("content-encoding") == ["gzip"]
@@ -98,16 +98,16 @@ fn every_visible_byte_passes(port: u16, http2_port: u16) {
     let mut kept = send(port, b"", 1);
     for target in [&b"/?f={\"a\":1}"[..], b"/?a=x>1", b"/%3C<?%22\"", "/é?é".as_bytes(), b"/?", &all] {
         kept.write_all(&get(target)).unwrap();
-        assert_eq!(Answer::read(&mut kept).json()["path"], latin1(target), "port {port}");
+        assert_eq!(CurlResponse::read(&mut kept).json()["path"], latin1(target), "port {port}");
         let mut command = Command::new("curl");
         command.args(["--silent", "--noproxy", "*", "--http2-prior-knowledge", "--request-target"]);
         let output = command.arg(OsStr::from_bytes(target)).arg(format!("127.0.0.1:{http2_port}")).output().unwrap();
-        assert_eq!(Answer(latin1(&output.stdout)).json()["path"], latin1(target), "port {http2_port}");
+        assert_eq!(CurlResponse(latin1(&output.stdout)).json()["path"], latin1(target), "port {http2_port}");
     }
     kept.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: h2c\r\n\r\n").unwrap();
-    assert_eq!(Answer::read(&mut kept).status(), 200);
+    assert_eq!(CurlResponse::read(&mut kept).status(), 200);
     kept.write_all(&get(b"/<")).unwrap();
-    assert_eq!(Answer::read(&mut kept).json()["path"], "/<", "after an upgrade that was declined");
+    assert_eq!(CurlResponse::read(&mut kept).json()["path"], "/<", "after an upgrade that was declined");
 }
 
 fn bodies_between_pipelined_requests_stay_bodies(port: u16) {
@@ -121,8 +121,8 @@ fn bodies_between_pipelined_requests_stay_bodies(port: u16) {
     for step in [1, 7, requests.len()] {
         let mut tcp = send(port, requests.as_bytes(), step);
         for (path, body) in [("/<1", body), ("/<2", body), ("/<3", "")] {
-            let said = Answer::read(&mut tcp).json();
-            assert!(said["path"] == path && said["beginning"] == body, "port {port}, step {step}: {said}");
+            let output = CurlResponse::read(&mut tcp).json();
+            assert!(output["path"] == path && output["beginning"] == body, "port {port}, step {step}: {output}");
         }
     }
 }
@@ -160,7 +160,7 @@ fn paths_pass_however_http2_encodes_them(port: u16) {
                 break;
             }
         }
-        assert_eq!(Answer(body).json()["path"].as_str(), expected, "port {port}, stream {stream}");
+        assert_eq!(CurlResponse(body).json()["path"].as_str(), expected, "port {port}, stream {stream}");
     }
 }
 
@@ -177,8 +177,8 @@ fn only_trusted_proxies_can_set_client_address() {
             );
             let Some(_haproxy) = start_server(&site, &["haproxy", "-db", "-f"], &config, port) else { return };
             let address = format!("{scheme}://127.0.0.1:{port}/");
-            let answer = curl(&["--interface", visitor, "--header", "X-Forwarded-For: 192.0.2.66", &address]);
-            assert_eq!(answer.json()["headers"]["x-forwarded-for"], visitor, "{version}: {answer:?}");
+            let response = curl(&["--interface", visitor, "--header", "X-Forwarded-For: 192.0.2.66", &address]);
+            assert_eq!(response.json()["headers"]["x-forwarded-for"], visitor, "{version}: {response:?}");
         }
         eventually("the log names the visitor", || site.hosts.log(0).contains(visitor));
     }
@@ -189,8 +189,8 @@ fn only_trusted_proxies_can_set_client_address() {
         ("PROXY UNKNOWN\r\n", "127.0.0.9"),
         ("\r\n\r\n\0\r\nQUIT\n\x20\0\0\0", "127.0.0.9"),
     ] {
-        assert_eq!(Answer::read(&mut ask(9, header)).json()["headers"]["x-real-ip"], visitor);
-        assert_eq!(Answer::read(&mut ask(2, header)).status(), 400, "a sender that is not named");
+        assert_eq!(CurlResponse::read(&mut ask(9, header)).json()["headers"]["x-real-ip"], visitor);
+        assert_eq!(CurlResponse::read(&mut ask(2, header)).status(), 400, "a sender that is not named");
     }
     for header in ["", "PROXY TCP4 192.0.2.1\r\n", &format!("PROXY UNKNOWN {}\r\n", "x".repeat(100))] {
         assert!(ask(9, header).read_exact(&mut [0]).is_err(), "{header}");
@@ -202,7 +202,7 @@ fn only_trusted_proxies_can_set_client_address() {
     let mut open = Vec::new();
     for (visitor, status) in [(1, 200), (1, 200), (1, 200), (1, 200), (1, 429), (2, 200)] {
         let mut tcp = ask(9, &format!("PROXY TCP4 192.0.2.{visitor} 127.0.0.1 5 80\r\n"));
-        assert_eq!(Answer::read(&mut tcp).status(), status, "connection {}", open.len());
+        assert_eq!(CurlResponse::read(&mut tcp).status(), status, "connection {}", open.len());
         open.push(tcp);
     }
 }

@@ -11,7 +11,7 @@ use postroad_test_support::{
     acme::Process,
     hosts::Hosts,
     ports::free_port,
-    site::{Answer, IngressSite, curl},
+    site::{CurlResponse, IngressSite, curl},
     wait::eventually,
 };
 use serde_json::Value;
@@ -27,7 +27,7 @@ fn published() -> Option<(IngressSite, u16)> {
     fs::write(pages.join("wiki.html"), PAGE).unwrap();
     let mut site = IngressSite::start_on(hosts, &format!("error_pages = \"{}\"", pages.display()))?;
     site.hosts.join_as(1, "db-1", "node");
-    site.hosts.say(0, &format!("link add wiki --from ams-1=http://wiki.test --to db-1=127.0.0.1:{port}")).done();
+    site.hosts.cli(0, &format!("link add wiki --from ams-1=http://wiki.test --to db-1=127.0.0.1:{port}")).done();
     Some((site, port))
 }
 
@@ -36,8 +36,8 @@ fn serve(site: &IngressSite, port: u16) -> Process {
     Process(command.env("PORT", port.to_string()).stderr(Stdio::null()).spawn().unwrap())
 }
 
-fn ask(site: &IngressSite, line: &str) -> Answer {
-    Answer::read(&mut site.send(1, format!("{line} HTTP/1.1\r\nHost: wiki.test\r\nContent-Length: 0\r\n\r\n")))
+fn ask(site: &IngressSite, line: &str) -> CurlResponse {
+    CurlResponse::read(&mut site.send(1, format!("{line} HTTP/1.1\r\nHost: wiki.test\r\nContent-Length: 0\r\n\r\n")))
 }
 
 /// Waits until the address in the worst state has this state and reason.
@@ -51,9 +51,9 @@ fn listed(site: &IngressSite, state: &str, why: &str) -> Value {
 fn link_serves_custom_error_page_until_service_runs() {
     let Some((site, port)) = published() else { return };
     listed(&site, "failing", "target was not reached");
-    for answer in [ask(&site, "POST /"), ask(&site, "GET /")] {
-        assert!(answer.status() == 503 && answer.0.ends_with(PAGE), "{answer:?}");
-        let headers = ["content-type", "cache-control", "retry-after"].map(|name| answer.header(name).concat());
+    for response in [ask(&site, "POST /"), ask(&site, "GET /")] {
+        assert!(response.status() == 503 && response.0.ends_with(PAGE), "{response:?}");
+        let headers = ["content-type", "cache-control", "retry-after"].map(|name| response.header(name).concat());
         assert_eq!(headers, ["text/html; charset=utf-8", "no-store", "2"]);
     }
     eventually("the second request has waited less", || site.hosts.log(0).contains("an earlier request timed out"));
@@ -67,15 +67,18 @@ fn link_serves_custom_error_page_until_service_runs() {
     assert!(seen["bytes"] == 8 << 20 && seen["headers"]["x-forwarded-proto"] == "https", "{seen}");
 
     // Move the target to the ingress's own host, and give an address to a node that has no HTTP ports.
-    site.hosts.say(0, "link set wiki --to ams-1 --from db-1=http://a.test --from db-1=http://b.test").done();
+    site.hosts.cli(0, "link set wiki --to ams-1 --from db-1=http://a.test --from db-1=http://b.test").done();
     assert_eq!(listed(&site, "failing", "does not accept HTTP requests")["node"], "db-1");
-    site.hosts.until(0, "status", |status| status["problems"].to_string().contains("on db-1, link wiki cannot listen"));
+    let cannot_listen =
+        |problem: &Value| problem["code"] == "LINK_LISTEN_FAILED" && problem["subject"] == "link wiki on db-1";
+    site.hosts
+        .until(0, "status", |status| status["problems"].as_array().is_some_and(|all| all.iter().any(cannot_listen)));
     assert_eq!(ask(&site, "POST /").json()["port"], port);
-    site.hosts.say(0, "link set wiki --no-from db-1").done();
+    site.hosts.cli(0, "link set wiki --no-from db-1").done();
     site.hosts.until(0, "status", |status| !status["problems"].to_string().contains("LINK_"));
 
     fs::remove_file(site.hosts.path("pages/wiki.html")).unwrap();
-    assert!(site.hosts.say(0, "config check").text.contains("it contains no error pages"));
+    assert!(site.hosts.cli(0, "config check").text.contains("it contains no error pages"));
 }
 
 // AV-14
@@ -95,23 +98,23 @@ fn an_address_moves_from_a_link_to_a_workload_without_a_failed_request() {
     thread::scope(|scope| {
         let operator = scope.spawn(|| {
             let flags = format!("--port {new} --env PORT={new} --on ams-1 --mode available --detach");
-            hosts.say(0, &format!("workload add wiki --run {late} {flags} --from ams-1=http://wiki.test")).done();
+            hosts.cli(0, &format!("workload add wiki --run {late} {flags} --from ams-1=http://wiki.test")).done();
             assert_eq!(listed(&site, "ok", "online (no replica was reached")["kind"], "link");
             assert_eq!(ask(&site, "POST /").json()["port"], old);
             fs::write(&go, "").unwrap();
             eventually("requests alone move it", || ask(&site, "POST /").json()["port"] == new);
             assert_eq!(listed(&site, "ok", "moved from link wiki")["kind"], "workload");
             fs::remove_file(hosts.path("hold")).unwrap();
-            assert_eq!(Answer::read(&mut held).json()["port"], old);
-            hosts.say(0, "node reload").done();
+            assert_eq!(CurlResponse::read(&mut held).json()["port"], old);
+            hosts.cli(0, "node reload").done();
             hosts.until(0, "link remove wiki", |_| true);
             hosts.until(0, "status", |status| status["links"].as_array().unwrap().len() == 1);
         });
         while !operator.is_finished() {
             // A POST is never retried, so it cannot hide a failure.
-            let answer = ask(&site, "POST /");
-            assert_eq!(answer.status(), 200, "{answer:?}");
-            ports.push(answer.json()["port"].take());
+            let response = ask(&site, "POST /");
+            assert_eq!(response.status(), 200, "{response:?}");
+            ports.push(response.json()["port"].take());
         }
     });
     ports.dedup();

@@ -250,10 +250,10 @@ fn ask(port: u16, line: &str, rest: &str) -> String {
     let Ok(mut tcp) = TcpStream::connect(("127.0.0.1", port)) else { return String::new() };
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
     tcp.write_all(format!("{line} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{rest}").as_bytes()).unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // A truncated response may end with a reset.
-    let _ = tcp.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).to_lowercase()
+    let _ = tcp.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).to_lowercase()
 }
 
 /// Returns the response heads and the body that curl receives, in lower case.
@@ -281,23 +281,23 @@ fn interim_answers_arrive_before_the_final_one(program: &Path, port: u16) {
     let old = curl(program, port, "/hints", &["--http1.0"]);
     assert!(old.contains(" 200 ok") && !old.contains("a.css"), "HTTP/1.0 has no interim answers: {old}");
     let waiting = ["--http2-prior-knowledge", "--header", "Expect: 100-continue", "--data", "ab"];
-    let answer = curl(program, port, "/hints", &waiting);
+    let response = curl(program, port, "/hints", &waiting);
     let expected = "http/2 100 \r\n\r\nhttp/2 103 \r\nlink: </a.css>\r\n\r\nhttp/2 200 \r\n";
-    assert!(answer.starts_with(expected) && answer.contains("\r\ndate: "), "{answer}");
+    assert!(response.starts_with(expected) && response.contains("\r\ndate: "), "{response}");
 }
 
 #[test]
 fn forwards_early_hints_and_cancelled_responses_from_http2_replica() {
     let Some(found) = programs::find(&["curl", "python3"]) else { return };
     let (hosts, port) = site(HINTING);
-    hosts.say(0, "workload set api --protocol h2c").done();
+    hosts.cli(0, "workload set api --protocol h2c").done();
     let post = |version| curl(&found[0], port, "/", &[version, "--data", "order"]);
     eventually("the replica answers", || post("--http1.1").ends_with("order"));
     for version in ["--http1.1", "--http2-prior-knowledge"] {
-        let answer = post(version);
+        let response = post(version);
         assert!(
-            answer.contains("link: </a.css>\r\n\r\nhttp/") && answer.ends_with("order"),
-            "{answer}\n{}",
+            response.contains("link: </a.css>\r\n\r\nhttp/") && response.ends_with("order"),
+            "{response}\n{}",
             hosts.log(0)
         );
     }
@@ -309,7 +309,7 @@ fn forwards_early_hints_and_cancelled_responses_from_http2_replica() {
     assert!(!cut.ends_with("0\r\n\r\n") || !cut.contains("cut\r\n"), "a part does not look like the whole: {cut}");
     let is_logged = |line: &str| line.contains("cut_off=true") && line.contains("the replica");
     eventually("the log says who has ended the answer", || hosts.log(0).lines().any(is_logged));
-    hosts.say(0, "workload stop api");
+    hosts.cli(0, "workload stop api");
 }
 
 #[test]
@@ -318,13 +318,13 @@ fn reuses_replica_connections_and_forwards_responses_faithfully() {
     let (hosts, port) = site(SERVER);
     let get = |path: &str| ask(port, &format!("GET {path}"), "\r\n");
     eventually("the replica answers", || get("/").starts_with("http/1.1 200"));
-    let is_third = |answer: String| answer.rsplit('\n').next().unwrap().parse().is_ok_and(|count: u32| count >= 3);
+    let is_third = |response: String| response.rsplit('\n').next().unwrap().parse().is_ok_and(|count: u32| count >= 3);
     eventually("a GET finds an idle connection", || is_third(get("/")));
     eventually("so does a POST", || is_third(ask(port, "POST /", "Content-Length: 2\r\n\r\nab")));
 
     let body = "TE: trailers\r\nTrailer: Sum\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\nSum: 7\r\n\r\n";
-    let answer = ask(port, "POST /trailers", body);
-    assert!(answer.ends_with("2\r\nab\r\n0\r\ngot: 1 x 0 sum: 7\r\n\r\n"), "{answer}\n{}", hosts.log(0));
+    let response = ask(port, "POST /trailers", body);
+    assert!(response.ends_with("2\r\nab\r\n0\r\ngot: 1 x 0 sum: 7\r\n\r\n"), "{response}\n{}", hosts.log(0));
     interim_answers_arrive_before_the_final_one(&found[0], port);
     assert!(get("/coded").starts_with("http/1.1 502"), "the client could not know that the body is compressed");
     // The close often reaches the ingress together with the preceding data, but not always.
@@ -348,7 +348,7 @@ fn reuses_replica_connections_and_forwards_responses_faithfully() {
     let head = head.arg(format!("http://127.0.0.1:{port}/../a")).output().unwrap();
     assert!(head.status.success() && head.stdout.starts_with(b"HTTP/2 400"), "no answer to HEAD has a body: {head:?}");
     // In available mode, a replica outlives its node.
-    hosts.say(0, "workload stop api");
+    hosts.cli(0, "workload stop api");
 }
 
 #[test]
@@ -378,10 +378,10 @@ fn grpc_works_by_default_and_other_http2_needs_setting() {
     fs::write(&script, format!("#!/bin/sh\nexec {} -e stderr -c {}\n", found[0].display(), config.display())).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
     let flags = format!("--port {own} --on ams-1 --mode available --drain 0 --from ams-1=http://*/page --protocol h2c");
-    hosts.say(0, &format!("workload add page --run {} {flags} --detach", script.display())).done();
+    hosts.cli(0, &format!("workload add page --run {} {flags} --detach", script.display())).done();
     eventually("a third request over HTTP/2", || ask(port, "GET /page", "\r\n").ends_with("http/2.0 a 3"));
-    hosts.say(0, "workload stop page");
-    hosts.say(0, "workload stop api");
+    hosts.cli(0, "workload stop page");
+    hosts.cli(0, "workload stop api");
 }
 
 #[test]
@@ -391,6 +391,6 @@ fn small_messages_over_http2_wait_for_slow_readers_in_both_directions() {
     hosts.until(0, "workload show api", |shown| shown["status"]["copies"][0]["obstacle"].is_null());
     eventually("the node knows the address", || ask(port, "GET /", "\r\n").starts_with("http/1.1 502"));
     let called = Command::new(PYTHON).arg(hosts.path("api")).arg(port.to_string()).output().unwrap();
-    hosts.say(0, "workload stop api");
+    hosts.cli(0, "workload stop api");
     assert_eq!(String::from_utf8_lossy(&called.stdout), "60000 60000\n", "{}", String::from_utf8_lossy(&called.stderr));
 }

@@ -80,10 +80,10 @@ async fn wait_until(what: &str, done: impl Fn() -> bool) {
 }
 
 /// Returns the IDs of all processes whose directory in `/proc` matches the predicate.
-fn processes(says: impl Fn(&Path) -> bool) -> Vec<i32> {
+fn processes(matches: impl Fn(&Path) -> bool) -> Vec<i32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let numbered = entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())));
-    numbered.filter(|(_, path)| says(path)).map(|(pid, _)| pid).collect()
+    numbered.filter(|(_, path)| matches(path)).map(|(pid, _)| pid).collect()
 }
 
 fn kill(pid: i32) {
@@ -242,7 +242,7 @@ async fn keeper_confirms_shortened_deadline_and_ignores_revoked_extension() {
         for margin in [ms(1), ms(2)] {
             let below = revoked.until.saturating_add(margin);
             replica.order(Order::Shorten { below }).unwrap();
-            wait_until("it answers", || replica.shortened().is_some_and(|answer| answer.below == below)).await;
+            wait_until("it answers", || replica.shortened().is_some_and(|response| response.below == below)).await;
             deadlines.push(replica.shortened().unwrap().until);
             replica.order(Order::Extend(revoked)).unwrap();
         }
@@ -641,6 +641,6 @@ fn keeper_tests_pass_as_unprivileged_user() {
     command.uid(NOBODY).gid(NOBODY).current_dir("/").env(paths::PROGRAM_VARIABLE, program);
     command.args(["keeper::", "--nocapture"]);
     let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success() && !said.contains("ok. 0 passed"), "{said}");
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && !printed.contains("ok. 0 passed"), "{printed}");
 }

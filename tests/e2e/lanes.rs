@@ -62,13 +62,13 @@ fn large_transfer_survives_relay_failures() {
         let is_relay = host < WEB;
         let join = Hosts::join(&hosts.token(if is_relay { "relay" } else { "node" }), name);
         let advertise = if is_relay { format!(" --advertise {}", hosts.address(host)) } else { String::new() };
-        hosts.say(host, &format!("{join}{advertise}")).done();
+        hosts.cli(host, &format!("{join}{advertise}")).done();
         hosts.start(host);
     }
     let target = TcpListener::bind("127.0.0.1:0").unwrap();
     let listen = ports::free_address();
     let to = target.local_addr().unwrap();
-    hosts.say(0, &format!("link add backup --from web-1={listen} --to db-1={to}")).done();
+    hosts.cli(0, &format!("link add backup --from web-1={listen} --to db-1={to}")).done();
     hosts.until(WEB, "status", |status| {
         let channels = |circuit: &serde_json::Value| circuit["channels"].as_array().map_or(0, Vec::len);
         status["links"][0]["listener"] == "open" && channels(&status["circuits"][0]) == 3

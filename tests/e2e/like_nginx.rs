@@ -15,7 +15,7 @@ use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports::free_port,
     programs,
-    site::{Answer, IngressSite, curl},
+    site::{CurlResponse, IngressSite, curl},
     wait::eventually,
     workloads::{cluster, join_relays},
 };
@@ -123,14 +123,14 @@ fn play(seed: u64, way: &str, port: u16) -> String {
         // An application that has responded early accepts no more data. The comparison would reveal that.
         let _ = tcp.write_all(&part);
     }
-    let mut answer = Answer::read(&mut tcp);
-    if switches && answer.status() == 101 {
+    let mut response = CurlResponse::read(&mut tcp);
+    if switches && response.status() == 101 {
         tcp.write_all(b"ping").unwrap();
-        tcp.read_to_string(&mut answer.0).unwrap();
+        tcp.read_to_string(&mut response.0).unwrap();
     }
-    let mut own: Vec<_> = answer.0.lines().filter(|line| line.to_lowercase().contains("own-")).collect();
+    let mut own: Vec<_> = response.0.lines().filter(|line| line.to_lowercase().contains("own-")).collect();
     own.sort_unstable();
-    format!("{} {own:?} {}", answer.status(), answer.0.rsplit('\n').next().unwrap())
+    format!("{} {own:?} {}", response.status(), response.0.rsplit('\n').next().unwrap())
 }
 
 fn answers(port: u16) -> bool {
@@ -142,7 +142,7 @@ fn site() -> (Hosts, u16) {
     let mut hosts = cluster(APPLICATION);
     let ingress = free_port();
     hosts.configure(0, &format!("[workload]\nrun = 'on'\n[http]\nlisten = '127.0.0.1:{ingress}'\n"));
-    hosts.say(0, "node reload").done();
+    hosts.cli(0, "node reload").done();
     join_relays(&mut hosts);
     (hosts, ingress)
 }
@@ -189,11 +189,11 @@ fn application_and_client_see_same_behavior_as_behind_nginx() {
     // Unlike with nginx, a tunnel stays open after one direction is closed, which `docker attach` relies on.
     let mut tcp = TcpStream::connect(("127.0.0.1", ingress)).unwrap();
     tcp.write_all(b"POST /attach HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n").unwrap();
-    let mut answer = Answer::read(&mut tcp);
+    let mut response = CurlResponse::read(&mut tcp);
     tcp.write_all(b"ab").and_then(|()| tcp.shutdown(Shutdown::Write)).unwrap();
-    tcp.read_to_string(&mut answer.0).unwrap();
-    assert!(answer.0.ends_with("\r\nAB"), "{answer:?}");
-    hosts.say(0, "workload stop api");
+    tcp.read_to_string(&mut response.0).unwrap();
+    assert!(response.0.ends_with("\r\nAB"), "{response:?}");
+    hosts.cli(0, "workload stop api");
 }
 
 /// Sends a POST except for its last byte, and waits until the ingress has read most of it.
@@ -219,7 +219,7 @@ fn request_continues_after_tcp_urgent_byte() {
         tcp.set_nodelay(true).unwrap();
         // A new connection raises its own readiness event, which would hide a stalled read.
         tcp.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
-        Answer::read(&mut tcp);
+        CurlResponse::read(&mut tcp);
         let socket = socket2::SockRef::from(&tcp);
         // Pause the worker, so that both parts arrive before the ingress reads the first one.
         kill_process(worker, Signal::STOP).unwrap();
@@ -229,7 +229,7 @@ fn request_continues_after_tcp_urgent_byte() {
         let mut line = String::new();
         tcp.take(12).read_to_string(&mut line).map(|_| line).ok()
     });
-    hosts.say(0, "workload stop api");
+    hosts.cli(0, "workload stop api");
     assert_eq!(answers.each_ref().map(Option::as_deref), [Some("HTTP/1.1 200"); 2]);
 }
 
@@ -239,27 +239,27 @@ fn planned_stop_waits_for_open_requests_in_every_mode_but_not_for_buffering_bodi
     // This drain is longer than any test waits.
     add(&hosts, ingress, "--on ams-1 --mode strict --drain 600");
     for (round, mode) in ["strict", "available"].into_iter().enumerate() {
-        hosts.say(0, &format!("workload set api --mode {mode} --drain 600")).done();
+        hosts.cli(0, &format!("workload set api --mode {mode} --drain 600")).done();
         eventually("the application answers", || answers(ingress));
         let mut upload = begin_upload(ingress, "/open", 20 << 20);
         let deploy = hosts.begin(0, &format!("workload set api --env ROUND={round}"));
         let is_refused = || curl(&["--max-time", "1", &format!("http://127.0.0.1:{ingress}/")]).status() != 200;
         eventually("the replica gets no new requests", is_refused);
         upload.write_all(b"x").unwrap();
-        assert_eq!(Answer::read(&mut upload).status(), 200, "{mode}");
+        assert_eq!(CurlResponse::read(&mut upload).status(), 200, "{mode}");
         deploy.end().done();
     }
 
-    hosts.say(0, "workload set api --request-buffer 30M").done();
+    hosts.cli(0, "workload set api --request-buffer 30M").done();
     // Once the node has the next snapshot, it also has this one.
-    hosts.say(0, "workload set api --env ROUND=buffered").done();
+    hosts.cli(0, "workload set api --env ROUND=buffered").done();
     let mut upload = begin_upload(ingress, "/collected", 20 << 20);
-    hosts.say(0, "workload set api --env ROUND=last").done();
+    hosts.cli(0, "workload set api --env ROUND=last").done();
     upload.write_all(b"x").unwrap();
-    assert_eq!(Answer::read(&mut upload).status(), 200);
+    assert_eq!(CurlResponse::read(&mut upload).status(), 200);
     let [open, collected] = ["/open", "/collected"].map(|path| requests(&hosts, path));
     assert_eq!((open.len(), &open[..1]), (2, &collected[..]));
-    hosts.say(0, "workload stop api");
+    hosts.cli(0, "workload stop api");
 }
 
 #[test]
@@ -274,8 +274,8 @@ fn connection_reused_for_hostname_of_another_node_gets_421() {
         ("--http1.1", "shop", "blog", "cart", 404),
     ] {
         let address = format!("https://{connected}.localhost:{}/{path}", site.secure);
-        let answer = curl(&[version, "--ipv4", "--header", &format!("Host: {named}.localhost"), &address]);
-        assert_eq!(answer.status(), status, "{version} {connected} {named} {path}");
+        let response = curl(&[version, "--ipv4", "--header", &format!("Host: {named}.localhost"), &address]);
+        assert_eq!(response.status(), status, "{version} {connected} {named} {path}");
     }
 }
 
@@ -316,8 +316,8 @@ fn redirects_and_hsts_match_nginx() {
     ] {
         let [ours, theirs] = if scheme == "https" { [site.secure, secure] } else { [site.plain, plain] }.map(|port| {
             let url = format!("{scheme}://127.0.0.1:{port}{target}");
-            let answer = curl(&["--request", method, "--header", &format!("Host: {host}"), &url]);
-            (answer.status(), ["location", "strict-transport-security"].map(|name| answer.header(name).join("|")))
+            let response = curl(&["--request", method, "--header", &format!("Host: {host}"), &url]);
+            (response.status(), ["location", "strict-transport-security"].map(|name| response.header(name).join("|")))
         });
         assert_eq!((ours.0, ours), (status, theirs), "{method} {scheme}://{host}{target}");
     }

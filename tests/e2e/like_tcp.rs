@@ -65,7 +65,7 @@ const ROUNDS_MAX: usize = 4;
 const SEND_PATIENCE: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
 /// The result for a sender that closed its socket with unsent data.
-const HAS_UNSENT_BYTES: Seen = (0, Err(ErrorKind::WouldBlock));
+const HAS_UNSENT_BYTES: ReadResult = (0, Err(ErrorKind::WouldBlock));
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Ending {
@@ -92,10 +92,10 @@ struct Script {
 }
 
 /// How many bytes an end has read, and how its stream ended.
-type Seen = (usize, Result<(), ErrorKind>);
+type ReadResult = (usize, Result<(), ErrorKind>);
 
 /// A path's name and address, and a function that accepts the next connection at its server, if one arrives.
-type Way<'a> = (&'static str, SocketAddr, &'a dyn Fn() -> Option<TcpStream>);
+type NamedPath<'a> = (&'static str, SocketAddr, &'a dyn Fn() -> Option<TcpStream>);
 
 impl Script {
     fn draw(seed: u64) -> Self {
@@ -129,7 +129,7 @@ impl Script {
         self.ending == Ending::ClosesAndIsAnswered && self.length() > BUFFERED_BYTES
     }
 
-    fn send(&self, mut tcp: TcpStream) -> Seen {
+    fn send(&self, mut tcp: TcpStream) -> ReadResult {
         let mut seen = (0, Ok(()));
         match self.ending {
             Ending::Closes => seen = read(&tcp, self.answer_bytes, || ()),
@@ -156,7 +156,7 @@ impl Script {
     }
 
     /// Runs the script and returns what the reader and the sender see.
-    fn play(&self, [client, server]: [TcpStream; 2]) -> [Seen; 2] {
+    fn play(&self, [client, server]: [TcpStream; 2]) -> [ReadResult; 2] {
         let (sender, reader) = if self.sender_is_client { (client, server) } else { (server, client) };
         let mut writer = &reader;
         thread::scope(|scope| {
@@ -188,8 +188,8 @@ impl Script {
 
     fn is_as_good(
         &self,
-        [(count, end), sender]: [Seen; 2],
-        [(plain_count, plain_end), plain_sender]: [Seen; 2],
+        [(count, end), sender]: [ReadResult; 2],
+        [(plain_count, plain_end), plain_sender]: [ReadResult; 2],
     ) -> bool {
         match self.ending {
             // On every path, the first response makes the sender's own kernel discard its unsent data. How much a node
@@ -214,7 +214,7 @@ fn content(length: usize) -> Vec<u8> {
 }
 
 /// Reads until EOF, or until it has read `enough` bytes.
-fn read(mut tcp: &TcpStream, enough: usize, mut before_read: impl FnMut()) -> Seen {
+fn read(mut tcp: &TcpStream, enough: usize, mut before_read: impl FnMut()) -> ReadResult {
     let mut got = Vec::new();
     let mut buffer = vec![0; 16 << 10];
     let mut end = Ok(());
@@ -271,7 +271,7 @@ fn shorten_keepalives(worker: Pid) {
 
 /// `compare` receives the paths, with the plain connection first, and the processes that carry them. It returns the
 /// problems that it found.
-fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
+fn compare_ways(compare: impl FnOnce([NamedPath<'_>; 5], [Pid; 3]) -> Vec<String>) {
     if programs::find(&["python3"]).is_none() || !namespace::enter() {
         return;
     }
@@ -284,7 +284,7 @@ fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
     let taker = UnixListener::bind(hosts.path("taker")).unwrap();
     let plain = target.local_addr().unwrap();
     let [link, far, near] = [(); 3].map(|()| ports::free_address());
-    hosts.say(0, &format!("link add backup --from web-1={link} --to db-1={plain}")).done();
+    hosts.cli(0, &format!("link add backup --from web-1={link} --to db-1={plain}")).done();
     hosts.until(1, "status", |status| status["links"][0]["listener"] == "open");
     let port = ports::free_port();
     let program = hosts.path("api");
@@ -298,14 +298,14 @@ fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
     }
     let database = MysqlNode::start("n1", "NONE", "");
     let (handing, taken) = mpsc::channel();
-    database.says.lock().unwrap().taker = Some(handing);
+    database.state.lock().unwrap().taker = Some(handing);
     let monitor = "user = 'monitor'\npassword = 'watching'\ntls = 'disabled'\ntimeout_ms = 10000";
     let routing = format!("proxy_protocol = true\nmax_lag_seconds = 0\n{CUSTOM}");
     let balancer = Balancer::start("engine = 'custom'", &database.line(), monitor, &routing);
     until("the primary", || balancer.primary());
 
     SockRef::from(&target).set_read_timeout(Some(PATIENCE)).unwrap();
-    let ways: [Way<'_>; 5] = [
+    let ways: [NamedPath<'_>; 5] = [
         ("plain", plain, &|| Some(target.accept().ok()?.0)),
         ("a link", link, &|| Some(target.accept().ok()?.0)),
         ("a workload's address", far, &|| take_from(&replica)),
@@ -313,7 +313,7 @@ fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
         ("the balancer", ([127, 0, 0, 1], balancer.rw).into(), &|| taken.recv_timeout(PATIENCE).ok()),
     ];
     let wrong = compare(ways, [hosts.worker(1), hosts.worker(2), Pid::from_raw(balancer.pid().cast_signed()).unwrap()]);
-    hosts.say(0, "workload stop api");
+    hosts.cli(0, "workload stop api");
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
@@ -342,7 +342,7 @@ struct Results {
     delivered_after_close: BTreeSet<&'static str>,
 }
 
-fn play_scripts(seeds: &[u64], ways: &[Way<'_>; 5], workers: [Pid; 3], results: &mut Results) {
+fn play_scripts(seeds: &[u64], ways: &[NamedPath<'_>; 5], workers: [Pid; 3], results: &mut Results) {
     let scripts: Vec<_> = seeds.iter().copied().map(Script::draw).collect();
     let sockets: Vec<_> = scripts.iter().map(|_| ways.map(|(_, address, accept)| connect(address, accept))).collect();
     for worker in workers {

@@ -36,34 +36,34 @@ fn listen_problems(status: &Value) -> Vec<&str> {
 #[track_caller]
 fn until_warned(hosts: &Hosts, host: usize, line: &str, warning: &str) {
     eventually(&format!("{line} warns on {}: {warning}", NAMES[host]), || {
-        hosts.say(host, line).json["warnings"].to_string().contains(warning)
+        hosts.cli(host, line).json["warnings"].to_string().contains(warning)
     });
 }
 
 /// Assumes that the links `db` and `other` have the IDs `link-1` and `link-2`.
 fn check_that_a_name_is_never_taken_for_an_id(hosts: &Hosts, target: SocketAddr) {
     let add = |name: &str| {
-        hosts.say(AMS, &format!("link add {name} --from web-2={} --to db-1={target}", free_address())).done();
+        hosts.cli(AMS, &format!("link add {name} --from web-2={} --to db-1={target}", free_address())).done();
     };
     add("link-2");
-    assert_eq!(hosts.say(AMS, "link remove link-2").done()["name"], "link-2");
+    assert_eq!(hosts.cli(AMS, "link remove link-2").done()["name"], "link-2");
     for line in [
         "link remove link-2",
         "link set link-2 --spread 1",
         "link retarget link-2 --to 127.0.0.1:1",
         "link show link-2",
     ] {
-        let said = hosts.say(AMS, line).failed(3, "LINK_UNKNOWN");
-        assert!(said.contains("The link with that ID is named other"), "{said}");
+        let output = hosts.cli(AMS, line).failed(3, "LINK_UNKNOWN");
+        assert!(output.contains("The link with that ID is named other"), "{output}");
     }
 
     // While a link's name looks like an ID, a typo must not select another link.
     add("link-7");
-    hosts.say(AMS, "link remove link-1").failed(3, "LINK_UNKNOWN");
-    hosts.say(AMS, "link remove link-7").done();
+    hosts.cli(AMS, "link remove link-1").failed(3, "LINK_UNKNOWN");
+    hosts.cli(AMS, "link remove link-7").done();
 
     add("fifth");
-    assert_eq!(hosts.say(AMS, "link remove link-5").done()["name"], "fifth");
+    assert_eq!(hosts.cli(AMS, "link remove link-5").done()["name"], "fifth");
 }
 
 #[test]
@@ -75,20 +75,20 @@ fn link_is_updated_in_place_and_failing_target_is_reported_everywhere() {
     }
     let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
     let [first, second, other, closed] = [(); 4].map(|()| free_address());
-    hosts.say(AMS, &format!("link add db --from web-1={first} --to db-1={target}")).done();
-    hosts.say(AMS, &format!("link add other --from web-2={other} --to db-1={target}")).done();
+    hosts.cli(AMS, &format!("link add db --from web-1={first} --to db-1={target}")).done();
+    hosts.cli(AMS, &format!("link add other --from web-2={other} --to db-1={target}")).done();
     check_that_a_name_is_never_taken_for_an_id(&hosts, target);
     let stays = open(first);
 
-    hosts.say(AMS, "link set db").failed(2, "USAGE");
-    hosts.say(AMS, "link set db --no-from web-9").failed(3, "NODE_UNKNOWN");
-    assert!(hosts.say(AMS, "link set db --no-from web-1").failed(3, "LINK_INVALID").contains("link remove db"));
+    hosts.cli(AMS, "link set db").failed(2, "USAGE");
+    hosts.cli(AMS, "link set db --no-from web-9").failed(3, "NODE_UNKNOWN");
+    assert!(hosts.cli(AMS, "link set db --no-from web-1").failed(3, "LINK_INVALID").contains("link remove db"));
     let added = hosts.command(AMS, &["link", "set", "db", "--from", &format!("web-2={second}")]).output().unwrap();
     let goes = open(second);
     let beside = open(other);
     let undo = advised::commands(&String::from_utf8_lossy(&added.stdout));
     assert_eq!(undo, ["link set db --no-from web-2"]);
-    hosts.say(AMS, &undo[0]).done();
+    hosts.cli(AMS, &undo[0]).done();
     eventually("the removed consumer has lost its access", || {
         !echo::works(&goes) && TcpStream::connect(second).is_err()
     });
@@ -102,15 +102,18 @@ fn link_is_updated_in_place_and_failing_target_is_reported_everywhere() {
         circuits.peek().is_some() && circuits.all(|circuit| circuit["links"] == serde_json::json!([own(circuit)]))
     });
 
-    let changed = hosts.say(AMS, &format!("link set db --to db-1={closed}")).done();
+    let changed = hosts.cli(AMS, &format!("link set db --to db-1={closed}")).done();
     hosts.until(WEB, "link show db", |link| link["generation"] == changed["link"]["generation"]);
     hosts.until(DB, "link show db", |link| link["to"]["address"] == closed.to_string());
     eventually("the old connection has ended", || !echo::works(&stays));
     assert!(!echo::works(&TcpStream::connect(first).unwrap()));
     for host in 0..NAMES.len() {
         let status = hosts.until(host, "status", |status| target_problem(status).is_some());
-        let said = target_problem(&status).unwrap();
-        assert!(said.contains("link db") && said.contains(&closed.to_string()) && said.contains("refused"), "{said}");
+        let output = target_problem(&status).unwrap();
+        assert!(
+            output.contains("link db") && output.contains(&closed.to_string()) && output.contains("refused"),
+            "{output}"
+        );
         assert_eq!(status["severity"], "failing");
     }
     for (host, line) in [(AMS, "link show db"), (WEB, "link show db"), (WEB, "link test db --seconds 1")] {
@@ -124,7 +127,7 @@ fn link_is_updated_in_place_and_failing_target_is_reported_everywhere() {
 
     let taken = TcpListener::bind(free_address()).unwrap();
     let address = taken.local_addr().unwrap();
-    hosts.say(AMS, &format!("link set other --from web-2={address}")).done();
+    hosts.cli(AMS, &format!("link set other --from web-2={address}")).done();
     for host in 0..NAMES.len() {
         hosts.until(host, "status", |status| listen_problems(status) == ["link other on web-2"]);
     }
@@ -137,13 +140,13 @@ fn link_is_updated_in_place_and_failing_target_is_reported_everywhere() {
 
     hosts.signal(DB, Signal::KILL);
     until_warned(&hosts, AMS, "link set db --spread 2", "db-1 is not reporting");
-    let added = hosts.say(AMS, &format!("link add late --from web-2={second} --to db-1={target}"));
+    let added = hosts.cli(AMS, &format!("link add late --from web-2={second} --to db-1={target}"));
     assert!(added.json["warnings"].to_string().contains("db-1 is not reporting"), "{}", added.text);
-    hosts.say(AMS, "link remove late --yes").done();
-    hosts.say(AMS, "link remove other").done();
-    let refusal = hosts.say(AMS, "node remove db-1 --yes").failed(3, "NODE_HAS_LINKS");
+    hosts.cli(AMS, "link remove late --yes").done();
+    hosts.cli(AMS, "link remove other").done();
+    let refusal = hosts.cli(AMS, "node remove db-1 --yes").failed(3, "NODE_HAS_LINKS");
     assert!(refusal.contains("postroad link set db --to NODE"), "{refusal}");
-    assert_eq!(hosts.say(AMS, "link set db --to web-2").done()["link"]["to"]["address"], closed.to_string());
-    hosts.say(AMS, "node remove db-1 --yes").done();
+    assert_eq!(hosts.cli(AMS, "link set db --to web-2").done()["link"]["to"]["address"], closed.to_string());
+    hosts.cli(AMS, "node remove db-1 --yes").done();
     open(first);
 }

@@ -61,14 +61,14 @@ fn av38_commands_are_exposed_as_mcp_tools() {
     lines.insert(2, "no JSON".to_owned());
     let found = answers(&hosts, &lines);
     assert_eq!(found.len(), exchange.len() + 1, "{found:?}");
-    let answer = |id: &Value| found.iter().find(|answer| answer["id"] == *id).unwrap();
+    let response = |id: &Value| found.iter().find(|response| response["id"] == *id).unwrap();
     for (request, expected, is_error) in &exchange {
-        let answer = answer(&request["id"]);
-        assert_eq!(answer["result"]["isError"].as_bool(), *is_error, "{answer}");
-        assert!(answer.to_string().contains(expected), "{answer}");
+        let response = response(&request["id"]);
+        assert_eq!(response["result"]["isError"].as_bool(), *is_error, "{response}");
+        assert!(response.to_string().contains(expected), "{response}");
     }
-    assert_eq!(answer(&Value::Null)["error"]["code"], -32_700);
-    for tool in answer(&json!(2))["result"]["tools"].as_array().unwrap() {
+    assert_eq!(response(&Value::Null)["error"]["code"], -32_700);
+    for tool in response(&json!(2))["result"]["tools"].as_array().unwrap() {
         assert_eq!(
             tool["annotations"]["readOnlyHint"],
             !tool["name"].as_str().unwrap().starts_with("manage_"),
@@ -90,11 +90,11 @@ fn av38_commands_are_exposed_as_mcp_tools() {
     let mut mistyped = call("text", "manage_availability", &json!({ "command": "list" }));
     mistyped["params"]["_meta"] = meta;
     assert_eq!(answers(&hosts, &[mistyped.to_string()])[0]["result"]["isError"], true);
-    for answer in found {
-        let result = &answer["result"];
+    for response in found {
+        let result = &response["result"];
         assert!(
             result["resultType"] == "complete" && result["ttlMs"].is_u64() && result["cacheScope"].is_string(),
-            "{answer}"
+            "{response}"
         );
     }
 }

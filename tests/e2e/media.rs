@@ -224,10 +224,10 @@ fn balancer_without_control_plane_rejects_new_viewers_and_keeps_existing_ones() 
         1,
         &format!("[media]\nlisten = \"127.0.0.1:{port}\"\ncertificate = {certificate:?}\nkey = {key:?}\n"),
     );
-    site.hosts.say(1, &Hosts::join(&site.hosts.token("node"), "edge")).done();
+    site.hosts.cli(1, &Hosts::join(&site.hosts.token("node"), "edge")).done();
     let _balancer = site.run(1, "node");
     site.write_table("balancers = [\"edge\"]\nmax_age_seconds = 15", 0);
-    site.hosts.say(0, &format!("media publish {}", site.file("table.toml"))).done();
+    site.hosts.cli(0, &format!("media publish {}", site.file("table.toml"))).done();
     site.hosts
         .until(1, "status", |status| status["media"]["age_ms"].is_number() && status["media"]["unavailable"].is_null());
     let _publisher = client(MOQ_NET, "publish", "moqt", port);

@@ -19,7 +19,7 @@ fn standalone_balancer_keeps_last_valid_table() {
     let reload = |text| {
         let path = file(&hosts, "alone.toml", text);
         kill_process(Pid::from_child(hosts.nodes[ALONE].as_ref().unwrap()), Signal::HUP).unwrap();
-        hosts.say(ALONE, &format!("balancer check {path}"))
+        hosts.cli(ALONE, &format!("balancer check {path}"))
     };
     assert_has(&reload("[relays.a]\naddress = 'nowhere'\n").failed(1, "CONFIG_INVALID"), &["alone.toml:2:11"]);
     hosts.until(ALONE, &status, |report| report["refused_snapshot"].is_string());

@@ -31,8 +31,8 @@ fn replica_log_line_is_rendered_identically_everywhere() {
     let mut hosts = cluster(PROGRAM);
     let console = format!("127.0.0.1:{}", free_port());
     hosts.configure(0, &format!("[workload]\nrun = \"on\"\n[console]\nlisten = \"{console}\"\n"));
-    hosts.say(0, "node reload").done();
-    hosts.say(0, &format!("workload add api --run {} --on ams-1", hosts.path("api").display())).done();
+    hosts.cli(0, "node reload").done();
+    hosts.cli(0, &format!("workload add api --run {} --on ams-1", hosts.path("api").display())).done();
     let data = hosts.until(0, "workload logs api", |data| data.to_string().contains("INFO"));
     assert_eq!(data["logs"][0]["lines"], json!([SHOWN]));
     let mut logs = hosts.command(0, &["workload", "logs", "api"]);
@@ -41,16 +41,19 @@ fn replica_log_line_is_rendered_identically_everywhere() {
 
     let tool = json!({ "name": "read_workload_logs", "arguments": { "workload": "api" } });
     fs::write(hosts.path("call"), json!({ "id": 1, "method": "tools/call", "params": tool }).to_string()).unwrap();
-    let answer = printed(hosts.command(0, &["workload", "mcp"]).stdin(fs::File::open(hosts.path("call")).unwrap()));
-    let answer: Value = serde_json::from_str(&answer).unwrap();
-    assert!(answer["result"]["content"][0]["text"].as_str().unwrap().contains(&json!(SHOWN).to_string()), "{answer}");
+    let response = printed(hosts.command(0, &["workload", "mcp"]).stdin(fs::File::open(hosts.path("call")).unwrap()));
+    let response: Value = serde_json::from_str(&response).unwrap();
+    assert!(
+        response["result"]["content"][0]["text"].as_str().unwrap().contains(&json!(SHOWN).to_string()),
+        "{response}"
+    );
 
     let failed = printed(&mut hosts.command(0, &["workload", "set", "api", "--env", "FAIL=1"]));
     assert!(failed.contains(SHOWN), "{failed}");
     let (_, _, page) = request(&console, "GET", "/rollouts/api", "");
     assert!(page.contains(SHOWN), "{page}");
 
-    hosts.say(0, "workload stop api").done();
+    hosts.cli(0, "workload stop api").done();
     hosts.signal(0, Signal::TERM);
     assert!(printed(&mut logs).contains(SHOWN));
 }

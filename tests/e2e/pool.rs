@@ -38,18 +38,18 @@ fn pool(console: &str) -> (Hosts, TcpStream) {
     hosts.configure(AMS, &format!("[console]\nlisten = \"{console}\"\nact = \"on\"\n"));
     hosts.init_cluster();
     hosts.configure(FRA, "[relay]\nprotected = \"on\"\n[workload]\nrun = \"on\"\n");
-    assert!(hosts.say(FRA, "config check").failed(1, "CONFIG_INVALID").contains("workload.run"));
+    assert!(hosts.cli(FRA, "config check").failed(1, "CONFIG_INVALID").contains("workload.run"));
     hosts.configure(FRA, "[relay]\nprotected = \"on\"\n");
     hosts.configure(WEB, &format!("[alert]\nwebhook = \"http://{}/{SECRET}\"\n", free_address()));
     for (host, name) in [(FRA, "fra-1"), (PAR, "par-1")] {
         let join = Hosts::join(&hosts.token("relay"), name);
-        hosts.say(host, &format!("{join} --advertise {}", hosts.address(host))).done();
+        hosts.cli(host, &format!("{join} --advertise {}", hosts.address(host))).done();
         hosts.start(host);
     }
     hosts.join_as(WEB, "web-1", "node");
     let listen = free_address();
     let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
-    hosts.say(AMS, &format!("link add db --from web-1={listen} --to ams-1={target}")).done();
+    hosts.cli(AMS, &format!("link add db --from web-1={listen} --to ams-1={target}")).done();
     let mut flow = None;
     eventually("the link works", || {
         flow = TcpStream::connect(listen).ok().filter(echo::works);
@@ -90,23 +90,23 @@ fn headroom(hosts: &Hosts) {
 
 // `par-1` has run out of file descriptors, so it rejects the load that the other relays forward.
 fn load(hosts: &Hosts) {
-    hosts.say(AMS, "relay test --load").failed(2, "USAGE");
+    hosts.cli(AMS, "relay test --load").failed(2, "USAGE");
     eventually("a node without a link gives no verdict", || {
-        hosts.say(PAR, "relay test --from par-1 --load").json["error"]["code"] == "LINK_TEST_FAILED"
+        hosts.cli(PAR, "relay test --from par-1 --load").json["error"]["code"] == "LINK_TEST_FAILED"
     });
     let limit = Rlimit { current: Some(16), ..getrlimit(Resource::Nofile) };
     let before = prlimit(Some(hosts.worker(PAR)), Resource::Nofile, limit).unwrap();
     eventually("two relays forward the load, and one refuses it", || {
-        let answer = hosts.say(AMS, "relay test --from web-1 --load").json;
-        println!("{answer}");
-        let test = &answer["data"];
+        let response = hosts.cli(AMS, "relay test --from web-1 --load").json;
+        println!("{response}");
+        let test = &response["data"];
         let measured = rows(&test["relays"]).filter(|relay| relay["bandwidth_bits_per_second"].as_u64() > Some(0));
         let refusal = "web-1 could not send load through par-1: the relay rejected the traffic (RELAY_OVERLOADED)";
         measured.count() == 2 && test["passed"] == false && rows(&test["advice"]).any(|advice| advice == refusal)
     });
     prlimit(Some(hosts.worker(PAR)), Resource::Nofile, before).unwrap();
 
-    assert_eq!(hosts.say(AMS, "link set db --reserved on").done()["link"]["reserved"], true);
+    assert_eq!(hosts.cli(AMS, "link set db --reserved on").done()["link"]["reserved"], true);
     assert!(text(hosts, AMS, &["link", "set", "db", "--reserved", "off"]).contains("link set db --reserved on"));
 }
 
@@ -116,7 +116,7 @@ fn removal_in_the_console(hosts: &Hosts, console: &str) {
         assert!(!page.contains("ams-1: "), "a local relay is not offered: {page}");
         page.contains("disabled>par-1: offline, can be removed in ") && page.contains("disabled>fra-1: drain it first")
     });
-    let made = hosts.say(AMS, "console --make-token ann --role act").done();
+    let made = hosts.cli(AMS, "console --make-token ann --role act").done();
     let form = format!("do=remove&what=par-1&reason=retired&token={}", made["token"].as_str().unwrap());
     let (status, page) = act(console, &form);
     assert!(status == 409 && page.contains("RELAY_OFFLINE_REMOVAL_UNSAFE"), "{status}: {page}");
@@ -129,11 +129,11 @@ fn protected(hosts: &Hosts) {
     let before = hosts.until(FRA, "status", |_| true)["renewals"]["certificate_expires"].as_u64();
     hosts.until(AMS, "relay renew-certificate fra-1", |renewed| renewed["expires"].as_u64() > before);
     hosts.until(FRA, "status", |status| status["renewals"]["certificate_expires"].as_u64() > before);
-    hosts.say(AMS, &format!("link add inside --from web-1={} --to fra-1={}", free_address(), free_address())).done();
+    hosts.cli(AMS, &format!("link add inside --from web-1={} --to fra-1={}", free_address(), free_address())).done();
     hosts.until(AMS, "status", |status| {
         rows(&status["problems"]).any(|problem| problem["code"] == "LINK_END_PROTECTED")
     });
-    hosts.say(AMS, "link remove inside").done();
+    hosts.cli(AMS, "link remove inside").done();
 }
 
 fn diagnose_the_dead_relay(hosts: &Hosts) {
@@ -149,13 +149,13 @@ fn diagnose_the_dead_relay(hosts: &Hosts) {
 
     let path = hosts.path("bundle.json");
     let line = format!("diagnose --bundle {}", path.display());
-    hosts.say(WEB, &line).done();
+    hosts.cli(WEB, &line).done();
     let bundle = fs::read_to_string(&path).unwrap();
     let parts: Value = serde_json::from_str(&bundle).unwrap();
     assert!(["diagnosis", "overview", "status"].iter().all(|part| parts[part].is_object()), "{bundle}");
     assert!(parts["configuration"]["listen.relay"].is_string() && !bundle.contains(SECRET), "{bundle}");
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-    hosts.say(WEB, &line).failed(1, "BUNDLE_UNWRITTEN");
+    hosts.cli(WEB, &line).failed(1, "BUNDLE_UNWRITTEN");
     assert_eq!(fs::read_to_string(&path).unwrap(), bundle);
 }
 
@@ -171,16 +171,16 @@ fn pool_commands_explain_test_diagnose_and_safely_remove_relays() {
     hosts.signal(PAR, Signal::TERM);
     protected(&hosts);
 
-    hosts.say(AMS, "relay remove fra-1").failed(3, "NOT_CONFIRMED");
-    hosts.say(AMS, "relay remove ams-1 --yes").failed(3, "RELAY_LOCAL");
-    hosts.say(AMS, "relay remove web-1 --yes").failed(3, "ROLE_MISSING");
-    assert!(hosts.say(AMS, "relay remove fra-1 --yes").failed(3, "RELAY_NOT_DRAINED").contains("relay drain fra-1"));
+    hosts.cli(AMS, "relay remove fra-1").failed(3, "NOT_CONFIRMED");
+    hosts.cli(AMS, "relay remove ams-1 --yes").failed(3, "RELAY_LOCAL");
+    hosts.cli(AMS, "relay remove web-1 --yes").failed(3, "ROLE_MISSING");
+    assert!(hosts.cli(AMS, "relay remove fra-1 --yes").failed(3, "RELAY_NOT_DRAINED").contains("relay drain fra-1"));
 
     let offline = hosts.until(AMS, "relay show par-1", |shown| shown["relay"]["removable_after"].is_u64());
     diagnose_the_dead_relay(&hosts);
     removal_in_the_console(&hosts, &format!("http://{console}"));
-    hosts.say(AMS, "relay renew-certificate par-1").failed(3, "RELAY_NOT_CONNECTED");
-    let early = hosts.say(AMS, "relay remove par-1 --yes");
+    hosts.cli(AMS, "relay renew-certificate par-1").failed(3, "RELAY_NOT_CONNECTED");
+    let early = hosts.cli(AMS, "relay remove par-1 --yes");
     let times = [&early.json["error"]["details"]["removableAfter"], &offline["relay"]["removable_after"]];
     let [refused, shown] = times.map(|time| time.as_u64().unwrap_or_else(|| panic!("{}", early.json)));
     assert!(refused.abs_diff(shown) < 60_000, "{refused} and {shown}");
@@ -188,7 +188,7 @@ fn pool_commands_explain_test_diagnose_and_safely_remove_relays() {
 
     hosts.until(AMS, "relay drain fra-1 --yes", |drain| drain["over"] == true);
     hosts.until(AMS, "relay remove fra-1 --yes", |removed| removed["name"] == "fra-1");
-    hosts.say(AMS, "relay show fra-1").failed(3, "RELAY_UNKNOWN");
+    hosts.cli(AMS, "relay show fra-1").failed(3, "RELAY_UNKNOWN");
     assert!(hosts.path(&format!("data-{FRA}/node.redb")).exists(), "its host keeps its data until it leaves");
     assert!(echo::works(&flow));
 }

@@ -139,9 +139,9 @@ fn second_process_cannot_open_locked_directory() {
     }
     let place = tempfile::tempdir().unwrap();
     let _first = DataDirectory::open(place.path()).unwrap();
-    let said = again::run(Command::new(std::env::current_exe().unwrap()).env(DIRECTORY, place.path()));
+    let output = again::run(Command::new(std::env::current_exe().unwrap()).env(DIRECTORY, place.path()));
     let expected = format!("is in use by process {}", std::process::id());
-    assert!(said.contains(&expected), "{said}");
+    assert!(output.contains(&expected), "{output}");
 }
 
 #[test]
@@ -431,9 +431,9 @@ async fn half_close_leaves_other_direction_open() {
     let written = soon(poll_fn(|context| ours.write.poll_write(context, &slices))).await.unwrap();
     assert_eq!(written, 11);
     shutdown(&mut ours).await;
-    let mut said = String::new();
-    peer.read_to_string(&mut said).unwrap();
-    assert_eq!(said, "to the peer");
+    let mut output = String::new();
+    peer.read_to_string(&mut output).unwrap();
+    assert_eq!(output, "to the peer");
     peer.write_all(b"answer").unwrap();
     assert_eq!(soon(read(&mut ours)).await.unwrap(), b"answer");
     peer.shutdown(std::net::Shutdown::Write).unwrap();
@@ -476,10 +476,10 @@ async fn peer_sees_local_reset_as_connection_reset() {
 async fn dropping_halves_without_shutdown_resets_connection() {
     let (mut ours, mut peer) = pair().await;
     soon(poll_fn(|context| ours.write.poll_write(context, &[IoSlice::new(b"half of it")]))).await.unwrap();
-    let mut said = [0; 10];
-    peer.read_exact(&mut said).unwrap();
+    let mut output = [0; 10];
+    peer.read_exact(&mut output).unwrap();
     drop(ours);
-    assert_eq!(peer.read(&mut said).unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    assert_eq!(peer.read(&mut output).unwrap_err().kind(), io::ErrorKind::ConnectionReset);
 }
 
 #[tokio::test]

@@ -56,7 +56,7 @@ async fn probe_from(node: &SystemServerProbes, address: &(impl ToString + ?Sized
     outcome.map_err(|error| (error.step, error.detail))
 }
 
-fn by(protocol: Protocol) -> ProbeSpec {
+fn spec_for(protocol: Protocol) -> ProbeSpec {
     ProbeSpec { protocol, ..ProbeSpec::default() }
 }
 
@@ -79,15 +79,15 @@ async fn silent() -> (TcpListener, SocketAddr) {
 #[tokio::test]
 async fn tcp_probe_succeeds_when_server_accepts() {
     let (listener, address) = silent().await;
-    assert_eq!(steps(probe(&address, by(Protocol::Tcp)).await), [ProbeStep::Name, ProbeStep::Connect]);
+    assert_eq!(steps(probe(&address, spec_for(Protocol::Tcp)).await), [ProbeStep::Name, ProbeStep::Connect]);
     // The name may also resolve to an IPv6 address on which nothing listens.
     let named = format!("localhost:{}", address.port());
-    assert_eq!(steps(probe(&named, by(Protocol::Tcp)).await), [ProbeStep::Name, ProbeStep::Connect]);
+    assert_eq!(steps(probe(&named, spec_for(Protocol::Tcp)).await), [ProbeStep::Name, ProbeStep::Connect]);
     drop(listener);
     // A process that another test is currently spawning may still hold that listener.
     let address = ports::free_address();
-    assert_eq!(probe(&address, by(Protocol::Tcp)).await, failed(ProbeStep::Connect, "connection refused"));
-    let (step, why) = probe("none.invalid:443", by(Protocol::Tcp)).await.unwrap_err();
+    assert_eq!(probe(&address, spec_for(Protocol::Tcp)).await, failed(ProbeStep::Connect, "connection refused"));
+    let (step, why) = probe("none.invalid:443", spec_for(Protocol::Tcp)).await.unwrap_err();
     assert!(step == ProbeStep::Name && why.starts_with("none.invalid: "), "{step:?} {why}");
 }
 
@@ -99,7 +99,7 @@ async fn probe_of_unresponsive_server_reports_step_that_timed_out() {
         (Protocol::Postgres, ProbeStep::Answer),
         (Protocol::Mysql, ProbeStep::Answer),
     ] {
-        assert_eq!(probe(&address, by(protocol)).await, failed(step, SILENCE), "{protocol}");
+        assert_eq!(probe(&address, spec_for(protocol)).await, failed(step, SILENCE), "{protocol}");
     }
 }
 
@@ -120,7 +120,7 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str)
 #[tokio::test]
 async fn http_probe_checks_response() {
     let page = |status: &str, text: &str| format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{text}", text.len());
-    let http = by(Protocol::Http);
+    let http = spec_for(Protocol::Http);
     let status = |status| ProbeSpec { status: Some(status), ..http.clone() };
     let text = ProbeSpec { text: Some("all is well".to_owned()), ..http.clone() };
     let late = format!("{}all is well", " ".repeat(64 << 10));
@@ -256,7 +256,7 @@ async fn certificates_are_checked_against_the_hosts_trust_store() {
         for (protocol, spoken) in [(Protocol::Tls, "http/1.1"), (Protocol::Https, "http/1.1"), (Protocol::Quic, "h3")] {
             let config = certified(authority, name, days, spoken);
             let address = if protocol == Protocol::Quic { quic_server(config) } else { web_server(config).await };
-            let outcome = probe(&address, ProbeSpec { name: Some(NAME.to_owned()), ..by(protocol) }).await;
+            let outcome = probe(&address, ProbeSpec { name: Some(NAME.to_owned()), ..spec_for(protocol) }).await;
             if let Some(wrong) = wrong {
                 assert_eq!(outcome, failed(ProbeStep::Handshake, wrong), "{protocol}");
                 continue;
@@ -273,15 +273,15 @@ async fn certificates_are_checked_against_the_hosts_trust_store() {
         }
     }
     let doq = quic_server(certified(&trusted, NAME, 60, "doq"));
-    let spec = ProbeSpec { name: Some(NAME.to_owned()), ..by(Protocol::Quic) };
+    let spec = ProbeSpec { name: Some(NAME.to_owned()), ..spec_for(Protocol::Quic) };
     let unspoken = "the server does not support this application protocol (--alpn)";
     assert_eq!(probe(&doq, spec.clone()).await, failed(ProbeStep::Handshake, unspoken));
     assert!(probe(&doq, ProbeSpec { alpn: Some("doq".to_owned()), ..spec }).await.is_ok());
     let (_listener, address) = silent().await;
-    assert_eq!(probe(&address, by(Protocol::Tls)).await, failed(ProbeStep::Handshake, SILENCE));
+    assert_eq!(probe(&address, spec_for(Protocol::Tls)).await, failed(ProbeStep::Handshake, SILENCE));
     let unused = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = unused.local_addr().unwrap();
-    assert_eq!(probe(&address, by(Protocol::Quic)).await, failed(ProbeStep::Handshake, SILENCE));
+    assert_eq!(probe(&address, spec_for(Protocol::Quic)).await, failed(ProbeStep::Handshake, SILENCE));
 }
 
 // With 200 servers, full handshakes alone would cost each about 3 KB/s.
@@ -294,7 +294,7 @@ async fn most_probes_resume_the_last_session() {
     let count = async |protocol: Protocol| {
         let handshakes = Arc::<[AtomicUsize; 2]>::default();
         let address = counting_web_server(certified(&trusted, NAME, 60, "http/1.1"), Arc::clone(&handshakes)).await;
-        let probe = ProbeSpec { name: Some(NAME.to_owned()), ..by(protocol) };
+        let probe = ProbeSpec { name: Some(NAME.to_owned()), ..spec_for(protocol) };
         let target =
             Target { changed: Version::default(), address: address.to_string(), probe, is_own: false, front: None };
         let server_probes = SystemServerProbes::default();
@@ -326,7 +326,7 @@ async fn postgresql_probes_are_rarely_logged_and_fail_while_sessions_are_rejecte
     let log = || fs::read_to_string(cluster.path("0.log")).unwrap();
     let before = log();
     for _ in 0..3 {
-        let outcome = probe(&format!("127.0.0.1:{}", cluster.port(0)), by(Protocol::Postgres)).await;
+        let outcome = probe(&format!("127.0.0.1:{}", cluster.port(0)), spec_for(Protocol::Postgres)).await;
         assert_eq!(steps(outcome), [ProbeStep::Name, ProbeStep::Connect, ProbeStep::Answer]);
     }
     // This query starts after the probes have disconnected, so the server has seen them by the time it responds.
@@ -344,7 +344,7 @@ async fn postgresql_probes_are_rarely_logged_and_fail_while_sessions_are_rejecte
         }
         let before = log().lines().count();
         for _ in 0..20 {
-            probe_from(&node, &address, by(Protocol::Postgres)).await.unwrap();
+            probe_from(&node, &address, spec_for(Protocol::Postgres)).await.unwrap();
         }
         let lines = before + if has_role { 0 } else { 2 };
         eventually("the refusals are logged", || log().lines().count() >= lines);
@@ -364,7 +364,7 @@ async fn postgresql_probes_are_rarely_logged_and_fail_while_sessions_are_rejecte
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let rejected = failed(ProbeStep::Answer, "it rejects sessions: the database system is shutting down");
-    assert_eq!(probe_from(&node, &address, by(Protocol::Postgres)).await, rejected);
+    assert_eq!(probe_from(&node, &address, spec_for(Protocol::Postgres)).await, rejected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -376,7 +376,7 @@ async fn mariadb_probes_log_in_rarely_and_always_complete_login() {
             cluster.ask(0, "INSTALL SONAME 'auth_ed25519'");
             cluster.ask(0, "CREATE USER postroad IDENTIFIED VIA ed25519 USING PASSWORD('secret')");
         }
-        let outcome = probe(&address, by(Protocol::Mysql)).await;
+        let outcome = probe(&address, spec_for(Protocol::Mysql)).await;
         assert_eq!(steps(outcome), [ProbeStep::Name, ProbeStep::Connect, ProbeStep::Answer]);
     }
     // The server only gets to send its rejection if the probe completes the login.
@@ -393,7 +393,7 @@ async fn mariadb_probes_log_in_rarely_and_always_complete_login() {
         let before = lines().len();
         let aborted_before = aborted();
         for _ in 0..30 {
-            probe_from(&node, &address, by(Protocol::Mysql)).await.unwrap();
+            probe_from(&node, &address, spec_for(Protocol::Mysql)).await.unwrap();
         }
         // By the end of this query, any connection that the server saw has appeared in its log.
         cluster.ask(0, "SELECT SLEEP(0.5)");
@@ -404,8 +404,8 @@ async fn mariadb_probes_log_in_rarely_and_always_complete_login() {
         assert_eq!((new.lines().count(), aborted() - aborted_before), (denied, denied), "{new}");
     }
     cluster.ask(0, "DROP USER postroad");
-    probe_from(&node, &address, by(Protocol::Mysql)).await.unwrap();
+    probe_from(&node, &address, spec_for(Protocol::Mysql)).await.unwrap();
     cluster.stop(0);
-    let stopped = probe_from(&node, &address, by(Protocol::Mysql)).await;
+    let stopped = probe_from(&node, &address, spec_for(Protocol::Mysql)).await;
     assert_eq!(stopped, failed(ProbeStep::Connect, "connection refused"), "it shows between two logins too");
 }

@@ -21,7 +21,7 @@ use postroad_test_support::{
 use rustix::process::Signal;
 use serde_json::Value;
 
-use cases::{CONTROLS, Case, FLEET, NODES, WayOut};
+use cases::{CONTROLS, Case, FLEET, NODES, Remedy};
 use not_walked::NOT_WALKED;
 
 /// More than the number of names in either table.
@@ -67,9 +67,9 @@ impl Operator {
         text
     }
 
-    fn say(&mut self, line: &str) -> CommandOutput {
+    fn cli(&mut self, line: &str) -> CommandOutput {
         let (host, command) = self.read(line);
-        let output = self.hosts.say(host, &command);
+        let output = self.hosts.cli(host, &command);
         if output.json["data"]["seeds"].is_array() {
             self.token = output.json["data"].clone();
         }
@@ -88,9 +88,9 @@ impl Operator {
             (host, command) if command == "node" => self.hosts.start(host),
             (host, command) if command == "stop" => assert_eq!(self.hosts.signal(host, Signal::TERM), Some(0)),
             (host, command) => {
-                let mut output = self.say(line);
+                let mut output = self.cli(line);
                 if output.json["error"]["code"] == "NOT_CONFIRMED" {
-                    output = self.say(&format!("{line} --yes"));
+                    output = self.cli(&format!("{line} --yes"));
                 }
                 assert!(!output.json["data"].is_null(), "{line}: {} {}", output.json, output.text);
                 if command == "leave" {
@@ -108,7 +108,7 @@ impl Operator {
         }
         let deadline = Instant::now() + PATIENCE;
         loop {
-            let output = self.say(case.refused);
+            let output = self.cli(case.refused);
             if !output.json["data"].is_null() {
                 return;
             }
@@ -123,36 +123,36 @@ impl Operator {
         for line in case.given {
             self.run(line);
         }
-        let output = self.say(case.refused);
+        let output = self.cli(case.refused);
         let error = &output.json["error"];
         assert_eq!(error["code"], case.code, "{}: {} {}", case.refused, output.json, output.text);
         let hint = error["hint"].as_str().unwrap_or_default();
         println!("{}: {}\n    {hint}", case.refused, case.code);
-        match case.way_out {
-            WayOut::First(lines) => {
+        match case.remedy {
+            Remedy::First(lines) => {
                 for line in lines {
                     let advised = if line.starts_with("$ ") { (*line).to_owned() } else { case.command(hint, line) };
                     self.run(&advised);
                 }
                 self.run_again(case);
             }
-            WayOut::Start(host) => {
-                let status = self.say(&case.command(hint, &format!("{host}: status")));
+            Remedy::Start(host) => {
+                let status = self.cli(&case.command(hint, &format!("{host}: status")));
                 let hint = status.json["error"]["hint"].as_str().unwrap_or_default();
                 assert!(hint.starts_with("Start it: postroad ") && hint.ends_with(" node"), "{hint}");
                 self.run(&format!("{host}: node"));
                 self.run_again(case);
             }
-            WayOut::Instead(line) => self.run(&case.command(hint, line)),
-            WayOut::See(line, needed) => {
-                let shown = self.say(&case.command(hint, line)).done().to_string();
+            Remedy::Instead(line) => self.run(&case.command(hint, line)),
+            Remedy::See(line, needed) => {
+                let shown = self.cli(&case.command(hint, line)).done().to_string();
                 assert!(shown.contains(&format!("{needed:?}")), "{hint:?} does not lead to {needed}: {shown}");
             }
-            WayOut::With(flag) => {
+            Remedy::With(flag) => {
                 let at = hint.find(flag).unwrap_or_else(|| panic!("{hint:?} does not advise {flag}"));
                 self.run(&with_flag(case.refused, &case.fill_in(advised::phrase(&hint[at..]))));
             }
-            WayOut::ByHand(words, lines) => {
+            Remedy::ByHand(words, lines) => {
                 assert!(hint.contains(&self.fill(words)), "{hint:?} does not advise {words:?}");
                 for line in lines {
                     self.run(line);

@@ -29,7 +29,7 @@ fn pool() -> (Hosts, String) {
     hosts.configure(AMS, &format!("[console]\nlisten = \"{console}\"\nact = \"on\"\n"));
     hosts.init_cluster();
     let join = Hosts::join(&hosts.token("relay"), "fra-1");
-    hosts.say(FRA, &format!("{join} --advertise {}", hosts.address(FRA))).done();
+    hosts.cli(FRA, &format!("{join} --advertise {}", hosts.address(FRA))).done();
     hosts.start(FRA);
     hosts.until(AMS, "relay show fra-1", |shown| shown["relay"]["state"] == "ready");
     (hosts, format!("http://{console}"))
@@ -59,24 +59,24 @@ fn assert_socket_is_the_owners(hosts: &Hosts) {
 fn only_an_administrator_drains_resumes_or_disconnects_a_relay() {
     let (hosts, console) = pool();
     let token = |role: &str| {
-        let made = hosts.say(AMS, &format!("console --make-token {role}s --role {role}")).done();
+        let made = hosts.cli(AMS, &format!("console --make-token {role}s --role {role}")).done();
         made["token"].as_str().unwrap().to_owned()
     };
     let acts = token("act");
     let reads = token("read");
     let form = |verb: &str, token: &str| act(&console, &format!("do={verb}&what=fra-1&reason=a+test&token={token}"));
-    let drain = || hosts.say(AMS, "relay show fra-1").done()["relay"]["drain"]["ends"].as_u64();
+    let drain = || hosts.cli(AMS, "relay show fra-1").done()["relay"]["drain"]["ends"].as_u64();
     let others_change_nothing = || {
         let before = drain();
         for (verb, route) in [("drain", "drain"), ("resume", "resume"), ("force-disconnect", "disconnect")] {
             for token in [&*reads, "guess", ""] {
-                let (status, answer) = form(verb, token);
-                assert!(status == 401 && answer.contains("TOKEN_WRONG"), "{verb}: {answer}");
+                let (status, response) = form(verb, token);
+                assert!(status == 401 && response.contains("TOKEN_WRONG"), "{verb}: {response}");
             }
-            let (status, _, answer) = request(&console, "POST", &format!("/api/relays/fra-1/{route}"), "");
-            assert!((400..500).contains(&status), "{verb}: {status} {answer}");
+            let (status, _, response) = request(&console, "POST", &format!("/api/relays/fra-1/{route}"), "");
+            assert!((400..500).contains(&status), "{verb}: {status} {response}");
             let confirmed = if verb == "resume" { "" } else { "--yes" };
-            hosts.say(FRA, &format!("relay {verb} fra-1 {confirmed}")).failed(3, "NOT_CONTROL");
+            hosts.cli(FRA, &format!("relay {verb} fra-1 {confirmed}")).failed(3, "NOT_CONTROL");
         }
         assert_eq!(drain(), before);
     };

@@ -130,12 +130,12 @@ impl ReloadedSite {
              [health]\ndns_listen = '127.0.0.1:{dns}'\ndns_zone = 'fleet.example'\n"
         );
         hosts.configure(INGRESS, &config);
-        hosts.say(INGRESS, "node reload").done();
+        hosts.cli(INGRESS, "node reload").done();
         join_relays(&mut hosts);
         let program = hosts.path("api");
         let from = format!("--from ams-1=http://* --from fra-1=127.0.0.1:{local}");
         hosts
-            .say(
+            .cli(
                 0,
                 &format!(
                     "workload add api --run {} --env PORT={port} --port {port} --on fra-1 {from}",
@@ -187,7 +187,7 @@ fn requests_finish_and_streams_close_gracefully_across_reloads() {
 
     // Reload the replica's node. All connections survive, including the one whose two sockets are both on that node.
     let held = site.hold("first");
-    let reloaded = site.hosts.say(REPLICA, "node reload").done();
+    let reloaded = site.hosts.cli(REPLICA, "node reload").done();
     assert_eq!(reloaded["reset"], 0, "{reloaded}");
     site.release(held);
     socket.echoes();
@@ -223,7 +223,7 @@ fn requests_finish_and_streams_close_gracefully_across_reloads() {
     assert_eq!(Connection::open(site.http).post(), replica);
 
     // A connection that was handed over is still closed when its route is removed.
-    site.hosts.say(0, "workload set api --no-from fra-1").done();
+    site.hosts.cli(0, "workload set api --no-from fra-1").done();
     assert_eq!(local.0.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
-    site.hosts.say(0, "workload stop api").done();
+    site.hosts.cli(0, "workload stop api").done();
 }

@@ -57,7 +57,7 @@ fn a_control_node_has_one_public_port_which_its_supervisor_holds() {
     let dns = free_address();
     let _busy = UdpSocket::bind(dns).unwrap();
     hosts.configure(0, &format!("{NO_CONSOLE}[health]\ndns_listen = \"{dns}\"\ndns_zone = \"fleet.example\"\n"));
-    let reloaded = hosts.say(0, "node reload");
+    let reloaded = hosts.cli(0, "node reload");
     assert!(reloaded.json["warnings"].to_string().contains(&format!("{dns} is in use")), "{}", reloaded.text);
     reloaded.done();
     hosts.until(0, "status", |status| status["process"]["warnings"][0].is_string());
@@ -80,9 +80,9 @@ fn reload_onto_busy_port_rolls_back_unless_previous_worker_also_failed_to_bind()
     let http = |address| format!("{NO_CONSOLE}[http]\nlisten = \"{address}\"\n");
     hosts.configure(0, &http(busy));
     hosts.init_cluster();
-    hosts.say(0, "node reload").done();
+    hosts.cli(0, "node reload").done();
     hosts.configure(0, &http(free));
-    hosts.say(0, "node reload").done();
+    hosts.cli(0, "node reload").done();
     let socket =
         || listeners(hosts.supervisor(0)).into_iter().find(|listener| (listener.0, listener.1) == ("tcp", free.port()));
     hosts.until(0, "status", |_| socket().is_some());
@@ -99,8 +99,8 @@ fn reload_onto_busy_port_rolls_back_unless_previous_worker_also_failed_to_bind()
         [(http(busy), format!("http.listen {busy}")), (http(free) + &media, format!("media.listen {busy_udp}"))]
     {
         hosts.configure(0, &config);
-        let said = hosts.say(0, "node reload").failed(1, "RELOAD_ROLLED_BACK");
-        assert!(said.contains(&port), "{said}");
+        let output = hosts.cli(0, "node reload").failed(1, "RELOAD_ROLLED_BACK");
+        assert!(output.contains(&port), "{output}");
         hosts.until(0, "status", |_| socket() == before);
     }
 }
@@ -122,6 +122,6 @@ fn at_most_four_reloads_queue_and_stop_does_not_wait_for_them() {
         kill_process(hosts.supervisor(0), Signal::USR2).unwrap();
         hosts.until(0, "status", |status| under_way(status) == count);
     }
-    assert!(hosts.say(0, "node reload").failed(1, "RELOAD_DEFERRED").contains("4 other reloads are waiting"));
+    assert!(hosts.cli(0, "node reload").failed(1, "RELOAD_DEFERRED").contains("4 other reloads are waiting"));
     assert_eq!(hosts.signal(0, Signal::TERM), Some(0), "{}", hosts.log(0));
 }

@@ -35,22 +35,22 @@ fn cluster() -> Option<(Hosts, Laptop)> {
     for host in 0..3 {
         hosts.configure(host, &format!("{common}[console]\nlisten = \"{}\"\n", free_address()));
     }
-    let laptop = Laptop::beside(&hosts)?;
+    let laptop = Laptop::for_hosts(&hosts)?;
     fs::rename(release.with_added_extension("minisig"), laptop.path("release.tar.gz.minisig")).unwrap();
     fs::rename(release, laptop.path("release.tar.gz")).unwrap();
     hosts.init_cluster();
-    hosts.say(1, &Hosts::join(&hosts.token("node"), NAMES[1])).done();
+    hosts.cli(1, &Hosts::join(&hosts.token("node"), NAMES[1])).done();
     hosts.start(1);
-    laptop.say("context add harbour ams-1 fra-1").done();
+    laptop.cli("context add harbour ams-1 fra-1").done();
     laptop.logins();
     Some((hosts, laptop))
 }
 
 /// Returns the name of the node that responds to `status`.
 fn answering(laptop: &Laptop, flags: &str) -> Value {
-    let said = laptop.say(&format!("{flags} status"));
-    assert!(said.json["data"].is_object(), "{}", said.text);
-    said.json["data"]["node"]["name"].clone()
+    let output = laptop.cli(&format!("{flags} status"));
+    assert!(output.json["data"].is_object(), "{}", output.text);
+    output.json["data"]["node"]["name"].clone()
 }
 
 /// Returns every runnable command with its full name.
@@ -91,7 +91,7 @@ fn every_command_is_classified_and_host_commands_require_host_name() {
     }
 
     let hosts = Hosts::new(1);
-    let Some(laptop) = Laptop::beside(&hosts) else { return };
+    let Some(laptop) = Laptop::for_hosts(&hosts) else { return };
     let contexts = laptop.path(".config/postroad/contexts");
     fs::create_dir_all(&contexts).unwrap();
     fs::write(contexts.join("harbour.toml"), "\u{feff}[[hosts]]\r\ntarget = \"ams-1\"\r\nnode = \"ams-1\"\r\n")
@@ -115,12 +115,12 @@ fn every_command_is_classified_and_host_commands_require_host_name() {
             Reach::HostOnly => (2, "HOST_ONLY"),
             Reach::Here | Reach::Cluster => continue,
         };
-        let error = laptop.say(&format!("{name} {arguments}")).failed(exit, code);
+        let error = laptop.cli(&format!("{name} {arguments}")).failed(exit, code);
         assert!(!error.contains("hush"), "{error}");
     }
-    laptop.say("console --make-token ann").failed(2, "HOST_NOT_NAMED");
-    laptop.say("--node ams-1 config check postroad.toml").failed(2, "USAGE");
-    assert!(laptop.say("node reload --force").text.contains("--node NODE --json node reload --force"));
+    laptop.cli("console --make-token ann").failed(2, "HOST_NOT_NAMED");
+    laptop.cli("--node ams-1 config check postroad.toml").failed(2, "USAGE");
+    assert!(laptop.cli("node reload --force").text.contains("--node NODE --json node reload --force"));
     assert_eq!((laptop.connections(), laptop.path("data").exists()), (0, false));
 }
 
@@ -133,15 +133,15 @@ fn a_context_is_chosen_by_flag_variable_or_use_and_a_local_node_wins() {
     let mut command = laptop.command("--json status");
     command.env("POSTROAD_CONTEXT", "ssh://fra-1");
     assert_eq!(Laptop::run(command).json["data"]["node"]["name"], "fra-1");
-    laptop.say("--context harbor status").failed(3, "CONTEXT_UNKNOWN");
-    laptop.say("--context=-oProxyCommand=x,y status").failed(2, "USAGE");
-    laptop.say("--node par-1 status").failed(3, "HOST_NOT_IN_CONTEXT");
+    laptop.cli("--context harbor status").failed(3, "CONTEXT_UNKNOWN");
+    laptop.cli("--context=-oProxyCommand=x,y status").failed(2, "USAGE");
+    laptop.cli("--node par-1 status").failed(3, "HOST_NOT_IN_CONTEXT");
 
     let data = hosts.path("data-1");
     laptop.logins();
     assert_eq!(answering(&laptop, &format!("--data {}", data.display())), "fra-1");
     assert_eq!(answering(&laptop, &format!("--node {}/api.sock", data.display())), "fra-1");
-    laptop.say(&format!("--context harbour --data {} status", data.display())).failed(2, "USAGE");
+    laptop.cli(&format!("--context harbour --data {} status", data.display())).failed(2, "USAGE");
     std::os::unix::fs::symlink(&data, laptop.path("data")).unwrap();
     assert_eq!((answering(&laptop, ""), laptop.logins().len()), (json!("fra-1"), 0));
     assert_eq!(answering(&laptop, "--context harbour"), "ams-1");
@@ -151,32 +151,32 @@ fn a_context_is_chosen_by_flag_variable_or_use_and_a_local_node_wins() {
     let authority = hosts.path("other");
     let passphrase = hosts.path("passphrase");
     let files = format!("--authority {} --passphrase-file {}", authority.display(), passphrase.display());
-    hosts.say(2, &format!("init harbour --name par-1 --advertise {} {files}", hosts.address(2))).done();
+    hosts.cli(2, &format!("init harbour --name par-1 --advertise {} {files}", hosts.address(2))).done();
     hosts.start(2);
-    laptop.say("context add harbour par-1").failed(3, "CONTEXT_MIXED");
-    laptop.say("context add staging par-1").done();
+    laptop.cli("context add harbour par-1").failed(3, "CONTEXT_MIXED");
+    laptop.cli("context add staging par-1").done();
     assert_eq!(answering(&laptop, ""), "ams-1");
-    let hint = laptop.say("--context staging node show lon-1").failed(3, "NODE_UNKNOWN");
+    let hint = laptop.cli("--context staging node show lon-1").failed(3, "NODE_UNKNOWN");
     assert!(hint.contains("postroad --context staging node list"), "{hint}");
-    laptop.say("context use staging").done();
+    laptop.cli("context use staging").done();
     assert_eq!(answering(&laptop, ""), "par-1");
-    laptop.say("context remove staging").done();
-    laptop.say("status").failed(3, "CONTEXT_UNKNOWN");
-    laptop.say("context remove harbour fra-1").done();
+    laptop.cli("context remove staging").done();
+    laptop.cli("status").failed(3, "CONTEXT_UNKNOWN");
+    laptop.cli("context remove harbour fra-1").done();
     let left = json!([{ "name": "harbour", "current": false, "authority": null, "hosts": [{ "node": "ams-1", "target": "ams-1" }] }]);
-    assert_eq!(laptop.say("context list").done()["contexts"], left);
+    assert_eq!(laptop.cli("context list").done()["contexts"], left);
 }
 
 #[test]
 fn removing_stolen_host_never_contacts_it_and_drops_it_from_context() {
     let Some((_hosts, laptop)) = cluster() else { return };
-    laptop.say("context remove harbour").done();
-    laptop.say("context add harbour fra-1 ams-1").done();
+    laptop.cli("context remove harbour").done();
+    laptop.cli("context add harbour fra-1 ams-1").done();
     laptop.logins();
-    laptop.say("node remove fra-1 --force --yes").done();
+    laptop.cli("node remove fra-1 --force --yes").done();
     assert!(laptop.logins().iter().all(|host| host == "ams-1"));
     let left = json!([{ "node": "ams-1", "target": "ams-1" }]);
-    assert_eq!(laptop.say("context list").done()["contexts"][0]["hosts"], left);
+    assert_eq!(laptop.cli("context list").done()["contexts"][0]["hosts"], left);
 }
 
 #[test]
@@ -184,37 +184,37 @@ fn reads_fail_over_from_lost_host_but_changes_are_not_retried() {
     let Some((mut hosts, laptop)) = cluster() else { return };
     // The four requests of `diagnose` share one login, and all commands reuse the connection that `context add` opened.
     let connections = laptop.connections();
-    laptop.say("diagnose").done();
+    laptop.cli("diagnose").done();
     assert_eq!((laptop.logins(), laptop.connections()), (vec!["ams-1".to_owned()], connections));
 
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     laptop.alias(&format!("Host dead\nPort {}\nConnectTimeout 1", silent.local_addr().unwrap().port()));
-    let said = laptop.say("--context dead,bare,ams-1 diagnose");
-    let warnings = said.json["warnings"].to_string();
-    said.done();
+    let output = laptop.cli("--context dead,bare,ams-1 diagnose");
+    let warnings = output.json["warnings"].to_string();
+    output.done();
     assert!(warnings.contains("could not reach dead") && warnings.contains("no-postroad-here"), "{warnings}");
     silent.set_nonblocking(true).unwrap();
     assert_eq!((silent.incoming().map_while(Result::ok).count(), laptop.logins().len()), (1, 2));
 
     let tokens = |context: &str| {
-        laptop.say(&format!("--context {context} token list")).done()["tokens"].as_array().unwrap().len()
+        laptop.cli(&format!("--context {context} token list")).done()["tokens"].as_array().unwrap().len()
     };
     let before = tokens("cut,ams-1");
     assert_eq!(laptop.logins(), ["cut", "ams-1"]);
-    let error = laptop.say("--context cut,ams-1 token create --role node").failed(4, "NOT_REACHABLE");
+    let error = laptop.cli("--context cut,ams-1 token create --role node").failed(4, "NOT_REACHABLE");
     assert!(error.contains("may have succeeded"), "{error}");
     assert_eq!((laptop.logins(), tokens("harbour")), (vec!["cut".to_owned()], before + 1));
     // The first host is not a control node and has not created a token.
-    laptop.say("--context fra-1,ams-1 token create --role node").done();
+    laptop.cli("--context fra-1,ams-1 token create --role node").done();
     assert_eq!(tokens("harbour"), before + 2);
 
     hosts.signal(0, Signal::TERM);
-    let said = Laptop::run(laptop.command("status")).text;
-    assert!(said.contains("As seen from fra-1") && said.contains("warning: ams-1: no node is running"), "{said}");
-    let error = laptop.say("--node ams-1 node reload").failed(4, "NOT_REACHABLE");
+    let output = Laptop::run(laptop.command("status")).text;
+    assert!(output.contains("As seen from fra-1") && output.contains("warning: ams-1: no node is running"), "{output}");
+    let error = laptop.cli("--node ams-1 node reload").failed(4, "NOT_REACHABLE");
     assert!(error.contains("ams-1: no node is running here") && error.contains("(on ams-1)"), "{error}");
     hosts.signal(1, Signal::TERM);
-    let error = laptop.say("workload logs app").failed(4, "NOT_REACHABLE");
+    let error = laptop.cli("workload logs app").failed(4, "NOT_REACHABLE");
     assert!(error.contains("ams-1: no node is running") && error.contains("fra-1: no node is running"), "{error}");
 }
 
@@ -222,36 +222,41 @@ fn reads_fail_over_from_lost_host_but_changes_are_not_retried() {
 fn host_command_runs_on_selected_host() {
     let Some((mut hosts, laptop)) = cluster() else { return };
     let workers = [hosts.worker(0), hosts.worker(1)];
-    assert_eq!(laptop.say("--node fra-1 node reload").done()["outcome"], "done");
+    assert_eq!(laptop.cli("--node fra-1 node reload").done()["outcome"], "done");
     assert_eq!((hosts.worker(0) == workers[0], hosts.worker(1) == workers[1]), (true, false));
-    let settings = laptop.say("config show --node=fra-1").done().to_string();
+    let settings = laptop.cli("config show --node=fra-1").done().to_string();
     assert!(settings.contains("data-1") && !settings.contains("data-0"), "{settings}");
-    let token = laptop.say("--node fra-1 console --make-token ann").done();
+    let token = laptop.cli("--node fra-1 console --make-token ann").done();
     assert!(token["file"].as_str().unwrap().contains("data-1"), "{token}");
-    laptop.say("--node ams-1 control recover --lost fra-1").failed(3, "NOT_CONFIRMED");
+    laptop.cli("--node ams-1 control recover --lost fra-1").failed(3, "NOT_CONFIRMED");
     let mut terminal = Terminal::start(laptop.command("--node ams-1 control recover --lost fra-1"));
     terminal.shows("On ams-1, changes that only fra-1 had will be lost, and those nodes can never rejoin");
     terminal.types("yes\n");
     terminal.shows("data-0");
     assert!(!terminal.child.wait().unwrap().success(), "its node runs");
-    laptop.say("--context ssh://forced --node forced config show").failed(3, "HOST_FORCES_COMMAND");
+    laptop.cli("--context ssh://forced --node forced config show").failed(3, "HOST_FORCES_COMMAND");
 
     // The token and the authority are read on the laptop.
-    let token = laptop.say("token create --role control").done();
+    let token = laptop.cli("token create --role control").done();
     fs::write(laptop.path("token"), token["token"].as_str().unwrap()).unwrap();
     let seed = hosts.address(0);
     let fingerprint = token["fingerprint"].as_str().unwrap();
     let flags =
         format!("--seed {seed} --fingerprint {fingerprint} --token-file token --advertise {}", hosts.address(2));
-    laptop.say(&format!("--context ssh://par-1 --node par-1 join --name par-1 {flags}")).done();
+    laptop.cli(&format!("--context ssh://par-1 --node par-1 join --name par-1 {flags}")).done();
     hosts.start(2);
-    laptop.say("context add harbour par-1").done();
+    laptop.cli("context add harbour par-1").done();
     for file in ["authority", "passphrase"] {
         fs::rename(hosts.path(file), laptop.path(file)).unwrap();
     }
-    let said = Laptop::run(laptop.command("control promote par-1 --authority authority --passphrase-file passphrase"));
-    assert!(said.text.contains("par-1 is now a certified voter") && !said.text.contains("remove the"), "{}", said.text);
-    assert_eq!(laptop.say("--node fra-1 leave --yes").done()["node"], "fra-1");
+    let output =
+        Laptop::run(laptop.command("control promote par-1 --authority authority --passphrase-file passphrase"));
+    assert!(
+        output.text.contains("par-1 is now a certified voter") && !output.text.contains("remove the"),
+        "{}",
+        output.text
+    );
+    assert_eq!(laptop.cli("--node fra-1 leave --yes").done()["node"], "fra-1");
     assert!(!laptop.path("data").exists());
 }
 
@@ -260,24 +265,24 @@ fn remote_commands_use_local_files_terminal_and_browser() {
     let Some((hosts, laptop)) = cluster() else { return };
     let _cluster = Processes(hosts);
     fs::write(laptop.path("value"), "hush").unwrap();
-    laptop.say("secret set key --file value").done();
-    let audit = laptop.say("audit").done()["lines"].to_string();
+    laptop.cli("secret set key --file value").done();
+    let audit = laptop.cli("audit").done()["lines"].to_string();
     assert!(audit.contains("\"kim@") && audit.contains("ams-1 over ssh for POST /api/secrets/key"), "{audit}");
-    laptop.say("backup harbour.backup --passphrase-file value").done();
-    assert_eq!(laptop.say("restore harbour.backup --check --passphrase-file value").done()["cluster"], "harbour");
-    assert!(laptop.say("update plan release.tar.gz").done().to_string().contains(LATER));
-    laptop.say("--node fra-1 diagnose --bundle bundle.json").done();
+    laptop.cli("backup harbour.backup --passphrase-file value").done();
+    assert_eq!(laptop.cli("restore harbour.backup --check --passphrase-file value").done()["cluster"], "harbour");
+    assert!(laptop.cli("update plan release.tar.gz").done().to_string().contains(LATER));
+    laptop.cli("--node fra-1 diagnose --bundle bundle.json").done();
     let bundle: Value = serde_json::from_slice(&fs::read(laptop.path("bundle.json")).unwrap()).unwrap();
     assert!(bundle["configuration"]["node.data"].as_str().unwrap().contains("data-1"), "{}", bundle["configuration"]);
 
     let user = if geteuid().is_root() { 65_534 } else { geteuid().as_raw() };
     let flags = format!("--on fra-1 --mode available --prove-after 1 --user {user} --workdir / --secret-env KEY=key");
-    laptop.say(&format!("workload add app --run '/bin/sh -c \"echo began; exec sleep 600\"' {flags}")).done();
+    laptop.cli(&format!("workload add app --run '/bin/sh -c \"echo began; exec sleep 600\"' {flags}")).done();
     // A deploy only needs the API, so it works even if the host ignores the requested ssh command.
     for line in ["wait app", "set app --env COLOUR=red", "wait app", "rollback app", "show app"] {
-        laptop.say(&format!("--context ssh://forced workload {line}")).done();
+        laptop.cli(&format!("--context ssh://forced workload {line}")).done();
     }
-    eventually("it has a log", || laptop.say("--context ssh://forced workload logs app").text.contains("began"));
+    eventually("it has a log", || laptop.cli("--context ssh://forced workload logs app").text.contains("began"));
 
     let mut cat = laptop.command("workload exec app -i -- cat");
     let mut cat = cat.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -299,10 +304,10 @@ fn remote_commands_use_local_files_terminal_and_browser() {
     let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": { "name": "list_workloads", "arguments": {} } });
     laptop.logins();
     writeln!(mcp.stdin.take().unwrap(), "{call}").unwrap();
-    let answer = String::from_utf8(mcp.wait_with_output().unwrap().stdout).unwrap();
-    assert!(answer.contains("fra-1") && laptop.logins() == ["forced"], "{answer}");
+    let response = String::from_utf8(mcp.wait_with_output().unwrap().stdout).unwrap();
+    assert!(response.contains("fra-1") && laptop.logins() == ["forced"], "{response}");
 
-    laptop.say("--context ssh://forced console --web").failed(3, "HOST_FORCES_COMMAND");
+    laptop.cli("--context ssh://forced console --web").failed(3, "HOST_FORCES_COMMAND");
     web::the_browser_is_redirected_once(&laptop);
     web::its_key_operates_as_the_user(&laptop);
     web::a_context_on_this_machine_operates(&laptop);

@@ -31,8 +31,9 @@ fn found(hosts: &Hosts, authority: &Authority, is_cut: bool) -> Value {
         if let Ok(keys) = serde_json::from_value(last["keys"].clone()) {
             let mut input = child.stdin.take().unwrap();
             let issuer = authority.certify(&keys, now(), &SystemEntropy);
-            let answer = json!({ "authority": authority.certificate(), "issuer": issuer.unwrap() }).to_string() + "\n";
-            input.write_all(&answer.as_bytes()[..if is_cut { 100 } else { answer.len() }]).unwrap();
+            let response =
+                json!({ "authority": authority.certificate(), "issuer": issuer.unwrap() }).to_string() + "\n";
+            input.write_all(&response.as_bytes()[..if is_cut { 100 } else { response.len() }]).unwrap();
         }
     }
     child.wait().unwrap();
@@ -52,11 +53,11 @@ fn cluster_is_created_without_sending_root_ca_key_to_host() {
     hosts.start(0);
     let token = hosts.token("node");
     assert_eq!(token["fingerprint"], authority.fingerprint().to_string());
-    hosts.say(1, &Hosts::join(&token, "web-1")).done();
+    hosts.cli(1, &Hosts::join(&token, "web-1")).done();
 }
 
 fn join_plain(hosts: &mut Hosts, host: usize) {
-    hosts.say(host, &Hosts::join(&hosts.token("node"), NAMES[host])).done();
+    hosts.cli(host, &Hosts::join(&hosts.token("node"), NAMES[host])).done();
     hosts.start(host);
     hosts.until(0, &format!("node show {}", NAMES[host]), |node| node["alive"] == true);
 }
@@ -68,7 +69,7 @@ fn change(hosts: &Hosts, on: usize, host: usize, role: &str) {
     let passphrase = hosts.path("passphrase");
     let flags = format!("--authority {} --passphrase-file {}", authority.display(), passphrase.display());
     let line = format!("node role {} {role} --advertise {} {flags}", NAMES[host], hosts.address(host));
-    assert_eq!(hosts.say(on, &line).done()["role"], role, "{}", hosts.log(host));
+    assert_eq!(hosts.cli(on, &line).done()["role"], role, "{}", hosts.log(host));
 }
 
 #[test]
@@ -77,18 +78,18 @@ fn role_changes_keep_connections_and_replicas_running() {
     let port = free_port();
     let link = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let program = hosts.path("api");
-    hosts.say(0, &format!("workload add api --run {} --on any --env PORT={port}", program.display())).done();
+    hosts.cli(0, &format!("workload add api --run {} --on any --env PORT={port}", program.display())).done();
     join_plain(&mut hosts, 1);
     let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
-    hosts.say(0, &format!("link add db --from fra-1={link} --to ams-1={target}")).done();
+    hosts.cli(0, &format!("link add db --from fra-1={link} --to ams-1={target}")).done();
     let open = echo::open(link);
     eventually("the replica answers", || ask(port).is_some());
     let epoch = ask(port);
 
-    hosts.say(0, "node role ams-1 relay").failed(3, "LAST_CONTROL");
-    hosts.say(0, "node role fra-1 relay").failed(3, "ADDRESS_MISSING");
+    hosts.cli(0, "node role ams-1 relay").failed(3, "LAST_CONTROL");
+    hosts.cli(0, "node role fra-1 relay").failed(3, "ADDRESS_MISSING");
     let rival = UdpSocket::bind(hosts.address(1)).unwrap();
-    hosts.say(0, &format!("node role fra-1 relay --advertise {}", hosts.address(1))).failed(3, "HOST_PORT_BUSY");
+    hosts.cli(0, &format!("node role fra-1 relay --advertise {}", hosts.address(1))).failed(3, "HOST_PORT_BUSY");
     drop(rival);
 
     // The last two changes hand the cluster over to the second host, with a command on the node that is giving it up.
@@ -98,7 +99,7 @@ fn role_changes_keep_connections_and_replicas_running() {
         assert!(echo::works(&open), "the connection has ended when {host} became {role}");
         assert_eq!(ask(port), epoch, "the replica has restarted when {host} became {role}");
     }
-    hosts.say(0, "node list").failed(3, "NOT_CONTROL");
+    hosts.cli(0, "node list").failed(3, "NOT_CONTROL");
     hosts.until(1, "control list", |list| list["members"].as_array().is_some_and(|members| members.len() == 1));
     change(&hosts, 1, 0, "control");
     assert!(echo::works(&open) && ask(port) == epoch);

@@ -101,8 +101,8 @@ fn shown(hosts: &Hosts, console: &str, traces: &[&str]) -> Vec<(String, Vec<u8>)
     let mut page = |path: String, is_required: bool| {
         let mut body = String::new();
         eventually(&format!("{path} is shown"), || {
-            let (status, _, answer) = request(console, "GET", &path, "");
-            body = answer;
+            let (status, _, response) = request(console, "GET", &path, "");
+            body = response;
             status == 200 || !is_required
         });
         found.push((path, body.clone().into_bytes()));
@@ -128,9 +128,9 @@ fn shown(hosts: &Hosts, console: &str, traces: &[&str]) -> Vec<(String, Vec<u8>)
     for line in
         ["status", "diagnose", "audit", "secret list", "workload show api", "workload history api", "workload logs api"]
     {
-        let said = hosts.say(0, line);
-        assert!(!said.json["data"].is_null(), "{line}: {}", said.text);
-        found.push((line.to_owned(), said.text.into_bytes()));
+        let output = hosts.cli(0, line);
+        assert!(!output.json["data"].is_null(), "{line}: {}", output.text);
+        found.push((line.to_owned(), output.text.into_bytes()));
     }
     found
 }
@@ -175,21 +175,21 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     );
     fs::write(hosts.path("tls.key"), &key).unwrap();
     let from_file = format!("secret set tls --file {}", hosts.path("tls.key").display());
-    let hint = hosts.say(0, &add).failed(3, "SECRET_UNKNOWN");
+    let hint = hosts.cli(0, &add).failed(3, "SECRET_UNKNOWN");
     assert!(advised::commands(&hint).iter().any(|command| command.starts_with("secret set")), "{hint}");
-    let as_argument = hosts.say(0, "secret set db hunter2");
+    let as_argument = hosts.cli(0, "secret set db hunter2");
     assert!(as_argument.exit == 2 && !as_argument.text.contains("hunter2"), "{}", as_argument.text);
     for bad in [&b""[..], b"\n", &vec![b'x'; VALUE_BYTES_MAX + 1]] {
         set(&hosts, "db", bad).failed(3, "SECRET_INVALID");
     }
     set(&hosts, "largest", &vec![0xff; VALUE_BYTES_MAX]).done();
-    hosts.say(0, "secret remove largest --yes").done();
-    hosts.say(VOTES, &from_file).failed(3, "NOT_CONTROL");
-    hosts.say(0, &from_file).done();
+    hosts.cli(0, "secret remove largest --yes").done();
+    hosts.cli(VOTES, &from_file).failed(3, "NOT_CONTROL");
+    hosts.cli(0, &from_file).done();
     set(&hosts, "db", &[password("first"), b"\r\n".to_vec()].concat()).done();
-    hosts.say(0, &add).done();
+    hosts.cli(0, &add).done();
     got("first");
-    hosts.say(0, "workload wait api").done();
+    hosts.cli(0, "workload wait api").done();
 
     let rotated = set(&hosts, "db", &password("second"));
     assert_eq!((rotated.exit, &rotated.json["data"]["rollouts"][0]["workload"]), (0, &json!("api")), "{rotated:?}");
@@ -199,12 +199,12 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     set(&hosts, "db", &key).failed(3, "SECRET_INVALID");
 
     // Use a longer trial period, so that the failure comes first regardless of how slowly the program starts.
-    hosts.say(0, "workload set api --prove-after 600").done();
+    hosts.cli(0, "workload set api --prove-after 600").done();
     fs::remove_file(hosts.path("got")).unwrap();
     let failed = set(&hosts, "db", &password("wrong"));
     assert!(failed.exit == 1 && failed.text.contains("has refused the password"), "{failed:?}");
     got("second");
-    let listed = hosts.say(0, "secret list").done();
+    let listed = hosts.cli(0, "secret list").done();
     assert_eq!(
         (&listed["secrets"][0]["used_by"], &listed["secrets"][0]["outdated"]),
         (&json!(["api"]), &json!(["api"]))
@@ -218,7 +218,7 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     assert!(!is_in(&data(VOTES)), "a node that may not run the workload has its ciphertext");
 
     let token = hosts.token("node")["token"].as_str().unwrap().to_owned();
-    let traces = [&rotated, &failed].map(|said| said.json["trace"].as_str().unwrap());
+    let traces = [&rotated, &failed].map(|printed| printed.json["trace"].as_str().unwrap());
     let mut places = shown(&hosts, &format!("http://{address}"), &traces);
     for (place, content) in &places {
         assert!(!forms(&ciphertext).iter().any(|form| holds(content, form)), "{place} shows the ciphertext");
@@ -233,7 +233,7 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     let arguments = argument_lists(&hosts);
     assert!(arguments.iter().any(|(_, line)| holds(line, program.as_bytes())), "the replica is among the processes");
     places.extend(arguments);
-    places.extend([&rotated, &failed].map(|said| ("secret set".to_owned(), said.text.clone().into_bytes())));
+    places.extend([&rotated, &failed].map(|printed| ("secret set".to_owned(), printed.text.clone().into_bytes())));
     for host in 0..NAMES.len() {
         places.extend(data(host));
         places.push((format!("the log of host {host}"), hosts.log(host).into_bytes()));
@@ -248,10 +248,10 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     }
     println!("searched {} places, {} bytes", places.len(), places.iter().map(|(_, bytes)| bytes.len()).sum::<usize>());
 
-    let hint = hosts.say(0, "secret remove db --yes").failed(3, "SECRET_IN_USE");
+    let hint = hosts.cli(0, "secret remove db --yes").failed(3, "SECRET_IN_USE");
     let advice = advised::commands(&hint).into_iter().find(|command| command.starts_with("workload set")).unwrap();
-    hosts.say(0, &format!("{advice} --prove-after 1")).done();
-    hosts.say(0, "secret remove db --yes").done();
-    hosts.say(0, "secret remove db --yes").failed(3, "SECRET_UNKNOWN");
-    hosts.say(0, "workload stop api").done();
+    hosts.cli(0, &format!("{advice} --prove-after 1")).done();
+    hosts.cli(0, "secret remove db --yes").done();
+    hosts.cli(0, "secret remove db --yes").failed(3, "SECRET_UNKNOWN");
+    hosts.cli(0, "workload stop api").done();
 }

@@ -38,15 +38,15 @@ fn a_service_is_installed_and_removed() {
         names.sort();
         names
     };
-    hosts.say(0, &line("install")).failed(1, "SERVICE_FAILED");
+    hosts.cli(0, &line("install")).failed(1, "SERVICE_FAILED");
     fs::create_dir(&units).unwrap();
 
     // The command reports what the configuration needs, and what would prevent it from working.
     hosts.configure(0, "[workload]\nrun = \"on\"\n[alert]\nsecret_file = \"secret\"\n");
     fs::set_permissions(hosts.path("postroad-0.toml"), fs::Permissions::from_mode(0o600)).unwrap();
-    let said =
-        hosts.say(0, &format!("POSTROAD_ALERT_WEBHOOK=https://example.org/hidden {} --user daemon", line("install")));
-    let warnings = said.json["warnings"].to_string();
+    let printed =
+        hosts.cli(0, &format!("POSTROAD_ALERT_WEBHOOK=https://example.org/hidden {} --user daemon", line("install")));
+    let warnings = printed.json["warnings"].to_string();
     for expected in [
         "daemon cannot read",
         "the unit overrides alert.secret_file",
@@ -57,44 +57,44 @@ fn a_service_is_installed_and_removed() {
         assert!(warnings.contains(expected), "{expected}: {warnings}");
     }
     let text = fs::read_to_string(units.join("postroad.service")).unwrap();
-    assert_eq!(said.done()["text"], text.as_str());
+    assert_eq!(printed.done()["text"], text.as_str());
     assert!(
         text.contains(&format!("POSTROAD_LISTEN_RELAY={}", hosts.address(0))) && !text.contains("hidden"),
         "{text}"
     );
     assert_eq!(installed(), ["postroad-keeper.socket", "postroad-keeper@.service", "postroad.service"]);
-    hosts.say(0, &format!("{} --database-balancer /etc/postroad/proxy.toml", line("install"))).done();
+    hosts.cli(0, &format!("{} --database-balancer /etc/postroad/proxy.toml", line("install"))).done();
     if programs::find(&["systemd-analyze"]).is_some() {
         let mut verify = std::process::Command::new("systemd-analyze");
         let output = verify.arg("verify").args(installed().iter().map(|name| units.join(name))).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()), "");
     }
 
-    let changed = hosts.say(0, &format!("POSTROAD_RELAY_RUN_USER=nobody {}", line("install"))).done();
+    let changed = hosts.cli(0, &format!("POSTROAD_RELAY_RUN_USER=nobody {}", line("install"))).done();
     assert!(changed["text"].as_str().unwrap().contains("\nUser=nobody\n"), "{changed}");
 
     hosts.configure(0, &format!("[workload]\nrun = \"on\"\nengine = \"{}\"\n", hosts.path("engine.sock").display()));
     for (user, is_warned) in [("daemon", true), ("root", false)] {
-        let said = hosts.say(0, &format!("{} --user {user}", line("install")));
-        assert_eq!(said.json["warnings"].to_string().contains("Add --user root"), is_warned, "{}", said.text);
-        assert!(said.done()["other_units"][1]["text"].to_string().contains("remote-fs.target docker.service"));
+        let printed = hosts.cli(0, &format!("{} --user {user}", line("install")));
+        assert_eq!(printed.json["warnings"].to_string().contains("Add --user root"), is_warned, "{}", printed.text);
+        assert!(printed.done()["other_units"][1]["text"].to_string().contains("remote-fs.target docker.service"));
         assert!(units.join("postroad.slice").exists() && units.join("postroad-.slice.d/10-postroad.conf").exists());
     }
 
     // A directory that systemd created for the unit exists at the next install, but is gone again after a reboot.
     fs::write(units.join("postroad.service"), "[Service]\nRuntimeDirectory=lock\n").unwrap();
     hosts.configure(0, "[api]\nsocket = \"/run/lock/api.sock\"\n");
-    assert!(hosts.say(0, &line("install")).done()["text"].to_string().contains("RuntimeDirectory=lock"));
+    assert!(hosts.cli(0, &line("install")).done()["text"].to_string().contains("RuntimeDirectory=lock"));
 
     hosts.configure(0, "");
-    let text = hosts.say(0, &line("install")).done()["text"].to_string();
+    let text = hosts.cli(0, &line("install")).done()["text"].to_string();
     assert!(text.contains("ProtectSystem=strict") && text.contains("RestartPreventExitStatus=3"), "{text}");
     assert_eq!(installed(), ["postroad-database-balancer.service", "postroad.service"]);
-    hosts.say(0, &line("remove")).failed(3, "NOT_CONFIRMED");
-    hosts.say(0, &format!("{} --yes --database-balancer /etc/other.toml", line("remove"))).failed(3, "SERVICE_UNKNOWN");
-    hosts.say(0, &format!("{} --yes", line("remove"))).done();
+    hosts.cli(0, &line("remove")).failed(3, "NOT_CONFIRMED");
+    hosts.cli(0, &format!("{} --yes --database-balancer /etc/other.toml", line("remove"))).failed(3, "SERVICE_UNKNOWN");
+    hosts.cli(0, &format!("{} --yes", line("remove"))).done();
     assert_eq!(installed(), ["postroad-database-balancer.service"]);
-    hosts.say(0, &format!("{} --yes", line("remove"))).failed(3, "SERVICE_UNKNOWN");
+    hosts.cli(0, &format!("{} --yes", line("remove"))).failed(3, "SERVICE_UNKNOWN");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn node_runs_as_configured_and_restarts_automatically() {
          chown nobody . http.key; chmod 700 .; mkdir -p {}; {postroad} {INIT}",
         quoted(&format!("/srv/{ODD}"))
     ));
-    let said = host.follow(&format!("{postroad} service install"), "To start it");
+    let output = host.follow(&format!("{postroad} service install"), "To start it");
     let main = "$(systemctl show --value -p MainPID postroad)";
     let serves = format!("{postroad} node list; curl -sk https://127.0.0.1/");
     host.until(&serves);
@@ -162,7 +162,7 @@ fn node_runs_as_configured_and_restarts_automatically() {
 
     // Each command undoes the other.
     let unit = host.run("cat /etc/systemd/system/postroad.service");
-    let removed = host.run(advice(&said, "To undo"));
+    let removed = host.run(advice(&output, "To undo"));
     host.run("test ! -e /etc/systemd/system/postroad.service; ! systemctl is-active postroad");
     host.run(advice(&removed, "To undo"));
     assert_eq!(host.run("cat /etc/systemd/system/postroad.service"), unit);
@@ -208,8 +208,8 @@ fn each_balancer_has_a_unit_of_its_own() {
     let removed: Vec<String> = undo[..2].iter().map(|line| host.run(line)).collect();
     assert_eq!(host.run("cd /etc/systemd/system; echo postroad*"), format!("{}.service postroad.service", names[2]));
     host.run(&format!("systemctl is-active {}; ! systemctl is-active {} {}", names[2], names[0], names[1]));
-    for said in removed.iter().rev() {
-        host.run(advice(said, "To undo"));
+    for output in removed.iter().rev() {
+        host.run(advice(output, "To undo"));
     }
     assert_eq!(units(), before);
 }

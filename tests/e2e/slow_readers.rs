@@ -98,8 +98,8 @@ impl StreamingSite {
                 thread::spawn(move || answer(tcp, &counter));
             }
         });
-        hosts.say(0, &format!("link add plain --from edge-1={link} --to web-1={target}")).done();
-        hosts.say(0, &format!("link add site --from edge-1=http://localhost --to web-1={target}")).done();
+        hosts.cli(0, &format!("link add plain --from edge-1={link} --to web-1={target}")).done();
+        hosts.cli(0, &format!("link add site --from edge-1=http://localhost --to web-1={target}")).done();
         for address in [link, ingress] {
             until("the server answers", || request(address, "/messages"));
         }
@@ -107,7 +107,7 @@ impl StreamingSite {
     }
 
     /// Waits until the server has finished or is blocked from writing.
-    fn await_standstill(&self) {
+    fn await_stall(&self) {
         loop {
             let before = self.written.load(Ordering::Relaxed);
             thread::sleep(Duration::from_secs(1));
@@ -128,7 +128,7 @@ impl StreamingSite {
 fn subscribers_that_pause_get_every_message() {
     let site = StreamingSite::start();
     let paused = site.addresses.map(|address| request(address, "/messages").unwrap());
-    site.await_standstill();
+    site.await_stall();
     let readers = paused.map(|reader| thread::spawn(|| body_bytes(reader)));
     assert_eq!(readers.map(|reader| reader.join().unwrap()), [MESSAGES_BYTES; 2]);
 }
@@ -138,7 +138,7 @@ fn stalled_downloads_take_little_memory_and_others_are_served() {
     let site = StreamingSite::start();
     let at_rest = site.edge_megabytes();
     let stalled: Vec<_> = site.addresses.repeat(50).into_iter().map(|address| request(address, "/").unwrap()).collect();
-    site.await_standstill();
+    site.await_stall();
     let grown = site.edge_megabytes().saturating_sub(at_rest);
     assert!(grown < 100, "{grown} MB for {} readers", stalled.len());
     for address in site.addresses {

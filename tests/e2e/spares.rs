@@ -11,7 +11,7 @@ use postroad_test_support::{
 #[test]
 fn av50_the_ingress_follows_a_spare_while_the_control_plane_is_down() {
     let Some(_) = programs::find(&["python3", "ip"]) else { return };
-    let Some(hosts) = Hosts::apart(NAMES.len()) else { return };
+    let Some(hosts) = Hosts::in_namespaces(NAMES.len()) else { return };
     let networks = hosts.networks();
     let mut hosts = cluster_on(hosts, SERVER);
     hosts.configure(2, "[http]\nlisten = \"127.0.0.1:8000\"\n");
@@ -20,7 +20,7 @@ fn av50_the_ingress_follows_a_spare_while_the_control_plane_is_down() {
         "workload add api --run {} --env PORT=8080 --port 8080 --on ams-1 --on fra-1 --mode available --from par-1=http://*",
         hosts.path("api").display()
     );
-    assert_eq!(node_of(&hosts.say(0, &add).done()), "ams-1");
+    assert_eq!(node_of(&hosts.cli(0, &add).done()), "ams-1");
     hosts.until(0, "workload show api", |workload| workload["status"]["would_step_in"][0] == "fra-1");
     let epoch = || networks.on(2, || ask(8_000));
     eventually("the replica answers", || epoch().is_some());

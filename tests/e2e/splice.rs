@@ -69,7 +69,7 @@ impl Path {
         (splicer, splice, client, node)
     }
 
-    async fn usual() -> Self {
+    async fn with_defaults() -> Self {
         Self::open(SpliceTimeouts::default(), b"").await
     }
 }
@@ -180,7 +180,7 @@ async fn data_and_eof_pass_in_both_directions_independently() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn eof_from_node_leaves_client_direction_open() {
-    let mut path = Path::usual().await;
+    let mut path = Path::with_defaults().await;
     path.node.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_to_end(&path.client).unwrap(), b"");
     path.client.write_all(b"still here").unwrap();
@@ -191,18 +191,18 @@ async fn eof_from_node_leaves_client_direction_open() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reset_is_propagated_to_other_side() {
-    let Path { client, node, spliced } = Path::usual().await;
+    let Path { client, node, spliced } = Path::with_defaults().await;
     reset(client);
     assert_reset(&node);
     assert_eq!(soon(spliced).await.unwrap().end, SpliceEnd::Reset(Side::Client, ErrorKind::ConnectionReset));
 
-    let Path { client, node, spliced } = Path::usual().await;
+    let Path { client, node, spliced } = Path::with_defaults().await;
     reset(node);
     assert_reset(&client);
     assert_eq!(soon(spliced).await.unwrap().end, SpliceEnd::Reset(Side::Node, ErrorKind::ConnectionReset));
 
     // A side that has sent EOF is no longer read, but its reset is still detected.
-    let Path { client, node, spliced } = Path::usual().await;
+    let Path { client, node, spliced } = Path::with_defaults().await;
     client.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_to_end(&node).unwrap(), b"");
     reset(client);
@@ -212,7 +212,7 @@ async fn reset_is_propagated_to_other_side() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reset_of_the_client_is_detected_while_the_node_reads_nothing() {
-    let Path { mut client, node, spliced } = Path::usual().await;
+    let Path { mut client, node, spliced } = Path::with_defaults().await;
     client.set_nonblocking(true).unwrap();
     fill(&mut client);
     reset(client);
@@ -224,7 +224,7 @@ async fn a_reset_of_the_client_is_detected_while_the_node_reads_nothing() {
 async fn data_before_eof_is_fully_delivered_after_sender_is_gone() {
     const BYTES: usize = 400_000;
     for (side, is_answered) in [(Side::Client, false), (Side::Client, true), (Side::Node, false), (Side::Node, true)] {
-        let Path { client, node, spliced } = Path::usual().await;
+        let Path { client, node, spliced } = Path::with_defaults().await;
         let (mut sender, mut reader) = if side == Side::Client { (client, node) } else { (node, client) };
         let sent: Vec<u8> = (0..=250).cycle().take(BYTES).collect();
         sender.write_all(&sent).unwrap();
@@ -276,7 +276,7 @@ fn fill(socket: &mut TcpStream) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_path_that_is_dropped_resets_both_sides() {
-    let path = Path::usual().await;
+    let path = Path::with_defaults().await;
     path.spliced.abort();
     assert!(soon(path.spliced).await.unwrap_err().is_cancelled());
     assert_reset(&path.client);
@@ -384,7 +384,7 @@ async fn random_chunks_of_any_length_arrive_unchanged() {
     for size in sizes {
         let words = (0..size.div_ceil(8)).flat_map(|_| random.next().to_le_bytes());
         let data: Vec<u8> = words.take(size).collect();
-        let Path { client, node, spliced } = Path::usual().await;
+        let Path { client, node, spliced } = Path::with_defaults().await;
         let mut chances = [Random(random.next() | 1), Random(random.next() | 1)];
         let (got_up, got_down) = thread::scope(|scope| {
             let [up, down] = &mut chances;

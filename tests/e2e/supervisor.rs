@@ -34,7 +34,7 @@ fn linked(hosts: &mut Hosts) -> SocketAddr {
     hosts.join_as(WEB, "web-1", "node");
     let listen = free_address();
     let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
-    hosts.say(AMS, &format!("link add db --from web-1={listen} --to ams-1={target}")).done();
+    hosts.cli(AMS, &format!("link add db --from web-1={listen} --to ams-1={target}")).done();
     listen
 }
 
@@ -93,7 +93,7 @@ fn crashed_or_stopped_worker_restarts_with_same_sockets_and_configuration() {
     eventually("the worker is dead", || status_line(first, "State:") == "Z" && status_line(first, "Threads:") == "1");
     assert!(!echo::works(&before));
     let waiting = TcpStream::connect(listen).unwrap();
-    assert!(hosts.say(WEB, "node").failed(3, "DATA_IN_USE").contains(&format!("process {supervisor}")));
+    assert!(hosts.cli(WEB, "node").failed(3, "DATA_IN_USE").contains(&format!("process {supervisor}")));
     hosts.configure(WEB, "[half edited");
     kill_process(supervisor, Signal::CONT).unwrap();
     assert!(echo::works(&waiting), "{}", hosts.log(WEB));
@@ -144,8 +144,8 @@ fn commands_report_why_workers_repeatedly_fail_to_start() {
     eventually("a worker has failed", || hosts.log(AMS).contains("because node.redb"));
 
     for line in ["status", "node reload"] {
-        let said = hosts.say(AMS, line).failed(1, "NODE_FAILED");
-        assert!(said.contains("node.redb"), "{line}: {said}");
+        let output = hosts.cli(AMS, line).failed(1, "NODE_FAILED");
+        assert!(output.contains("node.redb"), "{line}: {output}");
     }
     // A command from another machine must prefer any other host over this one.
     let connect = hosts.command(AMS, &["connect"]).stdin(Stdio::null()).output().unwrap();
@@ -204,21 +204,21 @@ fn failed_reload_keeps_binary_configuration_and_connections() {
     ] {
         install(program);
         hosts.configure(WEB, config);
-        let said = hosts.say(WEB, "node reload").failed(3, "RELOAD_REFUSED");
-        assert!(said.contains(expected), "{expected}: {said}");
-        assert_eq!(said.contains("config check"), !config.is_empty(), "{said}");
+        let output = hosts.cli(WEB, "node reload").failed(3, "RELOAD_REFUSED");
+        assert!(output.contains(expected), "{expected}: {output}");
+        assert_eq!(output.contains("config check"), !config.is_empty(), "{output}");
     }
     let through_socket = format!("--node {} node reload", hosts.path("data-1/api.sock").display());
     hosts.configure(WEB, "[log]\nlevel = \"verbose\"\n");
-    let said = hosts.say(WEB, &through_socket).failed(3, "RELOAD_REFUSED");
-    assert!(said.contains("verbose") && !said.contains(['·', '^']), "{said}");
+    let output = hosts.cli(WEB, &through_socket).failed(3, "RELOAD_REFUSED");
+    assert!(output.contains("verbose") && !output.contains(['·', '^']), "{output}");
     hosts.configure(WEB, "");
 
     // The other end does not respond, so the current worker keeps running.
     let peer = hosts.worker(AMS);
     kill_process(peer, Signal::STOP).unwrap();
     eventually("the peer stands still", || status_line(peer, "State:") == "T");
-    hosts.say(WEB, "node reload").failed(1, "RELOAD_DEFERRED");
+    hosts.cli(WEB, "node reload").failed(1, "RELOAD_DEFERRED");
     kill_process(peer, Signal::CONT).unwrap();
     assert!(echo::works(&flow), "{}", hosts.log(WEB));
     assert_eq!(process(&hosts, WEB, |_| true)["worker"], first["worker"]);
@@ -226,13 +226,13 @@ fn failed_reload_keeps_binary_configuration_and_connections() {
     // The new worker fails after it has taken over the connection.
     let _busy = UnixListener::bind(hosts.path("busy.sock")).unwrap();
     hosts.configure(WEB, &format!("[api]\nsocket = \"{}\"\n", hosts.path("busy.sock").display()));
-    let said = hosts.say(WEB, &through_socket).failed(1, "RELOAD_ROLLED_BACK");
-    assert!(said.contains("another process is listening"), "{said}");
+    let output = hosts.cli(WEB, &through_socket).failed(1, "RELOAD_ROLLED_BACK");
+    assert!(output.contains("another process is listening"), "{output}");
     assert!(echo::works(&flow), "{}", hosts.log(WEB));
     assert_eq!(process(&hosts, WEB, |_| true)["release"], first["release"]);
 
     hosts.configure(WEB, "");
-    let done = hosts.say(WEB, "node reload").done();
+    let done = hosts.cli(WEB, "node reload").done();
     assert_eq!((&done["release"], &done["kept"], &done["reset"]), (&"0.5.1".into(), &1.into(), &0.into()), "{done}");
     assert!(echo::works(&flow), "{}", hosts.log(WEB));
     runs(&newer);
@@ -254,7 +254,7 @@ fn failed_reload_keeps_binary_configuration_and_connections() {
     install(Path::new(paths::program()));
     kill_process(peer, Signal::STOP).unwrap();
     eventually("the peer stands still", || status_line(peer, "State:") == "T");
-    let forced = hosts.say(WEB, "node reload --force");
+    let forced = hosts.cli(WEB, "node reload --force");
     kill_process(peer, Signal::CONT).unwrap();
     let forced = forced.done();
     assert_eq!((&forced["kept"], &forced["reset"]), (&0.into(), &1.into()), "{forced}");

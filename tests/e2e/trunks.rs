@@ -68,10 +68,10 @@ impl Exchange {
 
     /// Reads until EOF and verifies the response. A reset does not count as EOF.
     fn check_answer(self, mut tcp: TcpStream) {
-        let mut answer = Vec::new();
-        tcp.read_to_end(&mut answer).unwrap_or_else(|error| panic!("{self:?}: {error}"));
-        let is_whole = answer == if self.is_upload { b"whole".as_slice() } else { self.content() };
-        assert!(is_whole, "{self:?} got a wrong answer of {} bytes", answer.len());
+        let mut response = Vec::new();
+        tcp.read_to_end(&mut response).unwrap_or_else(|error| panic!("{self:?}: {error}"));
+        let is_whole = response == if self.is_upload { b"whole".as_slice() } else { self.content() };
+        assert!(is_whole, "{self:?} got a wrong answer of {} bytes", response.len());
     }
 }
 
@@ -96,7 +96,7 @@ fn cluster() -> (Hosts, SocketAddr) {
         let is_relay = host < WEB;
         let join = Hosts::join(&hosts.token(if is_relay { "relay" } else { "node" }), name);
         let advertise = if is_relay { format!(" --advertise {}", hosts.address(host)) } else { String::new() };
-        hosts.say(host, &format!("{join}{advertise}")).done();
+        hosts.cli(host, &format!("{join}{advertise}")).done();
         hosts.start(host);
     }
     let target = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -107,7 +107,7 @@ fn cluster() -> (Hosts, SocketAddr) {
             thread::spawn(move || serve(tcp));
         }
     });
-    hosts.say(0, &format!("link add site --from web-1={link} --to db-1={to}")).done();
+    hosts.cli(0, &format!("link add site --from web-1={link} --to db-1={to}")).done();
     hosts.until(WEB, "status", |status| {
         let channels = status["circuits"][0]["channels"].as_array().map_or(0, Vec::len);
         status["links"][0]["listener"] == "open" && channels == 3

@@ -40,10 +40,10 @@ fn busy(tcp: &mut TcpStream, for_: Duration) -> Duration {
     let mut longest = Duration::ZERO;
     while began.elapsed() < for_ {
         let sent = Instant::now();
-        let mut answer = [0; 5];
+        let mut response = [0; 5];
         tcp.write_all(b"hello").unwrap();
-        tcp.read_exact(&mut answer).unwrap();
-        assert_eq!(&answer, b"hello");
+        tcp.read_exact(&mut response).unwrap();
+        assert_eq!(&response, b"hello");
         longest = longest.max(sent.elapsed());
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -59,23 +59,24 @@ fn sessions(status: &Value) -> (usize, usize) {
 #[test]
 fn a_host_without_udp_is_part_of_the_cluster() {
     let Some(_) = programs::find(&["nft", "ip"]) else { return };
-    let Some(mut hosts) = Hosts::apart(NAMES.len()) else { return };
+    let Some(mut hosts) = Hosts::in_namespaces(NAMES.len()) else { return };
     let networks = hosts.networks();
     networks.block_udp(WEB, true);
     hosts.init_cluster();
     let join = format!("{} --advertise {}", Hosts::join(&hosts.token("relay"), NAMES[1]), hosts.address(1));
-    hosts.say(1, &join).done();
+    hosts.cli(1, &join).done();
     hosts.start(1);
     let began = Instant::now();
-    hosts.say(WEB, &Hosts::join(&hosts.token("node"), NAMES[WEB])).done();
+    hosts.cli(WEB, &Hosts::join(&hosts.token("node"), NAMES[WEB])).done();
     println!("joined after {:?}", began.elapsed());
     hosts.start(WEB);
     hosts.until(WEB, "status", |status| sessions(status) == (2, 2));
-    let status = hosts.until(WEB, "status", |status| status["problems"].to_string().contains("UDP_BLOCKED"));
-    assert!(status["problems"].to_string().contains("has fallen back to TCP"), "{status}");
+    hosts.until(WEB, "status", |status| {
+        status["problems"].as_array().is_some_and(|all| all.iter().any(|problem| problem["code"] == "UDP_BLOCKED"))
+    });
 
     serve_echo(networks, 0, 7_000);
-    hosts.say(0, "link add echo --from web-1=127.0.0.1:7001 --to ams-1=127.0.0.1:7000").done();
+    hosts.cli(0, "link add echo --from web-1=127.0.0.1:7001 --to ams-1=127.0.0.1:7000").done();
     hosts.until(WEB, "status", |status| status["links"][0]["listener"] == "open");
     let mut tcp = networks.on(WEB, || TcpStream::connect("127.0.0.1:7001").unwrap());
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();

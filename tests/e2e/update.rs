@@ -58,7 +58,7 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     hosts.join_as(WEB, "web-1", "node");
     let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
     let listen = ports::free_port();
-    hosts.say(CONTROL, &format!("link add echo --from web-1=127.0.0.1:{listen} --to ams-1={target}")).done();
+    hosts.cli(CONTROL, &format!("link add echo --from web-1=127.0.0.1:{listen} --to ams-1={target}")).done();
     let connect = || TcpStream::connect(("127.0.0.1", listen));
     hosts.until(WEB, "status", |_| connect().is_ok_and(|tcp| echo::works(&tcp)));
     let connection = connect().unwrap();
@@ -67,11 +67,11 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
 
     assert!(printed(&hosts, WEB, "update status").contains("No update has been started"));
     for verb in ["pause", "abandon"] {
-        hosts.say(CONTROL, &format!("update {verb}")).failed(3, "UPDATE_NONE");
+        hosts.cli(CONTROL, &format!("update {verb}")).failed(3, "UPDATE_NONE");
     }
-    hosts.say(WEB, &format!("update start {archive}")).failed(3, "NOT_CONTROL");
-    hosts.say(CONTROL, &format!("update start {archive} --batch 0")).failed(3, "UPDATE_INVALID");
-    let plan = hosts.say(CONTROL, &format!("update plan {archive}")).done();
+    hosts.cli(WEB, &format!("update start {archive}")).failed(3, "NOT_CONTROL");
+    hosts.cli(CONTROL, &format!("update start {archive} --batch 0")).failed(3, "UPDATE_INVALID");
+    let plan = hosts.cli(CONTROL, &format!("update plan {archive}")).done();
     assert_eq!(column(&plan["nodes"], "name"), ["web-1", "ams-1"]);
     let interruptions = plan["nodes"][1]["interruptions"].to_string();
     assert!(interruptions.contains("no other relay") && interruptions.contains("commands pause briefly"), "{plan}");
@@ -96,7 +96,7 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     // The host's binary is now older than the node's. It must not reject the new release's configuration keys without
     // saying that it is outdated, and the node must still start with them.
     hosts.configure(WEB, &format!("{}[of_a_later_release]\nkey = 1\n", key.configuration()));
-    assert!(hosts.say(WEB, "config show").failed(1, "CONFIG_INVALID").contains("an update installed 0.5.1"));
+    assert!(hosts.cli(WEB, "config show").failed(1, "CONFIG_INVALID").contains("an update installed 0.5.1"));
     hosts.signal(WEB, Signal::KILL);
     // A release that dies before it can log is reported and retried.
     fs::remove_file(&newer_config).unwrap();
@@ -125,6 +125,6 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
         chown(hosts.path("data-1"), Some(NOBODY), None).unwrap();
         // Root does not act as the owner below a directory that root does not exclusively control.
         chown(hosts.path(""), Some(NOBODY), None).unwrap();
-        hosts.say(WEB, "node").failed(3, "DATA_OTHER_OWNER");
+        hosts.cli(WEB, "node").failed(3, "DATA_OTHER_OWNER");
     }
 }

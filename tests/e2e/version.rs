@@ -11,9 +11,9 @@ use postroad_test_support::{hosts::Hosts, ports};
 fn get(console: SocketAddr, path: &str) -> String {
     let mut tcp = TcpStream::connect(console).unwrap();
     write!(tcp, "GET {path} HTTP/1.0\r\nHost: {console}\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    tcp.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    tcp.read_to_string(&mut response).unwrap();
+    response
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn the_version_and_the_commit_are_shown_everywhere() {
     hosts.configure(0, &format!("[console]\nlisten = \"{console}\"\n"));
     hosts.init_cluster();
 
-    let printed = hosts.say(0, "--version").text;
+    let printed = hosts.cli(0, "--version").text;
     let release = printed.trim().strip_prefix("postroad ").unwrap();
     let (version, commit) = release.split_once('+').unwrap_or((release, ""));
     assert_eq!(version, env!("CARGO_PKG_VERSION"));

@@ -53,19 +53,19 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
     let mut hosts = cluster(PROGRAM);
     let program = hosts.path("api").display().to_string();
     let add = format!("workload add api --run {program} --on fra-1 --on par-1 --env GREETING=hello --prove-after 1");
-    refused(hosts.say(0, "workload show api"), "WORKLOAD_UNKNOWN");
+    refused(hosts.cli(0, "workload show api"), "WORKLOAD_UNKNOWN");
     let mut token = hosts.token("relay");
     for (host, name) in NAMES.iter().enumerate().skip(1) {
         let join = format!("{} --advertise {}", Hosts::join(&token, name), hosts.address(host));
-        hosts.say(host, &join).done();
+        hosts.cli(host, &join).done();
         hosts.start(host);
         if host == 1 {
-            let hint = refused(hosts.say(0, &add.replace("par-1", "ams-1")), "AVAILABILITY_FEW_RELAYS");
-            token = hosts.say(0, &advised(&hint, "token create")).done();
+            let hint = refused(hosts.cli(0, &add.replace("par-1", "ams-1")), "AVAILABILITY_FEW_RELAYS");
+            token = hosts.cli(0, &advised(&hint, "token create")).done();
         }
     }
-    refused(hosts.say(0, &add.replace("--env", "--memory 1K --env")), "WORKLOAD_INVALID");
-    let added = hosts.say(0, &add).done();
+    refused(hosts.cli(0, &add.replace("--env", "--memory 1K --env")), "WORKLOAD_INVALID");
+    let added = hosts.cli(0, &add).done();
     assert_eq!(node_of(&added), "fra-1", "{added}");
 
     // Kill the node's process to simulate a crash. Its keeper stops the replica in time, and another node takes over.
@@ -77,44 +77,44 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
     hosts.until(0, "workload show api", |workload| {
         workload["status"]["candidates"][0]["obstacle"] == "it is unreachable"
     });
-    refused(hosts.say(0, "workload move api fra-1"), "AVAILABILITY_NODE_UNFIT");
+    refused(hosts.cli(0, "workload move api fra-1"), "AVAILABILITY_NODE_UNFIT");
     // A drain that has no destination explains why.
-    let drained = hosts.say(0, "node drain par-1");
+    let drained = hosts.cli(0, "node drain par-1");
     assert!(drained.text.contains("fra-1: it is unreachable"), "{}", drained.text);
     refused(drained, "AVAILABILITY_NO_SPARE");
     hosts.start(1);
-    let explained = hosts.say(0, "workload explain api").done();
+    let explained = hosts.cli(0, "workload explain api").done();
     assert!(explained["nodes"][0]["why"].as_str().unwrap().contains("fra-1 is preferred"), "{explained}");
     assert_eq!(explained["plan"]["leader"], "ams-1", "{explained}");
     // A node that does not vote also knows this.
     hosts.until(1, "workload list", |page| {
         page["workloads"][0]["copies"][0]["node"] == "par-1" && page["workloads"][0]["state"] == "running"
     });
-    let logs = hosts.say(2, "workload logs api").done().to_string();
+    let logs = hosts.cli(2, "workload logs api").done().to_string();
     assert!(logs.contains("began as") && logs.contains("hello"), "{logs}");
-    assert_eq!(hosts.say(0, "workload logs api").done()["logs"][0]["node"], "par-1", "they come from where it runs");
-    hosts.say(0, "workload logs api --on ams-1").failed(3, "LOGS_ABSENT");
+    assert_eq!(hosts.cli(0, "workload logs api").done()["logs"][0]["node"], "par-1", "they come from where it runs");
+    hosts.cli(0, "workload logs api --on ams-1").failed(3, "LOGS_ABSENT");
 
     // Every rejection includes a hint for how to proceed.
     hosts.until(0, "workload show api", |workload| workload["status"]["next"] == "fra-1");
-    let hint = refused(hosts.say(2, "leave --yes"), "NODE_HAS_WORKLOADS");
-    assert_eq!(node_of(&hosts.say(0, &advised(&hint, "node drain")).done()["moved"][0]), "fra-1");
-    let hint = refused(hosts.say(0, "workload move api par-1"), "AVAILABILITY_NODE_DRAINED");
-    hosts.say(0, &advised(&hint, "node resume")).done();
-    let hint = refused(hosts.say(0, "workload move api ams-1"), "AVAILABILITY_NODE_NOT_LISTED");
-    let listed = hosts.say(0, &advised(&hint, "workload set")).done();
+    let hint = refused(hosts.cli(2, "leave --yes"), "NODE_HAS_WORKLOADS");
+    assert_eq!(node_of(&hosts.cli(0, &advised(&hint, "node drain")).done()["moved"][0]), "fra-1");
+    let hint = refused(hosts.cli(0, "workload move api par-1"), "AVAILABILITY_NODE_DRAINED");
+    hosts.cli(0, &advised(&hint, "node resume")).done();
+    let hint = refused(hosts.cli(0, "workload move api ams-1"), "AVAILABILITY_NODE_NOT_LISTED");
+    let listed = hosts.cli(0, &advised(&hint, "workload set")).done();
     assert_eq!(listed["spec"]["on"], serde_json::json!(["fra-1", "par-1", "ams-1"]), "a further node comes last");
     hosts.until(0, "workload show api", |workload| {
         let mut candidates = workload["status"]["candidates"].as_array().into_iter().flatten();
         candidates.any(|candidate| candidate["node"] == "ams-1" && candidate["obstacle"].is_null())
     });
-    assert_eq!(node_of(&hosts.say(0, "workload move api ams-1").done()), "ams-1");
-    let hint = refused(hosts.say(0, "node remove fra-1 --yes"), "NODE_HAS_WORKLOADS");
-    hosts.say(0, &advised(&hint, "workload set")).done();
-    refused(hosts.say(0, "node remove fra-1 --yes"), "NODE_VOTES");
+    assert_eq!(node_of(&hosts.cli(0, "workload move api ams-1").done()), "ams-1");
+    let hint = refused(hosts.cli(0, "node remove fra-1 --yes"), "NODE_HAS_WORKLOADS");
+    hosts.cli(0, &advised(&hint, "workload set")).done();
+    refused(hosts.cli(0, "node remove fra-1 --yes"), "NODE_VOTES");
 
     let before = hosts.until(0, "workload show api", |workload| node_of(workload) == "ams-1");
-    let reserved = hosts.say(0, "workload set api --reserved on").done();
+    let reserved = hosts.cli(0, "workload set api --reserved on").done();
     assert_eq!(reserved["spec"]["reserved"], true, "{reserved}");
     let text = |line: &str| {
         let words: Vec<&str> = line.split(' ').collect();
@@ -122,15 +122,15 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
     };
     assert!(text("workload show api").contains("an overloaded relay rejects its connections last"));
     assert!(text("workload set api --reserved off").contains("To undo: postroad workload set api --reserved on"));
-    let after = hosts.say(0, "workload show api").done();
+    let after = hosts.cli(0, "workload show api").done();
     assert_eq!(after["spec"], before["spec"]);
     let revision = |workload: &Value| workload["status"]["revision"].as_u64().unwrap();
     assert_eq!(revision(&after), revision(&before), "no rollout has begun: {after}");
 
-    let changed = hosts.say(0, "workload set api --env GREETING=again").done();
+    let changed = hosts.cli(0, "workload set api --env GREETING=again").done();
     assert_eq!(node_of(&changed), "ams-1", "another program starts where the old one was");
-    let hint = refused(hosts.say(0, "workload remove api --yes"), "AVAILABILITY_NOT_STOPPED");
-    hosts.say(0, &advised(&hint, "workload stop")).done();
+    let hint = refused(hosts.cli(0, "workload remove api --yes"), "AVAILABILITY_NOT_STOPPED");
+    hosts.cli(0, &advised(&hint, "workload stop")).done();
     // A node that is not a control node also reports the leader's reason.
     for host in [0, 1] {
         let plan =
@@ -141,16 +141,16 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
     let last = beat();
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(beat(), last, "a stopped workload does nothing");
-    let hint = refused(hosts.say(0, "workload restart api"), "AVAILABILITY_STOPPED");
+    let hint = refused(hosts.cli(0, "workload restart api"), "AVAILABILITY_STOPPED");
     assert_eq!(
-        node_of(&hosts.say(0, &advised(&hint, "workload start")).done()),
+        node_of(&hosts.cli(0, &advised(&hint, "workload start")).done()),
         "ams-1",
         "it starts where it ran last"
     );
-    hosts.say(0, "workload restart api").done();
-    assert!(hosts.say(0, "workload retry api").done()["changed"].as_u64() > changed["changed"].as_u64());
-    hosts.say(0, "workload stop api").done();
-    hosts.say(0, "workload remove api --yes").done();
+    hosts.cli(0, "workload restart api").done();
+    assert!(hosts.cli(0, "workload retry api").done()["changed"].as_u64() > changed["changed"].as_u64());
+    hosts.cli(0, "workload stop api").done();
+    hosts.cli(0, "workload remove api --yes").done();
 
     let doubles = fs::read_to_string(hosts.path("doubles")).unwrap_or_default();
     assert_eq!(doubles, "", "two replicas ran at once");
@@ -175,11 +175,11 @@ fn planned_stop_waits_for_slow_program() {
     // A replica counts as running before its shell has set the trap, and until then it would exit without saving.
     let await_trap = || eventually("the new replica handles SIGTERM", || fs::remove_file(hosts.path("ready")).is_ok());
     let warned = |line: &str| {
-        let said = hosts.say(0, line);
-        let warnings = said.json["warnings"].to_string();
-        (said.done(), warnings)
+        let output = hosts.cli(0, line);
+        let warnings = output.json["warnings"].to_string();
+        (output.done(), warnings)
     };
-    hosts.say(0, &format!("workload add api --run {} --on fra-1 --on par-1", hosts.path("api").display())).done();
+    hosts.cli(0, &format!("workload add api --run {} --on fra-1 --on par-1", hosts.path("api").display())).done();
     await_trap();
     needs("3");
     assert_eq!((warned("workload restart api").1, saved()), ("[]".to_owned(), 1));
@@ -189,12 +189,12 @@ fn planned_stop_waits_for_slow_program() {
     assert_eq!((node_of(&drained["moved"][0]), warnings.as_str(), saved()), ("par-1", "[]", 2));
 
     await_trap();
-    refused(hosts.say(0, "workload set api --stop-timeout 0"), "WORKLOAD_INVALID");
-    hosts.say(0, "workload set api --stop-timeout 1").done();
+    refused(hosts.cli(0, "workload set api --stop-timeout 0"), "WORKLOAD_INVALID");
+    hosts.cli(0, "workload set api --stop-timeout 1").done();
     let (stopped, warnings) = warned("workload stop api");
     assert!(warnings.contains("par-1 did not stop in time") && warnings.contains("killed 1 s after"), "{warnings}");
     assert_eq!((stopped["status"]["killed"][0]["node"].as_str(), saved()), (Some("par-1"), 2));
-    assert_eq!(hosts.say(1, "workload show api").done()["status"]["killed"], stopped["status"]["killed"]);
+    assert_eq!(hosts.cli(1, "workload show api").done()["status"]["killed"], stopped["status"]["killed"]);
     // Its last output has no trailing newline.
     hosts.until(0, "workload logs api", |data| {
         let lines = data["logs"][0]["lines"].as_array().unwrap();
@@ -202,15 +202,15 @@ fn planned_stop_waits_for_slow_program() {
     });
 
     needs("3");
-    hosts.say(0, "workload set api --stop-timeout= --on ams-1").done();
-    hosts.say(0, "workload start api").done();
+    hosts.cli(0, "workload set api --stop-timeout= --on ams-1").done();
+    hosts.cli(0, "workload start api").done();
     await_trap();
-    assert!(!hosts.say(0, "workload check api").text.contains("AVAILABILITY_SINGLE_POINT"));
-    hosts.say(0, "workload remove api --force --yes").done();
+    assert!(!hosts.cli(0, "workload check api").text.contains("AVAILABILITY_SINGLE_POINT"));
+    hosts.cli(0, "workload remove api --force --yes").done();
     assert_eq!((saved(), hosts.path("doubles").exists()), (3, false));
 
     hosts
-        .say(
+        .cli(
             0,
             &format!("workload add web --run {} --on par-1 --on ams-1 --mode available", hosts.path("api").display()),
         )
@@ -219,7 +219,7 @@ fn planned_stop_waits_for_slow_program() {
     hosts.until(2, "workload show web", |workload| workload["status"]["single_points"] == serde_json::json!([]));
     await_trap();
     assert_eq!((warned("workload stop web").1, saved()), ("[]".to_owned(), 4));
-    let logs = hosts.say(0, "workload logs web").done();
+    let logs = hosts.cli(0, "workload logs web").done();
     assert_eq!(logs["logs"][0]["node"], "par-1", "{logs}");
 }
 
@@ -234,7 +234,7 @@ fn serving(workload: &Value) -> Vec<&str> {
 #[test]
 fn several_replicas_share_the_work() {
     let Some(_) = programs::find(&["python3", "hostname", "ip"]) else { return };
-    let Some(hosts) = Hosts::apart(NAMES.len()) else { return };
+    let Some(hosts) = Hosts::in_namespaces(NAMES.len()) else { return };
     let networks = hosts.networks();
     // The server responds with the last part of its host's address.
     let address = "subprocess.check_output(['hostname', '-I'], text=True).split()[0].split('.')[-1]";
@@ -251,18 +251,18 @@ fn several_replicas_share_the_work() {
     };
     let apply = format!("workload apply {} --yes", file.display());
     fs::write(&file, described(1)).unwrap();
-    assert_eq!(serving(&hosts.say(0, &apply).done()), ["fra-1"]);
+    assert_eq!(serving(&hosts.cli(0, &apply).done()), ["fra-1"]);
     fs::write(&file, described(2)).unwrap();
-    assert_eq!(serving(&hosts.say(0, &apply).done()), ["fra-1", "par-1"]);
-    let before = hosts.say(0, "workload show api").done();
-    assert_eq!(hosts.say(0, &apply).done()["changed"], before["changed"], "nothing changes the second time");
+    assert_eq!(serving(&hosts.cli(0, &apply).done()), ["fra-1", "par-1"]);
+    let before = hosts.cli(0, "workload show api").done();
+    assert_eq!(hosts.cli(0, &apply).done()["changed"], before["changed"], "nothing changes the second time");
     hosts.until(0, "status", |status| status["links"][0]["listener"] == "open");
 
     let asks = || networks.on(0, || ask(9_000));
     eventually("both replicas answer", || {
         (0..10).map(|_| asks().expect("it is served")).collect::<BTreeSet<u64>>() == [2, 3].into()
     });
-    let logs = hosts.say(0, "workload logs api").done();
+    let logs = hosts.cli(0, "workload logs api").done();
     assert_eq!(logs["logs"].as_array().map(Vec::len), Some(2), "{logs}");
 
     let is_over = Arc::new(AtomicBool::new(false));
@@ -280,7 +280,7 @@ fn several_replicas_share_the_work() {
             (longest, lost)
         })
     });
-    assert_eq!(serving(&hosts.say(0, "workload restart api").done()), ["fra-1", "par-1"]);
+    assert_eq!(serving(&hosts.cli(0, "workload restart api").done()), ["fra-1", "par-1"]);
     networks.plug(1, false);
     hosts.until(0, "workload show api", |workload| serving(workload) == ["ams-1", "par-1"]);
     networks.plug(1, true);
@@ -290,16 +290,16 @@ fn several_replicas_share_the_work() {
     // One request may be in flight on the host that is disconnected.
     assert!(lost <= 1 && longest < Duration::from_secs(12), "{lost} lost, {longest:?}");
 
-    refused(hosts.say(0, "workload move api ams-1"), "AVAILABILITY_SEVERAL_COPIES");
-    let alone = hosts.say(0, "workload set api --replicas 1").done();
+    refused(hosts.cli(0, "workload move api ams-1"), "AVAILABILITY_SEVERAL_COPIES");
+    let alone = hosts.cli(0, "workload set api --replicas 1").done();
     assert_eq!((serving(&alone).len(), alone["status"]["voters"].as_array().map(Vec::len)), (1, Some(3)), "{alone}");
     hosts.until(0, "workload show api", |workload| workload["status"]["candidates"][0]["obstacle"].is_null());
     fs::write(&file, described(3)).unwrap();
-    assert_eq!(serving(&hosts.say(0, &apply).done()).len(), 3);
+    assert_eq!(serving(&hosts.cli(0, &apply).done()).len(), 3);
 
     // A node that is removed stops its replica.
-    hosts.say(0, "workload set api --on any").done();
-    hosts.say(0, "node remove par-1 --yes").done();
+    hosts.cli(0, "workload set api --on any").done();
+    hosts.cli(0, "node remove par-1 --yes").done();
     let ended = |host| {
         let until = Instant::now() + PATIENCE;
         while networks.on(host, || ask(8_080)).is_some() {
@@ -308,8 +308,8 @@ fn several_replicas_share_the_work() {
         }
     };
     ended(2);
-    refused(hosts.say(0, "workload remove api --yes"), "AVAILABILITY_NOT_STOPPED");
-    hosts.say(0, "workload remove api --yes --force").done();
+    refused(hosts.cli(0, "workload remove api --yes"), "AVAILABILITY_NOT_STOPPED");
+    hosts.cli(0, "workload remove api --yes --force").done();
     [0, 1].into_iter().for_each(ended);
 }
 
@@ -322,11 +322,11 @@ fn requests_reach_the_replica_wherever_it_runs() {
     let [port, ingress] = [free_port(), free_port()];
     let program = hosts.path("api").display().to_string();
     let add = format!("workload add api --run {program} --env PORT={port} --port {port} --on fra-1 --on par-1");
-    refused(hosts.say(0, &format!("{add} --health up")), "WORKLOAD_INVALID");
-    hosts.say(0, &format!("{add} --health /up")).done();
-    let hint = refused(hosts.say(0, &format!("workload set api --from ams-1=127.0.0.1:{port}")), "WORKLOAD_INVALID");
+    refused(hosts.cli(0, &format!("{add} --health up")), "WORKLOAD_INVALID");
+    hosts.cli(0, &format!("{add} --health /up")).done();
+    let hint = refused(hosts.cli(0, &format!("workload set api --from ams-1=127.0.0.1:{port}")), "WORKLOAD_INVALID");
     assert!(hint.contains("--from ams-1=127.0.0.1:"), "{hint}");
-    hosts.say(0, &format!("workload set api --from ams-1=localhost:{ingress}")).done();
+    hosts.cli(0, &format!("workload set api --from ams-1=localhost:{ingress}")).done();
     let status = hosts.until(0, "status", |status| status["links"][0]["listener"] == "open");
     assert_eq!(status["links"][0]["name"], "api", "{status}");
 
@@ -356,7 +356,7 @@ fn missing_program_is_reported() {
     let mut hosts = cluster(PROGRAM);
     join_relays(&mut hosts);
     let began = Instant::now();
-    let added = hosts.say(0, "workload add api --run /srv/none --on any");
+    let added = hosts.cli(0, "workload add api --run /srv/none --on any");
     assert_eq!(added.exit, 5, "{}", added.json);
     assert!(began.elapsed() < PATIENCE && added.json["data"]["status"]["state"] == "down", "{}", added.json);
     let status = hosts.until(0, "status", |status| status["problems"].to_string().contains("WORKLOAD_DOWN"));

@@ -59,8 +59,8 @@ impl Server {
         let add = ["workload", "add", "app", "--on", "ams-1", "--mode", "available", "--prove-after", "1"];
         let words = [&add[..], &["--port", &port, "--workdir", &workdir, "--run", run], flags].concat();
         let output = self.hosts.command(0, &words).output().unwrap();
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(()) } else { Err(format!("{said}\n{}", self.output())) }
+        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(()) } else { Err(format!("{printed}\n{}", self.output())) }
     }
 
     fn output(&self) -> String {
@@ -80,23 +80,23 @@ impl Server {
             let mut tcp = TcpStream::connect(("127.0.0.1", self.port)).ok()?;
             tcp.set_read_timeout(Some(PATIENCE)).ok()?;
             tcp.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
-            let mut answer = String::new();
-            tcp.read_to_string(&mut answer).ok().map(|_| answer)
+            let mut response = String::new();
+            tcp.read_to_string(&mut response).ok().map(|_| response)
         };
-        eventually(&format!("it answers {body}"), || get().is_some_and(|answer| answer.ends_with(body)));
+        eventually(&format!("it answers {body}"), || get().is_some_and(|response| response.ends_with(body)));
     }
 
     /// Reloads the workload, which must not restart it.
     fn reload(&self, body: &str) {
         let keepers = self.keepers();
-        self.hosts.say(0, "workload reload app").done();
+        self.hosts.cli(0, "workload reload app").done();
         self.until_it_answers(body);
         assert_eq!(self.keepers(), keepers);
     }
 
     /// Stops the workload, and asserts that its program writes `words` when it stops.
     fn stop(&self, words: &str) {
-        self.hosts.say(0, "workload stop app").done();
+        self.hosts.cli(0, "workload stop app").done();
         eventually(&format!("it has stopped with {words}"), || {
             self.keepers().is_empty() && self.output().contains(words)
         });
@@ -131,13 +131,13 @@ fn redis_is_checked_by_its_client_and_saves_its_data_when_it_stops() {
     let port = server.port.to_string();
     let run = format!("{redis} --bind 127.0.0.1 --port {port} --save 3600 1 --daemonize no");
     server.add(&run, &["--user", &user, "--health-command", &format!("{client} -p {port} -e ping")]).unwrap();
-    server.hosts.say(0, "workload wait app").done();
+    server.hosts.cli(0, "workload wait app").done();
     let ask = |words: &[&str]| Command::new(&found[1]).args(["-p", &port]).args(words).output().unwrap().stdout;
     eventually("it takes a key", || ask(&["set", "greeting", "hello"]) == b"OK\n");
 
     server.stop("DB saved on disk");
     assert_eq!(fs::metadata(server.path("dump.rdb")).unwrap().uid(), ordinary_user());
-    server.hosts.say(0, "workload start app").done();
+    server.hosts.cli(0, "workload start app").done();
     eventually("it has the key again", || ask(&["get", "greeting"]) == b"hello\n");
     server.stop("bye bye");
 }

@@ -27,7 +27,7 @@ use postroad_services::workload::docker::{
 };
 use postroad_test_support::{
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{self, Engine, Product, compose_tool},
         image::Image,
     },
@@ -74,7 +74,7 @@ fn block<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Retries a call, as a node does, while the engine times out on a busy machine.
-fn answered<T>(call: impl Fn() -> Result<T, EngineError>) -> Result<T, EngineError> {
+fn with_retries<T>(call: impl Fn() -> Result<T, EngineError>) -> Result<T, EngineError> {
     let deadline = Instant::now() + 4 * PATIENCE;
     loop {
         match call() {
@@ -88,10 +88,10 @@ fn tool(engine: &Engine) -> Tool {
     Tool::new(Some(engine.path("bin/docker-compose")))
 }
 
-fn look(engine: &Engine, name: &str) -> Option<Description> {
+fn inspect(engine: &Engine, name: &str) -> Option<Description> {
     let client = Client::new(engine.socket());
     let tool = tool(engine);
-    answered(|| block(describe(&client, &tool, OriginalQuery::Any(name.to_owned())))).unwrap()
+    with_retries(|| block(describe(&client, &tool, OriginalQuery::Any(name.to_owned())))).unwrap()
 }
 
 fn lines(findings: &[Obstacle]) -> String {
@@ -126,15 +126,15 @@ fn launch(engine: &Engine, found: &Description, image: &str, epoch: u64) -> Resu
     let gate = Gate { directory: directory.display().to_string(), cgroup_parent: "/fence".into(), ..Gate::default() };
     let images: BTreeMap<_, _> = found.images.keys().map(|service| (service.clone(), image.to_owned())).collect();
     let replica = ReplicaId { workload: plan.workload.clone(), epoch };
-    let info = answered(|| block(client.info()))?;
+    let info = with_retries(|| block(client.info()))?;
     let name = names.replica(&replica);
     let labels = names.labels(&replica);
     let setup = Setup { name, labels, epoch, gate: Some(&gate), plan: &plan, images: &images, info: &info };
-    answered(|| block(create(&client, &tool(engine), &setup)))?;
+    with_retries(|| block(create(&client, &tool(engine), &setup)))?;
     if found.is_project {
-        return answered(|| block(compose::start(&client, &names, &setup)));
+        return with_retries(|| block(compose::start(&client, &names, &setup)));
     }
-    answered(|| block(client.post(&format!("/containers/{}/start", setup.name), &Value::Null))).map(drop)
+    with_retries(|| block(client.post(&format!("/containers/{}/start", setup.name), &Value::Null))).map(drop)
 }
 
 fn write_project(engine: &Engine) {
@@ -148,32 +148,32 @@ fn write_project(engine: &Engine) {
 
 #[test]
 fn clone_keeps_explicit_settings_and_takes_defaults_from_new_image() {
-    let Some(bed) = EngineBed::new(2) else { return };
-    let home = bed.engine(0);
-    let away = bed.engine(1);
+    let Some(env) = EngineEnv::new(2) else { return };
+    let home = env.engine(0);
+    let away = env.engine(1);
     home.load(&Image::web("web:1", "one").set("Env", json!(["PATH=/bin", "VERSION=1", "COLOR=red"])));
     away.load(&Image::web("web:2", "two").set("Env", json!(["PATH=/bin", "VERSION=2", "COLOR=red"])));
-    bed.load(&Image::web("db:1", "db").set("Volumes", json!({ "/data": {} })));
+    env.load(&Image::web("db:1", "db").set("Volumes", json!({ "/data": {} })));
     home.run(&format!(
         "docker network create front; docker network create --internal back
          {RUN} --name web --restart on-failure:3 -e COLOR=blue -p 8080:80 --network front web:1
          docker network connect --alias www back web
          {RUN} --name stuck --rm --volume /tmp:/host:ro --device /dev/null:/dev/spare db:1"
     ));
-    let stuck = look(home, "stuck").unwrap();
+    let stuck = inspect(home, "stuck").unwrap();
     assert!(lines(&stuck.obstacles).contains("without --rm") && stuck.obstacles.len() == 1, "{stuck:?}");
     assert_eq!(stuck.mounted.mounts.len(), 2, "{stuck:?}");
     // The current docker CLI cannot pass a MAC address to an older engine.
     let fixed = json!({ "Image": "web:1", "MacAddress": "02:00:00:00:00:07" });
     assert_eq!(home.api("POST", "/containers/create?name=fixed", &fixed).0, 201);
     home.run("docker start fixed");
-    launch(home, &look(home, "fixed").unwrap(), "web:1", 9).unwrap();
+    launch(home, &inspect(home, "fixed").unwrap(), "web:1", 9).unwrap();
     let address = |name: &str| home.inspect(name)["NetworkSettings"]["Networks"]["bridge"]["MacAddress"].clone();
     assert_ne!(address("shop-9-owner"), address("fixed"));
     let original = home.inspect("web");
-    assert_eq!(look(home, &original["Id"].as_str().unwrap()[..4]), None, "the beginning of an id is no name");
+    assert_eq!(inspect(home, &original["Id"].as_str().unwrap()[..4]), None, "the beginning of an id is no name");
 
-    let found = look(home, "web").unwrap();
+    let found = inspect(home, "web").unwrap();
     assert_eq!(found.containers[0].restart_policy, "on-failure:3");
     for _ in 0..2 {
         launch(away, &found, "web:2", 1).unwrap();
@@ -186,7 +186,7 @@ fn clone_keeps_explicit_settings_and_takes_defaults_from_new_image() {
     assert_ne!(clone["Config"]["Hostname"], original["Config"]["Hostname"]);
     assert!(networks["back"]["Aliases"].as_array().unwrap().contains(&json!("www")), "{networks}");
     assert_eq!(away.run("docker port shop-1-owner; docker network inspect --format {{.Internal}} back"), "true");
-    assert!(lines(&look(away, "shop-1-owner").unwrap().obstacles).contains("AVAILABILITY_ALREADY_MANAGED"));
+    assert!(lines(&inspect(away, "shop-1-owner").unwrap().obstacles).contains("AVAILABILITY_ALREADY_MANAGED"));
 
     away.run("docker create --pull never --name shop-2-owner web:2");
     assert!(launch(away, &found, "web:2", 2).unwrap_err().message.contains("this node did not create"));
@@ -198,9 +198,9 @@ fn clone_keeps_explicit_settings_and_takes_defaults_from_new_image() {
 #[test]
 fn podman_container_is_cloned_on_either_engine() {
     let podman = engine::Setup { product: Product::Podman, ..engine::Setup::default() };
-    let Some(bed) = EngineBed::with(&[podman, engine::Setup::default()]) else { return };
-    bed.load(&Image::web("web:1", "one"));
-    let home = bed.engine(0);
+    let Some(env) = EngineEnv::with(&[podman, engine::Setup::default()]) else { return };
+    env.load(&Image::web("web:1", "one"));
+    let home = env.engine(0);
     for (name, policy) in [("web", "no"), ("stuck", "always")] {
         let host = json!({ "NetworkMode": "none", "RestartPolicy": { "Name": policy } });
         let body = json!({ "Image": "localhost/web:1", "Env": ["COLOR=blue"], "HostConfig": host });
@@ -208,13 +208,13 @@ fn podman_container_is_cloned_on_either_engine() {
         let started = home.api("POST", &format!("/containers/{name}/start"), &Value::Null);
         assert_eq!((created.0, started.0), (201, 204), "{created:?} {started:?}");
     }
-    assert!(lines(&look(home, "stuck").unwrap().obstacles).starts_with("AVAILABILITY_RESTART_POLICY"));
-    let found = look(home, "web").unwrap();
+    assert!(lines(&inspect(home, "stuck").unwrap().obstacles).starts_with("AVAILABILITY_RESTART_POLICY"));
+    let found = inspect(home, "web").unwrap();
     for (host, image) in [(0, "localhost/web:1"), (1, "web:1")] {
         for _ in 0..2 {
-            assert_eq!(launch(bed.engine(host), &found, image, 1), Ok(()), "{}", home.inspect("web"));
+            assert_eq!(launch(env.engine(host), &found, image, 1), Ok(()), "{}", home.inspect("web"));
         }
-        let clone = bed.engine(host).inspect("shop-1-owner");
+        let clone = env.engine(host).inspect("shop-1-owner");
         assert!(clone["Config"]["Env"].as_array().unwrap().contains(&json!("COLOR=blue")), "{clone}");
         assert_ne!(clone["Config"]["Hostname"], home.inspect("web")["Config"]["Hostname"]);
     }
@@ -222,13 +222,13 @@ fn podman_container_is_cloned_on_either_engine() {
 
 #[test]
 fn a_running_project_is_compared_with_its_files() {
-    let (Some(_), Some(bed)) = (compose_tool(), EngineBed::new(1)) else { return };
-    let engine = bed.engine(0);
+    let (Some(_), Some(env)) = (compose_tool(), EngineEnv::new(1)) else { return };
+    let engine = env.engine(0);
     engine.load(&Image::web("web:1", "one"));
     write_project(engine);
     engine.run("cd shop; docker-compose up --detach --pull never");
     let file = engine.path("shop/compose.yaml");
-    let found = look(engine, "shop").unwrap();
+    let found = inspect(engine, "shop").unwrap();
     assert_eq!(
         found.containers.iter().map(|container| container.service.as_str()).collect::<Vec<_>>(),
         ["cache", "web"]
@@ -241,8 +241,8 @@ fn a_running_project_is_compared_with_its_files() {
     }
     assert_eq!(engine.run("docker logs shop-1-owner-migrate-1"), "migrated", "a repeated start runs nothing twice");
     let script = "echo $PASSWORD $PRICE $TOKEN $POSTROAD_EPOCH $(cat /run/secrets/*) $(find /run -type f)";
-    let said = |service: &str| engine.run(&format!("docker exec shop-1-owner-{service}-1 sh -c '{script}'"));
-    assert_eq!([said("web"), said("cache")], ["hu$h $5 abc 1 sesame /run/secrets/key", "1 abc /run/secrets/token"]);
+    let output = |service: &str| engine.run(&format!("docker exec shop-1-owner-{service}-1 sh -c '{script}'"));
+    assert_eq!([output("web"), output("cache")], ["hu$h $5 abc 1 sesame /run/secrets/key", "1 abc /run/secrets/token"]);
     engine.run("docker exec shop-1-owner-cache-1 ping -c 1 shop-web");
     fs::rename(engine.path("gate-1"), engine.path("closed")).unwrap();
     assert!(engine.try_run("docker start shop-1-owner-migrate-1").is_err() && !engine.path("gate-1").exists());
@@ -251,7 +251,7 @@ fn a_running_project_is_compared_with_its_files() {
 
     let with = |old: &str, new: &str| {
         fs::write(&file, PROJECT.replace(old, new)).unwrap();
-        look(engine, "shop").unwrap()
+        inspect(engine, "shop").unwrap()
     };
     let same = with("    restart: always\n", "    restart: always\n    privileged: false\n    expose: [80]\n");
     assert!(
@@ -273,39 +273,39 @@ fn a_running_project_is_compared_with_its_files() {
 
     fs::write(&file, PROJECT).unwrap();
     engine.run("cd shop; docker-compose up --detach --pull never debug; docker rm shop-migrate-1");
-    let more = look(engine, "shop").unwrap();
+    let more = inspect(engine, "shop").unwrap();
     assert_eq!((more.images.len(), more.containers.len(), lines(&more.obstacles).as_str()), (4, 3, ""));
     engine.run("docker kill shop-cache-1");
-    assert!(lines(&look(engine, "shop").unwrap().obstacles).starts_with("AVAILABILITY_NOT_RUNNING: shop-cache-1"));
+    assert!(lines(&inspect(engine, "shop").unwrap().obstacles).starts_with("AVAILABILITY_NOT_RUNNING: shop-cache-1"));
     fs::remove_file(&file).unwrap();
-    assert!(lines(&look(engine, "shop").unwrap().obstacles).contains("which this node cannot find"));
+    assert!(lines(&inspect(engine, "shop").unwrap().obstacles).contains("which this node cannot find"));
 }
 
 // The Compose file is used unchanged, with its fixed container name and its published port.
 #[test]
 fn an_adopted_project_runs_elsewhere_without_its_files() {
-    let (Some(_), Some(bed)) = (compose_tool(), EngineBed::fleet()) else { return };
-    let home = bed.engine(1);
-    let hosts = &bed.hosts;
+    let (Some(_), Some(env)) = (compose_tool(), EngineEnv::fleet()) else { return };
+    let home = env.engine(1);
+    let hosts = &env.hosts;
     home.load(&Image::web("web:1", "one"));
     write_project(home);
     home.run(&format!("{RUN} --name stuck --rm web:1; cd shop; docker-compose up --detach --pull never"));
     let checked = hosts.until(0, "workload check stuck", |_| true);
     assert_eq!(checked["found"][0]["code"], "AVAILABILITY_AUTO_REMOVE", "{checked}");
-    hosts.say(0, "workload adopt stuck --on any --yes").failed(3, "AVAILABILITY_AUTO_REMOVE");
+    hosts.cli(0, "workload adopt stuck --on any --yes").failed(3, "AVAILABILITY_AUTO_REMOVE");
 
     let adoptable = || {
-        let listed = hosts.say(0, "workload list --adoptable");
+        let listed = hosts.cli(0, "workload list --adoptable");
         assert!(!listed.text.contains("hu$h"), "{}", listed.text);
         let rows = listed.done()["adoptable"].as_array().unwrap().clone();
         rows.iter().map(|row| format!("{} {} {}", row["node"], row["name"], row["is_project"])).collect::<Vec<_>>()
     };
     assert_eq!(adoptable(), [r#""fra-1" "shop" true"#, r#""fra-1" "stuck" false"#]);
 
-    let unnamed = hosts.say(0, "workload adopt shop --on any --port 80 --yes").failed(3, "WORKLOAD_INVALID");
+    let unnamed = hosts.cli(0, "workload adopt shop --on any --port 80 --yes").failed(3, "WORKLOAD_INVALID");
     assert!(unnamed.contains("--service web"), "{unnamed}");
     let before = home.inspect("shop-web")["State"].clone();
-    let adopted = hosts.say(0, "workload adopt shop --on any --service web --port 80 --yes");
+    let adopted = hosts.cli(0, "workload adopt shop --on any --service web --port 80 --yes");
     assert!(!adopted.text.contains("hu$h"), "{}", adopted.text);
     assert_eq!(node_of(&adopted.done()), "fra-1");
     assert_eq!(home.inspect("shop-web")["State"], before);
@@ -313,13 +313,13 @@ fn an_adopted_project_runs_elsewhere_without_its_files() {
 
     fs::remove_dir_all(home.path("shop")).unwrap();
     for (host, node, port) in [(2, "par-1", ""), (1, "fra-1", "8080")] {
-        bed.eventually("the move is accepted", || hosts.say(0, &format!("workload move shop {node}")).exit == 0);
+        env.eventually("the move is accepted", || hosts.cli(0, &format!("workload move shop {node}")).exit == 0);
         hosts.until(0, "workload show shop", |shown| node_of(shown) == node && shown["status"]["state"] == "running");
-        let engine = bed.engine(host);
+        let engine = env.engine(host);
         let filter = "--filter label=postroad.workload=shop --filter name=shop-web";
         let web = engine.run(&format!("docker ps --quiet {filter}"));
-        let said = engine.run(&format!("docker exec {web} sh -c 'echo $PASSWORD $(cat /run/secrets/key)'"));
-        assert_eq!(said, "hu$h sesame");
+        let output = engine.run(&format!("docker exec {web} sh -c 'echo $PASSWORD $(cat /run/secrets/key)'"));
+        assert_eq!(output, "hu$h sesame");
         assert_eq!(engine.run(&format!("docker port {web}")).rsplit(':').next(), Some(port));
     }
     assert_eq!(home.inspect("shop-web.original-of-shop")["State"]["Running"], false);

@@ -2,51 +2,51 @@
 
 use std::{fs, panic, path::PathBuf};
 
-use postroad_test_support::engines::{EngineBed, image::Image};
+use postroad_test_support::engines::{EngineEnv, image::Image};
 use rustix::process::{Pid, test_kill_process};
 
 /// With `POSTROAD_KEEP_BED`, this test leaves a cluster running for manual experiments.
 #[test]
 fn a_fleet_has_an_engine_on_each_host() {
-    let Some(bed) = EngineBed::fleet() else { return };
-    bed.load(&Image::busybox("busybox:1"));
-    bed.load(&Image::web("web:1", "one\n"));
-    bed.load(&Image::web("web:2", "two\n"));
-    let engine = bed.engine(1);
+    let Some(env) = EngineEnv::fleet() else { return };
+    env.load(&Image::busybox("busybox:1"));
+    env.load(&Image::web("web:1", "one\n"));
+    env.load(&Image::web("web:2", "two\n"));
+    let engine = env.engine(1);
     engine.run("docker run --detach --pull never --name web --restart always --publish 8080:80 web:1");
-    assert_eq!((bed.engine(0).running(), engine.running()), (vec![], vec!["web".to_owned()]));
-    let page = || bed.engine(2).try_run("busybox wget -q -O - http://10.97.0.2:8080/");
-    bed.eventually("another host gets the page", || page().is_ok_and(|page| page == "one"));
+    assert_eq!((env.engine(0).running(), engine.running()), (vec![], vec!["web".to_owned()]));
+    let page = || env.engine(2).try_run("busybox wget -q -O - http://10.97.0.2:8080/");
+    env.eventually("another host gets the page", || page().is_ok_and(|page| page == "one"));
     assert_eq!(engine.run("ip route show default"), "");
-    assert!(bed.engine(0).run("postroad node list").contains("par-1"));
+    assert!(env.engine(0).run("postroad node list").contains("par-1"));
 }
 
 #[test]
 fn host_reboots_with_fresh_state_and_is_cleaned_up_after_panic() {
-    let Some(mut bed) = EngineBed::new(1) else { return };
-    let pid = |bed: &EngineBed| bed.engine(0).inspect("web")["State"]["Pid"].as_i64().unwrap() as i32;
-    let boot = |bed: &EngineBed| bed.engine(0).run("cat /proc/sys/kernel/random/boot_id");
-    bed.load(&Image::web("web:1", "one"));
-    bed.engine(0).run("docker run --detach --pull never --name web --restart always web:1; touch /run/earlier");
-    let first_pid = pid(&bed);
-    let first_boot = boot(&bed);
-    assert!(bed.engine(0).inside("/run/earlier").exists());
+    let Some(mut env) = EngineEnv::new(1) else { return };
+    let pid = |env: &EngineEnv| env.engine(0).inspect("web")["State"]["Pid"].as_i64().unwrap() as i32;
+    let boot = |env: &EngineEnv| env.engine(0).run("cat /proc/sys/kernel/random/boot_id");
+    env.load(&Image::web("web:1", "one"));
+    env.engine(0).run("docker run --detach --pull never --name web --restart always web:1; touch /run/earlier");
+    let first_pid = pid(&env);
+    let first_boot = boot(&env);
+    assert!(env.engine(0).inside("/run/earlier").exists());
 
-    bed.power_off(0);
-    bed.power_on(0);
-    bed.eventually("the engine has restarted the container", || ![0, first_pid].contains(&pid(&bed)));
-    assert!(!bed.engine(0).inside("/run/earlier").exists());
-    assert_ne!(boot(&bed), first_boot);
+    env.power_off(0);
+    env.power_on(0);
+    env.eventually("the engine has restarted the container", || ![0, first_pid].contains(&pid(&env)));
+    assert!(!env.engine(0).inside("/run/earlier").exists());
+    assert_ne!(boot(&env), first_boot);
 
-    let last_pid = pid(&bed);
-    let directory = bed.hosts.path("");
-    let name = bed.hosts.networks().name(0);
-    let unified = bed.hosts.networks().command(0, "findmnt").args(["-nft", "cgroup2", "-o", "TARGET"]).output();
+    let last_pid = pid(&env);
+    let directory = env.hosts.path("");
+    let name = env.hosts.networks().name(0);
+    let unified = env.hosts.networks().command(0, "findmnt").args(["-nft", "cgroup2", "-o", "TARGET"]).output();
     let cgroup = PathBuf::from(String::from_utf8(unified.unwrap().stdout).unwrap().trim()).join(&name);
     assert!(cgroup.exists());
-    bed.engine(0).hang();
+    env.engine(0).hang();
     let unwound: Result<(), _> = panic::catch_unwind(panic::AssertUnwindSafe(move || {
-        let _bed = bed;
+        let _env = env;
         panic::resume_unwind(Box::new(()))
     }));
     assert!(unwound.is_err());

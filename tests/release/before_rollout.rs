@@ -4,7 +4,7 @@ use std::fs;
 
 use postroad_test_support::{
     containers::{ContainerSite, FRONT, PRIMARY, SITES},
-    engines::{EngineBed, engine::compose_tool, image::Image},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -38,110 +38,110 @@ volumes: { uploads: {} }
 secrets: { key: { file: ./key.txt } }
 ";
 
-fn one_offs(bed: &EngineBed, site: ContainerSite) -> Vec<Value> {
+fn one_offs(env: &EngineEnv, site: ContainerSite) -> Vec<Value> {
     let is_one_off = |container: &Value| container["Labels"]["postroad.epoch"].as_str().unwrap().parse::<u32>().is_ok();
-    site.containers(bed.engine(PRIMARY)).into_iter().filter(is_one_off).collect()
+    site.containers(env.engine(PRIMARY)).into_iter().filter(is_one_off).collect()
 }
 
-fn has_logged(bed: &EngineBed, site: ContainerSite, line: &str) {
-    bed.eventually(line, || site.say(bed, "logs", "").text.contains(&format!("before-rollout | {line}")));
+fn has_logged(env: &EngineEnv, site: ContainerSite, line: &str) {
+    env.eventually(line, || site.cli(env, "logs", "").text.contains(&format!("before-rollout | {line}")));
 }
 
 #[test]
 fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
-    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::fleet()) else { return };
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::fleet()) else { return };
     for (name, page) in [("web:1", "one"), ("web:2", "two"), ("db:1", "rows")] {
-        bed.load(&Image::web(name, page).layer(&[("/bin/migrate", MIGRATE)]));
+        env.load(&Image::web(name, page).layer(&[("/bin/migrate", MIGRATE)]));
     }
     let single = SITES[0];
     let site = SITES[2];
-    let file = bed.hosts.path("shop/compose.yaml");
-    fs::create_dir(bed.hosts.path("shop")).unwrap();
-    fs::write(bed.hosts.path("shop/key.txt"), "opens").unwrap();
+    let file = env.hosts.path("shop/compose.yaml");
+    fs::create_dir(env.hosts.path("shop")).unwrap();
+    fs::write(env.hosts.path("shop/key.txt"), "opens").unwrap();
     fs::write(&file, PROJECT.replace("IMAGE", "web:1")).unwrap();
-    bed.engine(PRIMARY).run(&format!("docker-compose --file {} up --detach --pull never", file.display()));
+    env.engine(PRIMARY).run(&format!("docker-compose --file {} up --detach --pull never", file.display()));
     let placement = "--service web --port 80 --from ams-1=127.0.0.1:8003 --prove-after 1";
-    site.say(&bed, "adopt", &format!("{placement} --before-rollout migrate --yes")).done();
-    site.serves(&bed, "one");
-    let original = site.original(&bed)["State"].clone();
+    site.cli(&env, "adopt", &format!("{placement} --before-rollout migrate --yes")).done();
+    site.serves(&env, "one");
+    let original = site.original(&env)["State"].clone();
 
     // The command runs alongside the original, on the original's networks.
     fs::write(&file, PROJECT.replace("IMAGE", "web:2")).unwrap();
     let update = format!("--compose {} --timeout 200", file.display());
-    let failed = site.say(&bed, "set", &format!("{update} --env THEN=fail"));
+    let failed = site.cli(&env, "set", &format!("{update} --env THEN=fail"));
     let output = failed.json["data"]["output"].as_str().unwrap_or_default();
     assert!(failed.exit == 1 && failed.text.contains("exited with status 3"), "{}", failed.text);
     for line in ["page two, db rows, alias rows", "key opens", "no such table"] {
         assert!(output.contains(line), "{output}");
     }
-    assert_eq!(site.original(&bed)["State"], original);
-    bed.eventually("the one-off is removed", || one_offs(&bed, site).is_empty());
-    site.say(&bed, "set", &update).done();
-    site.serves(&bed, "two");
+    assert_eq!(site.original(&env)["State"], original);
+    env.eventually("the one-off is removed", || one_offs(&env, site).is_empty());
+    site.cli(&env, "set", &update).done();
+    site.serves(&env, "two");
 
     // An operator's command runs alongside a clone and an original.
     let script = "cat - /data/history; wget -qO- http://db/; exit 7";
-    let mut run = bed.hosts.command(FRONT, &["workload", "run", "shop", "-i", "--", "sh", "-c", script]);
-    let ran = run.stdin(fs::File::open(bed.hosts.path("shop/key.txt")).unwrap()).output().unwrap();
+    let mut run = env.hosts.command(FRONT, &["workload", "run", "shop", "-i", "--", "sh", "-c", script]);
+    let ran = run.stdin(fs::File::open(env.hosts.path("shop/key.txt")).unwrap()).output().unwrap();
     let expected = "opensmigrated fail\nmigrated \nrows";
     assert_eq!((ran.status.code(), String::from_utf8_lossy(&ran.stdout)), (Some(7), expected.into()), "{ran:?}");
-    bed.eventually("the one-off is removed", || one_offs(&bed, site).is_empty());
+    env.eventually("the one-off is removed", || one_offs(&env, site).is_empty());
 
     // The node crashes while the command is running.
-    let epoch = site.epoch(&bed).unwrap();
-    site.say(&bed, "set", "--env THEN=wait --detach").done();
-    has_logged(&bed, site, &format!("page two, db rows, alias rows, epoch {epoch}"));
-    let has_migrated = |bed: &EngineBed| site.say(bed, "exec", "-- cat /data/history").text.contains("migrated wait");
-    bed.eventually("it has written to the volume", || has_migrated(&bed));
-    let running = one_offs(&bed, site).into_iter().find(|container| container["State"] == "running").unwrap();
-    let seen = bed.engine(PRIMARY).inspect(running["Id"].as_str().unwrap());
+    let epoch = site.epoch(&env).unwrap();
+    site.cli(&env, "set", "--env THEN=wait --detach").done();
+    has_logged(&env, site, &format!("page two, db rows, alias rows, epoch {epoch}"));
+    let has_migrated = |env: &EngineEnv| site.cli(env, "exec", "-- cat /data/history").text.contains("migrated wait");
+    env.eventually("it has written to the volume", || has_migrated(&env));
+    let running = one_offs(&env, site).into_iter().find(|container| container["State"] == "running").unwrap();
+    let seen = env.engine(PRIMARY).inspect(running["Id"].as_str().unwrap());
     let networks = seen["NetworkSettings"]["Networks"].as_object().unwrap();
     let mut aliases =
         networks.values().filter_map(|network| network["Aliases"].as_array()).flatten().filter_map(Value::as_str);
     assert!(networks.len() == 2 && aliases.all(|alias| seen["Id"].as_str().unwrap().starts_with(alias)), "{seen}");
     assert!(running["Ports"].as_array().unwrap().iter().all(|port| port["PublicPort"].is_null()), "{running}");
-    bed.hosts.signal(PRIMARY, Signal::KILL);
-    bed.hosts.start(PRIMARY);
-    let unknown = site.say(&bed, "wait", "--timeout 120");
+    env.hosts.signal(PRIMARY, Signal::KILL);
+    env.hosts.start(PRIMARY);
+    let unknown = site.cli(&env, "wait", "--timeout 120");
     assert!(unknown.exit == 1 && unknown.text.contains("unknown outcome"), "{}", unknown.text);
-    bed.eventually("the one-off is removed", || one_offs(&bed, site).is_empty());
-    bed.eventually("the replica has gone on", || site.epoch(&bed) == Some(epoch));
-    assert!(has_migrated(&bed), "the volume is kept");
+    env.eventually("the one-off is removed", || one_offs(&env, site).is_empty());
+    env.eventually("the replica has gone on", || site.epoch(&env) == Some(epoch));
+    assert!(has_migrated(&env), "the volume is kept");
 
     // The command runs before the first start of a project's main service, which depends on it.
     let web = "image: 'web:1', command: \"sh -c 'test -e /data/history && httpd -f -h /www'\", restart: 'no'";
     let services = format!("web: {{ {web}, volumes: [/data], depends_on: [db] }}, db: {{ image: 'db:1' }}");
     fs::write(&file, format!("services: {{ {services} }}")).unwrap();
     let flags = "--on fra-1 --service web --port 80 --prove-after 1 --before-rollout migrate";
-    bed.hosts.say(FRONT, &format!("workload add blog --compose {} {flags}", file.display())).done();
-    assert!(bed.hosts.say(FRONT, "workload logs blog").text.contains("page one, db rows"));
+    env.hosts.cli(FRONT, &format!("workload add blog --compose {} {flags}", file.display())).done();
+    assert!(env.hosts.cli(FRONT, "workload logs blog").text.contains("page one, db rows"));
 
     // The command runs before the first replica of a single container.
-    let absent = single.say(&bed, "add", &format!("--image web:1 {} --before-rollout absent", single.placement()));
+    let absent = single.cli(&env, "add", &format!("--image web:1 {} --before-rollout absent", single.placement()));
     assert!(absent.exit == 5 && absent.text.contains("could not start"), "{}", absent.text);
-    single.say(&bed, "set", "--before-rollout migrate").done();
-    single.serves(&bed, "one");
-    has_logged(&bed, single, "page one");
-    bed.eventually("the one-off is removed", || one_offs(&bed, single).is_empty());
+    single.cli(&env, "set", "--before-rollout migrate").done();
+    single.serves(&env, "one");
+    has_logged(&env, single, "page one");
+    env.eventually("the one-off is removed", || one_offs(&env, single).is_empty());
 }
 
 #[test]
 fn rollback_after_reload_does_not_rerun_earlier_one_off_service() {
-    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
-    bed.start_fleet();
-    bed.load(&Image::web("web:1", "one"));
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::new(1)) else { return };
+    env.start_fleet();
+    env.load(&Image::web("web:1", "one"));
     let project = "services:
       web: { image: 'web:1', depends_on: { migrate: { condition: service_completed_successfully } } }
       migrate: { image: 'web:1', command: echo schema-NUMBER }";
-    let file = bed.hosts.path("shop.yaml");
+    let file = env.hosts.path("shop.yaml");
     for (number, verb) in [("1", "add shop --on ams-1 --prove-after 1"), ("2", "set shop")] {
         fs::write(&file, project.replace("NUMBER", number)).unwrap();
-        bed.hosts.say(0, &format!("workload {verb} --compose {}", file.display())).done();
-        bed.hosts.say(0, "workload wait shop").done();
+        env.hosts.cli(0, &format!("workload {verb} --compose {}", file.display())).done();
+        env.hosts.cli(0, "workload wait shop").done();
     }
-    let runs = || bed.hosts.say(0, "workload logs shop").text.matches("schema-1").count();
+    let runs = || env.hosts.cli(0, "workload logs shop").text.matches("schema-1").count();
     let before = runs();
-    bed.hosts.say(0, "node reload").done();
-    bed.hosts.say(0, "workload rollback shop").done();
-    assert!(before > 0 && runs() == before, "{}", bed.hosts.say(0, "workload logs shop").text);
+    env.hosts.cli(0, "node reload").done();
+    env.hosts.cli(0, "workload rollback shop").done();
+    assert!(before > 0 && runs() == before, "{}", env.hosts.cli(0, "workload logs shop").text);
 }

@@ -25,12 +25,12 @@ const PATIENCE: Duration = Duration::from_mins(4);
 fn until(site: &AcmeSite, host: usize, name: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let said = site.hosts.say(host, "certificate list");
-        let known = named(&said.json["data"], name);
+        let output = site.hosts.cli(host, "certificate list");
+        let known = named(&output.json["data"], name);
         if !known.is_null() && wanted(known) {
             return known.clone();
         }
-        assert!(Instant::now() < deadline, "{}\n{}\n{}", said.text, site.hosts.log(host), site.authority_log());
+        assert!(Instant::now() < deadline, "{}\n{}\n{}", output.text, site.hosts.log(host), site.authority_log());
         sleep(Duration::from_millis(200));
     }
 }
@@ -56,14 +56,14 @@ fn record_alerts(site: &AcmeSite) -> PathBuf {
     fs::set_permissions(&program, Permissions::from_mode(0o700)).unwrap();
     let alert = format!("[alert]\ncommand = \"{}\"\nbegins_after_seconds = 1\n", program.display());
     site.hosts.configure(0, &format!("[workload]\nrun = \"on\"\n{alert}"));
-    site.hosts.say(0, "node reload").done();
+    site.hosts.cli(0, "node reload").done();
     sent
 }
 
 fn serve_shop(site: &AcmeSite) -> Value {
     site.enable();
-    site.hosts.say(0, &site.add_line()).done();
-    site.hosts.say(0, "workload set shop --from fra-1=https://shop.test --from par-1=https://shop.test").done();
+    site.hosts.cli(0, &site.add_line()).done();
+    site.hosts.cli(0, "workload set shop --from fra-1=https://shop.test --from par-1=https://shop.test").done();
     next_certificate(site, 0, &Value::Null)
 }
 
@@ -109,11 +109,11 @@ fn the_leader_gets_a_certificate_for_itself() {
     site.open_ingress(0);
     site.resolve(SHOP, 0);
     site.enable();
-    site.hosts.say(0, &format!("{} --from ams-1=https://shop.test", site.add_line())).done();
+    site.hosts.cli(0, &format!("{} --from ams-1=https://shop.test", site.add_line())).done();
     until(&site, 0, SHOP, |shop| all_show(shop, "acme"));
     eventually("the site is served", || (site.status(0, SHOP, "roots.pem").as_deref() == Ok("200")).then_some(()));
     let chain = site.chain(0, SHOP);
-    site.hosts.say(0, "node reload").done();
+    site.hosts.cli(0, "node reload").done();
     assert_eq!(site.chain(0, SHOP), chain);
 }
 
@@ -121,7 +121,7 @@ fn the_leader_gets_a_certificate_for_itself() {
 fn corrupt_certificate_file_is_reported_and_triggers_no_new_order() {
     let Some(mut site) = AcmeSite::start(3, 86_400) else { return };
     site.enable();
-    site.hosts.say(0, &format!("{} --from fra-1=https://a.files.test", site.add_line())).done();
+    site.hosts.cli(0, &format!("{} --from fra-1=https://a.files.test", site.add_line())).done();
     until(&site, 0, "a.files.test", |known| all_show(known, "file"));
     let file = site.hosts.path("certificates/wildcard.pem");
     fs::write(&file, "half a file").unwrap();
@@ -130,11 +130,11 @@ fn corrupt_certificate_file_is_reported_and_triggers_no_new_order() {
     let known = until(&site, 0, "a.files.test", |known| all_show(known, "missing"));
     assert!(known["problem"].as_str().is_some_and(|problem| problem.contains("unusable")), "{known}");
     eventually("the list names the file", || {
-        site.hosts.say(2, "certificate list").text.contains("wildcard.pem").then_some(())
+        site.hosts.cli(2, "certificate list").text.contains("wildcard.pem").then_some(())
     });
     assert!(!site.authority_log().contains("GET /dir"), "{}", site.authority_log());
     fs::remove_file(file).unwrap();
-    site.hosts.say(1, "node reload").done();
+    site.hosts.cli(1, "node reload").done();
     until(&site, 0, "a.files.test", |known| all_show(known, "acme"));
 }
 
@@ -143,7 +143,7 @@ fn bad_nonces_are_retried_immediately_and_dead_node_in_dns_is_reported() {
     let Some(mut site) = AcmeSite::start(3, 86_400) else { return };
     site.start_authority_refusing(100);
     let addresses = "--from fra-1=https://shop.test --from par-1=https://shop.test";
-    site.hosts.say(0, &format!("{} {addresses}", site.add_line())).done();
+    site.hosts.cli(0, &format!("{} {addresses}", site.add_line())).done();
     site.enable();
     let has = |shop: &Value, words: &str| shop["problem"].as_str().is_some_and(|problem| problem.contains(words));
     let shop = until(&site, 0, "shop.test", |shop| has(shop, "badNonce"));
@@ -160,21 +160,21 @@ fn bad_nonces_are_retried_immediately_and_dead_node_in_dns_is_reported() {
 fn wrong_dns_record_is_explained_and_key_of_stolen_host_is_rotated() {
     let Some(site) = AcmeSite::start(3, 86_400) else { return };
     let first = serve_shop(&site);
-    let before = site.hosts.say(0, "certificate list").done()["now"].as_u64().unwrap();
+    let before = site.hosts.cli(0, "certificate list").done()["now"].as_u64().unwrap();
     // Nothing listens at the address of the first host.
     site.resolve("blog.test", 0);
     let addresses = "--from fra-1=https://shop.test --from fra-1=https://blog.test --from par-1=https://shop.test";
-    site.hosts.say(0, &format!("workload set shop {addresses}")).done();
+    site.hosts.cli(0, &format!("workload set shop {addresses}")).done();
     let is_explained =
         |blog: &Value| blog["problem"].as_str().is_some_and(|problem| problem.contains("of type connection"));
     let blog = until(&site, 0, "blog.test", |blog| is_explained(blog) && blog["next_attempt"].is_u64());
     assert!(blog["next_attempt"].as_u64() >= Some(before + 120_000), "after {before}: {blog}");
     site.resolve("blog.test", 1);
-    site.hosts.say(0, "certificate renew blog.test").done();
+    site.hosts.cli(0, "certificate renew blog.test").done();
     until(&site, 0, "blog.test", |blog| all_show(blog, "acme"));
     assert!(site.chain(2, "blog.test").is_err(), "par-1 does not serve that name");
 
-    let removal = site.hosts.say(0, "node remove par-1 --force --yes").done().to_string();
+    let removal = site.hosts.cli(0, "node remove par-1 --force --yes").done().to_string();
     assert!(removal.contains(r#""certificates":["shop.test"]"#), "{removal}");
     next_certificate(&site, 0, &first);
 }
@@ -190,7 +190,7 @@ fn new_leader_takes_over_order_and_node_removal_rotates_acme_account() {
     let first = serve_shop(&site);
     let pebble = Pid::from_child(&site.pebble.as_ref().unwrap().0);
     kill_process(pebble, Signal::STOP).unwrap();
-    site.hosts.say(0, "certificate renew shop.test").done();
+    site.hosts.cli(0, "certificate renew shop.test").done();
     let running = until(&site, 0, SHOP, |shop| shop["ordered_by"].is_string());
     let (dead, name) = controls.into_iter().find(|(_, name)| running["ordered_by"] == *name).unwrap();
     site.hosts.signal(dead, Signal::KILL);
@@ -201,7 +201,7 @@ fn new_leader_takes_over_order_and_node_removal_rotates_acme_account() {
     assert_eq!(log.matches("Issued certificate").count(), 2, "{log}");
     assert!(log.contains("now 1 accounts") && !log.contains("now 2 accounts"), "the account is shared: {log}");
 
-    site.hosts.say(alive, &format!("node remove {name} --force --yes")).done();
+    site.hosts.cli(alive, &format!("node remove {name} --force --yes")).done();
     next_certificate(&site, alive, &second);
     let logs = controls.map(|(host, _)| site.hosts.log(host)).concat();
     assert!(logs.contains("the previous ACME account was deactivated"), "{logs}");

@@ -13,7 +13,7 @@ use postroad_test_support::{
         operator::operator_url,
     },
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Product, Setup, compose_tool},
         image::Image,
         node_name,
@@ -39,22 +39,22 @@ const SERVER: &str = r#"echo "serving as epoch $POSTROAD_EPOCH"
 trap 'exit 0' TERM; httpd -f -p 80 -h /www & wait $!"#;
 
 /// Three nodes with engines, and a host that has not joined. fra-1 runs the project `shop`.
-fn bed() -> Option<EngineBed> {
+fn new_env() -> Option<EngineEnv> {
     compose_tool()?;
     let mut setups = vec![Setup::default(); NEW_RELAY];
     setups.push(Setup { product: Product::None, ..Setup::default() });
-    let mut bed = EngineBed::with(&setups)?;
-    bed.hosts.init_cluster();
+    let mut env = EngineEnv::with(&setups)?;
+    env.hosts.init_cluster();
     for host in [HOME, AWAY] {
-        bed.hosts.join_as(host, &node_name(host), "relay");
+        env.hosts.join_as(host, &node_name(host), "relay");
     }
-    let home = bed.engine(HOME);
+    let home = env.engine(HOME);
     home.load(&Image::web("web:1", "one").script(SERVER));
     fs::create_dir(home.path("shop")).unwrap();
     fs::write(home.path("shop/compose.yaml"), PROJECT).unwrap();
     home.run("cd shop; docker-compose up --detach --pull never");
-    bed.hosts.until(0, "workload check shop", |_| true);
-    Some(bed)
+    env.hosts.until(0, "workload check shop", |_| true);
+    Some(env)
 }
 
 /// Forwards a port of this machine to the console, and returns its address. A browser in the host's own network would
@@ -80,14 +80,14 @@ fn pass_on(mut from: TcpStream, mut to: TcpStream) {
     });
 }
 
-fn shop(bed: &EngineBed) -> Value {
-    bed.hosts.until(0, "workload show shop", |_| true)
+fn shop(env: &EngineEnv) -> Value {
+    env.hosts.until(0, "workload show shop", |_| true)
 }
 
 #[track_caller]
-fn await_running_on(bed: &EngineBed, node: &str) {
-    bed.eventually(&format!("the shop runs on {node}"), || {
-        let shop = shop(bed);
+fn await_running_on(env: &EngineEnv, node: &str) {
+    env.eventually(&format!("the shop runs on {node}"), || {
+        let shop = shop(env);
         node_of(&shop) == node && shop["status"]["state"] == "running"
     });
 }
@@ -106,30 +106,30 @@ fn console_adopts_project_shows_failover_and_rolls_back() {
     if !there("chromedriver") {
         return;
     }
-    let Some(mut bed) = bed() else { return };
-    let url = operator_url(&bed.hosts, 0).replace(CONSOLE, &forward_console(bed.hosts.networks()));
+    let Some(mut env) = new_env() else { return };
+    let url = operator_url(&env.hosts, 0).replace(CONSOLE, &forward_console(env.hosts.networks()));
     let mut operator = Operator::open(&url, WIDE);
     operator.browser.run("window.here = 1");
-    adopt(&mut operator, &bed);
-    add_second_node(&mut operator, &bed);
-    watch_failover(&mut operator, &mut bed);
-    find_traceback_and_roll_back(&mut operator, &bed);
+    adopt(&mut operator, &env);
+    add_second_node(&mut operator, &env);
+    watch_failover(&mut operator, &mut env);
+    find_traceback_and_roll_back(&mut operator, &env);
 
-    operator.go("/");
-    operator.add_relay(&mut bed.hosts, NEW_RELAY, &node_name(NEW_RELAY));
-    operator.take_pictures("fleet");
+    operator.navigate("/");
+    operator.add_relay(&mut env.hosts, NEW_RELAY, &node_name(NEW_RELAY));
+    operator.take_screenshots("fleet");
 
-    disable(&mut operator, &bed);
+    disable(&mut operator, &env);
     assert_eq!(operator.browser.run("return window.here"), 1, "the page was never reloaded");
-    assert_eq!(operator.browser.complaints(), [""; 0]);
+    assert_eq!(operator.browser.take_errors(), [""; 0]);
 }
 
-fn adopt(operator: &mut Operator, bed: &EngineBed) {
-    let started = || bed.engine(HOME).inspect("shop-web-1")["State"]["StartedAt"].clone();
+fn adopt(operator: &mut Operator, env: &EngineEnv) {
+    let started = || env.engine(HOME).inspect("shop-web-1")["State"]["StartedAt"].clone();
     let before = started();
-    operator.go("/workloads");
-    operator.sees("main", "shop");
-    operator.take_pictures("adoptable");
+    operator.navigate("/workloads");
+    operator.await_text("main", "shop");
+    operator.take_screenshots("adoptable");
     operator.open_form("workload/adopt", "shop");
     operator.fill("service", "web");
     operator.fill("port", "80");
@@ -137,7 +137,7 @@ fn adopt(operator: &mut Operator, bed: &EngineBed) {
     let checked = operator.succeeded();
     assert!(checked.contains("--project shop --service web --port 80"), "{checked}");
     // No host in this environment is an ingress.
-    let refused = bed.hosts.say(0, "workload check shop --service web --port 80 --url http://shop.test");
+    let refused = env.hosts.cli(0, "workload check shop --service web --port 80 --url http://shop.test");
     assert_eq!(
         (refused.exit, &refused.json["data"]["found"][0]["code"]),
         (1, &json!("NO_INGRESS")),
@@ -147,62 +147,62 @@ fn adopt(operator: &mut Operator, bed: &EngineBed) {
     operator.press("run");
     let question = operator.question();
     assert!(question.contains("will become workload shop without a restart"), "{question}");
-    operator.take_pictures("adopt-question");
+    operator.take_screenshots("adopt-question");
     operator.press("confirm");
     operator.finish();
-    await_running_on(bed, "fra-1");
+    await_running_on(env, "fra-1");
     assert_eq!(started(), before);
 }
 
-fn add_second_node(operator: &mut Operator, bed: &EngineBed) {
-    operator.go("/workloads/shop");
+fn add_second_node(operator: &mut Operator, env: &EngineEnv) {
+    operator.navigate("/workloads/shop");
     operator.open_form("workload/availability", "shop");
     operator.tick("par-1");
     operator.fill("prove-after", "1");
     operator.press("check");
     operator.succeeded();
-    operator.sees("dialog[open] .same", "--on fra-1 --on par-1 --prove-after 1");
-    operator.take_pictures("availability");
+    operator.await_text("dialog[open] .same", "--on fra-1 --on par-1 --prove-after 1");
+    operator.take_screenshots("availability");
     operator.press("run");
     operator.finish();
-    assert_eq!(shop(bed)["spec"]["on"], json!(["fra-1", "par-1"]));
+    assert_eq!(shop(env)["spec"]["on"], json!(["fra-1", "par-1"]));
     // A rollback requires a proven revision.
-    bed.hosts.say(0, "workload wait shop").done();
-    bed.eventually("par-1 is prepared", || {
-        let status = shop(bed)["status"].clone();
+    env.hosts.cli(0, "workload wait shop").done();
+    env.eventually("par-1 is prepared", || {
+        let status = shop(env)["status"].clone();
         status["next"] == "par-1" && status["candidates"][1]["obstacle"].is_null()
     });
 }
 
-fn watch_failover(operator: &mut Operator, bed: &mut EngineBed) {
-    operator.go("/");
+fn watch_failover(operator: &mut Operator, env: &mut EngineEnv) {
+    operator.navigate("/");
     await_shown_on(operator, "fra-1");
-    bed.power_off(HOME);
-    await_running_on(bed, "par-1");
+    env.power_off(HOME);
+    await_running_on(env, "par-1");
     await_shown_on(operator, "par-1");
-    operator.sees("tr.silent", "fra-1");
-    operator.take_pictures("fleet-after-failover");
-    bed.power_on(HOME);
-    bed.hosts.start(HOME);
+    operator.await_text("tr.silent", "fra-1");
+    operator.take_screenshots("fleet-after-failover");
+    env.power_on(HOME);
+    env.hosts.start(HOME);
     operator.until("!document.querySelector('tr.silent')");
 }
 
-fn find_traceback_and_roll_back(operator: &mut Operator, bed: &EngineBed) {
-    bed.hosts.say(0, "workload set shop --env BROKEN=1").done();
-    assert_eq!(shop(bed)["status"]["revision"], 2);
-    operator.go("/workloads");
-    operator.go("/workloads/shop");
+fn find_traceback_and_roll_back(operator: &mut Operator, env: &EngineEnv) {
+    env.hosts.cli(0, "workload set shop --env BROKEN=1").done();
+    assert_eq!(shop(env)["status"]["revision"], 2);
+    operator.navigate("/workloads");
+    operator.navigate("/workloads/shop");
     let line = operator.find_in_log("Traceback");
     assert!(line.contains("most recent call last"), "{line}");
-    operator.sees(".log pre", "line 7, in <module>");
-    operator.take_pictures("project");
+    operator.await_text(".log pre", "line 7, in <module>");
+    operator.take_screenshots("project");
     operator.roll_back("shop");
-    assert_eq!(shop(bed)["status"]["revision"], 1);
+    assert_eq!(shop(env)["status"]["revision"], 1);
 }
 
-fn disable(operator: &mut Operator, bed: &EngineBed) {
-    operator.go("/workloads");
-    operator.go("/workloads/shop");
+fn disable(operator: &mut Operator, env: &EngineEnv) {
+    operator.navigate("/workloads");
+    operator.navigate("/workloads/shop");
     operator.open_form("workload/disable", "shop");
     operator.until("document.querySelector('dialog[open] [name=on]').required");
     operator.fill("on", "par-1");
@@ -210,10 +210,10 @@ fn disable(operator: &mut Operator, bed: &EngineBed) {
     let question = operator.question();
     assert!(question.contains("will run only on par-1") && question.contains("Type shop"), "{question}");
     operator.keys_at("dialog[open] .question input", "sho\n");
-    operator.sees("dialog[open] .outcome", "The confirmation text does not match");
-    assert_eq!(shop(bed)["spec"]["on"], json!(["fra-1", "par-1"]));
+    operator.await_text("dialog[open] .outcome", "The confirmation text does not match");
+    assert_eq!(shop(env)["spec"]["on"], json!(["fra-1", "par-1"]));
     operator.browser.keys("p\n");
     operator.finish();
-    assert_eq!(shop(bed)["spec"]["on"], json!(["par-1"]));
-    await_running_on(bed, "par-1");
+    assert_eq!(shop(env)["spec"]["on"], json!(["par-1"]));
+    await_running_on(env, "par-1");
 }

@@ -12,7 +12,7 @@ use std::{
 
 use postroad_test_support::{
     containers::{PASSWORD, SITES},
-    engines::{EngineBed, engine::compose_tool, image::Image},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
     hosts::Hosts,
     programs,
     releases::{NO_CONSOLE, Release, hosts_of, switch},
@@ -58,7 +58,7 @@ fn exec_supports_psql_and_gigabyte_dump() {
     psql.shows("postgres=# ");
     psql.types("select pg_sleep(600);\r");
     let asleep = "psql -Atc \"select count(*) from pg_stat_activity where wait_event = 'PgSleep'\"";
-    assert!((0..200).any(|_| streams.says("", asleep) == "1\n"));
+    assert!((0..200).any(|_| streams.output_of("", asleep) == "1\n"));
     psql.types("\x03");
     psql.shows("canceling statement");
     psql.shows("postgres=# ");
@@ -86,46 +86,50 @@ fn exec_supports_psql_and_gigabyte_dump() {
 
 #[test]
 fn exec_runs_in_project_service_and_logs_are_filtered() {
-    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::fleet()) else { return };
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::fleet()) else { return };
     let site = SITES[2];
-    bed.engine(1).load(&Image::web("web:1", "one"));
-    site.run_original(&bed);
-    site.say(&bed, "adopt", "--on fra-1 --service web --prove-after 1 --failover normal --yes").done();
+    env.engine(1).load(&Image::web("web:1", "one"));
+    site.run_original(&env);
+    site.cli(&env, "adopt", "--on fra-1 --service web --prove-after 1 --failover normal --yes").done();
 
-    let streams = Streams { hosts: &bed.hosts, from: 0, line: "exec shop --service cache" };
+    let streams = Streams { hosts: &env.hosts, from: 0, line: "exec shop --service cache" };
     streams.behave_as_with_docker();
 
     let one_off = Streams { line: "run shop --service web", ..streams };
-    assert_eq!(one_off.says("", "test -e /www/epoch || echo $PASSWORD"), format!("{PASSWORD}\n"), "a new container");
+    assert_eq!(
+        one_off.output_of("", "test -e /www/epoch || echo $PASSWORD"),
+        format!("{PASSWORD}\n"),
+        "a new container"
+    );
     one_off.behave_as_with_docker();
 
-    streams.says("-i", "echo one >/proc/1/fd/1");
-    Streams { line: "exec shop", ..streams }.says("-i", "seq 20000 | sed 's/^/request /' >/proc/1/fd/1");
+    streams.output_of("-i", "echo one >/proc/1/fd/1");
+    Streams { line: "exec shop", ..streams }.output_of("-i", "seq 20000 | sed 's/^/request /' >/proc/1/fd/1");
     let lines = |data: &Value| data["logs"][0]["lines"].clone();
-    bed.hosts.until(0, "workload logs shop --lines 1", |data| lines(data) == json!(["web | request 20000"]));
-    let quiet = bed.hosts.until(0, "workload logs shop --service cache --since 1h", |data| lines(data) != json!([]));
+    env.hosts.until(0, "workload logs shop --lines 1", |data| lines(data) == json!(["web | request 20000"]));
+    let quiet = env.hosts.until(0, "workload logs shop --service cache --since 1h", |data| lines(data) != json!([]));
     assert_eq!(lines(&quiet), json!(["cache | one"]));
-    site.say(&bed, "logs", "--service db").failed(2, "USAGE");
+    site.cli(&env, "logs", "--service db").failed(2, "USAGE");
 
     // On its own, the engine would let the command run forever.
-    let (child, mark) = streams.stubborn("-t");
-    kill_process(bed.hosts.worker(1), Signal::KILL).unwrap();
+    let (child, mark) = streams.start_ignoring_signals("-t");
+    kill_process(env.hosts.worker(1), Signal::KILL).unwrap();
     mark.ends();
     assert_eq!(child.wait_with_output().unwrap().status.code(), Some(4));
 
-    let (child, _) = streams.stubborn("-i");
-    bed.engine(1).kill();
+    let (child, _) = streams.start_ignoring_signals("-i");
+    env.engine(1).kill();
     assert_eq!(child.wait_with_output().unwrap().status.code(), Some(1), "a lost engine is no end of the output");
-    bed.power_off(1);
+    env.power_off(1);
 }
 
 #[test]
 fn slow_reader_gets_complete_output_of_container_command() {
-    let Some(mut bed) = EngineBed::new(1) else { return };
-    bed.start_fleet();
-    bed.load(&Image::web("web:1", "one"));
-    bed.hosts.until(0, "workload add web --image web:1 --on ams-1 --mode available --prove-after 1", |_| true);
-    let streams = Streams { hosts: &bed.hosts, from: 0, line: "exec web" };
+    let Some(mut env) = EngineEnv::new(1) else { return };
+    env.start_fleet();
+    env.load(&Image::web("web:1", "one"));
+    env.hosts.until(0, "workload add web --image web:1 --on ams-1 --mode available --prove-after 1", |_| true);
+    let streams = Streams { hosts: &env.hosts, from: 0, line: "exec web" };
     // One of these commands exits while its last bytes are still in the pipes to the engine.
     let sizes = (8..36).map(|tenths| tenths * 100_000);
     let start = |size: usize| (size, streams.shell("-i", &format!("head -c {size} /dev/zero")).spawn().unwrap());
@@ -168,15 +172,15 @@ fn older_node_or_keeper_rejects_exec_clearly_and_logs_stay_readable() {
     cluster.add("app", "/bin/sh -c 'echo hello; exec sleep 600'", "--on web-1 --mode available");
     let hosts = &mut cluster.0;
     let refuses = |hosts: &Hosts, flags: &str, code: &str| {
-        let say = || hosts.say(0, &format!("workload exec app {flags} -- true"));
+        let cli = || hosts.cli(0, &format!("workload exec app {flags} -- true"));
         // The node first has to reconnect and report again.
-        let said = (0..200).map(|_| (thread::sleep(Duration::from_millis(100)), say()).1);
-        let said = said.take_while(|said| said.exit != 0).find(|said| said.json["error"]["code"] == code);
-        said.unwrap_or_else(say).json["error"]["message"].to_string()
+        let output = (0..200).map(|_| (thread::sleep(Duration::from_millis(100)), cli()).1);
+        let output = output.take_while(|output| output.exit != 0).find(|output| output.json["error"]["code"] == code);
+        output.unwrap_or_else(cli).json["error"]["message"].to_string()
     };
     let reads_output = |hosts: &Hosts| {
         hosts.until(0, "workload logs app", |data| data["logs"][0]["lines"][0] == "hello");
-        let since = hosts.say(0, "workload logs app --since 1h");
+        let since = hosts.cli(0, "workload logs app --since 1h");
         assert!(since.json["warnings"].to_string().contains("without timestamps"), "{}", since.text);
     };
     hosts.programs[0] = Release::This.program();
@@ -192,6 +196,6 @@ fn older_node_or_keeper_rejects_exec_clearly_and_logs_stay_readable() {
     switch(hosts, 1, Release::This);
     assert!(refuses(hosts, "-i", "EXEC_FAILED").contains("must be restarted first"));
     reads_output(hosts);
-    hosts.say(0, "workload restart app").done();
+    hosts.cli(0, "workload restart app").done();
     hosts.until(0, "workload exec app -i -- true", |_| true);
 }

@@ -64,13 +64,13 @@ fn dns_omits_dead_address_of_server_and_keeps_the_other() {
     let listen = |address: &str| TcpListener::bind((address, port)).unwrap();
     let first = listen("127.0.0.2");
     let _second = listen("127.0.0.3");
-    hosts.say(0, "setting set health_knock_seconds 10").done();
-    hosts.say(0, &format!("health server add two --address two.test:{port} --route web")).done();
+    hosts.cli(0, "setting set health_knock_seconds 10").done();
+    hosts.cli(0, &format!("health server add two --address two.test:{port} --route web")).done();
     until_records(dns, &["127.0.0.2", "127.0.0.3"]);
 
     drop(first);
     until_records(dns, &["127.0.0.3"]);
-    let status = hosts.say(0, "status").json.to_string();
+    let status = hosts.cli(0, "status").json.to_string();
     assert!(status.contains("SERVER_MARKED") && status.contains("unreachable at 127.0.0.2"), "{status}");
     let _first = listen("127.0.0.2");
     until_records(dns, &["127.0.0.2", "127.0.0.3"]);

@@ -5,7 +5,7 @@ use std::fs;
 
 use postroad_test_support::{
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Engine, Product, Setup, compose_tool},
         image::Image,
     },
@@ -26,8 +26,8 @@ fn image() -> Image {
 }
 
 #[track_caller]
-fn workload(bed: &EngineBed, line: &str) -> Value {
-    bed.hosts.say(0, &format!("workload {line}")).done()
+fn workload(env: &EngineEnv, line: &str) -> Value {
+    env.hosts.cli(0, &format!("workload {line}")).done()
 }
 
 fn has_label(engine: &Engine, label: &str) -> bool {
@@ -35,13 +35,13 @@ fn has_label(engine: &Engine, label: &str) -> bool {
 }
 
 /// Runs `blog` on the only host and stops it, so that no replica container references its volume.
-fn add_and_stop(bed: &mut EngineBed) {
-    bed.load(&image());
-    bed.start_fleet();
-    workload(bed, "add blog --image db:1 --on ams-1 --mode available --prove-after 1");
-    workload(bed, "stop blog");
+fn add_and_stop(env: &mut EngineEnv) {
+    env.load(&image());
+    env.start_fleet();
+    workload(env, "add blog --image db:1 --on ams-1 --mode available --prove-after 1");
+    workload(env, "stop blog");
     let is_replica = |container: &Value| container["Labels"]["postroad.workload"] == "blog";
-    bed.eventually("its container is gone", || !bed.engine(0).containers().iter().any(is_replica));
+    env.eventually("its container is gone", || !env.engine(0).containers().iter().any(is_replica));
 }
 
 /// Prunes everything that the engine can, and returns the remaining volumes. An unused volume verifies that pruning
@@ -59,128 +59,128 @@ fn prune(engine: &Engine) -> String {
     engine.run("docker volume ls --quiet | sort")
 }
 
-fn await_holder(bed: &EngineBed, host: usize) {
-    let engine = bed.engine(host);
+fn await_holder(env: &EngineEnv, host: usize) {
+    let engine = env.engine(host);
     let state = if engine.product() == Product::Podman { "created" } else { "running" };
     let is_ready =
         |container: &Value| container["Labels"]["postroad.holder"].is_string() && container["State"] == state;
-    bed.eventually("the volumes have a holder", || engine.containers().iter().any(is_ready));
+    env.eventually("the volumes have a holder", || engine.containers().iter().any(is_ready));
 }
 
 #[test]
 fn volume_of_stopped_workload_survives_prune_even_while_node_is_down() {
     for product in [Product::Docker, Product::Podman] {
-        let Some(mut bed) = EngineBed::with(&[Setup { product, ..Setup::default() }]) else { return };
-        add_and_stop(&mut bed);
-        await_holder(&bed, 0);
-        assert_eq!(prune(bed.engine(0)), VOLUME);
+        let Some(mut env) = EngineEnv::with(&[Setup { product, ..Setup::default() }]) else { return };
+        add_and_stop(&mut env);
+        await_holder(&env, 0);
+        assert_eq!(prune(env.engine(0)), VOLUME);
 
-        bed.engine(0).run("docker rm --force $(docker ps --all --quiet)");
-        await_holder(&bed, 0);
-        bed.hosts.signal(0, Signal::TERM);
-        assert_eq!(prune(bed.engine(0)), VOLUME, "the node is down");
-        bed.engine(0).restart();
-        assert_eq!(prune(bed.engine(0)), VOLUME, "the engine has restarted");
-        bed.power_off(0);
-        bed.power_on(0);
-        assert_eq!(prune(bed.engine(0)), VOLUME, "the host has rebooted");
+        env.engine(0).run("docker rm --force $(docker ps --all --quiet)");
+        await_holder(&env, 0);
+        env.hosts.signal(0, Signal::TERM);
+        assert_eq!(prune(env.engine(0)), VOLUME, "the node is down");
+        env.engine(0).restart();
+        assert_eq!(prune(env.engine(0)), VOLUME, "the engine has restarted");
+        env.power_off(0);
+        env.power_on(0);
+        assert_eq!(prune(env.engine(0)), VOLUME, "the host has rebooted");
 
-        bed.hosts.start(0);
-        bed.hosts.until(0, "workload remove blog --yes", |_| true);
-        bed.eventually("the holder is gone", || bed.engine(0).containers().is_empty());
-        bed.engine(0).run(&format!("docker volume rm {VOLUME}"));
+        env.hosts.start(0);
+        env.hosts.until(0, "workload remove blog --yes", |_| true);
+        env.eventually("the holder is gone", || env.engine(0).containers().is_empty());
+        env.engine(0).run(&format!("docker volume rm {VOLUME}"));
     }
 }
 
 #[test]
 fn leaving_cluster_removes_all_containers() {
-    let Some(mut bed) = EngineBed::new(1) else { return };
-    add_and_stop(&mut bed);
-    await_holder(&bed, 0);
-    bed.hosts.signal(0, Signal::TERM);
-    bed.hosts.say(0, "leave --forget").done();
-    assert_eq!(bed.engine(0).run("docker ps --all --quiet; docker volume ls --quiet"), VOLUME);
+    let Some(mut env) = EngineEnv::new(1) else { return };
+    add_and_stop(&mut env);
+    await_holder(&env, 0);
+    env.hosts.signal(0, Signal::TERM);
+    env.hosts.cli(0, "leave --forget").done();
+    assert_eq!(env.engine(0).run("docker ps --all --quiet; docker volume ls --quiet"), VOLUME);
 }
 
 #[test]
 fn fourth_release_volume_holders_are_replaced_seamlessly_and_return_on_downgrade() {
-    let Some(mut bed) = EngineBed::new(1) else { return };
-    bed.hosts.programs.fill(Release::Fourth.program());
-    add_and_stop(&mut bed);
-    assert!(has_label(bed.engine(0), "postroad.volumes-of"));
+    let Some(mut env) = EngineEnv::new(1) else { return };
+    env.hosts.programs.fill(Release::Fourth.program());
+    add_and_stop(&mut env);
+    assert!(has_label(env.engine(0), "postroad.volumes-of"));
 
-    switch(&mut bed.hosts, 0, Release::This);
-    bed.eventually("the old holder is gone", || {
-        let (status, answer) = bed.engine(0).api("DELETE", &format!("/volumes/{VOLUME}"), &Value::Null);
-        assert_eq!(status, 409, "{answer}");
-        !has_label(bed.engine(0), "postroad.volumes-of")
+    switch(&mut env.hosts, 0, Release::This);
+    env.eventually("the old holder is gone", || {
+        let (status, response) = env.engine(0).api("DELETE", &format!("/volumes/{VOLUME}"), &Value::Null);
+        assert_eq!(status, 409, "{response}");
+        !has_label(env.engine(0), "postroad.volumes-of")
     });
-    assert_eq!(prune(bed.engine(0)), VOLUME);
+    assert_eq!(prune(env.engine(0)), VOLUME);
 
     // That release would not make copies while a holder container is running.
-    switch(&mut bed.hosts, 0, Release::Fourth);
-    bed.eventually("the new holder is gone", || !has_label(bed.engine(0), "postroad.holder"));
-    bed.eventually("the old holder is back", || has_label(bed.engine(0), "postroad.volumes-of"));
+    switch(&mut env.hosts, 0, Release::Fourth);
+    env.eventually("the new holder is gone", || !has_label(env.engine(0), "postroad.holder"));
+    env.eventually("the old holder is back", || has_label(env.engine(0), "postroad.volumes-of"));
 }
 
 #[test]
 fn readers_do_not_block_copy_or_move_and_former_standby_keeps_copy_until_discard() {
-    let Some(bed) = EngineBed::fleet() else { return };
-    bed.load(&image());
-    workload(&bed, "add blog --image db:1 --on fra-1 --on par-1 --prove-after 1 --copy-every 1 --max-pause 10");
-    bed.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
-    let mark = |host: usize| bed.engine(host).path(&format!("data/volumes/{VOLUME}/_data/mark"));
+    let Some(env) = EngineEnv::fleet() else { return };
+    env.load(&image());
+    workload(&env, "add blog --image db:1 --on fra-1 --on par-1 --prove-after 1 --copy-every 1 --max-pause 10");
+    env.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
+    let mark = |host: usize| env.engine(host).path(&format!("data/volumes/{VOLUME}/_data/mark"));
     let is_marked = |host: usize, word: &str| fs::read_to_string(mark(host)).is_ok_and(|text| text == word);
 
     for host in [FRA, PAR] {
-        bed.engine(host).run(&format!("docker run --detach --pull never --name backup -v {VOLUME}:/db:ro db:1"));
+        env.engine(host).run(&format!("docker run --detach --pull never --name backup -v {VOLUME}:/db:ro db:1"));
     }
     fs::write(mark(FRA), "one").unwrap();
-    bed.eventually("the standby has the file", || is_marked(PAR, "one"));
-    workload(&bed, "move blog par-1");
+    env.eventually("the standby has the file", || is_marked(PAR, "one"));
+    workload(&env, "move blog par-1");
     fs::write(mark(PAR), "two").unwrap();
-    bed.eventually("the former owner has the file", || is_marked(FRA, "two"));
+    env.eventually("the former owner has the file", || is_marked(FRA, "two"));
 
-    bed.engine(FRA).run("docker rm --force backup");
-    assert_eq!(prune(bed.engine(FRA)), VOLUME, "it is the standby");
-    workload(&bed, "set blog --off fra-1");
-    bed.eventually("the host sees the workload no more", || {
-        let stored = fs::read(bed.hosts.path("data-1/engine/volumes.json")).unwrap();
+    env.engine(FRA).run("docker rm --force backup");
+    assert_eq!(prune(env.engine(FRA)), VOLUME, "it is the standby");
+    workload(&env, "set blog --off fra-1");
+    env.eventually("the host sees the workload no more", || {
+        let stored = fs::read(env.hosts.path("data-1/engine/volumes.json")).unwrap();
         serde_json::from_slice::<Value>(&stored).unwrap()["named"] == json!({})
     });
-    assert_eq!(prune(bed.engine(FRA)), VOLUME, "it was the standby");
+    assert_eq!(prune(env.engine(FRA)), VOLUME, "it was the standby");
     assert!(is_marked(FRA, "two"));
 
-    workload(&bed, "data blog --discard fra-1 --yes");
-    bed.eventually("the volume is free", || bed.engine(FRA).try_run(&format!("docker volume rm {VOLUME}")).is_ok());
+    workload(&env, "data blog --discard fra-1 --yes");
+    env.eventually("the volume is free", || env.engine(FRA).try_run(&format!("docker volume rm {VOLUME}")).is_ok());
 }
 
 #[test]
 fn rollback_to_different_volume_warns_and_keeps_both_volumes() {
-    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
-    bed.load(&Image::web("web:1", "one"));
-    bed.start_fleet();
-    let file = bed.hosts.path("compose.yaml");
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::new(1)) else { return };
+    env.load(&Image::web("web:1", "one"));
+    env.start_fleet();
+    let file = env.hosts.path("compose.yaml");
     let write_project = |volume: &str| {
         let text =
             format!("services:\n  db:\n    image: web:1\n    volumes: ['{volume}:/db']\nvolumes:\n  {volume}:\n");
         fs::write(&file, text).unwrap();
     };
     write_project("pg15");
-    workload(&bed, &format!("add shop --compose {} --on ams-1 --mode available --prove-after 1", file.display()));
-    bed.hosts.until(0, "workload history shop", |history| !history["revisions"][0]["proven"].is_null());
+    workload(&env, &format!("add shop --compose {} --on ams-1 --mode available --prove-after 1", file.display()));
+    env.hosts.until(0, "workload history shop", |history| !history["revisions"][0]["proven"].is_null());
     write_project("pg17");
-    workload(&bed, &format!("set shop --compose {} --yes", file.display()));
+    workload(&env, &format!("set shop --compose {} --yes", file.display()));
 
     let sentence = "revision 1 uses different data: the volume shop_pg15 instead of the volume shop_pg17";
-    let mut terminal = Terminal::start(bed.hosts.command(0, &["workload", "rollback", "shop"]));
+    let mut terminal = Terminal::start(env.hosts.command(0, &["workload", "rollback", "shop"]));
     terminal.shows(sentence);
     terminal.types("no\n");
     terminal.ends_with(3);
-    assert_eq!(workload(&bed, "history shop")["current"], 2);
+    assert_eq!(workload(&env, "history shop")["current"], 2);
 
-    let said = bed.hosts.say(0, "workload rollback shop");
-    assert!(said.text.contains(sentence) && !said.text.contains("sees whatever"), "{}", said.text);
-    said.done();
-    assert_eq!(prune(bed.engine(0)), "shop_pg15\nshop_pg17");
+    let output = env.hosts.cli(0, "workload rollback shop");
+    assert!(output.text.contains(sentence) && !output.text.contains("sees whatever"), "{}", output.text);
+    output.done();
+    assert_eq!(prune(env.engine(0)), "shop_pg15\nshop_pg17");
 }

@@ -9,7 +9,7 @@ use std::fs;
 use postroad_actors::ports::engine::EngineErrorKind;
 use postroad_services::workload::docker::images::local_name;
 use postroad_test_support::engines::{
-    EngineBed,
+    EngineEnv,
     engine::{Product, Setup},
     image::Image,
     newer::{self, ImageStore},
@@ -35,13 +35,13 @@ fn setups() -> Vec<Setup> {
 #[test]
 fn images_transfer_between_engines_without_registry() {
     let setups = setups();
-    let Some(bed) = EngineBed::with(&setups) else { return };
-    let hosts: Vec<Host<'_>> = (0..setups.len()).map(|number| Host::new(&bed, number)).collect();
+    let Some(env) = EngineEnv::with(&setups) else { return };
+    let hosts: Vec<Host<'_>> = (0..setups.len()).map(|number| Host::new(&env, number)).collect();
     a_version_costs_its_new_layers(&hosts);
     every_engine_pins_an_image_alike(&hosts);
     wrong_requests_and_wrong_bytes_change_nothing(&hosts[0], &hosts[1]);
     for host in &hosts[1..] {
-        only_our_own_is_cleaned_up(&bed, &hosts[0], host);
+        only_our_own_is_cleaned_up(&env, &hosts[0], host);
     }
 }
 
@@ -143,7 +143,7 @@ fn wrong_requests_and_wrong_bytes_change_nothing(from: &Host<'_>, to: &Host<'_>)
     assert_eq!(to.page(&pinned), "private");
 }
 
-fn only_our_own_is_cleaned_up(bed: &EngineBed, from: &Host<'_>, host: &Host<'_>) {
+fn only_our_own_is_cleaned_up(env: &EngineEnv, from: &Host<'_>, host: &Host<'_>) {
     let image = |name: &str| Image::web(&format!("{name}:1"), &format!("{name} on {}", host.number));
     let [kept, unused, in_use, tagged] = ["kept", "unused", "in-use", "tagged"].map(|name| {
         let pinned = from.build(&image(name));
@@ -168,7 +168,7 @@ fn only_our_own_is_cleaned_up(bed: &EngineBed, from: &Host<'_>, host: &Host<'_>)
     assert_eq!(tags(), [true; 5], "a workload may be about to name what was just pinned; {on_host}");
     host.clean_up(&all);
     let before = host.listing();
-    let restarted = Host::new(bed, host.number);
+    let restarted = Host::new(env, host.number);
     restarted.clean_up(&[&kept]);
     assert_eq!((images(), tags()), ([true, false, true, true, true], [true, false, true, false, false]), "{on_host}");
     // The containerd store derives a digest reference from whichever tag is left.
@@ -194,20 +194,20 @@ fn only_our_own_is_cleaned_up(bed: &EngineBed, from: &Host<'_>, host: &Host<'_>)
 // RP-38, with `only_the_hosts_of_a_workload_have_links_to_its_images`.
 #[test]
 fn locally_built_image_reaches_standbys_and_is_removed_with_workload() {
-    let Some(bed) = EngineBed::fleet() else { return };
-    let hosts = [0, 1, 2].map(|number| Host::new(&bed, number));
+    let Some(env) = EngineEnv::fleet() else { return };
+    let hosts = [0, 1, 2].map(|number| Host::new(&env, number));
     let pinned =
         |host: &Host<'_>| host.listing().iter().filter(|name| name.starts_with("postroad.invalid/web:")).count();
     let base = Image::web("web:1", "one").noise(1, LAYER_BYTES);
-    bed.engine(1).load(&base);
-    bed.hosts.say(0, "workload add web --image web:1 --host fra-1 --on any --port 80 --prove-after 1").done();
-    bed.eventually("every host has the first version", || hosts.iter().all(|host| pinned(host) == 1));
+    env.engine(1).load(&base);
+    env.hosts.cli(0, "workload add web --image web:1 --host fra-1 --on any --port 80 --prove-after 1").done();
+    env.eventually("every host has the first version", || hosts.iter().all(|host| pinned(host) == 1));
 
-    bed.engine(2).load(&base.renamed("web:2").noise(2, NEW_LAYER_BYTES));
-    bed.hosts.say(0, "workload set web --image web:2 --host par-1").done();
-    bed.eventually("every host has both versions", || hosts.iter().all(|host| pinned(host) == 2));
+    env.engine(2).load(&base.renamed("web:2").noise(2, NEW_LAYER_BYTES));
+    env.hosts.cli(0, "workload set web --image web:2 --host par-1").done();
+    env.eventually("every host has both versions", || hosts.iter().all(|host| pinned(host) == 2));
     for host in [0, 1] {
-        let log = bed.hosts.log(host);
+        let log = env.hosts.log(host);
         let line = log.lines().find(|line| line.contains("received an image") && line.contains("web:2")).expect(&log);
         let digits = line.split_once("bytes").expect(line).1.split(|letter: char| !letter.is_ascii_digit());
         let bytes: usize =
@@ -215,10 +215,10 @@ fn locally_built_image_reaches_standbys_and_is_removed_with_workload() {
         assert!(bytes < NEW_LAYER_BYTES + OVERHEAD_BYTES, "{line}");
     }
 
-    bed.hosts.say(0, "workload stop web").done();
-    bed.hosts.say(0, "workload remove web --yes").done();
+    env.hosts.cli(0, "workload stop web").done();
+    env.hosts.cli(0, "workload remove web --yes").done();
     // A host keeps the images that it pinned itself for an hour.
-    bed.eventually("what the hosts have received is gone", || {
+    env.eventually("what the hosts have received is gone", || {
         hosts[0].listing().is_empty() && hosts.iter().all(|host| pinned(host) <= 1)
     });
     assert!(!hosts[1].inspect("web:1").is_null() && !hosts[2].inspect("web:2").is_null());
@@ -226,63 +226,67 @@ fn locally_built_image_reaches_standbys_and_is_removed_with_workload() {
 
 #[test]
 fn rollback_to_image_pruned_everywhere_fails_immediately_with_reason() {
-    let Some(bed) = EngineBed::fleet() else { return };
-    let hosts = [0, 1, 2].map(|number| Host::new(&bed, number));
-    bed.load(&Image::web("old:1", "one"));
-    bed.load(&Image::web("new:1", "two"));
+    let Some(env) = EngineEnv::fleet() else { return };
+    let hosts = [0, 1, 2].map(|number| Host::new(&env, number));
+    env.load(&Image::web("old:1", "one"));
+    env.load(&Image::web("new:1", "two"));
     let flags = "--on fra-1 --on par-1 --replicas 2 --port 80 --prove-after 0";
-    bed.hosts.say(0, &format!("workload add web --image old:1 {flags}")).done();
-    bed.hosts.say(0, "workload set web --image new:1").done();
+    env.hosts.cli(0, &format!("workload add web --image old:1 {flags}")).done();
+    env.hosts.cli(0, "workload set web --image new:1").done();
     // A prune keeps the image until the old containers are gone.
-    bed.eventually("no host has the first version", || {
-        bed.each(|engine| drop(engine.run("docker image prune --all --force")));
+    env.eventually("no host has the first version", || {
+        env.each(|engine| drop(engine.run("docker image prune --all --force")));
         !hosts.iter().flat_map(Host::listing).any(|name| name.contains("old:"))
     });
 
-    let said = bed.hosts.say(0, "workload rollback web 1 --timeout 25");
-    assert!(said.exit == 1 && said.text.contains("no host and no registry has this version of old:1"), "{}", said.text);
-    assert_eq!(bed.hosts.say(0, "workload exec web --on fra-1 -- cat /www/index.html").done()["stdout"], "two");
+    let output = env.hosts.cli(0, "workload rollback web 1 --timeout 25");
+    assert!(
+        output.exit == 1 && output.text.contains("no host and no registry has this version of old:1"),
+        "{}",
+        output.text
+    );
+    assert_eq!(env.hosts.cli(0, "workload exec web --on fra-1 -- cat /www/index.html").done()["stdout"], "two");
 }
 
 /// Deploys two versions on fra-1 and moves the workload to par-1, which never had the first image.
-fn bed_with_old_image_on_former_host() -> Option<EngineBed> {
-    let bed = EngineBed::fleet()?;
-    bed.engine(1).load(&Image::web("old:1", "one"));
-    bed.engine(1).load(&Image::web("new:1", "two"));
-    bed.hosts.say(0, "workload add web --image old:1 --on fra-1 --mode available --port 80 --prove-after 0").done();
-    bed.hosts.say(0, "workload set web --image new:1").done();
-    bed.hosts.say(0, "workload set web --on par-1").done();
-    bed.hosts.say(0, "workload move web par-1").done();
-    bed.eventually("the replica has moved", || {
-        let shown = bed.hosts.say(0, "workload show web").done();
+fn bed_with_old_image_on_former_host() -> Option<EngineEnv> {
+    let env = EngineEnv::fleet()?;
+    env.engine(1).load(&Image::web("old:1", "one"));
+    env.engine(1).load(&Image::web("new:1", "two"));
+    env.hosts.cli(0, "workload add web --image old:1 --on fra-1 --mode available --port 80 --prove-after 0").done();
+    env.hosts.cli(0, "workload set web --image new:1").done();
+    env.hosts.cli(0, "workload set web --on par-1").done();
+    env.hosts.cli(0, "workload move web par-1").done();
+    env.eventually("the replica has moved", || {
+        let shown = env.hosts.cli(0, "workload show web").done();
         shown["status"]["copies"].as_array().is_some_and(|all| all.len() == 1 && all[0]["node"] == "par-1")
     });
-    bed.hosts.until(0, "workload exec web --on par-1 -- cat /www/index.html", |ended| ended["stdout"] == "two");
-    Some(bed)
+    env.hosts.until(0, "workload exec web --on par-1 -- cat /www/index.html", |ended| ended["stdout"] == "two");
+    Some(env)
 }
 
 #[track_caller]
-fn assert_rollback_fails(bed: &EngineBed, reason: &str) {
-    let said = bed.hosts.say(0, "workload rollback web 1 --timeout 50");
-    println!("{}", said.text);
-    assert!(said.exit == 1 && said.text.contains(reason), "exit {}: {}", said.exit, said.text);
-    assert!(!said.text.contains("workload restore"), "a restore would rewind the data: {}", said.text);
-    assert_eq!(bed.hosts.say(0, "workload exec web --on par-1 -- cat /www/index.html").done()["stdout"], "two");
+fn assert_rollback_fails(env: &EngineEnv, reason: &str) {
+    let output = env.hosts.cli(0, "workload rollback web 1 --timeout 50");
+    println!("{}", output.text);
+    assert!(output.exit == 1 && output.text.contains(reason), "exit {}: {}", output.exit, output.text);
+    assert!(!output.text.contains("workload restore"), "a restore would rewind the data: {}", output.text);
+    assert_eq!(env.hosts.cli(0, "workload exec web --on par-1 -- cat /www/index.html").done()["stdout"], "two");
 }
 
 #[test]
 fn a_rollback_fails_immediately_on_a_host_that_never_had_the_missing_image() {
-    let Some(bed) = bed_with_old_image_on_former_host() else { return };
-    bed.eventually("the first image is gone", || {
+    let Some(env) = bed_with_old_image_on_former_host() else { return };
+    env.eventually("the first image is gone", || {
         let list = "docker image prune --all --force >/dev/null; docker images --format {{.Repository}}";
-        !bed.engine(1).run(list).contains("old")
+        !env.engine(1).run(list).contains("old")
     });
-    assert_rollback_fails(&bed, "no host and no registry has this version of old:1");
+    assert_rollback_fails(&env, "no host and no registry has this version of old:1");
 }
 
 #[test]
 fn a_rollback_fails_immediately_if_only_a_dead_host_has_the_image() {
-    let Some(mut bed) = bed_with_old_image_on_former_host() else { return };
-    bed.power_off(1);
-    assert_rollback_fails(&bed, "no reachable host and no registry has this version of old:1");
+    let Some(mut env) = bed_with_old_image_on_former_host() else { return };
+    env.power_off(1);
+    assert_rollback_fails(&env, "no reachable host and no registry has this version of old:1");
 }

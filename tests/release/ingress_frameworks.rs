@@ -13,7 +13,7 @@ use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports::free_port,
     programs,
-    site::{Answer, IngressSite, curl},
+    site::{CurlResponse, IngressSite, curl},
     skip::skip,
     workloads::cluster_on,
 };
@@ -109,7 +109,7 @@ fn django_works_with_its_security_settings_and_its_bad_versions_are_rolled_back(
     );
     let added = hosts.command(0, &flags.split(' ').chain(["--run", &run]).collect::<Vec<_>>()).output().unwrap();
     assert!(added.status.success(), "{added:?}");
-    hosts.say(0, "workload wait shop").done();
+    hosts.cli(0, "workload wait shop").done();
 
     let address = format!("https://shop.localhost:{}", site.secure);
     let form = format!("{address}/form");
@@ -131,30 +131,30 @@ fn django_works_with_its_security_settings_and_its_bad_versions_are_rolled_back(
         thread::sleep(Duration::from_millis(100));
         upload.write_all(&[b'x'; 8_000]).unwrap();
     }
-    assert!(Answer::read(&mut upload).0.ends_with("1200000 bytes"));
+    assert!(CurlResponse::read(&mut upload).0.ends_with("1200000 bytes"));
     deploy.end().done();
 
     for view in ["healthz", "form"] {
         let line = format!("workload set shop --env BROKEN={view} --health-start-period 5");
-        let said = visited(&address, || hosts.say(0, &line));
-        assert!(said.exit == 1 && (said.text.contains("500") || said.text.contains("5xx")), "{view}: {said:?}");
+        let output = visited(&address, || hosts.cli(0, &line));
+        assert!(output.exit == 1 && (output.text.contains("500") || output.text.contains("5xx")), "{view}: {output:?}");
         assert_eq!(curl(&["--ipv4", &form]).status(), 200, "{view}");
     }
-    hosts.say(0, "workload stop shop");
+    hosts.cli(0, "workload stop shop");
 }
 
 #[test]
 fn socket_io_polling_keeps_its_session_with_two_replicas() {
-    let Some(hosts) = Hosts::apart(3).filter(|_| has_modules("socketio, requests")) else { return };
+    let Some(hosts) = Hosts::in_namespaces(3).filter(|_| has_modules("socketio, requests")) else { return };
     let mut hosts = cluster_on(hosts, SOCKET_IO);
     hosts.configure(0, "[workload]\nrun = 'on'\n[http]\nlisten = '127.0.0.1:8080'\n");
-    hosts.say(0, "node reload").done();
+    hosts.cli(0, "node reload").done();
     hosts.join_as(1, "fra-1", "node");
     let program = hosts.path("api").display().to_string();
     let flags = "--port 8000 --env PORT=8000 --replicas 2 --on ams-1 --on fra-1 --from ams-1=http://* --prove-after 1";
     hosts.until(0, &format!("workload add chat --run {program} {flags}"), |_| true);
-    hosts.say(0, "workload wait chat").done();
+    hosts.cli(0, "workload wait chat").done();
     let polled = hosts.networks().command(0, &program).env_clear().arg("http://127.0.0.1:8080").output().unwrap();
-    hosts.say(0, "workload stop chat");
+    hosts.cli(0, "workload stop chat");
     assert!(polled.status.success(), "{}", String::from_utf8_lossy(&polled.stderr));
 }

@@ -59,12 +59,13 @@ impl Load {
     fn assert_no_failure(mut self, hosts: &Hosts) {
         let child = self.0.take().unwrap();
         kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-        let said = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
-        println!("{said}");
+        let output = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
+        println!("{output}");
         let log = hosts.log(0);
         let failures: Vec<&str> = log.lines().filter(|line| line.contains("status=5")).take(5).collect();
-        let is_clean = said.contains("requests in") && !said.contains("Non-2xx") && !said.contains("Socket errors");
-        assert!(is_clean, "{said}\n{failures:#?}");
+        let is_clean =
+            output.contains("requests in") && !output.contains("Non-2xx") && !output.contains("Socket errors");
+        assert!(is_clean, "{output}\n{failures:#?}");
     }
 }
 
@@ -89,7 +90,7 @@ fn has_stopped(hosts: &Hosts, host: usize) -> bool {
 fn until(hosts: &Hosts, what: &str, holds: impl Fn() -> bool) {
     let deadline = Instant::now() + 2 * PATIENCE;
     while !holds() {
-        assert!(Instant::now() < deadline, "{what}: {}", hosts.say(0, "workload show api").text);
+        assert!(Instant::now() < deadline, "{what}: {}", hosts.cli(0, "workload show api").text);
         sleep(Duration::from_millis(50));
     }
 }
@@ -105,16 +106,16 @@ fn until_busy(hosts: &Hosts, host: usize) {
 #[test]
 fn no_safe_request_fails_under_load_when_one_replica_is_drained_and_another_killed() {
     let Some(_) = programs::find(&["wrk", "python3", "hostname", "ip"]) else { return };
-    let Some(hosts) = Hosts::apart(HOSTS.len()) else { return };
+    let Some(hosts) = Hosts::in_namespaces(HOSTS.len()) else { return };
     let mut hosts = cluster_on(hosts, SERVER);
     hosts.configure(0, "[http]\nlisten = \"127.0.0.1:8000\"\n");
-    hosts.say(0, "node reload").done();
+    hosts.cli(0, "node reload").done();
     for (host, name) in HOSTS.iter().enumerate().skip(1) {
         hosts.configure(host, "[workload]\nrun = \"on\"\n");
         hosts.join_as(host, name, "node");
     }
     let flags = "--port 8080 --replicas 2 --on web-1 --on web-2 --on web-3 --from ams-1=http://* --prove-after 1";
-    hosts.say(0, &format!("workload add api --run {} {flags}", hosts.path("api").display())).done();
+    hosts.cli(0, &format!("workload add api --run {} {flags}", hosts.path("api").display())).done();
     hosts.until(0, "status", |status| status["links"][0]["listener"] == "open");
 
     let reads = Load::start(&hosts, "GET");
@@ -124,7 +125,7 @@ fn no_safe_request_fails_under_load_when_one_replica_is_drained_and_another_kill
     let connections = count(&hosts, "connections", 1);
     let requests = count(&hosts, "requests", 1);
     assert!(connections * 4 < requests, "{requests} requests have come on {connections} connections");
-    hosts.say(0, "node drain web-1").done();
+    hosts.cli(0, "node drain web-1").done();
     until(&hosts, "the drained replica stops", || has_stopped(&hosts, 1));
     until_busy(&hosts, 3);
     writes.assert_no_failure(&hosts);
@@ -138,5 +139,5 @@ fn no_safe_request_fails_under_load_when_one_replica_is_drained_and_another_kill
     until_busy(&hosts, 2);
     reads.assert_no_failure(&hosts);
     hosts.networks().plug(3, true);
-    hosts.say(0, "workload stop api");
+    hosts.cli(0, "workload stop api");
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use postroad_test_support::{
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Engine, compose_tool},
         image::Image,
     },
@@ -34,20 +34,20 @@ volumes:
 /// Replicas run on this host, and commands run on host 0.
 const HOME: usize = 1;
 
-fn bed() -> Option<EngineBed> {
-    let mut bed = compose_tool().and_then(|_| EngineBed::new(2))?;
-    bed.start_fleet();
-    bed.engine(HOME).load(&Image::web("web:1", "one"));
-    bed.engine(HOME).load(&Image::web("web:2", "two"));
-    bed.engine(HOME).load(&Image::web("db:1", "db").set("Volumes", json!({ "/db": {} })));
-    bed.engine(HOME).load(&Image::web("db:2", "db").set("Volumes", json!({ "/db": {}, "/wal/": {} })));
-    Some(bed)
+fn new_env() -> Option<EngineEnv> {
+    let mut env = compose_tool().and_then(|_| EngineEnv::new(2))?;
+    env.start_fleet();
+    env.engine(HOME).load(&Image::web("web:1", "one"));
+    env.engine(HOME).load(&Image::web("web:2", "two"));
+    env.engine(HOME).load(&Image::web("db:1", "db").set("Volumes", json!({ "/db": {} })));
+    env.engine(HOME).load(&Image::web("db:2", "db").set("Volumes", json!({ "/db": {}, "/wal/": {} })));
+    Some(env)
 }
 
 /// Writes the project into the directory `name`, and returns the flag that refers to it.
-fn write(bed: &EngineBed, name: &str, text: &str) -> String {
-    let engine = bed.engine(HOME);
-    let place = bed.engine(HOME).path("place");
+fn write(env: &EngineEnv, name: &str, text: &str) -> String {
+    let engine = env.engine(HOME);
+    let place = env.engine(HOME).path("place");
     engine.run(&format!(
         "mkdir -p {name}/files {name}/conf; cd {name}; echo A=1 >web.env; echo PLACE={} >.env
          echo {name} >files/seed; chown 33:34 files/seed; printf '#!/bin/sh\\necho {name}' >conf/run; chmod +x conf/run",
@@ -57,18 +57,18 @@ fn write(bed: &EngineBed, name: &str, text: &str) -> String {
     format!("--compose {}", engine.path(name).join("compose.yaml").display())
 }
 
-fn say(bed: &EngineBed, line: &str) -> CommandOutput {
-    let mut said = bed.hosts.say(0, &format!("workload {line}"));
-    if said.exit != 0 {
-        said.text += &bed.logs();
+fn cli(env: &EngineEnv, line: &str) -> CommandOutput {
+    let mut output = env.hosts.cli(0, &format!("workload {line}"));
+    if output.exit != 0 {
+        output.text += &env.logs();
     }
-    said
+    output
 }
 
 /// Runs a script in the container of a service, original or not.
-fn inside(bed: &EngineBed, service: &str, script: &str) -> String {
+fn inside(env: &EngineEnv, service: &str, script: &str) -> String {
     let list = format!("docker ps --quiet --filter label=com.docker.compose.service={service}");
-    bed.engine(HOME).run(&format!("docker exec $({list}) sh -ec '{script}'"))
+    env.engine(HOME).run(&format!("docker exec $({list}) sh -ec '{script}'"))
 }
 
 fn volumes(engine: &Engine) -> String {
@@ -80,14 +80,14 @@ fn kinds(workload: &Value) -> Vec<String> {
     mounts.map(|mount| ["service", "target", "kind"].map(|key| mount[key].as_str().unwrap()).join(" ")).collect()
 }
 
-fn remove(bed: &EngineBed, name: &str) {
-    say(bed, &format!("stop {name}")).done();
-    say(bed, &format!("remove {name} --yes")).done();
+fn remove(env: &EngineEnv, name: &str) {
+    cli(env, &format!("stop {name}")).done();
+    cli(env, &format!("remove {name} --yes")).done();
     let filter = format!("--filter label=postroad.workload={name}");
     let left = format!(
         "docker ps -aq {filter}; docker ps -aq --filter label=postroad.holder; docker volume ls --quiet {filter}"
     );
-    bed.eventually("its containers and scratch volumes are gone", || bed.engine(HOME).run(&left).is_empty());
+    env.eventually("its containers and scratch volumes are gone", || env.engine(HOME).run(&left).is_empty());
 }
 
 const WRITE: &str = "for it in files cache outside place; do echo $it >/$it/mark; done";
@@ -95,113 +95,113 @@ const READ: &str = "echo $(cat /files/mark /cache/mark /outside/mark /place/mark
 
 #[test]
 fn adopted_project_keeps_data_through_updates_and_disable() {
-    let Some(bed) = bed() else { return };
-    let engine = bed.engine(HOME);
+    let Some(env) = new_env() else { return };
+    let engine = env.engine(HOME);
     let own = write(
-        &bed,
+        &env,
         "shop",
         &PROJECT.replace("  db:\n", "  seed:\n    image: web:1\n    command: 'true'\n    restart: 'no'\n  db:\n"),
     );
     fs::write(engine.path("client/config.json"), r#"{"proxies": {"default": {"noProxy": "example.org"}}}"#).unwrap();
     engine
         .run("docker volume create outside; cd shop; docker-compose up --detach --pull never; docker wait shop-seed-1");
-    inside(&bed, "web", WRITE);
-    inside(&bed, "db", "echo db >/db/mark");
+    inside(&env, "web", WRITE);
+    inside(&env, "db", "echo db >/db/mark");
     let before = volumes(engine);
 
-    let checked = say(&bed, "check shop").done().to_string();
+    let checked = cli(&env, "check shop").done().to_string();
     assert!(checked.contains("mount /db of db: data") && checked.contains("cannot fail over"), "{checked}");
     assert!(
         !checked.contains("hash of the service web") && checked.contains("uses the devices /dev/null"),
         "{checked}"
     );
-    say(&bed, "adopt shop --on any --yes").failed(3, "AVAILABILITY_HAS_DEVICES");
-    let adopted = say(&bed, "adopt shop --mode available --prove-after 1 --yes").done();
+    cli(&env, "adopt shop --on any --yes").failed(3, "AVAILABILITY_HAS_DEVICES");
+    let adopted = cli(&env, "adopt shop --mode available --prove-after 1 --yes").done();
     assert_eq!(adopted["spec"]["on"], json!(["fra-1"]));
     assert!(kinds(&adopted).contains(&"web /conf data".to_owned()), "an adopted bind mount stays live");
     for line in ["set shop --on ams-1", "move shop ams-1"] {
-        say(&bed, line).failed(3, "AVAILABILITY_HAS_DEVICES");
+        cli(&env, line).failed(3, "AVAILABILITY_HAS_DEVICES");
     }
     // Give the shell that runs the commands the same proxy settings.
-    fs::create_dir_all(bed.hosts.path(".docker")).unwrap();
-    for config in [bed.hosts.path(".docker/config.json"), bed.engine(0).path("client/config.json")] {
+    fs::create_dir_all(env.hosts.path(".docker")).unwrap();
+    for config in [env.hosts.path(".docker/config.json"), env.engine(0).path("client/config.json")] {
         fs::copy(engine.path("client/config.json"), config).unwrap();
     }
-    let same = say(&bed, &format!("set shop {own}")).done();
+    let same = cli(&env, &format!("set shop {own}")).done();
     assert_eq!(same["status"]["revision"], 1, "the unchanged files begin no rollout: {same}");
-    say(&bed, "set shop --env B=2").done();
-    assert_eq!(inside(&bed, "web", "echo $B $NO_PROXY"), "2 example.org");
+    cli(&env, "set shop --env B=2").done();
+    assert_eq!(inside(&env, "web", "echo $B $NO_PROXY"), "2 example.org");
 
-    let other = write(&bed, "other", &PROJECT.replace("web:1", "web:2").replace("db:1", "db:2"));
-    let updated = say(&bed, &format!("set shop {other}"));
+    let other = write(&env, "other", &PROJECT.replace("web:1", "web:2").replace("db:1", "db:2"));
+    let updated = cli(&env, &format!("set shop {other}"));
     assert!(updated.text.contains("other/conf differs from"), "{}", updated.text);
     assert!(kinds(&updated.done()).contains(&"backup /wal data".to_owned()));
-    assert_eq!(inside(&bed, "web", READ), "files cache outside place shop shop");
-    assert_eq!(inside(&bed, "backup", "cat /db/mark; test -c /dev/spare; ! touch /db/new 2>/dev/null"), "db");
-    let moved = write(&bed, "other", &PROJECT.replace("cache:/cache", "./cache:/cache"));
-    let asked = say(&bed, &format!("set shop {moved}")).failed(3, "NOT_CONFIRMED");
+    assert_eq!(inside(&env, "web", READ), "files cache outside place shop shop");
+    assert_eq!(inside(&env, "backup", "cat /db/mark; test -c /dev/spare; ! touch /db/new 2>/dev/null"), "db");
+    let moved = write(&env, "other", &PROJECT.replace("cache:/cache", "./cache:/cache"));
+    let asked = cli(&env, &format!("set shop {moved}")).failed(3, "NOT_CONFIRMED");
     assert!(asked.contains("instead of the volume shop_cache"), "{asked}");
 
-    say(&bed, "rollback shop").done();
-    say(&bed, &format!("set shop {own}")).done();
-    inside(&bed, "db", "echo later >>/db/mark");
-    say(&bed, "disable shop --on fra-1 --yes").done();
-    bed.eventually("the clones are gone", || engine.run("docker ps -aq --filter label=postroad.workload").is_empty());
+    cli(&env, "rollback shop").done();
+    cli(&env, &format!("set shop {own}")).done();
+    inside(&env, "db", "echo later >>/db/mark");
+    cli(&env, "disable shop --on fra-1 --yes").done();
+    env.eventually("the clones are gone", || engine.run("docker ps -aq --filter label=postroad.workload").is_empty());
     assert_eq!(engine.run("docker exec shop-db-1 cat /db/mark"), "db\nlater");
     assert_eq!(volumes(engine).replace("\nshop_db.wal", ""), before);
 }
 
 #[test]
 fn project_added_from_files_creates_mount_sources_once_and_reuses_them() {
-    let Some(bed) = bed() else { return };
-    let engine = bed.engine(HOME);
+    let Some(env) = new_env() else { return };
+    let engine = env.engine(HOME);
     let text = PROJECT.replace("    devices: [\"/dev/null:/dev/spare\"]\n    pid: service:db\n", "");
-    let first = write(&bed, "first", &text);
-    let second = write(&bed, "second", &text);
+    let first = write(&env, "first", &text);
+    let second = write(&env, "second", &text);
     engine.run("head -c 3000000 /dev/urandom >first/files/large");
-    let add = |files: &str, more: &str| say(&bed, &format!("add shop {files} --mode available --prove-after 1 {more}"));
+    let add = |files: &str, more: &str| cli(&env, &format!("add shop {files} --mode available --prove-after 1 {more}"));
     add(&first, "--on any").failed(3, "AVAILABILITY_HAS_MOUNTS");
-    say(&bed, "add plain --image db:1 --on any").failed(3, "AVAILABILITY_HAS_MOUNTS");
+    cli(&env, "add plain --image db:1 --on any").failed(3, "AVAILABILITY_HAS_MOUNTS");
     add(&first, "--on fra-1 --mount cahce=scratch").failed(2, "USAGE");
     let error = add(&first, "--on fra-1").failed(3, "AVAILABILITY_HAS_MOUNTS");
     assert!(error.contains("the volume outside does not exist on fra-1"), "{error}");
-    assert_eq!((volumes(engine).as_str(), &say(&bed, "list").done()["workloads"]), ("", &json!([])));
+    assert_eq!((volumes(engine).as_str(), &cli(&env, "list").done()["workloads"]), ("", &json!([])));
 
     engine.run("docker volume create outside");
     let added = add(&first, "--on fra-1").done();
     assert!(kinds(&added).contains(&"web /conf config".to_owned()), "{added}");
-    inside(&bed, "web", WRITE);
-    let filled = inside(&bed, "web", "stat -c %u:%g /files/seed; md5sum </files/large");
+    inside(&env, "web", WRITE);
+    let filled = inside(&env, "web", "stat -c %u:%g /files/seed; md5sum </files/large");
     assert_eq!(filled, format!("33:34\n{}", engine.run("md5sum <first/files/large")));
     assert_eq!(engine.run("cat place/mark; docker ps --format {{.Ports}} | grep -c :8080"), "place\n1");
     let flags = second.split(' ').collect::<Vec<_>>();
-    let updated = bed.hosts.command(0, &[&["workload", "set", "shop"], &flags[..]].concat()).output().unwrap();
-    let said = String::from_utf8_lossy(&[updated.stdout, updated.stderr].concat()).into_owned();
-    assert!(said.contains("~ web: volumes./conf") && !said.contains("mounted_files"), "{said}");
-    assert_eq!(inside(&bed, "web", READ), "files cache outside place first second", "only config is deployed");
+    let updated = env.hosts.command(0, &[&["workload", "set", "shop"], &flags[..]].concat()).output().unwrap();
+    let output = String::from_utf8_lossy(&[updated.stdout, updated.stderr].concat()).into_owned();
+    assert!(output.contains("~ web: volumes./conf") && !output.contains("mounted_files"), "{output}");
+    assert_eq!(inside(&env, "web", READ), "files cache outside place first second", "only config is deployed");
 
-    remove(&bed, "shop");
+    remove(&env, "shop");
     let again = add(&second, "--on fra-1");
     assert!(again.text.contains("the volume shop_cache already exists on fra-1"), "{}", again.text);
     again.done();
-    assert_eq!(inside(&bed, "web", READ), "files cache outside place first second");
+    assert_eq!(inside(&env, "web", READ), "files cache outside place first second");
 
-    say(&bed, "stop shop").done();
-    bed.eventually("its containers are pruned", || {
+    cli(&env, "stop shop").done();
+    env.eventually("its containers are pruned", || {
         engine.run("docker container prune --force");
         engine.run("docker ps -aq --filter label=postroad.workload=shop").is_empty()
     });
     // The next worker starts by cleaning up.
-    bed.hosts.say(HOME, "node reload").done();
-    say(&bed, "check shop");
+    env.hosts.cli(HOME, "node reload").done();
+    cli(&env, "check shop");
     let before = volumes(engine);
     // By default, later engines prune only anonymous volumes.
     engine.run("docker volume prune --force; ! docker volume rm shop_cache");
     assert_eq!(volumes(engine), before, "as for a project that Compose has stopped");
-    say(&bed, "start shop").done();
+    cli(&env, "start shop").done();
 
     // Freeze the node while the volume is removed, or it would replace the holder first.
-    let worker = bed.hosts.worker(HOME).as_raw_nonzero();
+    let worker = env.hosts.worker(HOME).as_raw_nonzero();
     let remove_volume = format!(
         "kill -STOP {worker}; trap 'kill -CONT {worker}' EXIT
          docker ps -aq --filter label=postroad.holder | xargs -r docker rm --force
@@ -216,63 +216,63 @@ fn project_added_from_files_creates_mount_sources_once_and_reuses_them() {
             "source path does not exist",
         ),
     ] {
-        say(&bed, "stop shop").done();
-        bed.eventually("the source is taken away", || engine.try_run(away).is_ok());
-        let starting = bed.hosts.begin(0, "workload start shop");
-        bed.eventually(reason, || say(&bed, "show shop").text.contains(reason));
+        cli(&env, "stop shop").done();
+        env.eventually("the source is taken away", || engine.try_run(away).is_ok());
+        let starting = env.hosts.begin(0, "workload start shop");
+        env.eventually(reason, || cli(&env, "show shop").text.contains(reason));
         assert_eq!(engine.running(), [""; 0]);
         assert_eq!(volumes(engine).contains("shop_cache"), away.ends_with("away"));
         engine.run(back);
         starting.end();
-        bed.eventually("it runs again", || say(&bed, "show shop").json["data"]["status"]["state"] == "running");
+        env.eventually("it runs again", || cli(&env, "show shop").json["data"]["status"]["state"] == "running");
     }
 }
 
 #[test]
 fn a_container_keeps_its_volumes_until_they_are_declared_scratch() {
-    let Some(bed) = bed() else { return };
-    let engine = bed.engine(HOME);
+    let Some(env) = new_env() else { return };
+    let engine = env.engine(HOME);
     engine.run(
         "docker network create --subnet 10.55.0.0/24 fixed; echo one >conf
          docker run --detach --pull never --name db --network fixed --ip 10.55.0.9 -v $PWD/conf:/conf:ro \
            -v /etc/passwd:/users:ro --health-cmd false --health-interval 100ms --health-retries 1 db:1",
     );
-    bed.eventually("it is unhealthy", || engine.inspect("db")["State"]["Health"]["Status"] == "unhealthy");
-    assert!(say(&bed, "check db").done()["notes"].to_string().contains("AVAILABILITY_UNHEALTHY"));
+    env.eventually("it is unhealthy", || engine.inspect("db")["State"]["Health"]["Status"] == "unhealthy");
+    assert!(cli(&env, "check db").done()["notes"].to_string().contains("AVAILABILITY_UNHEALTHY"));
     engine.run(
         "docker rm --force --volumes db
          docker run --detach --pull never --name db --network fixed --ip 10.55.0.9 -v $PWD/conf:/conf:ro \
            -v /etc/passwd:/users:ro db:1; docker exec db sh -c 'echo kept >/db/mark'",
     );
-    let adopted = say(&bed, "adopt db --mode available --prove-after 1 --mount /conf=config --yes").done();
+    let adopted = cli(&env, "adopt db --mode available --prove-after 1 --mount /conf=config --yes").done();
     assert_eq!(kinds(&adopted), [" /conf config", " /db data", " /users host"]);
     engine.run("echo two >conf; docker update --restart no db");
-    let run = |script: &str| say(&bed, &format!("exec db -- {script}")).done()["stdout"].as_str().unwrap().to_owned();
-    say(&bed, "set db --image db:2").done();
+    let run = |script: &str| cli(&env, &format!("exec db -- {script}")).done()["stdout"].as_str().unwrap().to_owned();
+    cli(&env, "set db --image db:2").done();
     assert_eq!([run("cat /db/mark /conf"), run("hostname -i")], ["kept\none\n", "10.55.0.9\n"]);
 
-    let refused = say(&bed, "set db --on ams-1").failed(3, "AVAILABILITY_HAS_MOUNTS");
+    let refused = cli(&env, "set db --on ams-1").failed(3, "AVAILABILITY_HAS_MOUNTS");
     assert!(refused.contains("--mode strict"), "{refused}");
-    say(&bed, "set db --mount /db=scratch --mount /wal=scratch").done();
+    cli(&env, "set db --mount /db=scratch --mount /wal=scratch").done();
     run("touch /db/new");
-    say(&bed, "restart db").done();
+    cli(&env, "restart db").done();
     assert_eq!(run("ls /db"), "");
-    say(&bed, "set db --on ams-1").done();
-    remove(&bed, "db");
+    cli(&env, "set db --on ams-1").done();
+    remove(&env, "db");
     assert_eq!(engine.run("docker run --rm --pull never --volumes-from db web:1 cat /db/mark"), "kept");
 }
 
 #[test]
 fn add_rejects_data_used_by_running_project() {
-    let Some(bed) = bed() else { return };
-    let engine = bed.engine(HOME);
-    let file = bed.hosts.path("site.yaml");
+    let Some(env) = new_env() else { return };
+    let engine = env.engine(HOME);
+    let file = env.hosts.path("site.yaml");
     engine.load(&Image::web("plain:1", "one"));
     let text = "name: site\nservices:\n  backup: { image: 'plain:1', volumes: ['data:/backup:ro'] }\n  \
         db: { image: 'plain:1', volumes: ['data:/data', /spool] }\nvolumes:\n  data:\n";
     fs::write(&file, text).unwrap();
     engine.run(&format!("docker-compose --file {} up --detach --pull never", file.display()));
-    let add = |more| say(&bed, &format!("add site --compose {} --on fra-1 --detach{more}", file.display()));
+    let add = |more| cli(&env, &format!("add site --compose {} --on fra-1 --detach{more}", file.display()));
     let refused = add("");
     assert!(refused.text.contains("postroad workload adopt site"), "{}", refused.text);
     refused.failed(3, "AVAILABILITY_HAS_MOUNTS");

@@ -4,7 +4,7 @@ use std::fs;
 
 use postroad_client::{Client, plan::jobs};
 use postroad_test_support::{
-    engines::{EngineBed, engine::compose_tool, image::Image},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
     hosts::CommandOutput,
 };
 use serde_json::{Value, json};
@@ -26,73 +26,73 @@ const HOME: usize = 1;
 const AWAY: usize = 2;
 
 /// Three hosts, each with its own `/srv`.
-fn bed() -> Option<EngineBed> {
-    let mut bed = compose_tool().and_then(|_| EngineBed::new(3))?;
-    bed.each(|engine| drop(engine.run("mkdir srv; mount --bind srv /srv")));
-    bed.start_fleet();
+fn new_env() -> Option<EngineEnv> {
+    let mut env = compose_tool().and_then(|_| EngineEnv::new(3))?;
+    env.each(|engine| drop(engine.run("mkdir srv; mount --bind srv /srv")));
+    env.start_fleet();
     // An engine would copy these files into an empty volume.
     let filled = |name| Image::web(name, name).layer(&[("/cache/seed", "image"), ("/db/seed", "image")]);
-    bed.engine(HOME).load(&filled("web:1"));
-    bed.engine(HOME).load(&filled("db:1").set("Volumes", json!({ "/db": {} })));
-    Some(bed)
+    env.engine(HOME).load(&filled("web:1"));
+    env.engine(HOME).load(&filled("db:1").set("Volumes", json!({ "/db": {} })));
+    Some(env)
 }
 
-fn say(bed: &EngineBed, line: &str) -> CommandOutput {
-    let mut said = bed.hosts.say(0, &format!("workload {line}"));
-    if said.exit != 0 {
-        said.text += &bed.logs();
+fn cli(env: &EngineEnv, line: &str) -> CommandOutput {
+    let mut output = env.hosts.cli(0, &format!("workload {line}"));
+    if output.exit != 0 {
+        output.text += &env.logs();
     }
-    said
+    output
 }
 
-fn inside(bed: &EngineBed, host: usize, service: &str, script: &str) -> String {
+fn inside(env: &EngineEnv, host: usize, service: &str, script: &str) -> String {
     let list = format!("docker ps --quiet --filter label=com.docker.compose.service={service}");
     let mut output = Err(String::new());
     // An engine cannot run a command in an original while it is paused.
-    bed.eventually(script, || {
-        output = bed.engine(host).try_run(&format!("docker exec $({list}) sh -ec '{script}'"));
+    env.eventually(script, || {
+        output = env.engine(host).try_run(&format!("docker exec $({list}) sh -ec '{script}'"));
         output.is_ok()
     });
     output.unwrap()
 }
 
 /// Adds a word to a file in each writable mount.
-fn mark(bed: &EngineBed, host: usize, word: &str) {
-    inside(bed, host, "web", &format!("for it in files place cache bound; do echo {word} >>/$it/mark; done"));
-    inside(bed, host, "db", &format!("echo {word} >>/db/mark; rm -f /db/seed"));
+fn mark(env: &EngineEnv, host: usize, word: &str) {
+    inside(env, host, "web", &format!("for it in files place cache bound; do echo {word} >>/$it/mark; done"));
+    inside(env, host, "db", &format!("echo {word} >>/db/mark; rm -f /db/seed"));
 }
 
 #[track_caller]
-fn assert_marks(bed: &EngineBed, host: usize, words: &str) {
+fn assert_marks(env: &EngineEnv, host: usize, words: &str) {
     let script = "for it in files place cache bound; do echo $(cat /$it/mark); done; cat /motd; wget -qO- db";
-    assert_eq!(inside(bed, host, "web", script), format!("{}hello\ndb:1", format!("{words}\n").repeat(4)));
-    assert_eq!(inside(bed, host, "db", "echo $(cat /db/*)"), words, "the image has not filled the volume again");
-    assert_eq!(bed.engine(host).run("docker ps --format {{.Ports}} | grep -c :8080"), "1");
+    assert_eq!(inside(env, host, "web", script), format!("{}hello\ndb:1", format!("{words}\n").repeat(4)));
+    assert_eq!(inside(env, host, "db", "echo $(cat /db/*)"), words, "the image has not filled the volume again");
+    assert_eq!(env.engine(host).run("docker ps --format {{.Ports}} | grep -c :8080"), "1");
 }
 
-fn await_copy(bed: &EngineBed, owner: &str) -> Value {
-    bed.hosts.until(0, "workload data shop", |data| data["owner"] == owner && data["copy"].is_object())
+fn await_copy(env: &EngineEnv, owner: &str) -> Value {
+    env.hosts.until(0, "workload data shop", |data| data["owner"] == owner && data["copy"].is_object())
 }
 
 #[test]
 fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
-    let Some(bed) = bed() else { return };
-    let home = bed.engine(HOME);
-    let away = bed.engine(AWAY);
+    let Some(env) = new_env() else { return };
+    let home = env.engine(HOME);
+    let away = env.engine(AWAY);
     home.run("mkdir -p /srv/shop/files /srv/place /srv/bound; echo hello >/srv/shop/motd");
     fs::write(home.path("srv/shop/compose.yaml"), PROJECT).unwrap();
     home.run("cd /srv/shop; docker-compose up --detach --pull never");
-    mark(&bed, HOME, "one");
-    let host_name = inside(&bed, HOME, "db", "hostname");
+    mark(&env, HOME, "one");
+    let host_name = inside(&env, HOME, "db", "hostname");
     // A trial must leave this empty, or the first copy would find it occupied.
     away.run("docker volume create shop_bound");
     away.load(&Image::web("squatter:1", "here"));
     away.run("docker run --detach --pull never --name squatter --publish 8080:80 squatter:1");
 
-    say(&bed, "adopt shop --on fra-1 --prove-after 1 --yes").done();
-    say(&bed, "set shop --on fra-1 --on par-1 --copy-every 2 --max-pause 10").done();
-    await_copy(&bed, "fra-1");
-    let refused = say(&bed, "move shop par-1");
+    cli(&env, "adopt shop --on fra-1 --prove-after 1 --yes").done();
+    cli(&env, "set shop --on fra-1 --on par-1 --copy-every 2 --max-pause 10").done();
+    await_copy(&env, "fra-1");
+    let refused = cli(&env, "move shop par-1");
     assert!(refused.exit != 0 && refused.text.contains("could not publish 0.0.0.0:8080"), "{}", refused.text);
     assert_eq!(home.running(), ["shop-db-1", "shop-web-1"], "the original was paused, and runs on");
     away.run("docker rm --force squatter");
@@ -100,38 +100,38 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
     let labels = away.api("GET", "/volumes/shop_cache", &Value::Null).1["Labels"].clone();
     assert_eq!(labels, json!({ "com.docker.compose.project": "shop", "com.docker.compose.volume": "cache" }));
 
-    say(&bed, "move shop par-1").done();
-    assert_marks(&bed, AWAY, "one");
-    assert_eq!((home.running().len(), inside(&bed, AWAY, "db", "hostname")), (0, host_name));
-    inside(&bed, AWAY, "web", "! echo no 2>/dev/null >/motd");
-    mark(&bed, AWAY, "two");
-    say(&bed, "disable shop --on fra-1 --yes").failed(3, "DATA_IN_THE_WAY");
+    cli(&env, "move shop par-1").done();
+    assert_marks(&env, AWAY, "one");
+    assert_eq!((home.running().len(), inside(&env, AWAY, "db", "hostname")), (0, host_name));
+    inside(&env, AWAY, "web", "! echo no 2>/dev/null >/motd");
+    mark(&env, AWAY, "two");
+    cli(&env, "disable shop --on fra-1 --yes").failed(3, "DATA_IN_THE_WAY");
     // The former owner prepares this revision next to its copy, and receives copies of the clones' data.
-    say(&bed, "set shop --env B=2").done();
-    bed.eventually("a copy comes home", || fs::read_to_string(home.path("srv/place/mark")).unwrap() == "one\ntwo\n");
+    cli(&env, "set shop --env B=2").done();
+    env.eventually("a copy comes home", || fs::read_to_string(home.path("srv/place/mark")).unwrap() == "one\ntwo\n");
 
-    say(&bed, "move shop fra-1").done();
-    assert_marks(&bed, HOME, "one two");
-    mark(&bed, HOME, "three");
-    say(&bed, "disable shop --on fra-1 --yes").done();
-    bed.eventually("the original runs", || home.running() == ["shop-db-1", "shop-web-1"]);
-    assert_marks(&bed, HOME, "one two three");
+    cli(&env, "move shop fra-1").done();
+    assert_marks(&env, HOME, "one two");
+    mark(&env, HOME, "three");
+    cli(&env, "disable shop --on fra-1 --yes").done();
+    env.eventually("the original runs", || home.running() == ["shop-db-1", "shop-web-1"]);
+    assert_marks(&env, HOME, "one two three");
     // A trial briefly has its own volumes.
-    bed.eventually("only the copy's volumes are left", || away.run("docker volume ls --quiet | wc -l") == "3");
+    env.eventually("only the copy's volumes are left", || away.run("docker volume ls --quiet | wc -l") == "3");
     assert_eq!(away.run("head -1 /srv/place/mark"), "one");
 }
 
 #[test]
 fn rejects_data_that_cannot_be_copied_safely_with_reason() {
-    let Some(bed) = bed() else { return };
-    let home = bed.engine(HOME);
+    let Some(env) = new_env() else { return };
+    let home = env.engine(HOME);
     home.run(
         "mkdir -p /srv/fine /srv/memory /srv/shared/inner; mount -t tmpfs none /srv/memory; echo 12345 >/srv/fine/file
          ln -s /etc /srv/link; docker volume create --opt type=tmpfs --opt device=tmpfs memory
          docker run --detach --pull never --name stranger -v taken:/a -v read:/d:ro -v /srv/shared:/b -v /srv:/c:ro web:1
          docker create --pull never --name retired -v /srv/fine:/a web:1",
     );
-    say(&bed, "add blog --image db:1 --on fra-1 --mode available --prove-after 1").done();
+    cli(&env, "add blog --image db:1 --on fra-1 --mode available --prove-after 1").done();
     let path = |path: &str| json!({ "Path": path });
     let volume = |name: &str| json!({ "Volume": name });
     let cases = [
@@ -142,14 +142,14 @@ fn rejects_data_that_cannot_be_copied_safely_with_reason() {
         (path("/srv/memory"), "is on tmpfs"),
         (volume("memory"), "is on an engine-managed mount (tmpfs)"),
         (path("/srv/link"), "is a system path"),
-        (path(bed.hosts.path("data-1").to_str().unwrap()), "the node's own keys and state"),
+        (path(env.hosts.path("data-1").to_str().unwrap()), "the node's own keys and state"),
         (volume("taken"), "is also used by the container stranger"),
         (path("/srv/shared/inner"), "is also used by the container stranger"),
         (volume("blog_.db"), "is also used by the workload blog"),
     ];
     let roots: Vec<&Value> = cases.iter().map(|(root, _)| root).collect();
     let task = json!({ "storage": { "measure": { "workload": "shop", "roots": roots, "original": [] } } });
-    let client = Client::new(bed.hosts.path("data-0/api.sock"), String::new());
+    let client = Client::new(env.hosts.path("data-0/api.sock"), String::new());
     let measured: Value = jobs::run(&client, "fra-1", serde_json::from_value(task).unwrap()).unwrap();
     for ((root, reason), found) in cases.iter().zip(measured["roots"].as_array().unwrap()) {
         let refusal = found["refusal"].as_str().unwrap_or_default();
@@ -160,20 +160,20 @@ fn rejects_data_that_cannot_be_copied_safely_with_reason() {
 
     // Such a container also prevents copies of a workload's data, but the workload keeps running.
     home.run("docker run --detach --pull never --name writer -v blog_.db:/a web:1");
-    say(&bed, "set blog --mode strict --on fra-1 --on par-1 --copy-every 1").done();
-    bed.hosts.until(0, "workload data blog", |data| data["troubles"].to_string().contains("the container writer"));
-    say(&bed, "set blog --copy-every 300").done();
-    assert_eq!(say(&bed, "data blog").done()["is_stale"], true);
+    cli(&env, "set blog --mode strict --on fra-1 --on par-1 --copy-every 1").done();
+    env.hosts.until(0, "workload data blog", |data| data["troubles"].to_string().contains("the container writer"));
+    cli(&env, "set blog --copy-every 300").done();
+    assert_eq!(cli(&env, "data blog").done()["is_stale"], true);
     home.run("docker rm --force writer");
-    say(&bed, "set blog --copy-every 1").done();
-    bed.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
+    cli(&env, "set blog --copy-every 1").done();
+    env.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
 
     // Data is not discarded while a container is reading it.
-    let away = bed.engine(AWAY);
+    let away = env.engine(AWAY);
     away.load(&Image::web("rescuer:1", "here"));
     away.run("docker run --detach --pull never --name rescuer -v blog_.db:/a:ro rescuer:1");
-    let discard = bed.hosts.begin(0, "workload data blog --discard par-1 --yes");
-    bed.hosts.until(0, "workload data blog", |data| {
+    let discard = env.hosts.begin(0, "workload data blog --discard par-1 --yes");
+    env.hosts.until(0, "workload data blog", |data| {
         let is_own = |trouble: &Value| trouble["node"] == "par-1" && trouble.to_string().contains("container rescuer");
         data["discarding"] == json!(["par-1"]) && data["troubles"].as_array().unwrap().iter().any(is_own)
     });
@@ -181,27 +181,27 @@ fn rejects_data_that_cannot_be_copied_safely_with_reason() {
     assert_eq!(away.run("docker exec rescuer cat /a/seed"), "image");
     away.run("docker rm --force rescuer");
     discard.end();
-    bed.hosts.until(0, "workload data blog", |data| data["discarding"] == json!([]));
+    env.hosts.until(0, "workload data blog", |data| data["discarding"] == json!([]));
 }
 
 #[test]
 fn a_standby_notices_that_its_external_network_was_pruned() {
-    let Some(bed) = bed() else { return };
-    let home = bed.engine(HOME);
-    let away = bed.engine(AWAY);
+    let Some(env) = new_env() else { return };
+    let home = env.engine(HOME);
+    let away = env.engine(AWAY);
     home.run("docker network create outer; mkdir /srv/shop");
     away.run("docker network create outer");
     let project = "services:\n  db:\n    image: db:1\n    networks: [outer]\nnetworks:\n  outer: { external: true }\n";
     fs::write(home.path("srv/shop/compose.yaml"), project).unwrap();
     home.run("cd /srv/shop; docker-compose up --detach --pull never");
-    say(&bed, "adopt shop --on fra-1 --prove-after 1 --yes").done();
-    say(&bed, "set shop --on fra-1 --on par-1 --copy-every 2 --max-pause 10").done();
-    await_copy(&bed, "fra-1");
-    let obstacle = || say(&bed, "show shop").done()["status"]["candidates"][1]["obstacle"].clone();
-    bed.eventually("the standby is prepared", || obstacle().is_null());
+    cli(&env, "adopt shop --on fra-1 --prove-after 1 --yes").done();
+    cli(&env, "set shop --on fra-1 --on par-1 --copy-every 2 --max-pause 10").done();
+    await_copy(&env, "fra-1");
+    let obstacle = || cli(&env, "show shop").done()["status"]["candidates"][1]["obstacle"].clone();
+    env.eventually("the standby is prepared", || obstacle().is_null());
 
     away.run("docker network prune --force");
-    bed.eventually("the standby misses the network", || {
+    env.eventually("the standby misses the network", || {
         obstacle().to_string().contains("the network outer does not exist")
     });
 }

@@ -68,9 +68,10 @@ fn run(directory: &Path, script: &str) -> String {
     let mut command = Command::new("timeout");
     command.args([SCRIPT_SECONDS_MAX, "bash", "-eo", "pipefail", "-c", script]).current_dir(directory);
     let output = command.stdin(Stdio::null()).output().unwrap();
-    let [said, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
-    assert!(output.status.success(), "{script}\n{said}\n{errors}");
-    said
+    let [printed, errors] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
+    assert!(output.status.success(), "{script}\n{printed}\n{errors}");
+    printed
 }
 
 fn quoted(path: &Path) -> String {
@@ -234,8 +235,8 @@ fn package_runs_demo_on_clean_debian() {
         quoted(&debian_root("adduser,procps")),
         quoted(&packages.deb)
     );
-    let said = run(place.path(), &script);
-    assert_eq!(first_step(&said), "postroad node", "the root has no systemd");
+    let output = run(place.path(), &script);
+    assert_eq!(first_step(&output), "postroad node", "the root has no systemd");
 }
 
 #[test]
@@ -259,8 +260,8 @@ fn the_package_runs_a_node_as_its_own_user_from_install_to_purge() {
     host.run(&format!("systemd-run --unit first {first} node"));
     let invite = format!("{first} token create --role control --name ams-2 --advertise 127.0.0.1:9443");
     let join = host.until(&format!("{invite} | {INVITATION}"));
-    let said = host.run(&format!("SUDO_USER=kim {join}"));
-    host.run(first_step(&said).strip_prefix("sudo ").unwrap_or_else(|| panic!("{said}")));
+    let output = host.run(&format!("SUDO_USER=kim {join}"));
+    host.run(first_step(&output).strip_prefix("sudo ").unwrap_or_else(|| panic!("{output}")));
     host.until("postroad control promote ams-2 --authority /tmp/authority --passphrase-file <(echo four random words)");
     assert_eq!(host.run(&format!("stat -c %U /proc/{main}")), "postroad");
     let recover = "systemctl stop first postroad; postroad control recover --lost ams-1 --yes";
@@ -296,9 +297,9 @@ fn the_package_runs_a_node_as_its_own_user_from_install_to_purge() {
     host.run("systemctl start postroad");
     assert_eq!(state(), "enabled inactive");
 
-    let said = host.run("dpkg --purge postroad");
-    assert!(said.contains("Kept the keys and data in /var/lib/postroad."), "{said}");
-    assert!(said.contains("Kept /etc/systemd/system/postroad.service"), "{said}");
+    let output = host.run("dpkg --purge postroad");
+    assert!(output.contains("Kept the keys and data in /var/lib/postroad."), "{output}");
+    assert!(output.contains("Kept /etc/systemd/system/postroad.service"), "{output}");
     assert_eq!(host.run("test ! -e /etc/postroad; find /etc/systemd/system -type l -name postroad.service"), "");
     // The files that were kept are enough to restore the whole node.
     install();

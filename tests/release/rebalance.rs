@@ -26,12 +26,12 @@ fn relay_rebalance_retries_failed_move_immediately() {
     }
     let listen = free_address();
     let target = free_address();
-    hosts.say(AMS, &format!("link add db --from web-1={listen} --to db-1={target} --spread 1")).done();
+    hosts.cli(AMS, &format!("link add db --from web-1={listen} --to db-1={target} --spread 1")).done();
     let is_primary =
         |page: &Value, relay: &str| has(&page["assignment"], |row| row["relay"] == relay && row["role"] == "primary");
     hosts.until(WEB, "explain db", |page| is_primary(page, "ams-1"));
     let advertised = firewall(hosts.address(FRA).parse().unwrap(), Duration::ZERO, Arc::clone(&drops));
-    hosts.say(FRA, &format!("{} --advertise {advertised}", Hosts::join(&hosts.token("relay"), "fra-1"))).done();
+    hosts.cli(FRA, &format!("{} --advertise {advertised}", Hosts::join(&hosts.token("relay"), "fra-1"))).done();
     hosts.start(FRA);
 
     let is_due = |page: &Value| {
@@ -53,7 +53,7 @@ fn relay_rebalance_retries_failed_move_immediately() {
     });
     assert!(failed, "no move has failed: {}", hosts.log(WEB));
 
-    assert_eq!(hosts.say(AMS, "relay rebalance --dry-run").done()["retried"], json!([]));
+    assert_eq!(hosts.cli(AMS, "relay rebalance --dry-run").done()["retried"], json!([]));
     hosts.until(AMS, "relay rebalance", |result| result["retried"] == json!(["web-1"]));
     // An automatic retry would only happen after 5 min.
     assert!(holds_within(&hosts, WEB, "explain db", 100, |page| is_primary(page, "fra-1")), "{}", hosts.log(WEB));

@@ -115,8 +115,8 @@ impl Balanced<'_> {
         until("the session is closed", || {
             ((self.status)()["primary"] == "db-2" && nodes()[0]["rw"] == 0).then_some(())
         });
-        let said = writer.ask("INSERT INTO orders VALUES (2)");
-        assert!(said.contains("server closed the connection") || said.contains("reset by peer"), "{said}");
+        let output = writer.ask("INSERT INTO orders VALUES (2)");
+        assert!(output.contains("server closed the connection") || output.contains("reset by peer"), "{output}");
         assert_eq!(Psql::open(self.rw).ask("SELECT current_setting('tests.node')"), "db-2");
     }
 }
@@ -154,10 +154,10 @@ fn transaction_survives_reloads_of_node_with_database_behind_link() {
     hosts.configure(1, "[balancers]\norders = \"orders.toml\"\n");
     hosts.init_cluster();
     hosts.join_as(1, "web-1", "node");
-    hosts.say(0, &format!("link add primary --from web-1=127.0.0.1:{link} --to ams-1={}", cluster.address(0))).done();
+    hosts.cli(0, &format!("link add primary --from web-1=127.0.0.1:{link} --to ams-1={}", cluster.address(0))).done();
     let databases = format!("--to db-1=127.0.0.1:{link} --to db-2={}", cluster.address(1));
-    hosts.say(0, &format!("balancer add orders {databases} --on web-1")).done();
+    hosts.cli(0, &format!("balancer add orders {databases} --on web-1")).done();
     let status = &|| hosts.until(1, &format!("balancer status --admin 127.0.0.1:{admin}"), |_| true);
-    let reload = &|| _ = hosts.say(1, "node reload").done();
+    let reload = &|| _ = hosts.cli(1, "node reload").done();
     Balanced { cluster: &cluster, rw, ro, status, reload }.check();
 }

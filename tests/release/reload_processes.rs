@@ -52,19 +52,19 @@ fn replica_survives_binary_replacement_reload_and_worker_crash() {
     // The keeper must be able to start from a binary that has been unlinked.
     install(&hosts);
     fs::write(hosts.path("key"), "sesame").unwrap();
-    hosts.say(0, &format!("secret set key --file {}", hosts.path("key").display())).done();
+    hosts.cli(0, &format!("secret set key --file {}", hosts.path("key").display())).done();
     let add = format!(
         "workload add api --run {} --on fra-1 --on par-1 --failover slow --prove-after 1 --secret-file key=key \
          --health-command /bin/true --reload-signal HUP",
         hosts.path("api").display()
     );
-    hosts.say(0, &add).done();
-    hosts.say(0, "workload wait api --timeout 120").done();
+    hosts.cli(0, &add).done();
+    hosts.cli(0, "workload wait api --timeout 120").done();
     let epoch = epoch_at(&hosts, "first");
 
-    hosts.say(HOLDER, "node reload").done();
+    hosts.cli(HOLDER, "node reload").done();
     assert_eq!(epoch_at(&hosts, "reloaded"), epoch, "{}", hosts.log(HOLDER));
-    hosts.say(0, "workload reload api").done();
+    hosts.cli(0, "workload reload api").done();
     eventually("the new worker's signal has arrived", || output(&hosts).find(&format!("hangup in {epoch}")));
     assert!(!hosts.log(HOLDER).contains("cannot read a replica's state"), "{}", hosts.log(HOLDER));
 
@@ -73,6 +73,6 @@ fn replica_survives_binary_replacement_reload_and_worker_crash() {
     assert_eq!(epoch_at(&hosts, "restarted"), epoch, "{}", hosts.log(HOLDER));
 
     // The third worker can still stop the replica that the first worker started.
-    hosts.say(0, "workload stop api").done();
+    hosts.cli(0, "workload stop api").done();
     hosts.until(0, "workload show api", |api| api["status"]["state"] == "stopped");
 }

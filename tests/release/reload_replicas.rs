@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, thread, time::Duration};
 use postroad_test_support::{
     clients::eventually,
     containers::{ContainerSite, FRONT, PRIMARY, SITES, side_by_side},
-    engines::{EngineBed, engine::compose_tool, image::Image},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
     ports::free_port,
     releases::{NO_CONSOLE, Release, hosts_of, switch},
     workloads::{NAMES, SERVER, ask},
@@ -26,64 +26,64 @@ while [ ! -e /tmp/go ]; do sleep 0.1; done
 printf 'Content-Type: text/plain\\r\\n\\r\\nfinished'
 ";
 
-fn add(bed: &EngineBed, site: ContainerSite) {
-    let flags = format!("{} {} --failover slow --link db", site.source(bed, "web:1"), site.placement());
-    site.say(bed, "add", &flags).done();
-    site.say(bed, "wait", "--timeout 120").done();
-    assert_eq!(site.settled(bed), PRIMARY);
+fn add(env: &EngineEnv, site: ContainerSite) {
+    let flags = format!("{} {} --failover slow --link db", site.source(env, "web:1"), site.placement());
+    site.cli(env, "add", &flags).done();
+    site.cli(env, "wait", "--timeout 120").done();
+    assert_eq!(site.settled(env), PRIMARY);
 }
 
 /// Waits until the program of each site has reached its link again.
-fn reach_their_link(bed: &EngineBed) {
+fn reach_their_link(env: &EngineEnv) {
     for site in SITES {
-        let asked = || site.get(bed, "/asked").ok().and_then(|number| number.trim().parse::<u64>().ok());
-        bed.eventually(&format!("{} reaches its link", site.name), || asked().is_some());
+        let asked = || site.get(env, "/asked").ok().and_then(|number| number.trim().parse::<u64>().ok());
+        env.eventually(&format!("{} reaches its link", site.name), || asked().is_some());
         let before = asked();
-        bed.eventually(&format!("{} reaches its link again", site.name), || asked() > before);
+        env.eventually(&format!("{} reaches its link again", site.name), || asked() > before);
     }
 }
 
 #[test]
 fn containers_keep_requests_links_and_output_across_reloads() {
-    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::fleet()) else { return };
-    let engine = bed.engine(PRIMARY);
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::fleet()) else { return };
+    let engine = env.engine(PRIMARY);
     let database = "mkdir db; echo rows >db/index.html; busybox httpd -p 127.0.0.1:5432 -h db </dev/null &>db/log";
-    bed.engine(FRONT).run(database);
-    bed.hosts.say(FRONT, "link add db --from par-1=127.0.0.1:15432 --to ams-1=127.0.0.1:5432").done();
-    bed.load(&Image::web("web:1", "one").layer(&[("/www/cgi-bin/slow", SLOW)]).script(WEB));
-    side_by_side(&SITES, |site| add(&bed, *site));
-    reach_their_link(&bed);
-    let state = || SITES.map(|site| (site.epoch(&bed), site.get(&bed, "/lost")));
+    env.engine(FRONT).run(database);
+    env.hosts.cli(FRONT, "link add db --from par-1=127.0.0.1:15432 --to ams-1=127.0.0.1:5432").done();
+    env.load(&Image::web("web:1", "one").layer(&[("/www/cgi-bin/slow", SLOW)]).script(WEB));
+    side_by_side(&SITES, |site| add(&env, *site));
+    reach_their_link(&env);
+    let state = || SITES.map(|site| (site.epoch(&env), site.get(&env, "/lost")));
     let before = state();
 
-    let (requests, lost) = SITES[0].under_load(&bed, || {
-        bed.hosts.say(PRIMARY, "node reload").done();
-        reach_their_link(&bed);
+    let (requests, lost) = SITES[0].under_load(&env, || {
+        env.hosts.cli(PRIMARY, "node reload").done();
+        reach_their_link(&env);
         engine.hang();
-        bed.hosts.say(PRIMARY, "node reload").done();
-        reach_their_link(&bed);
+        env.hosts.cli(PRIMARY, "node reload").done();
+        reach_their_link(&env);
         engine.resume();
     });
-    assert!(requests > 0 && lost.is_empty(), "of {requests} requests, these were lost: {lost:?}\n{}", bed.logs());
+    assert!(requests > 0 && lost.is_empty(), "of {requests} requests, these were lost: {lost:?}\n{}", env.logs());
     assert_eq!(state(), before, "no replica has restarted, and no connection to the link has failed");
-    output_is_whole(&bed);
-    a_reload_waits_for_a_command(&bed);
+    output_is_whole(&env);
+    a_reload_waits_for_a_command(&env);
 
-    let epochs = SITES.map(|site| site.epoch(&bed));
-    kill_process(bed.hosts.worker(PRIMARY), Signal::KILL).unwrap();
-    bed.hosts.until(PRIMARY, "status", |status| status["process"]["restarts"] == 1);
-    reach_their_link(&bed);
-    assert_eq!(SITES.map(|site| site.epoch(&bed)), epochs, "the crash of a worker restarts no replica");
+    let epochs = SITES.map(|site| site.epoch(&env));
+    kill_process(env.hosts.worker(PRIMARY), Signal::KILL).unwrap();
+    env.hosts.until(PRIMARY, "status", |status| status["process"]["restarts"] == 1);
+    reach_their_link(&env);
+    assert_eq!(SITES.map(|site| site.epoch(&env)), epochs, "the crash of a worker restarts no replica");
 
-    a_stop_waits_for_a_request(&bed);
-    assert_eq!(bed.hosts.nodes[PRIMARY].take().unwrap().wait().unwrap().code(), Some(0));
+    a_stop_waits_for_a_request(&env);
+    assert_eq!(env.hosts.nodes[PRIMARY].take().unwrap().wait().unwrap().code(), Some(0));
 }
 
-fn output_is_whole(bed: &EngineBed) {
-    let last: u64 = SITES[0].get(bed, "/asked").ok().and_then(|number| number.trim().parse().ok()).unwrap_or(1);
+fn output_is_whole(env: &EngineEnv) {
+    let last: u64 = SITES[0].get(env, "/asked").ok().and_then(|number| number.trim().parse().ok()).unwrap_or(1);
     let mut numbers = Vec::new();
-    bed.eventually("the output has been copied", || {
-        let output = fs::read_to_string(bed.hosts.path("data-1/workloads/web.log")).unwrap();
+    env.eventually("the output has been copied", || {
+        let output = fs::read_to_string(env.hosts.path("data-1/workloads/web.log")).unwrap();
         let whole = output.split_inclusive('\n').filter_map(|line| line.strip_prefix("line ")?.strip_suffix('\n'));
         numbers = whole.map(|number| number.parse::<u64>().unwrap()).collect();
         numbers.last() >= Some(&last)
@@ -93,31 +93,31 @@ fn output_is_whole(bed: &EngineBed) {
     assert!(numbers.iter().copied().eq(1..=numbers.len() as u64), "{numbers:?}");
 }
 
-fn in_web(bed: &EngineBed, script: &str) {
-    let containers: Vec<Value> = SITES[0].containers(bed.engine(PRIMARY));
+fn in_web(env: &EngineEnv, script: &str) {
+    let containers: Vec<Value> = SITES[0].containers(env.engine(PRIMARY));
     let id = containers.iter().find(|container| container["State"] == "running").unwrap()["Id"].as_str().unwrap();
-    bed.engine(PRIMARY).run(&format!("docker exec {id} sh -c '{script}'"));
+    env.engine(PRIMARY).run(&format!("docker exec {id} sh -c '{script}'"));
 }
 
-fn a_reload_waits_for_a_command(bed: &EngineBed) {
-    let command = bed.hosts.begin(FRONT, "workload exec web --timeout 120 -- /www/cgi-bin/slow");
-    in_web(bed, "until [ -e /tmp/asked ]; do sleep 0.1; done");
-    let deferred = bed.hosts.say(PRIMARY, "node reload");
+fn a_reload_waits_for_a_command(env: &EngineEnv) {
+    let command = env.hosts.begin(FRONT, "workload exec web --timeout 120 -- /www/cgi-bin/slow");
+    in_web(env, "until [ -e /tmp/asked ]; do sleep 0.1; done");
+    let deferred = env.hosts.cli(PRIMARY, "node reload");
     assert!(deferred.text.contains("a command is using"), "{}", deferred.text);
     deferred.failed(1, "RELOAD_DEFERRED");
-    in_web(bed, "touch /tmp/go");
+    in_web(env, "touch /tmp/go");
     assert!(command.end().done().to_string().contains("finished"));
-    in_web(bed, "rm /tmp/asked /tmp/go");
+    in_web(env, "rm /tmp/asked /tmp/go");
 }
 
-fn a_stop_waits_for_a_request(bed: &EngineBed) {
+fn a_stop_waits_for_a_request(env: &EngineEnv) {
     thread::scope(|scope| {
-        let slow = scope.spawn(|| SITES[0].get(bed, "/cgi-bin/slow"));
-        in_web(bed, "until [ -e /tmp/asked ]; do sleep 0.1; done");
-        let node = bed.hosts.nodes[PRIMARY].as_ref().unwrap().id();
+        let slow = scope.spawn(|| SITES[0].get(env, "/cgi-bin/slow"));
+        in_web(env, "until [ -e /tmp/asked ]; do sleep 0.1; done");
+        let node = env.hosts.nodes[PRIMARY].as_ref().unwrap().id();
         kill_process(Pid::from_raw(node.cast_signed()).unwrap(), Signal::TERM).unwrap();
         thread::sleep(Duration::from_secs(1));
-        in_web(bed, "touch /tmp/go");
+        in_web(env, "touch /tmp/go");
         assert_eq!(slow.join().unwrap().as_deref(), Ok("finished"));
     });
 }
@@ -158,10 +158,10 @@ fn assert_replica_runs_on(release: Release) {
     let epoch = Some(eventually("the replica answers", || ask(port)));
 
     switch(&mut hosts, 1, Release::This);
-    hosts.say(1, "node reload").done();
+    hosts.cli(1, "node reload").done();
     // Wait longer than the keeper lets a replica run without a renewal.
     thread::sleep(Duration::from_secs(16));
     assert_eq!(ask(port), epoch, "{}", hosts.log(1));
-    hosts.say(0, "workload stop api").done();
+    hosts.cli(0, "workload stop api").done();
     eventually("its keeper has stopped it", || ask(port).is_none().then_some(()));
 }

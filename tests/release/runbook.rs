@@ -70,12 +70,12 @@ impl Runbook {
     #[track_caller]
     fn run(&mut self, host: usize, begins: &str, answers: &str) -> Value {
         let line = self.next(begins);
-        self.hosts.say(host, &format!("{line} {answers}")).done()
+        self.hosts.cli(host, &format!("{line} {answers}")).done()
     }
 
     /// Runs the join command that was printed with a token.
     fn join(&self, host: usize, token: &Value) -> CommandOutput {
-        self.hosts.say(host, &token["command"].as_str().unwrap().replace(" postroad ", " "))
+        self.hosts.cli(host, &token["command"].as_str().unwrap().replace(" postroad ", " "))
     }
 
     fn reinstall(&mut self, host: usize) {
@@ -86,12 +86,13 @@ impl Runbook {
     fn back_up(&mut self) {
         let passphrase = self.path("passphrase");
         let file = self.path("harbour.backup");
-        let answer = format!("--passphrase-file {passphrase}");
-        self.run(AMS, "backup", &answer);
+        let passphrase_flag = format!("--passphrase-file {passphrase}");
+        self.run(AMS, "backup", &passphrase_flag);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        self.hosts.say(AMS, &format!("backup {file} {answer}")).failed(3, "BACKUP_EXISTS");
-        self.hosts.say(AMS, "control restore-report").failed(3, "NOT_RESTORED");
-        let checked = self.run(AMS_2, "restore", &format!("{answer} --authority-passphrase-file {passphrase}"));
+        self.hosts.cli(AMS, &format!("backup {file} {passphrase_flag}")).failed(3, "BACKUP_EXISTS");
+        self.hosts.cli(AMS, "control restore-report").failed(3, "NOT_RESTORED");
+        let checked =
+            self.run(AMS_2, "restore", &format!("{passphrase_flag} --authority-passphrase-file {passphrase}"));
         assert_eq!([&checked["nodes"], &checked["links"], &checked["secrets"]], [4, 1, 1]);
 
         // The age program reads a passphrase only from a terminal.
@@ -113,7 +114,7 @@ impl Runbook {
         }
         let theirs = self.path("theirs");
         shell(&format!("age --recipient {public} --output {theirs} {}", self.path("nightly.json")));
-        self.hosts.say(AMS_2, &format!("restore {theirs} --check --identity {key}")).done();
+        self.hosts.cli(AMS_2, &format!("restore {theirs} --check --identity {key}")).done();
     }
 
     /// Returns the public key.
@@ -123,7 +124,7 @@ impl Runbook {
         let line = self.next("backup").replace("PUBLIC-KEY", &public);
         // Cron runs it every night.
         for _ in 0..if key == "backup.key" { 2 } else { 1 } {
-            self.hosts.say(host, &line).done();
+            self.hosts.cli(host, &line).done();
         }
         public
     }
@@ -137,11 +138,11 @@ impl Runbook {
         for damaged in [&good[..good.len() - 1], &good[..30], &altered[..], &[][..]] {
             fs::write(&bad, damaged).unwrap();
             let line = format!("restore {bad} --identity {} {rest}", self.path("backup.key"));
-            self.hosts.say(AMS, &line).failed(3, "BACKUP_DAMAGED");
+            self.hosts.cli(AMS, &line).failed(3, "BACKUP_DAMAGED");
         }
         let line =
             format!("restore {} --passphrase-file {} {rest}", self.path("harbour.backup"), self.path("new-password"));
-        self.hosts.say(AMS, &line).failed(3, "BACKUP_PASSPHRASE");
+        self.hosts.cli(AMS, &line).failed(3, "BACKUP_PASSPHRASE");
         assert!(!self.hosts.path("data-0").exists());
         let file = self.path("nightly.backup");
         let key = self.path("backup.key");
@@ -151,8 +152,9 @@ impl Runbook {
             checked.contains("ams-1 at 127.") && checked.contains("intact, and the authority was not"),
             "{checked}"
         );
-        let answer = format!("--authority-passphrase-file {}", self.path("passphrase"));
-        let as_other = self.hosts.say(AMS, &format!("restore {file} --identity {key} --name web-1 {answer} {rest}"));
+        let passphrase_flag = format!("--authority-passphrase-file {}", self.path("passphrase"));
+        let as_other =
+            self.hosts.cli(AMS, &format!("restore {file} --identity {key} --name web-1 {passphrase_flag} {rest}"));
         assert!(as_other.failed(3, "NAME_TAKEN").contains("--name ams-1"));
     }
 
@@ -179,7 +181,7 @@ impl Runbook {
     }
 
     fn reenrol(&mut self) {
-        self.hosts.say(AMS, "node re-enroll ams-1 --force").failed(3, "REENROLL_CONTROL");
+        self.hosts.cli(AMS, "node re-enroll ams-1 --force").failed(3, "REENROLL_CONTROL");
         let line = self.next("node re-enroll");
         let mut token = self.hosts.until(AMS, &line, |_| true);
         let minutes = (token["expires"].as_u64().unwrap() - postroad::output::format::now().0) / 60_000;
@@ -194,9 +196,9 @@ impl Runbook {
 
     fn replace_keys_of_nodes(&mut self) {
         eventually("a relay that works is refused", || {
-            (self.hosts.say(AMS, "relay re-enroll fra-1").json["error"]["code"] == "REENROLL_NOT_NEEDED").then_some(())
+            (self.hosts.cli(AMS, "relay re-enroll fra-1").json["error"]["code"] == "REENROLL_NOT_NEEDED").then_some(())
         });
-        let elsewhere = self.hosts.say(AMS, "relay re-enroll fra-1 --force --from 192.0.2.1").done();
+        let elsewhere = self.hosts.cli(AMS, "relay re-enroll fra-1 --force --from 192.0.2.1").done();
         assert!(self.join(FRA, &elsewhere).failed(3, "REENROLL_OTHER_HOST").contains("--from 127.0.0.1"));
         let token = self.run(AMS, "relay re-enroll", "");
         self.join(FRA, &token).done();
@@ -222,7 +224,7 @@ impl Runbook {
         self.run(AMS_2, "restore", "");
         let with_old =
             format!("restore {} --check --identity {}", self.path("rekeyed.backup"), self.path("backup.key"));
-        self.hosts.say(AMS_2, &with_old).failed(3, "BACKUP_PASSPHRASE");
+        self.hosts.cli(AMS_2, &with_old).failed(3, "BACKUP_PASSPHRASE");
     }
 
     fn replace_key_of_releases(&mut self) {
@@ -233,18 +235,18 @@ impl Runbook {
         let trust = |hosts: &Hosts, key: &str| hosts.configure(AMS_2, &format!("[update]\nkeys = [{key:?}]\n"));
         let verify = format!("update verify {}", archive.display());
         trust(&self.hosts, &old.public);
-        self.hosts.say(AMS_2, &verify).done();
+        self.hosts.cli(AMS_2, &verify).done();
 
         let made = self.run(AMS_2, "update keygen", "--no-passphrase");
         trust(&self.hosts, made["public_key"].as_str().unwrap());
         self.run(AMS_2, "node reload", "");
-        assert_eq!(self.hosts.say(AMS_2, &verify).json["error"]["code"], "RELEASE_KEY_UNKNOWN");
+        assert_eq!(self.hosts.cli(AMS_2, &verify).json["error"]["code"], "RELEASE_KEY_UNKNOWN");
         self.run(AMS_2, "update sign", "");
         assert_eq!(self.run(AMS_2, "update verify", "")["key"], made["key"]);
     }
 
     fn replace_token_of_console(&mut self) {
-        let old = self.hosts.say(AMS_2, "console --make-token ann").done();
+        let old = self.hosts.cli(AMS_2, "console --make-token ann").done();
         let file = old["file"].as_str().unwrap();
         let hash = fs::read_to_string(file).unwrap();
         shell(&self.next("sed").replace("/var/lib/postroad/console.tokens", file));
@@ -263,10 +265,10 @@ impl Runbook {
         let answers = format!("--passphrase-file {passphrase} --authority-passphrase-file {passphrase} --yes");
         let restore = format!("{} {answers}", self.next("restore"));
         // The restore is rejected, because two clusters could each run a replica of a strict workload.
-        self.hosts.say(SPARE, &restore).failed(3, "RECOVERY_REFUSED");
+        self.hosts.cli(SPARE, &restore).failed(3, "RECOVERY_REFUSED");
         assert!(!fs::exists(&new).unwrap());
         self.reinstall(AMS_2);
-        let restored = self.hosts.say(AMS_2, &restore).done();
+        let restored = self.hosts.cli(AMS_2, &restore).done();
         assert!(restored["fingerprint"].is_string() && restored["fingerprint"] != before, "{restored}");
         self.hosts.start(AMS_2);
 
@@ -281,7 +283,7 @@ impl Runbook {
         self.run(AMS_2, "control restore-report --accept", "");
         self.run(AMS_2, "backup", &format!("--passphrase-file {passphrase}"));
         let check = format!("restore {} --check --authority {new} {answers}", self.path("first.backup"));
-        assert_eq!(self.hosts.say(AMS_2, &check).done()["secrets"], 1);
+        assert_eq!(self.hosts.cli(AMS_2, &check).done()["secrets"], 1);
     }
 }
 
@@ -304,18 +306,18 @@ fn runbook_recovers_fleet_from_every_loss() {
     for (host, role, name, more) in
         [(FRA, "relay", "fra-1", &*relay), (WEB, "node", "web-1", ""), (DB, "node", "db-1", "")]
     {
-        book.hosts.say(host, &format!("{} {more}", Hosts::join(&book.hosts.token(role), name))).done();
+        book.hosts.cli(host, &format!("{} {more}", Hosts::join(&book.hosts.token(role), name))).done();
         book.hosts.start(host);
     }
     let target = echo_server();
     let [on_web, on_fra, later] = [(); 3].map(|()| free_address());
-    book.hosts.say(AMS, &format!("link add db --from web-1={on_web} --from fra-1={on_fra} --to db-1={target}")).done();
+    book.hosts.cli(AMS, &format!("link add db --from web-1={on_web} --from fra-1={on_fra} --to db-1={target}")).done();
     fs::write(book.path("new-password"), "another password\n").unwrap();
-    book.hosts.say(AMS, &format!("secret set db-password --file {}", book.path("passphrase"))).done();
+    book.hosts.cli(AMS, &format!("secret set db-password --file {}", book.path("passphrase"))).done();
     book.run(AMS, "diagnose --bundle", "");
     book.back_up();
 
-    book.hosts.say(AMS, &format!("link add later --from fra-1={later} --to db-1={target}")).done();
+    book.hosts.cli(AMS, &format!("link add later --from fra-1={later} --to db-1={target}")).done();
     Flow::open(later);
     book.reinstall(WEB);
     book.reinstall(AMS);
@@ -325,8 +327,8 @@ fn runbook_recovers_fleet_from_every_loss() {
     book.reenrol();
     let mut stolen = Flow::open(on_web);
 
-    book.hosts.say(AMS, "node remove web-1 --yes").failed(3, "NODE_HAS_LINKS");
-    let asked = book.hosts.say(AMS, "node remove web-1 --force").failed(3, "NOT_CONFIRMED");
+    book.hosts.cli(AMS, "node remove web-1 --yes").failed(3, "NODE_HAS_LINKS");
+    let asked = book.hosts.cli(AMS, "node remove web-1 --force").failed(3, "NOT_CONFIRMED");
     assert!(asked.contains("link db has one consumer less"), "{asked}");
     assert_eq!(book.run(AMS, "node remove", "--yes")["links"], serde_json::json!(["db"]));
     // The node stops automatically once it learns of its removal.
@@ -335,7 +337,7 @@ fn runbook_recovers_fleet_from_every_loss() {
     book.run(AMS, "secret set", "");
     let audit = book.run(AMS, "audit", "").to_string();
     assert!(audit.contains("forcibly removed and its certificates revoked; link db has one consumer less"), "{audit}");
-    let again = book.hosts.say(AMS, "node remove web-1 --force --yes").failed(3, "NODE_UNKNOWN");
+    let again = book.hosts.cli(AMS, "node remove web-1 --force --yes").failed(3, "NODE_UNKNOWN");
     assert!(again.contains(r#"\"web-1\" was removed"#), "{again}");
     for list in ["node list", "link list", "workload list"] {
         assert!(!book.run(AMS, list, "").to_string().contains("web-1"), "{list}");

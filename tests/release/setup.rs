@@ -51,19 +51,19 @@ fn one_server_grows_to_three_without_a_restart_of_its_workload() {
     datacenter.run("par-1", "for protocol in tcp udp; do iptables -A INPUT -p $protocol --dport 9443 -j DROP; done");
     let add = format!("postroad node add admin@fra-1 root@par-1 {UNATTENDED}");
     let closed = datacenter.attempt(LAPTOP, &add);
-    let said = closed.said();
-    println!("{said}");
-    assert!(closed.exit == Some(3) && said.contains("HOST_PORT_CLOSED"), "{said}");
-    let hint = said.split_once("HOST_PORT_CLOSED").unwrap().1;
+    let output = closed.printed();
+    println!("{output}");
+    assert!(closed.exit == Some(3) && output.contains("HOST_PORT_CLOSED"), "{output}");
+    let hint = output.split_once("HOST_PORT_CLOSED").unwrap().1;
     for (server, tool) in [("fra-1", "ufw allow"), ("par-1", "iptables -I")] {
         let advised = hint.lines().find_map(|line| line.split_once(&format!("On {server}, run: ")));
-        let (_, command) = advised.unwrap_or_else(|| panic!("no command for {server}: {said}"));
-        assert!(command.starts_with(tool), "{said}");
+        let (_, command) = advised.unwrap_or_else(|| panic!("no command for {server}: {output}"));
+        assert!(command.starts_with(tool), "{output}");
         datacenter.run(server, command);
     }
 
     let added = datacenter.attempt(LAPTOP, &format!("{add} --json"));
-    println!("{}", added.said());
+    println!("{}", added.printed());
     assert_eq!(added.exit, Some(0), "{}", datacenter.logs());
     let report = data(&added.output);
     let node = |name: &str| report["nodes"].as_array().unwrap().iter().find(|node| node["name"] == name).unwrap();
@@ -129,9 +129,9 @@ fn setup_supports_sudo_password_and_slow_jump_host() {
     assert_eq!(datacenter.attempt(LAPTOP, "grep -r tulip .config").exit, Some(1));
 
     let refused = datacenter.attempt(LAPTOP, "postroad --node ams-1 node list");
-    let said = refused.said();
-    assert!(refused.exit == Some(4) && said.contains("no terminal"), "{said}");
-    let (rule, rest) = said.split_once("add \"").unwrap().1.split_once("\" to ").unwrap();
+    let output = refused.printed();
+    assert!(refused.exit == Some(4) && output.contains("no terminal"), "{output}");
+    let (rule, rest) = output.split_once("add \"").unwrap().1.split_once("\" to ").unwrap();
     let file = rest.split_whitespace().next().unwrap();
     datacenter.run("ams-1", &format!("echo '{rule}' >{file}"));
     datacenter.run(LAPTOP, "postroad --node ams-1 node list");
@@ -141,6 +141,6 @@ fn setup_supports_sudo_password_and_slow_jump_host() {
     datacenter.run(LAPTOP, &format!("postroad setup harbour root@ams-1 root@fra-1 {UNATTENDED}"));
     // A different user gets a separate connection.
     let listed = datacenter.attempt(LAPTOP, "postroad --context dead,admin@ams-1 node list");
-    let said = listed.said();
-    assert!(listed.exit == Some(0) && said.contains("dead was slower to respond than admin@ams-1"), "{said}");
+    let output = listed.printed();
+    assert!(listed.exit == Some(0) && output.contains("dead was slower to respond than admin@ams-1"), "{output}");
 }

@@ -56,7 +56,7 @@ fn cluster() -> (Hosts, Key) {
         hosts.configure(host, &key.configuration());
     }
     hosts.init_cluster();
-    hosts.say(WEB, &Hosts::join(&hosts.token("node"), "web-1")).done();
+    hosts.cli(WEB, &Hosts::join(&hosts.token("node"), "web-1")).done();
     (hosts, key)
 }
 
@@ -81,7 +81,7 @@ fn bad_release_stops_at_first_node_and_hint_resolves_failure() {
     until_releases(&hosts, [RELEASE; 2]);
     let workers = [CONTROL, WEB].map(|host| hosts.worker(host));
     let start =
-        |archive: &Path| hosts.say(CONTROL, &format!("update start {} --observe 0s --wait 120s", archive.display()));
+        |archive: &Path| hosts.cli(CONTROL, &format!("update start {} --observe 0s --wait 120s", archive.display()));
 
     // Zeros would compress to a single part. Trailing bytes do not affect a binary.
     let program = small_program(&directory, NEXT);
@@ -102,10 +102,10 @@ fn bad_release_stops_at_first_node_and_hint_resolves_failure() {
     assert_eq!(fs::read_dir(&small_disk).unwrap().count(), 0);
 
     let fails_on_the_first_node = |archive: &Path, code: &str, reason: &str| {
-        let said = start(archive).failed(1, "UPDATE_FAILED");
-        assert!(["web-1", code, reason].iter().all(|word| said.contains(word)), "{said}\n{}", hosts.log(WEB));
-        assert_eq!([CONTROL, WEB].map(|host| hosts.worker(host)), workers, "{said}");
-        assert_eq!(programs_in(&hosts.path(&format!("data-{CONTROL}/releases"))), 0, "{said}");
+        let output = start(archive).failed(1, "UPDATE_FAILED");
+        assert!(["web-1", code, reason].iter().all(|word| output.contains(word)), "{output}\n{}", hosts.log(WEB));
+        assert_eq!([CONTROL, WEB].map(|host| hosts.worker(host)), workers, "{output}");
+        assert_eq!(programs_in(&hosts.path(&format!("data-{CONTROL}/releases"))), 0, "{output}");
     };
     let broken = key.pack(&directory, NEXT, ARCH, &script(&directory, "echo no libc >&2; exit 127"));
     fails_on_the_first_node(&broken, "RELEASE_NOT_STARTING", "no libc");
@@ -115,7 +115,7 @@ fn bad_release_stops_at_first_node_and_hint_resolves_failure() {
     fails_on_the_first_node(&good(), "RELEASE_NO_SPACE", "free");
 
     fs::remove_file(small_disk.join("other")).unwrap();
-    let retried = hosts.say(CONTROL, "update retry");
+    let retried = hosts.cli(CONTROL, "update retry");
     assert_eq!(retried.exit, 0, "{}", retried.text);
     hosts.until(CONTROL, "update status", |status| status["run"]["state"] == "finished");
     until_releases(&hosts, [NEXT; 2]);
@@ -135,7 +135,7 @@ fn update_is_reapplied_to_reverted_node_then_restored_paused_abandoned_confirmed
     let start = format!("update start {archive} --observe 0s --wait 5min");
     hosts.start(WEB);
     until_releases(&hosts, [RELEASE; 2]);
-    hosts.say(CONTROL, &start).done();
+    hosts.cli(CONTROL, &start).done();
 
     hosts.signal(WEB, Signal::TERM);
     fs::remove_dir_all(hosts.path("data-1/releases")).unwrap();
@@ -144,31 +144,31 @@ fn update_is_reapplied_to_reverted_node_then_restored_paused_abandoned_confirmed
         let problems = status["problems"].to_string();
         problems.contains("UPDATE_NODE_BEHIND") && problems.contains("since the update to 0.5.1: web-1")
     });
-    hosts.say(CONTROL, &start).done();
+    hosts.cli(CONTROL, &start).done();
     until_releases(&hosts, [NEXT; 2]);
 
-    hosts.say(CONTROL, "update restore").failed(3, "NOT_CONFIRMED");
-    assert_eq!(hosts.say(CONTROL, "update restore --yes --wait 5min").done()["run"]["state"], "finished");
+    hosts.cli(CONTROL, "update restore").failed(3, "NOT_CONFIRMED");
+    assert_eq!(hosts.cli(CONTROL, "update restore --yes --wait 5min").done()["run"]["state"], "finished");
     until_releases(&hosts, [RELEASE; 2]);
     for verb in ["restore --yes", "retry"] {
-        let again = hosts.say(CONTROL, &format!("update {verb}"));
+        let again = hosts.cli(CONTROL, &format!("update {verb}"));
         assert!(again.exit == 0 && again.json["warnings"].to_string().contains("nothing changed"), "{again:?}");
     }
-    hosts.say(CONTROL, "update confirm --yes").failed(3, "UPDATE_NONE");
+    hosts.cli(CONTROL, "update confirm --yes").failed(3, "UPDATE_NONE");
 
     // The first node is observed for longer than this test lasts.
-    hosts.say(CONTROL, &format!("update start {archive} --observe 1h --no-wait")).done();
-    hosts.say(CONTROL, "update confirm --yes").failed(3, "UPDATE_UNDER_WAY");
+    hosts.cli(CONTROL, &format!("update start {archive} --observe 1h --no-wait")).done();
+    hosts.cli(CONTROL, "update confirm --yes").failed(3, "UPDATE_UNDER_WAY");
     hosts.until(CONTROL, "update status", |status| status["run"]["nodes"][0]["phase"] == "observing");
     hosts.until(CONTROL, "status", |status| {
         status["update"].as_str().is_some_and(|update| update.ends_with("web-1 observing"))
     });
-    assert_eq!(hosts.say(CONTROL, "update pause").done()["run"]["state"], "paused");
+    assert_eq!(hosts.cli(CONTROL, "update pause").done()["run"]["state"], "paused");
     let abandoned = hosts.command(CONTROL, &["update", "abandon", "--yes"]).output().unwrap();
-    let said = String::from_utf8_lossy(&abandoned.stdout);
-    assert!(said.contains("is abandoned: 0 of 2 nodes done; the new release is running on web-1"), "{abandoned:?}");
-    assert_eq!(hosts.say(CONTROL, "update confirm --yes").done()["level"], postroad_core::level::Level::NEWEST.0);
-    hosts.say(CONTROL, "update restore --yes").failed(3, "UPDATE_FINAL");
-    let audit = hosts.say(CONTROL, "audit").done().to_string();
+    let output = String::from_utf8_lossy(&abandoned.stdout);
+    assert!(output.contains("is abandoned: 0 of 2 nodes done; the new release is running on web-1"), "{abandoned:?}");
+    assert_eq!(hosts.cli(CONTROL, "update confirm --yes").done()["level"], postroad_core::level::Level::NEWEST.0);
+    hosts.cli(CONTROL, "update restore --yes").failed(3, "UPDATE_FINAL");
+    let audit = hosts.cli(CONTROL, "audit").done().to_string();
     assert!(["has finished", "was abandoned", "was confirmed"].iter().all(|line| audit.contains(line)), "{audit}");
 }

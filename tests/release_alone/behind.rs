@@ -19,12 +19,12 @@ fn status_reports_node_that_no_longer_applies_snapshots() {
     hosts.join_as(1, "web-1", "node");
     let link = free_address();
     let echo = echo_server();
-    hosts.say(0, &format!("link add sql --from web-1={link} --to ams-1={echo}")).done();
+    hosts.cli(0, &format!("link add sql --from web-1={link} --to ams-1={echo}")).done();
     switch(&mut hosts, 0, Release::This);
     Flow::open(link);
 
     hosts.until(0, &format!("health server add shop --address {echo} --route shop"), |_| true);
-    hosts.say(0, "link remove sql").done();
+    hosts.cli(0, "link remove sql").done();
     hosts.until(0, "status", |status| lagging(status) == ["node web-1"]);
 
     switch(&mut hosts, 1, Release::This);

@@ -65,7 +65,7 @@ impl Drop for Spinner {
 }
 
 /// Sends numbered messages on one connection until `is_over` is set, and checks their echoes and the end of file.
-fn talk(link: SocketAddr, bytes: usize, is_over: &Arc<AtomicBool>) -> JoinHandle<()> {
+fn exchange_messages(link: SocketAddr, bytes: usize, is_over: &Arc<AtomicBool>) -> JoinHandle<()> {
     let message = move |number: u64| number.to_be_bytes().repeat(bytes / 8);
     let mut reading = TcpStream::connect(link).unwrap();
     reading.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -95,7 +95,7 @@ fn talk(link: SocketAddr, bytes: usize, is_over: &Arc<AtomicBool>) -> JoinHandle
 }
 
 /// For each host, the number of closed sessions, reconnects to its relay, and worker restarts.
-fn mishaps(hosts: &Hosts) -> Vec<(usize, u64, u64)> {
+fn disruptions(hosts: &Hosts) -> Vec<(usize, u64, u64)> {
     let of_host = |host: usize| {
         let status = hosts.until(host, "status", |_| true);
         let reconnects = &status["relay_service"]["reconnects"];
@@ -129,8 +129,8 @@ fn cpu_saturation_does_not_disrupt_flows_sessions_or_strict_replica() {
          --health /up --health-interval 5 --prove-after 1",
         hosts.path("api").display()
     );
-    hosts.say(0, &add).done();
-    hosts.say(0, "workload wait api --timeout 120").done();
+    hosts.cli(0, &add).done();
+    hosts.cli(0, "workload wait api --timeout 120").done();
     let began = eventually("the replica answers", || ask(port));
 
     let is_over = Arc::new(AtomicBool::new(false));
@@ -139,9 +139,9 @@ fn cpu_saturation_does_not_disrupt_flows_sessions_or_strict_replica() {
     for (host, from) in NAMES.iter().enumerate() {
         let link = free_address();
         let to = NAMES[(host + 1) % NAMES.len()];
-        hosts.say(0, &format!("link add echo-{host} --from {from}={link} --to {to}={target}")).done();
+        hosts.cli(0, &format!("link add echo-{host} --from {from}={link} --to {to}={target}")).done();
         Flow::open(link);
-        flows.extend(MESSAGE_BYTES.map(|bytes| talk(link, bytes, &is_over)));
+        flows.extend(MESSAGE_BYTES.map(|bytes| exchange_messages(link, bytes, &is_over)));
     }
     for host in 0..NAMES.len() {
         hosts.until(host, "status", |status| {
@@ -150,7 +150,7 @@ fn cpu_saturation_does_not_disrupt_flows_sessions_or_strict_replica() {
             has_sessions && status["flows"]["lanes"]["sent_bytes"].as_u64() > Some(0)
         });
     }
-    let before = mishaps(hosts);
+    let before = disruptions(hosts);
 
     let cores = thread::available_parallelism().unwrap().get();
     let mut spinners: Vec<Spinner> = (0..cores * SPINNERS_PER_CORE).map(|_| Spinner::start()).collect();
@@ -165,5 +165,5 @@ fn cpu_saturation_does_not_disrupt_flows_sessions_or_strict_replica() {
     let broken = flows.into_iter().map(JoinHandle::join).filter(Result::is_err).count();
     assert_eq!(broken, 0, "flows have broken\n{}", logs(hosts));
     assert_eq!(ask(port), Some(began), "the replica was stopped\n{}", logs(hosts));
-    assert_eq!(mishaps(hosts), before, "{}", logs(hosts));
+    assert_eq!(disruptions(hosts), before, "{}", logs(hosts));
 }

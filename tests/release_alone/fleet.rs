@@ -142,10 +142,10 @@ impl UpgradedFleet {
         change(format!("workload set api --env ROUND={round}"));
         // The balancers share the new primary's epoch through the log.
         for (index, database) in self.databases.iter().enumerate() {
-            let mut says = database.says.lock().unwrap();
+            let mut state = database.state.lock().unwrap();
             let role = if index == round % 2 { "PRIMARY" } else { "SECONDARY" };
-            role.clone_into(&mut says.role);
-            says.epoch = round as u64 + 1;
+            role.clone_into(&mut state.role);
+            state.epoch = round as u64 + 1;
         }
 
         for listener in &listeners {
@@ -162,7 +162,7 @@ impl UpgradedFleet {
             if leader == control + 1 {
                 return Some(());
             }
-            self.hosts.say(control, "control step-down");
+            self.hosts.cli(control, "control step-down");
             None
         });
     }

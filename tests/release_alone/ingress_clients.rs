@@ -11,7 +11,7 @@ use std::{
 
 use postroad_test_support::{
     clients::eventually,
-    site::{Answer, IngressSite},
+    site::{CurlResponse, IngressSite},
 };
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -65,12 +65,12 @@ fn an_idle_connection_holds_little_memory() {
         python.args(["-c", IDLE_CLIENTS]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut clients = python.spawn().unwrap();
         let mut orders = clients.stdin.take().unwrap();
-        let mut said = BufReader::new(clients.stdout.take().unwrap()).lines();
+        let mut output = BufReader::new(clients.stdout.take().unwrap()).lines();
         let port = if scheme == "https" { site.secure } else { site.plain };
         let mut open = |batches| {
             for _ in 0..batches {
                 writeln!(orders, "{BATCH} {port} {protocol} {scheme}").unwrap();
-                assert_eq!(said.next().unwrap().unwrap(), "done");
+                assert_eq!(output.next().unwrap().unwrap(), "done");
             }
             kibibytes(&site)
         };
@@ -127,13 +127,13 @@ fn node_at_connection_limit_returns_503_until_idle_connections_time_out() {
     };
     site.add("site", &["http://*"]);
     let mut open = vec![site.send(2, ""), site.send(3, GET), site.send(4, GET), site.get_over_http2("/")];
-    assert_eq!(Answer::read(&mut site.send(5, GET)).status(), 503);
+    assert_eq!(CurlResponse::read(&mut site.send(5, GET)).status(), 503);
     for tcp in &mut open {
         tcp.read_to_end(&mut Vec::new()).expect("the node closes an idle connection");
     }
-    eventually("there is room again", || (Answer::read(&mut site.send(5, GET)).status() == 200).then_some(()));
+    eventually("there is room again", || (CurlResponse::read(&mut site.send(5, GET)).status() == 200).then_some(()));
 
     // A client that only reads after it has sent its whole request must not get a connection reset.
     let large = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 20000000\r\n\r\n".to_owned() + &"x".repeat(20_000_000);
-    assert_eq!(Answer::read(&mut site.send(6, large)).status(), 413);
+    assert_eq!(CurlResponse::read(&mut site.send(6, large)).status(), 413);
 }

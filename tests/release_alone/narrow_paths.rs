@@ -93,9 +93,9 @@ fn message(number: usize) -> String {
 
 #[track_caller]
 fn expect(redis: &mut TcpStream, wanted: &str) {
-    let mut answer = vec![0; wanted.len()];
-    redis.read_exact(&mut answer).unwrap();
-    assert_eq!(String::from_utf8_lossy(&answer), wanted);
+    let mut response = vec![0; wanted.len()];
+    redis.read_exact(&mut response).unwrap();
+    assert_eq!(String::from_utf8_lossy(&response), wanted);
 }
 
 fn start_server(fleet: &NarrowFleet, port: u16, program: &str, arguments: &[&str]) -> Process {

@@ -18,7 +18,7 @@ fn nodes_that_are_upgraded_without_a_control_plane_keep_their_links() {
             hosts.join_as(host, name, role);
         }
         let link = free_address();
-        hosts.say(0, &format!("link add sql --from web-1={link} --to db-1={}", echo_server())).done();
+        hosts.cli(0, &format!("link add sql --from web-1={link} --to db-1={}", echo_server())).done();
         Flow::open(link);
         hosts.until(1, "status", |status| status["relay_service"]["registrations"] == 1);
 

@@ -17,14 +17,14 @@ fn an_upgrade_moves_a_link_from_the_local_relay_to_a_far_remote_one() {
     let mut hosts = hosts_of(Release::Second, 4);
     hosts.init_cluster();
     let far = firewall(hosts.address(FRA).parse().unwrap(), Duration::from_millis(50), Arc::default());
-    hosts.say(FRA, &format!("{} --advertise {far}", Hosts::join(&hosts.token("relay"), "fra-1"))).done();
+    hosts.cli(FRA, &format!("{} --advertise {far}", Hosts::join(&hosts.token("relay"), "fra-1"))).done();
     hosts.start(FRA);
     for (host, name) in [(WEB, "web-1"), (DB, "db-1")] {
         hosts.join_as(host, name, "node");
     }
     hosts.until(AMS, "status", |status| status["relays"]["ready"] == 2);
     let link = free_address();
-    hosts.say(AMS, &format!("link add db --from web-1={link} --to db-1={} --spread 1", echo_server())).done();
+    hosts.cli(AMS, &format!("link add db --from web-1={link} --to db-1={} --spread 1", echo_server())).done();
     // The flow is on this relay, and both relays are measured paths.
     let is_on = |status: &Value, relay: &str| {
         has(&status["circuits"], |circuit| {

@@ -50,7 +50,7 @@ fn assert_behind(fleet: &UpgradedFleet, control: usize, behind: &[usize]) {
     });
     assert!(list["level"].as_u64() < highest_level(&list), "{list}");
     if !behind.is_empty() {
-        let refusal = fleet.hosts.say(control, RAISE).failed(3, "LEVEL_TOO_LOW");
+        let refusal = fleet.hosts.cli(control, RAISE).failed(3, "LEVEL_TOO_LOW");
         assert!(behind.iter().all(|host| refusal.contains(NAMES[*host])), "{refusal}");
     }
 }
@@ -61,7 +61,7 @@ pub(crate) fn reports_unreadable_data(log: &str) -> bool {
 }
 
 /// Rolls back one node of the upgraded cluster, checks that it works, and upgrades it again.
-fn go_back(fleet: &mut UpgradedFleet, host: usize) {
+fn roll_back_node(fleet: &mut UpgradedFleet, host: usize) {
     assert_behind(fleet, 2, &[]);
     change_release(fleet, host, Release::Second);
     assert_behind(fleet, 2, &[host]);
@@ -80,8 +80,8 @@ fn assert_cannot_go_back(hosts: &mut Hosts, host: usize) {
     let child = hosts.nodes[host].insert(child);
     eventually("the second release refuses the data", || child.try_wait().unwrap());
     let output = hosts.nodes[host].take().unwrap().wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(!output.status.success() && said.contains("STORE_FOREIGN_FILE"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(!output.status.success() && printed.contains("STORE_FOREIGN_FILE"), "{printed}");
     hosts.programs[host] = Release::This.program();
 }
 
@@ -96,7 +96,7 @@ fn raise_level(mut fleet: UpgradedFleet) {
     fleet.hosts.until(0, "workload set api --prove-after 1", |_| true);
     fleet.change_everything(1);
     assert!(flow.echoes());
-    let list = fleet.hosts.say(2, "node list").done();
+    let list = fleet.hosts.cli(2, "node list").done();
     assert_eq!((&list["level"], highest_level(&list)), (&raised["level"], raised["level"].as_u64()));
 
     for host in 0..NAMES.len() {
@@ -118,7 +118,7 @@ fn control_nodes_are_upgraded_first_and_one_rolls_back() {
     change_release(&mut fleet, WEB, Release::This);
     fleet.change_everything(0);
     change_release(&mut fleet, DB, Release::This);
-    go_back(&mut fleet, 0);
+    roll_back_node(&mut fleet, 0);
     raise_level(fleet);
 }
 
@@ -129,7 +129,7 @@ fn control_nodes_are_upgraded_last_and_plain_node_rolls_back() {
     fleet.change_everything(0);
     change_release(&mut fleet, WEB, Release::This);
     upgrade_controls(&mut fleet);
-    go_back(&mut fleet, WEB);
+    roll_back_node(&mut fleet, WEB);
     raise_level(fleet);
 }
 

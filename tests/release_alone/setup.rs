@@ -28,9 +28,9 @@ fn median_ms(datacenter: &Datacenter, at: &str, command: &str) -> u64 {
 fn two_commands_create_site_that_survives_server_loss() {
     let Some(datacenter) = Datacenter::start(3) else { return };
     let began = Instant::now();
-    let said = datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED} 2>&1"));
+    let output = datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED} 2>&1"));
     print_figure(&format!("setup of three servers: {:.1} s", began.elapsed().as_secs_f64()));
-    println!("{said}");
+    println!("{output}");
     // `setup` waited until everything was ready, so no retries are needed here.
     println!("{}", datacenter.run(LAPTOP, &format!("{ADD} --yes 2>&1")));
     for server in datacenter.servers() {

@@ -47,13 +47,13 @@ impl Load {
         Self { child, log }
     }
 
-    fn said(&self) -> String {
+    fn printed(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
     }
 
     #[track_caller]
     fn assert_runs(&mut self) {
-        assert_eq!(self.child.try_wait().unwrap(), None, "{}", self.said());
+        assert_eq!(self.child.try_wait().unwrap(), None, "{}", self.printed());
     }
 
     #[track_caller]
@@ -62,8 +62,8 @@ impl Load {
         while self.child.try_wait().unwrap().is_none() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(100));
         }
-        assert!(self.child.try_wait().unwrap().is_some_and(|status| status.success()), "{}", self.said());
-        self.said()
+        assert!(self.child.try_wait().unwrap().is_some_and(|status| status.success()), "{}", self.printed());
+        self.printed()
     }
 }
 
@@ -98,7 +98,7 @@ fn until_all_run(hosts: &Hosts, release: &str) {
 /// Creates a link to `target` on `db-1`, and returns the address at which `web-1` listens.
 fn link(hosts: &Hosts, name: &str, target: &str) -> SocketAddr {
     let from = free_address();
-    hosts.say(0, &format!("link add {name} --from web-1={from} --to db-1={target}")).done();
+    hosts.cli(0, &format!("link add {name} --from web-1={from} --to db-1={target}")).done();
     eventually("the link listens", || TcpStream::connect(from).ok());
     from
 }
@@ -107,12 +107,12 @@ fn link(hosts: &Hosts, name: &str, target: &str) -> SocketAddr {
 fn until_run(hosts: &Hosts, wanted: impl Fn(&serde_json::Value) -> bool) {
     let deadline = Instant::now() + RUN_TIMEOUT;
     loop {
-        let said = hosts.say(1, "update status");
-        let run = &said.json["data"]["run"];
+        let output = hosts.cli(1, "update status");
+        let run = &output.json["data"]["run"];
         if wanted(run) {
             return;
         }
-        assert!(run["state"] != "failed" && Instant::now() < deadline, "{}", said.text);
+        assert!(run["state"] != "failed" && Instant::now() < deadline, "{}", output.text);
         thread::sleep(Duration::from_millis(500));
     }
 }
@@ -175,11 +175,11 @@ fn fleet_updates_and_rolls_back_under_load_even_if_uploading_node_dies() {
         eventually("both go on", || (transactions() > before.0 && size(&copy) > before.1).then_some(()));
         benchmark.assert_runs();
         backup.assert_runs();
-        assert_eq!(clients(), sessions, "{}", benchmark.said());
+        assert_eq!(clients(), sessions, "{}", benchmark.printed());
     };
 
     let began = Instant::now();
-    hosts.say(0, &format!("update start {} --observe 5s --no-wait", archive.display())).done();
+    hosts.cli(0, &format!("update start {} --observe 5s --no-wait", archive.display())).done();
     println!("the archive of {} bytes is on the control nodes after {:?}", size(&archive), began.elapsed());
     // The archive was uploaded only to this node, which is the leader.
     hosts.signal(0, Signal::KILL);
@@ -191,7 +191,7 @@ fn fleet_updates_and_rolls_back_under_load_even_if_uploading_node_dies() {
     assert_undisturbed();
 
     until_run(&hosts, |run| run["state"] == "finished");
-    hosts.say(1, "update restore --yes --no-wait").done();
+    hosts.cli(1, "update restore --yes --no-wait").done();
     until_run(&hosts, |run| run["state"] == "finished");
     until_all_run(&hosts, RELEASE);
     println!("the fleet is restored after {:?}, with {} transactions", began.elapsed(), transactions());
@@ -222,6 +222,6 @@ fn signs_release_with_key_encrypted_by_minisign() {
     let archive = archive.display();
     let key = key.display();
     let passphrase = passphrase.display();
-    hosts.say(0, &format!("update sign {archive} --key {key} --passphrase-file {passphrase}")).done();
+    hosts.cli(0, &format!("update sign {archive} --key {key} --passphrase-file {passphrase}")).done();
     shell(&format!("minisign -V -H -p theirs.pub -m {archive}"));
 }

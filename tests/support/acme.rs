@@ -159,7 +159,7 @@ impl AcmeSite {
     /// Enables the ingress on another running host.
     pub fn open_ingress(&self, host: usize) {
         configure_ingress(&self.hosts, host, &self.ports);
-        self.hosts.say(host, "node reload").done();
+        self.hosts.cli(host, "node reload").done();
     }
 
     fn file(&self, name: &str) -> String {

@@ -8,12 +8,12 @@ pub fn run(command: &mut Command) -> String {
     // The test harness names each thread after its test.
     let test = thread::current().name().expect("a test's own thread").to_owned();
     let output = command.args(["--exact", &test, "--nocapture"]).output().unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     // A filter that matches no test also exits successfully.
-    assert!(output.status.success() && said.contains("ok. 1 passed"), "{said}");
+    assert!(output.status.success() && printed.contains("ok. 1 passed"), "{printed}");
     // Repeat the skip notices. Otherwise a test that the child process skipped would appear to have passed.
-    for (_, reason) in said.lines().filter_map(|line| line.split_once(&format!("skipped {test}: "))) {
+    for (_, reason) in printed.lines().filter_map(|line| line.split_once(&format!("skipped {test}: "))) {
         super::skip::note(reason);
     }
-    said
+    printed
 }

@@ -111,8 +111,8 @@ impl Balancer {
 
     fn try_status(&self) -> Option<Value> {
         let output = self.ask(&["--json"]);
-        let answer: Value = serde_json::from_slice(&output.stdout).ok()?;
-        output.status.success().then(|| answer["data"].clone())
+        let response: Value = serde_json::from_slice(&output.stdout).ok()?;
+        output.status.success().then(|| response["data"].clone())
     }
 
     /// Runs `postroad balancer status`.

@@ -65,8 +65,8 @@ impl Browser {
         ];
         let options = json!({ "goog:chromeOptions": { "args": arguments }, "goog:loggingPrefs": { "browser": "ALL" } });
         let made = browser.call("POST", "/session", &json!({ "capabilities": { "alwaysMatch": options } }));
-        let said = || std::fs::read_to_string(&log).unwrap_or_default();
-        let session = made["sessionId"].as_str().unwrap_or_else(|| panic!("no session: {made}\n{}", said()));
+        let output = || std::fs::read_to_string(&log).unwrap_or_default();
+        let session = made["sessionId"].as_str().unwrap_or_else(|| panic!("no session: {made}\n{}", output()));
         session.clone_into(&mut browser.session);
         browser
     }
@@ -82,9 +82,9 @@ impl Browser {
              Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
         )
         .unwrap();
-        let answer = body_of(&mut BufReader::new(stream));
-        let mut value: Value = serde_json::from_slice(&answer)
-            .unwrap_or_else(|error| panic!("{path}: {error}: {}", String::from_utf8_lossy(&answer)));
+        let response = body_of(&mut BufReader::new(stream));
+        let mut value: Value = serde_json::from_slice(&response)
+            .unwrap_or_else(|error| panic!("{path}: {error}: {}", String::from_utf8_lossy(&response)));
         value["value"].take()
     }
 
@@ -94,7 +94,7 @@ impl Browser {
         value
     }
 
-    fn tell(&self, command: &str, parameters: &Value) {
+    fn send_cdp(&self, command: &str, parameters: &Value) {
         self.ask("POST", "/goog/cdp/execute", &json!({ "cmd": command, "params": parameters }));
     }
 
@@ -102,15 +102,15 @@ impl Browser {
     pub fn mode(&mut self, mode: Mode) {
         let scheme = if mode.dark { "dark" } else { "light" };
         let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
-        self.tell("Emulation.setEmulatedMedia", &features);
+        self.send_cdp("Emulation.setEmulatedMedia", &features);
         let metrics = json!({
             "width": mode.width, "height": mode.height, "deviceScaleFactor": 1, "mobile": mode.width < 600,
         });
-        self.tell("Emulation.setDeviceMetricsOverride", &metrics);
+        self.send_cdp("Emulation.setDeviceMetricsOverride", &metrics);
     }
 
     pub fn trust_any_certificate(&mut self) {
-        self.tell("Security.setIgnoreCertificateErrors", &json!({ "ignore": true }));
+        self.send_cdp("Security.setIgnoreCertificateErrors", &json!({ "ignore": true }));
     }
 
     pub fn open(&mut self, address: &str) {
@@ -154,7 +154,7 @@ impl Browser {
     }
 
     /// The browser's errors since the last call.
-    pub fn complaints(&mut self) -> Vec<String> {
+    pub fn take_errors(&mut self) -> Vec<String> {
         let log = self.ask("POST", "/se/log", &json!({ "type": "browser" }));
         let severe = log.as_array().unwrap().iter().filter(|entry| entry["level"] == "SEVERE");
         severe.map(|entry| entry["message"].as_str().unwrap_or_default().to_owned()).collect()
@@ -162,18 +162,18 @@ impl Browser {
 
     /// Enables or disables JavaScript.
     pub fn scripts(&mut self, run: bool) {
-        self.tell("Emulation.setScriptExecutionDisabled", &json!({ "value": !run }));
+        self.send_cdp("Emulation.setScriptExecutionDisabled", &json!({ "value": !run }));
     }
 
     /// A screenshot, as a PNG.
-    pub fn picture_bytes(&mut self) -> Vec<u8> {
-        let picture = self.ask("GET", "/screenshot", &Value::Null);
-        decoded(picture.as_str().unwrap())
+    pub fn screenshot_png(&mut self) -> Vec<u8> {
+        let encoded = self.ask("GET", "/screenshot", &Value::Null);
+        decoded(encoded.as_str().unwrap())
     }
 
     /// Saves a screenshot for manual inspection.
-    pub fn picture(&mut self, path: &Path) {
-        std::fs::write(path, self.picture_bytes()).unwrap();
+    pub fn write_screenshot(&mut self, path: &Path) {
+        std::fs::write(path, self.screenshot_png()).unwrap();
     }
 }
 

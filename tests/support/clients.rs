@@ -63,10 +63,10 @@ pub fn until_closed(link: SocketAddr) {
 
 /// Requests `/` from a web server and parses the response body as a number.
 pub fn number_at(address: SocketAddr) -> Option<u64> {
-    let mut answer = String::new();
+    let mut response = String::new();
     let request = b"GET / HTTP/1.1\r\nHost: example.org\r\nConnection: close\r\n\r\n";
-    send(address, request)?.read_to_string(&mut answer).ok()?;
-    answer.split_once("\r\n\r\n").filter(|(head, _)| head.contains(" 200 "))?.1.parse().ok()
+    send(address, request)?.read_to_string(&mut response).ok()?;
+    response.split_once("\r\n\r\n").filter(|(head, _)| head.contains(" 200 "))?.1.parse().ok()
 }
 
 /// The id of the database node to which a balancer routes a new connection.

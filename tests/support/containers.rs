@@ -1,4 +1,4 @@
-//! Web servers of the three container workload kinds, running on an `EngineBed`. The tests and the benchmark share
+//! Web servers of the three container workload kinds, running on an `EngineEnv`. The tests and the benchmark share
 //! them. Commands and clients run on host 0, and replicas run on the other two hosts.
 
 use std::{fs, panic::resume_unwind, thread, time::Duration};
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{
     deploys::{Client, get},
-    engines::{EngineBed, engine::Engine},
+    engines::{EngineEnv, engine::Engine},
     hosts::CommandOutput,
 };
 
@@ -50,13 +50,13 @@ pub fn side_by_side<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync
 
 impl ContainerSite {
     /// Runs `workload VERB NAME FLAGS`.
-    pub fn say(self, bed: &EngineBed, verb: &str, flags: &str) -> CommandOutput {
-        let mut said = bed.hosts.say(FRONT, &format!("workload {verb} {} {flags}", self.name));
-        assert!(!said.text.contains(PASSWORD), "{verb} shows a password: {}", said.text);
-        if said.exit != 0 {
-            said.text += &bed.logs();
+    pub fn cli(self, env: &EngineEnv, verb: &str, flags: &str) -> CommandOutput {
+        let mut output = env.hosts.cli(FRONT, &format!("workload {verb} {} {flags}", self.name));
+        assert!(!output.text.contains(PASSWORD), "{verb} shows a password: {}", output.text);
+        if output.exit != 0 {
+            output.text += &env.logs();
         }
-        said
+        output
     }
 
     /// The flags for `add` and `adopt` that set where the workload runs and how it is reached.
@@ -71,11 +71,11 @@ impl ContainerSite {
 
     /// The flag that makes the workload run `image`. A Compose project also gets a second service, a fixed container
     /// name and a published port.
-    pub fn source(self, bed: &EngineBed, image: &str) -> String {
+    pub fn source(self, env: &EngineEnv, image: &str) -> String {
         if self.kind != Kind::Compose {
             return format!("--image {image}");
         }
-        let path = bed.hosts.path(&format!("{}/compose.yaml", self.name));
+        let path = env.hosts.path(&format!("{}/compose.yaml", self.name));
         let Self { name, port, .. } = self;
         let text = format!(
             "services:
@@ -90,23 +90,23 @@ impl ContainerSite {
     restart: always
 "
         );
-        fs::create_dir_all(bed.hosts.path(name)).unwrap();
+        fs::create_dir_all(env.hosts.path(name)).unwrap();
         fs::write(&path, text).unwrap();
         format!("--compose {}", path.display())
     }
 
     /// Starts the server from `web:1` on the primary, the way a user would without Postroad.
-    pub fn run_original(self, bed: &EngineBed) {
-        bed.engine(PRIMARY).run(&match self.source(bed, "web:1").strip_prefix("--compose ") {
+    pub fn run_original(self, env: &EngineEnv) {
+        env.engine(PRIMARY).run(&match self.source(env, "web:1").strip_prefix("--compose ") {
             Some(file) => format!("docker-compose --file {file} up --detach --pull never"),
             None => format!("docker run --detach --pull never --restart always --name {} web:1", self.name),
         });
     }
 
     /// Inspects the original web server container on the primary.
-    pub fn original(self, bed: &EngineBed) -> Value {
+    pub fn original(self, env: &EngineEnv) -> Value {
         let suffix = if self.kind == Kind::Compose { "-web" } else { "" };
-        bed.engine(PRIMARY).inspect(&format!("{}{suffix}", self.name))
+        env.engine(PRIMARY).inspect(&format!("{}{suffix}", self.name))
     }
 
     /// The containers that Postroad has created for the workload, in any state.
@@ -118,26 +118,26 @@ impl ContainerSite {
             .collect()
     }
 
-    pub fn get(self, bed: &EngineBed, path: &'static str) -> Result<String, String> {
-        bed.hosts.networks().on(FRONT, move || get(self.port, path))
+    pub fn get(self, env: &EngineEnv, path: &'static str) -> Result<String, String> {
+        env.hosts.networks().on(FRONT, move || get(self.port, path))
     }
 
     /// The epoch of the replica that responds. An original container has no epoch.
-    pub fn epoch(self, bed: &EngineBed) -> Option<u64> {
-        self.get(bed, "/epoch").ok()?.trim().parse().ok()
+    pub fn epoch(self, env: &EngineEnv) -> Option<u64> {
+        self.get(env, "/epoch").ok()?.trim().parse().ok()
     }
 
     #[track_caller]
-    pub fn serves(self, bed: &EngineBed, page: &str) {
-        bed.eventually(&format!("{} answers {page}", self.name), || self.get(bed, "/").as_deref() == Ok(page));
+    pub fn serves(self, env: &EngineEnv, page: &str) {
+        env.eventually(&format!("{} answers {page}", self.name), || self.get(env, "/").as_deref() == Ok(page));
     }
 
     /// Waits until the workload's status satisfies `holds`, and returns the status.
     #[track_caller]
-    pub fn until(self, bed: &EngineBed, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    pub fn until(self, env: &EngineEnv, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let mut status = Value::Null;
-        bed.eventually(&format!("{} {what}", self.name), || {
-            let now = bed.hosts.say(FRONT, &format!("workload show {}", self.name)).json["data"]["status"].take();
+        env.eventually(&format!("{} {what}", self.name), || {
+            let now = env.hosts.cli(FRONT, &format!("workload show {}", self.name)).json["data"]["status"].take();
             if now["reason"] != status["reason"] || now["candidates"] != status["candidates"] {
                 eprintln!("{}: {} {} {}", self.name, now["state"], now["reason"], now["candidates"]);
             }
@@ -151,19 +151,19 @@ impl ContainerSite {
     /// Waits until the workload is running, every relay votes and the other host could take over. Returns the host that
     /// runs the workload.
     #[track_caller]
-    pub fn settled(self, bed: &EngineBed) -> usize {
-        let status = self.until(bed, "runs and has a standby", |status| {
+    pub fn settled(self, env: &EngineEnv) -> usize {
+        let status = self.until(env, "runs and has a standby", |status| {
             let are_fit = |list: &str| {
                 status[list].as_array().is_some_and(|all| all.iter().all(|entry| entry["obstacle"].is_null()))
             };
             status["state"] == "running" && status["next"].is_string() && are_fit("candidates") && are_fit("voters")
         });
-        bed.host_of(status["copies"][0]["node"].as_str().unwrap())
+        env.host_of(status["copies"][0]["node"].as_str().unwrap())
     }
 
     /// Runs `work` while a client sends ten requests per second. Returns the request count and the failed requests.
-    pub fn under_load(self, bed: &EngineBed, work: impl FnOnce()) -> (usize, Vec<String>) {
-        let client = Client::start(bed.hosts.networks(), FRONT, self.port);
+    pub fn under_load(self, env: &EngineEnv, work: impl FnOnce()) -> (usize, Vec<String>) {
+        let client = Client::start(env.hosts.networks(), FRONT, self.port);
         work();
         let answers = client.stop();
         (

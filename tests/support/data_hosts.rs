@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Product, Setup},
     },
     hosts::Hosts,
@@ -23,7 +23,7 @@ pub const DATA: &str = "/srv/data";
 
 /// A running cluster. Host 0 is the control node, all are relays, and [`NAMES`] has their names.
 pub struct DataHosts {
-    pub bed: EngineBed,
+    pub env: EngineEnv,
 }
 
 impl DataHosts {
@@ -35,7 +35,7 @@ impl DataHosts {
     /// Like [`Self::start`], with `count` hosts.
     pub fn start_with(count: usize) -> Option<Self> {
         let mut this = Self::without_nodes(count)?;
-        this.bed.start_fleet();
+        this.env.start_fleet();
         Some(this)
     }
 
@@ -43,16 +43,16 @@ impl DataHosts {
     pub fn without_nodes(count: usize) -> Option<Self> {
         let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
         let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
-        Some(Self { bed: EngineBed::with(&vec![setup; count])? })
+        Some(Self { env: EngineEnv::with(&vec![setup; count])? })
     }
 
     pub fn hosts(&self) -> &Hosts {
-        &self.bed.hosts
+        &self.env.hosts
     }
 
     /// The path at which the test can access the host's [`DATA`], even while the host is off.
     pub fn data(&self, host: usize) -> PathBuf {
-        self.bed.engine(host).path(DATA.trim_start_matches('/'))
+        self.env.engine(host).path(DATA.trim_start_matches('/'))
     }
 
     /// Creates the host's [`DATA`] as a world-writable directory.
@@ -65,8 +65,8 @@ impl DataHosts {
 
     /// Installs a script on all hosts, and returns its path for `--run`.
     pub fn program(&self, name: &str, script: &str) -> String {
-        for host in 0..self.bed.hosts.nodes.len() {
-            let path = self.bed.engine(host).path("srv").join(name);
+        for host in 0..self.env.hosts.nodes.len() {
+            let path = self.env.engine(host).path("srv").join(name);
             fs::write(&path, script).unwrap();
             fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
         }
@@ -75,13 +75,13 @@ impl DataHosts {
 
     /// Disconnects the host and immediately kills its node, keepers and replicas. Its files survive, synced or not.
     pub fn kill(&mut self, host: usize) {
-        self.bed.power_off(host);
+        self.env.power_off(host);
     }
 
     /// Boots a host that was killed, and starts its node.
     pub fn revive(&mut self, host: usize) {
-        self.bed.power_on(host);
-        self.bed.hosts.start(host);
+        self.env.power_on(host);
+        self.env.hosts.start(host);
     }
 
     /// Removes the host's [`DATA`] recursively. The node's own data directory is kept.
@@ -104,7 +104,7 @@ pub fn texts(directory: &Path) -> BTreeMap<String, String> {
 
 /// Waits until `workload restore` lists a restore point of this kind, and returns the id of the oldest.
 #[track_caller]
-pub fn await_moment(hosts: &Hosts, workload: &str, kind: &str) -> String {
+pub fn await_restore_point(hosts: &Hosts, workload: &str, kind: &str) -> String {
     let find = |list: &Value| {
         let moment = list["moments"].as_array()?.iter().rfind(|moment| moment["kind"] == kind)?;
         moment["id"].as_str().map(str::to_owned)

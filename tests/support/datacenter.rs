@@ -45,14 +45,14 @@ pub struct Datacenter {
 
 /// The result of a command.
 #[derive(Debug)]
-pub struct Ended {
+pub struct CommandResult {
     pub exit: Option<i32>,
     pub output: String,
     pub errors: String,
 }
 
-impl Ended {
-    pub fn said(&self) -> String {
+impl CommandResult {
+    pub fn printed(&self) -> String {
         format!("{}\n{}", self.errors, self.output)
     }
 }
@@ -100,18 +100,18 @@ impl Datacenter {
     }
 
     /// Runs a shell script on `[USER@]HOST` without a terminal. The script stops at the first failing line.
-    pub fn attempt(&self, at: &str, script: &str) -> Ended {
+    pub fn attempt(&self, at: &str, script: &str) -> CommandResult {
         let limit = PATIENCE.as_secs().to_string();
         let output = self.command(&["on", at, "timeout", &limit, "bash", "-ec", script]).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        Ended { exit: output.status.code(), output: text(&output.stdout), errors: text(&output.stderr) }
+        CommandResult { exit: output.status.code(), output: text(&output.stdout), errors: text(&output.stderr) }
     }
 
     /// Runs a script that must succeed, and returns its output.
     #[track_caller]
     pub fn run(&self, at: &str, script: &str) -> String {
         let ended = self.attempt(at, script);
-        assert!(ended.exit == Some(0), "{at}: {script}: exit {:?}\n{}\n{}", ended.exit, ended.said(), self.logs());
+        assert!(ended.exit == Some(0), "{at}: {script}: exit {:?}\n{}\n{}", ended.exit, ended.printed(), self.logs());
         ended.output
     }
 
@@ -124,7 +124,12 @@ impl Datacenter {
             if ended.exit == Some(0) && is_wanted(&ended.output) {
                 return ended.output;
             }
-            assert!(began.elapsed() < PATIENCE, "{at}: waited in vain for {script}\n{}\n{}", ended.said(), self.logs());
+            assert!(
+                began.elapsed() < PATIENCE,
+                "{at}: waited in vain for {script}\n{}\n{}",
+                ended.printed(),
+                self.logs()
+            );
             sleep(Duration::from_millis(500));
         }
     }
@@ -179,7 +184,7 @@ impl Datacenter {
     /// Returns the tail of each node's log.
     pub fn logs(&self) -> String {
         let log = |host: &&str| {
-            format!("== {host}\n{}", self.attempt(host, "journalctl --unit postroad --lines 25 --output cat").said())
+            format!("== {host}\n{}", self.attempt(host, "journalctl --unit postroad --lines 25 --output cat").printed())
         };
         self.servers.iter().map(log).collect::<Vec<_>>().join("\n")
     }
@@ -237,7 +242,7 @@ impl Terminal {
             assert!(began.elapsed() < PATIENCE, "the command does not end:\n{}", self.text());
             match self.printed.recv_timeout(Duration::from_millis(300)) {
                 Ok(bytes) => self.screen.extend(bytes),
-                Err(RecvTimeoutError::Timeout) => self.answer(),
+                Err(RecvTimeoutError::Timeout) => self.respond_to_prompts(),
                 Err(RecvTimeoutError::Disconnected) => return None,
             }
             if let Some(found) = find(&self.text()) {
@@ -246,7 +251,7 @@ impl Terminal {
         }
     }
 
-    fn answer(&mut self) {
+    fn respond_to_prompts(&mut self) {
         let text = self.text();
         let question = text.rsplit('\n').next().unwrap_or_default();
         if question.to_lowercase().contains("passphrase") && question.ends_with(": ") {
@@ -261,8 +266,8 @@ impl Terminal {
 
     /// Answers prompts until the command exits. The output is everything that the screen has shown.
     #[track_caller]
-    pub fn finish(mut self) -> Ended {
+    pub fn finish(mut self) -> CommandResult {
         self.watch(|_| None::<()>);
-        Ended { exit: self.shell.wait().unwrap().code(), output: self.text(), errors: String::new() }
+        CommandResult { exit: self.shell.wait().unwrap().code(), output: self.text(), errors: String::new() }
     }
 }

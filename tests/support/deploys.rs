@@ -153,7 +153,7 @@ pub fn all(hang_flags: &'static str) -> Option<Vec<Deploy>> {
 
 /// A cluster whose workload `api` runs a proven revision, with the default timing settings.
 fn serving_cluster() -> Option<Hosts> {
-    let mut hosts = cluster_on(Hosts::apart(HOSTS.len())?, SERVER);
+    let mut hosts = cluster_on(Hosts::in_namespaces(HOSTS.len())?, SERVER);
     (FRONT..HOSTS.len()).for_each(|host| hosts.configure(host, "[workload]\nrun = \"on\"\n"));
     hosts.configure(FRONT, &format!("[http]\nlisten = \"127.0.0.1:{INGRESS}\"\n"));
     for (host, name) in HOSTS.iter().enumerate().skip(1) {
@@ -169,9 +169,9 @@ fn serving_cluster() -> Option<Hosts> {
          --on web-3 --from fra-1=http://example.org --prove-after 1 --detach",
         hosts.path("api").display()
     );
-    hosts.say(FRONT, &add).done();
+    hosts.cli(FRONT, &add).done();
     hosts.until(MEMBER, "workload show api", |_| true);
-    hosts.say(MEMBER, "workload wait api --timeout 120").done();
+    hosts.cli(MEMBER, "workload wait api --timeout 120").done();
     let networks = hosts.networks();
     let deadline = Instant::now() + PATIENCE;
     while let Err(error) = networks.on(FRONT, || get(INGRESS, "/first")) {
@@ -181,7 +181,7 @@ fn serving_cluster() -> Option<Hosts> {
     // An election on a busy machine may have chosen another node.
     while hosts.until(FRONT, "control list", |control| control["leader"].is_u64())["leader"] != 1 {
         assert!(Instant::now() < deadline + PATIENCE, "{} does not become the leader", HOSTS[LEADER]);
-        hosts.say(FRONT, "control step-down");
+        hosts.cli(FRONT, "control step-down");
     }
     Some(hosts)
 }
@@ -210,8 +210,8 @@ impl Case {
         let command = running.end();
         let answers = client.stop();
         let requests = answers.len();
-        let answered_by_new = answers.iter().filter(|(_, answer)| answer.as_deref() == Ok(version)).count();
-        let lost = answers.into_iter().filter_map(|(path, answer)| Some((path, answer.err()?))).collect();
+        let answered_by_new = answers.iter().filter(|(_, response)| response.as_deref() == Ok(version)).count();
+        let lost = answers.into_iter().filter_map(|(path, response)| Some((path, response.err()?))).collect();
         let serving =
             hosts.networks().on(FRONT, || (0..12).map(|_| get(INGRESS, "/last").unwrap_or_else(|why| why)).collect());
         let lines = |path| fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned).collect::<Vec<_>>();
@@ -228,7 +228,7 @@ impl Case {
         };
         let history = hosts.until(MEMBER, "workload history api", |history| history["rollouts"][1].is_object());
         assert!(history["rollouts"][1]["output"].is_null(), "any member reads the replicas' output: {history}");
-        hosts.say(FRONT, "workload stop api");
+        hosts.cli(FRONT, "workload stop api");
         Some(deploy)
     }
 }
@@ -244,21 +244,21 @@ impl Deploy {
         let Self { case, command, .. } = self;
         let is_good = case.version == Version::Good;
         let data = &command.json["data"];
-        let said = format!("{case}: {}", command.text);
+        let printed = format!("{case}: {}", command.text);
         let expected = if is_good { (0, "done", "done", 2, 3) } else { (1, "failed", "rolled-back", 1, 1) };
         let [outcome, state] =
             [&data["outcome"], &self.rollout()["state"]].map(|value| value.as_str().unwrap_or_default());
         let revision = data["status"]["revision"].as_u64().unwrap_or_default();
-        assert_eq!((command.exit, outcome, state, revision, self.hosts_reached), expected, "{said}");
-        assert_eq!(Vec::from_iter(&self.serving), [if is_good { "good" } else { "old" }], "{said}");
+        assert_eq!((command.exit, outcome, state, revision, self.hosts_reached), expected, "{printed}");
+        assert_eq!(Vec::from_iter(&self.serving), [if is_good { "good" } else { "old" }], "{printed}");
         let unexplained: Vec<_> = self.lost.iter().filter(|(path, _)| !self.wrong.contains(path)).collect();
-        assert!(self.requests > 0 && unexplained.is_empty(), "requests were lost: {unexplained:?}\n{said}");
+        assert!(self.requests > 0 && unexplained.is_empty(), "requests were lost: {unexplained:?}\n{printed}");
         for node in &HOSTS[2..] {
-            assert!(command.text.contains(&format!("  {node}: ")), "{node} has no line: {said}");
+            assert!(command.text.contains(&format!("  {node}: ")), "{node} has no line: {printed}");
         }
         if !is_good {
             let broken = format!("version {} is broken", case.version.as_str());
-            assert!(data["output"].as_str().is_some_and(|output| output.contains(&broken)), "{said}");
+            assert!(data["output"].as_str().is_some_and(|output| output.contains(&broken)), "{printed}");
         }
     }
 
@@ -288,13 +288,13 @@ pub fn get(port: u16, path: &str) -> Result<String, String> {
         let mut tcp = TcpStream::connect(("127.0.0.1", port))?;
         tcp.set_read_timeout(Some(PATIENCE))?;
         tcp.write_all(format!("GET {path} HTTP/1.1\r\nHost: example.org\r\nConnection: close\r\n\r\n").as_bytes())?;
-        let mut answer = String::new();
-        tcp.read_to_string(&mut answer).map(|_| answer)
+        let mut response = String::new();
+        tcp.read_to_string(&mut response).map(|_| response)
     };
-    let answer = exchange().map_err(|error| error.to_string())?;
-    match answer.split_once("\r\n\r\n") {
+    let response = exchange().map_err(|error| error.to_string())?;
+    match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.to_owned()),
-        _ => Err(answer),
+        _ => Err(response),
     }
 }
 
@@ -318,8 +318,8 @@ impl Client {
                 sleep((ASK_EVERY * number).saturating_sub(began.elapsed()));
                 let path = format!("/?{number}");
                 let request = thread::Builder::new().stack_size(128 << 10).spawn(move || {
-                    let answer = get(port, &path);
-                    (path, answer)
+                    let response = get(port, &path);
+                    (path, response)
                 });
                 requests.push(request.unwrap());
             }

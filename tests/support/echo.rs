@@ -35,7 +35,7 @@ pub fn open(address: SocketAddr) -> TcpStream {
 pub fn works(mut tcp: &TcpStream) -> bool {
     let mut word = [0; 4];
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
-    let answer = tcp.write_all(b"ping").and_then(|()| tcp.read_exact(&mut word));
-    assert!(!answer.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock), "the connection hangs");
-    answer.is_ok() && word == *b"ping"
+    let response = tcp.write_all(b"ping").and_then(|()| tcp.read_exact(&mut word));
+    assert!(!response.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock), "the connection hangs");
+    response.is_ok() && word == *b"ping"
 }

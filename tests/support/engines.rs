@@ -30,13 +30,13 @@ use super::{
 };
 
 /// A set of hosts. Everything that runs on them is stopped when this is dropped, or when the test is killed.
-pub struct EngineBed {
+pub struct EngineEnv {
     /// Declared before `hosts`, because the engines use its networks and its directory until they are dropped.
     engines: Vec<Engine>,
     pub hosts: Hosts,
 }
 
-impl EngineBed {
+impl EngineEnv {
     /// Boots hosts that each run Docker but no node yet. Returns `None` if this machine does not support it.
     pub fn new(count: usize) -> Option<Self> {
         Self::with(&vec![Setup::default(); count])
@@ -48,26 +48,26 @@ impl EngineBed {
         if setups.iter().any(|setup| setup.product == Product::Podman) {
             programs::find(&["podman"])?;
         }
-        let mut hosts = Hosts::apart(setups.len())?;
+        let mut hosts = Hosts::in_namespaces(setups.len())?;
         let mut engines = Vec::new();
         for (host, setup) in setups.iter().enumerate() {
             engines.push(Engine::new(&hosts, host, newer::apply_environment(setup.clone(), host)));
         }
         hosts.launchers = engines.iter().map(|engine| engine.path("enter")).collect();
-        let bed = Self { engines, hosts };
-        bed.each(Engine::boot);
+        let env = Self { engines, hosts };
+        env.each(Engine::boot);
         for host in 0..setups.len() {
-            bed.configure(host, "");
-            bed.engine(host).install_postroad(&bed.hosts);
+            env.configure(host, "");
+            env.engine(host).install_postroad(&env.hosts);
         }
-        Some(bed)
+        Some(env)
     }
 
     /// Three hosts with Docker, on which a cluster runs; see [`Self::start_fleet`].
     pub fn fleet() -> Option<Self> {
-        let mut bed = Self::new(NAMES.len())?;
-        bed.start_fleet();
-        Some(bed)
+        let mut env = Self::new(NAMES.len())?;
+        env.start_fleet();
+        Some(env)
     }
 
     /// Starts a node on each host, and waits until all are alive. Host 0 is the control node, all are relays, and
@@ -195,7 +195,7 @@ impl EngineBed {
     }
 }
 
-impl Drop for EngineBed {
+impl Drop for EngineEnv {
     fn drop(&mut self) {
         if let Ok(minutes) = env::var("POSTROAD_KEEP_BED") {
             match minutes.parse::<u32>() {

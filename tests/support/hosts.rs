@@ -94,7 +94,7 @@ impl Hosts {
     }
 
     /// Creates hosts with one network namespace each. Returns `None` if this process may not create namespaces.
-    pub fn apart(count: usize) -> Option<Self> {
+    pub fn in_namespaces(count: usize) -> Option<Self> {
         let mut hosts = Self::new(count);
         hosts.networks = Some(Networks::make(count)?);
         hosts.ports = vec![9_443; count];
@@ -149,7 +149,7 @@ impl Hosts {
     }
 
     /// Runs a command on a host. Leading variable assignments apply only to this command, as in a shell.
-    pub fn say(&self, host: usize, line: &str) -> CommandOutput {
+    pub fn cli(&self, host: usize, line: &str) -> CommandOutput {
         let is_variable = |word: &&str| word.starts_with("POSTROAD_");
         let (variables, words): (Vec<&str>, Vec<&str>) = line.split_whitespace().partition(is_variable);
         let arguments: Vec<&str> = ["--json"].into_iter().chain(words).collect();
@@ -177,11 +177,11 @@ impl Hosts {
         let started = Instant::now();
         let deadline = started + PATIENCE;
         loop {
-            let said = self.say(host, line);
-            if !said.json["data"].is_null() && wanted(&said.json["data"]) {
-                return said.json["data"].clone();
+            let output = self.cli(host, line);
+            if !output.json["data"].is_null() && wanted(&output.json["data"]) {
+                return output.json["data"].clone();
             }
-            assert!(Instant::now() < deadline, "{line} on {host}: {} {}\n{}", said.json, said.text, self.log(host));
+            assert!(Instant::now() < deadline, "{line} on {host}: {} {}\n{}", output.json, output.text, self.log(host));
             // Back off, because each attempt starts a process and long waits would use much of the tests' CPU time.
             std::thread::sleep((started.elapsed() / 10).clamp(Duration::from_millis(100), Duration::from_millis(300)));
         }
@@ -249,7 +249,7 @@ impl Hosts {
             authority.display(),
             passphrase.display()
         );
-        let data = self.say(0, &line).done();
+        let data = self.cli(0, &line).done();
         assert_eq!((data["cluster"].as_str(), data["node"].as_str()), (Some("harbour"), Some("ams-1")));
         assert_eq!(data["fingerprint"].as_str().map(str::len), Some(64));
         self.start(0);
@@ -278,7 +278,7 @@ impl Hosts {
     /// Joins a host in this role and starts it. Every role except a plain node advertises its address.
     pub fn join_as(&mut self, host: usize, name: &str, role: &str) {
         let advertise = if role == "node" { String::new() } else { format!("--advertise {}", self.address(host)) };
-        self.say(host, &format!("{} {advertise}", Self::join(&self.token(role), name))).done();
+        self.cli(host, &format!("{} {advertise}", Self::join(&self.token(role), name))).done();
         self.start(host);
     }
 
@@ -293,7 +293,7 @@ impl Hosts {
         let passphrase = self.path("passphrase");
         let authority = authority.display();
         let passphrase = passphrase.display();
-        self.say(host, &format!("control promote {name} --authority {authority} --passphrase-file {passphrase}"))
+        self.cli(host, &format!("control promote {name} --authority {authority} --passphrase-file {passphrase}"))
     }
 
     pub fn token(&self, role: &str) -> Value {

@@ -17,7 +17,7 @@ use postroad_cluster::balancer::proxy_header::{Header, Parser};
 
 /// What the node reports about itself.
 #[derive(Clone, Debug)]
-pub struct Says {
+pub struct NodeState {
     pub id: String,
     pub epoch: u64,
     pub role: String,
@@ -32,7 +32,7 @@ pub struct Says {
 /// A fake node. Its listener stops on drop.
 pub struct MysqlNode {
     pub address: SocketAddr,
-    pub says: Arc<Mutex<Says>>,
+    pub state: Arc<Mutex<NodeState>>,
     ended: Arc<AtomicBool>,
 }
 
@@ -54,7 +54,7 @@ impl MysqlNode {
     pub fn start_as(mysql: Option<&'static str>, id: &str, role: &str, replicas: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let says = Says {
+        let state = NodeState {
             id: id.to_owned(),
             epoch: 1,
             role: role.to_owned(),
@@ -62,18 +62,18 @@ impl MysqlNode {
             mysql,
             taker: None,
         };
-        let node = Self { address, says: Arc::new(Mutex::new(says)), ended: Arc::default() };
-        let says = Arc::clone(&node.says);
+        let node = Self { address, state: Arc::new(Mutex::new(state)), ended: Arc::default() };
+        let state = Arc::clone(&node.state);
         let ended = Arc::clone(&node.ended);
         thread::spawn(move || {
             for stream in listener.incoming() {
                 if ended.load(Ordering::Relaxed) {
                     return;
                 }
-                let says = Arc::clone(&says);
+                let state = Arc::clone(&state);
                 let stream = stream.unwrap();
                 // An error means that the peer closed the connection, which the test observes on its own side.
-                thread::spawn(move || serve(&stream, &says));
+                thread::spawn(move || serve(&stream, &state));
             }
         });
         node
@@ -81,11 +81,11 @@ impl MysqlNode {
 
     /// The line of `[nodes]`.
     pub fn line(&self) -> String {
-        format!("{} = \"{}\"\n", self.says.lock().unwrap().id, self.address)
+        format!("{} = \"{}\"\n", self.state.lock().unwrap().id, self.address)
     }
 
     /// Stops listening. Open connections, such as a probe's, stay open.
-    pub fn close_door(&self) {
+    pub fn stop_listening(&self) {
         self.ended.store(true, Ordering::Relaxed);
         // The listener checks the flag when it accepts the next connection.
         let _ = TcpStream::connect(self.address);
@@ -102,11 +102,11 @@ impl Drop for MysqlNode {
     }
 }
 
-fn serve(stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
+fn serve(stream: &TcpStream, state: &Mutex<NodeState>) -> io::Result<()> {
     stream.set_nodelay(true)?;
     match client(stream)? {
-        None => probe(stream, says),
-        Some(client) => application(stream, client, says),
+        None => probe(stream, state),
+        Some(client) => application(stream, client, state),
     }
 }
 
@@ -149,8 +149,8 @@ fn text_header(mut stream: &TcpStream) -> io::Result<SocketAddr> {
 }
 
 /// Sends `ID CLIENT`, and then acts on the client's first byte: `e` echoes everything, and `q` closes the connection.
-fn application(mut stream: &TcpStream, client: SocketAddr, says: &Mutex<Says>) -> io::Result<()> {
-    let Says { id, taker, .. } = says.lock().unwrap().clone();
+fn application(mut stream: &TcpStream, client: SocketAddr, state: &Mutex<NodeState>) -> io::Result<()> {
+    let NodeState { id, taker, .. } = state.lock().unwrap().clone();
     if let Some(taker) = taker {
         return taker.send(stream.try_clone()?).map_err(io::Error::other);
     }
@@ -176,7 +176,7 @@ fn application(mut stream: &TcpStream, client: SocketAddr, says: &Mutex<Says>) -
 /// The capability flags: long passwords, transactions, protocol 4.1, secure connections and authentication plugins.
 const CAPABILITIES: u32 = 0x0008_a209;
 
-fn probe(stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
+fn probe(stream: &TcpStream, state: &Mutex<NodeState>) -> io::Result<()> {
     let mut greeting = b"\x0a8.0.0-test\0\x01\0\0\0abcdefgh\0".to_vec();
     greeting.extend(&CAPABILITIES.to_le_bytes()[..2]);
     greeting.extend([45, 2, 0]);
@@ -193,12 +193,12 @@ fn probe(stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
         match command.first() {
             None | Some(1) => return Ok(()),
             Some(3) if query.contains("@@cluster_node_id") => {
-                let says = says.lock().unwrap().clone();
-                answer(stream, &says)?;
+                let state = state.lock().unwrap().clone();
+                answer(stream, &state)?;
             }
             Some(3) if query.starts_with("SHOW ") || query.contains("@@global.server_id") => {
-                let says = says.lock().unwrap().clone();
-                match mysql_rows(&says, &query) {
+                let state = state.lock().unwrap().clone();
+                match mysql_rows(&state, &query) {
                     Some(rows) => write_rows(stream, &rows)?,
                     None => write_packet(stream, 1, SYNTAX)?,
                 }
@@ -217,24 +217,24 @@ const SYNTAX: &[u8] = b"\xff\x28\x04#42000You have an error in your SQL syntax";
 /// One row: columns with their values.
 type Row = Vec<(&'static str, String)>;
 
-fn answer(stream: &TcpStream, says: &Says) -> io::Result<()> {
+fn answer(stream: &TcpStream, state: &NodeState) -> io::Result<()> {
     let row = vec![
-        ("id", says.id.clone()),
-        ("term", says.epoch.to_string()),
-        ("part", says.role.clone()),
-        ("replicas", says.replicas.clone()),
+        ("id", state.id.clone()),
+        ("term", state.epoch.to_string()),
+        ("part", state.role.clone()),
+        ("replicas", state.replicas.clone()),
         ("position", "4711".to_owned()),
     ];
     write_rows(stream, &[row])
 }
 
 /// The rows that this MySQL version returns, or `None` if it does not support the statement.
-fn mysql_rows(says: &Says, query: &str) -> Option<Vec<Row>> {
+fn mysql_rows(state: &NodeState, query: &str) -> Option<Vec<Row>> {
     const SET: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-23";
-    let version = says.mysql?;
+    let version = state.mysql?;
     let new_log = version >= "8.2";
     let new_list = version >= "8.0.22";
-    let replicas = says.replicas.split(',').filter(|id| !id.is_empty());
+    let replicas = state.replicas.split(',').filter(|id| !id.is_empty());
     match query {
         "SHOW MASTER STATUS" if version < "8.4" => {}
         "SHOW BINARY LOG STATUS" if new_log => {}
@@ -243,13 +243,15 @@ fn mysql_rows(says: &Says, query: &str) -> Option<Vec<Row>> {
         }
         "SHOW REPLICAS" if new_list => return Some(replicas.map(|id| vec![("Server_Id", id.to_owned())]).collect()),
         "SHOW SLAVE STATUS" if version < "8.4" => {
-            return Some(sources(says, ["Slave_IO_Running", "Slave_SQL_Running"]));
+            return Some(sources(state, ["Slave_IO_Running", "Slave_SQL_Running"]));
         }
-        "SHOW REPLICA STATUS" if new_list => return Some(sources(says, ["Replica_IO_Running", "Replica_SQL_Running"])),
+        "SHOW REPLICA STATUS" if new_list => {
+            return Some(sources(state, ["Replica_IO_Running", "Replica_SQL_Running"]));
+        }
         query if query.contains("@@global.server_id") => {
-            let read_only = if says.role == "SECONDARY" { "1" } else { "0" };
+            let read_only = if state.role == "SECONDARY" { "1" } else { "0" };
             let row = [
-                ("identity", says.id.as_str()),
+                ("identity", state.id.as_str()),
                 ("read_only", read_only),
                 ("followed", "1"),
                 ("connections_max", "151"),
@@ -269,8 +271,8 @@ fn mysql_rows(says: &Says, query: &str) -> Option<Vec<Row>> {
 }
 
 /// The replica status, with a column for each replication thread. Every role except the primary replicates.
-fn sources(says: &Says, threads: [&'static str; 2]) -> Vec<Row> {
-    if says.role == "PRIMARY" { Vec::new() } else { vec![threads.map(|column| (column, "Yes".to_owned())).to_vec()] }
+fn sources(state: &NodeState, threads: [&'static str; 2]) -> Vec<Row> {
+    if state.role == "PRIMARY" { Vec::new() } else { vec![threads.map(|column| (column, "Yes".to_owned())).to_vec()] }
 }
 
 fn write_rows(stream: &TcpStream, rows: &[Row]) -> io::Result<()> {

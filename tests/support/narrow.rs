@@ -65,7 +65,7 @@ impl NarrowFleet {
     /// Creates the network without starting any node. Returns `None` if this machine does not support it.
     pub fn new(path: Path) -> Option<Self> {
         programs::find(&["nft", "ip"])?;
-        let mut hosts = Hosts::apart(NAMES.len())?;
+        let mut hosts = Hosts::in_namespaces(NAMES.len())?;
         let networks = hosts.networks();
         run_in(&networks.name("bridge"), &ROUTER.replace("VERDICT", if path.has_icmp { "accept" } else { "drop" }));
         for host in 0..NAMES.len() {
@@ -85,7 +85,7 @@ impl NarrowFleet {
             } else {
                 Hosts::join(&hosts.token("node"), name)
             };
-            hosts.say(host, &join).done();
+            hosts.cli(host, &join).done();
             hosts.start(host);
         }
     }
@@ -93,7 +93,7 @@ impl NarrowFleet {
     /// Links a loopback port on [`WEB`] to the same port on [`DB`], and waits until both relays can carry the link.
     pub fn link(&self, port: u16) {
         let name = format!("port-{port}");
-        self.hosts.say(0, &format!("link add {name} --from web-1=127.0.0.1:{port} --to db-1=127.0.0.1:{port}")).done();
+        self.hosts.cli(0, &format!("link add {name} --from web-1=127.0.0.1:{port} --to db-1=127.0.0.1:{port}")).done();
         let has_two_paths = |circuit: &Value| [0, 1].iter().all(|at| circuit["channels"][at]["candidate"] == true);
         for host in [WEB, DB] {
             self.hosts.until(host, "status", |status| {

@@ -65,8 +65,8 @@ impl NetworkNamespace {
 
     fn ip(&self, arguments: &[&str]) {
         let output = Command::new("ip").args(arguments).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "{}: ip {arguments:?}: {said}", self.name);
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.success(), "{}: ip {arguments:?}: {printed}", self.name);
     }
 }
 

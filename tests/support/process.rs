@@ -42,10 +42,10 @@ impl Process {
         let until = Instant::now() + limit;
         while TcpStream::connect(address).is_err() {
             if let Ok(Some(status)) = self.child.try_wait() {
-                return Err(format!("{} has ended ({status}): {}", self.name, self.said()));
+                return Err(format!("{} has ended ({status}): {}", self.name, self.printed()));
             }
             if Instant::now() > until {
-                return Err(format!("{} does not listen on {address}: {}", self.name, self.said()));
+                return Err(format!("{} does not listen on {address}: {}", self.name, self.printed()));
             }
             thread::sleep(Duration::from_millis(20));
         }
@@ -53,14 +53,14 @@ impl Process {
     }
 
     /// Waits until `find` returns a value for the output of the process.
-    pub fn says<T>(&mut self, limit: Duration, find: impl Fn(&str) -> Option<T>) -> Result<T, String> {
+    pub fn await_output<T>(&mut self, limit: Duration, find: impl Fn(&str) -> Option<T>) -> Result<T, String> {
         let until = Instant::now() + limit;
         loop {
-            if let Some(found) = find(&self.said()) {
+            if let Some(found) = find(&self.printed()) {
                 return Ok(found);
             }
             if Instant::now() > until || matches!(self.child.try_wait(), Ok(Some(_))) {
-                return Err(format!("{} has not said what was waited for: {}", self.name, self.said()));
+                return Err(format!("{} has not said what was waited for: {}", self.name, self.printed()));
             }
             thread::sleep(Duration::from_millis(20));
         }
@@ -72,7 +72,7 @@ impl Process {
     }
 
     /// Its output so far.
-    pub fn said(&self) -> String {
+    pub fn printed(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 }

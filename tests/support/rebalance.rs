@@ -67,7 +67,7 @@ pub fn firewall(relay: SocketAddr, delay: Duration, drops: Arc<AtomicBool>) -> S
 pub fn holds_within(hosts: &Hosts, host: usize, line: &str, seconds: u64, wanted: impl Fn(&Value) -> bool) -> bool {
     let end = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < end {
-        if wanted(&hosts.say(host, line).json["data"]) {
+        if wanted(&hosts.cli(host, line).json["data"]) {
             return true;
         }
         thread::sleep(Duration::from_millis(250));

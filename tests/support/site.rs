@@ -121,7 +121,7 @@ impl IngressSite {
         let from = addresses.join(" --from ams-1=");
         let flags = format!("--port {port} --env PORT={port} --on ams-1 --mode available --from ams-1={from}");
         let add = format!("workload add {name} --run {} {flags} --detach", server.display());
-        self.hosts.say(0, &add).done();
+        self.hosts.cli(0, &add).done();
         let rest = addresses[0].split_once("://").unwrap().1.replace('*', "any");
         let (host, path) = rest.split_once('/').unwrap_or((&rest, ""));
         let address = format!("https://127.0.0.1:{}/{path}", self.secure);
@@ -163,9 +163,9 @@ impl IngressSite {
 
 /// An HTTP response, including its headers.
 #[derive(Debug)]
-pub struct Answer(pub String);
+pub struct CurlResponse(pub String);
 
-impl Answer {
+impl CurlResponse {
     /// Reads a response that has a `Content-Length`.
     #[track_caller]
     pub fn read(tcp: &mut TcpStream) -> Self {
@@ -197,8 +197,8 @@ impl Answer {
     }
 }
 
-pub fn curl(arguments: &[&str]) -> Answer {
+pub fn curl(arguments: &[&str]) -> CurlResponse {
     let mut command = Command::new("curl");
     command.args(["--silent", "--include", "--insecure", "--path-as-is", "--noproxy", "*", "--max-time", "30"]);
-    Answer(String::from_utf8(command.args(arguments).output().unwrap().stdout).unwrap())
+    CurlResponse(String::from_utf8(command.args(arguments).output().unwrap().stdout).unwrap())
 }

@@ -120,14 +120,14 @@ impl Streams<'_> {
 
     /// Runs a script, asserts that it succeeds, and returns its output.
     #[track_caller]
-    pub fn says(self, flags: &str, script: &str) -> String {
+    pub fn output_of(self, flags: &str, script: &str) -> String {
         let output = self.shell(flags, script).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
     /// Starts a script that only SIGKILL can stop, and keeps its standard input open.
-    pub fn stubborn(self, flags: &str) -> (Child, Mark) {
+    pub fn start_ignoring_signals(self, flags: &str) -> (Child, Mark) {
         let mark = Mark::new();
         let mut child = self.command(flags, &["sh", "-c", STUBBORN, &mark.0]).stdin(Stdio::piped()).spawn().unwrap();
         let is_ready = child.stdout.as_mut().unwrap().read_exact(&mut [0; 5]).is_ok();
@@ -170,7 +170,7 @@ impl Streams<'_> {
 
     fn have_a_terminal(self) {
         assert_eq!(self.shell("-it", "true").output().unwrap().status.code(), Some(2), "the input is no terminal");
-        assert_eq!(self.says("-t", "test -t 1 && echo $TERM >&2"), "xterm\r\n");
+        assert_eq!(self.output_of("-t", "test -t 1 && echo $TERM >&2"), "xterm\r\n");
 
         let size = |size: &str| format!("until [ \"$(stty size)\" = '{size}' ]; do sleep 0.1; done; echo is {size}");
         let script = format!(
@@ -200,7 +200,7 @@ impl Streams<'_> {
     }
 
     fn end_with_their_client(self) {
-        let (mut child, mark) = self.stubborn("-i");
+        let (mut child, mark) = self.start_ignoring_signals("-i");
         // The notification that the client has exited is queued behind input that is never read.
         let mut stdin = child.stdin.take().unwrap();
         rustix::io::ioctl_fionbio(&stdin, true).unwrap();

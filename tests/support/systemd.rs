@@ -70,11 +70,11 @@ impl Systemd {
     #[track_caller]
     fn expect_success(&self, script: &str, output: &Output) -> String {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let said = text(&output.stdout);
+        let printed = text(&output.stdout);
         let errors = text(&output.stderr);
         let journal = || text(&self.output("journalctl --no-pager --lines 60").stdout);
-        assert!(output.status.success(), "{script}\n{said}\n{errors}\n{}", journal());
-        said
+        assert!(output.status.success(), "{script}\n{printed}\n{errors}\n{}", journal());
+        printed
     }
 
     /// Runs a shell script as root on the host, asserts that every command succeeds, and returns the output.
@@ -99,9 +99,9 @@ impl Systemd {
     /// Runs a `service` command, and then the command that it recommends after `label`. Returns the first one's output.
     #[track_caller]
     pub fn follow(&self, script: &str, label: &str) -> String {
-        let said = self.run(script);
-        self.run(advice(&said, label));
-        said
+        let output = self.run(script);
+        self.run(advice(&output, label));
+        output
     }
 
     /// Shuts the host down gracefully, and waits until it is off.
@@ -118,15 +118,15 @@ impl Systemd {
 
 /// The command on the line that starts with `label`. It may include a quoted line break.
 #[track_caller]
-pub fn advice<'a>(said: &'a str, label: &str) -> &'a str {
-    let (_, rest) = said.split_once(&format!("\n{label}")).unwrap_or_else(|| panic!("no {label} in {said}"));
+pub fn advice<'a>(output: &'a str, label: &str) -> &'a str {
+    let (_, rest) = output.split_once(&format!("\n{label}")).unwrap_or_else(|| panic!("no {label} in {output}"));
     rest.split_once(": ").unwrap().1.split("\nTo ").next().unwrap()
 }
 
 /// The first command in the list of next steps that `init`, `join` or `control recover` has printed.
 #[track_caller]
-pub fn first_step(said: &str) -> &str {
-    let (_, steps) = said.split_once("\nNext:\n").unwrap_or_else(|| panic!("no next steps in {said}"));
+pub fn first_step(output: &str) -> &str {
+    let (_, steps) = output.split_once("\nNext:\n").unwrap_or_else(|| panic!("no next steps in {output}"));
     steps.lines().next().unwrap().trim()
 }
 

@@ -60,7 +60,7 @@ pub fn ask(port: u16) -> Option<u64> {
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).ok()?;
     tcp.set_read_timeout(Some(PATIENCE)).ok()?;
     tcp.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    tcp.read_to_string(&mut answer).ok()?;
-    answer.lines().last()?.parse().ok()
+    let mut response = String::new();
+    tcp.read_to_string(&mut response).ok()?;
+    response.lines().last()?.parse().ok()
 }

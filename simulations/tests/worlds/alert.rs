@@ -31,7 +31,7 @@ async fn observe(world: &World, seen: &[ProblemAges], for_seconds: u64) {
 }
 
 /// The kind, id and sender of each alert about the node `web`.
-fn about_web(world: &World) -> Vec<(AlertKind, String, String)> {
+fn web_alerts(world: &World) -> Vec<(AlertKind, String, String)> {
     let messages = world.receiver.messages().into_iter();
     let about =
         messages.filter(|outgoing| outgoing.message.items.iter().any(|item| item.problem.subject == "node web"));
@@ -55,13 +55,13 @@ fn dead_node_alert_is_sent_once_despite_leader_failure() {
         }
         let seen: Vec<ProblemAges> = world.hosts.iter().map(|_| ProblemAges::default()).collect();
         observe(&world, &seen, 60).await;
-        assert_eq!(about_web(&world), []);
+        assert_eq!(web_alerts(&world), []);
 
         // The receiver is down when the alert is created, and the leader dies before the receiver is back.
         world.receiver.set_down(true);
         world.crash(web);
         observe(&world, &seen, 90).await;
-        assert_eq!(about_web(&world), []);
+        assert_eq!(web_alerts(&world), []);
         let leader = world
             .hosts
             .iter()
@@ -71,18 +71,18 @@ fn dead_node_alert_is_sent_once_despite_leader_failure() {
         world.crash(leader);
         world.receiver.set_down(false);
         observe(&world, &seen, 120).await;
-        let sent = about_web(&world);
+        let sent = web_alerts(&world);
         let [(AlertKind::Begin, id, by)] = &sent[..] else { panic!("{sent:?}") };
         assert!(waiting.iter().any(|message| *id == format!("harbour-{}", message.id)), "{id} of {waiting:?}");
         assert_ne!(*by, world.hosts[leader].name.to_string());
 
         world.start(web).await.unwrap();
         observe(&world, &seen, 400).await;
-        let sent = about_web(&world);
+        let sent = web_alerts(&world);
         assert!(matches!(&sent[..], [_, (AlertKind::End, ..)]), "{sent:?}");
         world.start(leader).await.unwrap();
         observe(&world, &seen, 400).await;
-        assert_eq!(about_web(&world).len(), 2, "nobody repeats it");
+        assert_eq!(web_alerts(&world).len(), 2, "nobody repeats it");
     });
 }
 
@@ -115,7 +115,7 @@ fn dead_relay_or_node_raises_one_alert_that_includes_its_consequences() {
 }
 
 /// The kind of each alert about an unreachable relay, with the problem's message and hint.
-fn about_unreachable(world: &World) -> Vec<(AlertKind, String)> {
+fn unreachable_alerts(world: &World) -> Vec<(AlertKind, String)> {
     let mut found = Vec::new();
     for outgoing in world.receiver.messages() {
         let problems = outgoing.message.items.iter().map(|item| &item.problem);
@@ -145,7 +145,7 @@ fn relay_unreachable_by_most_nodes_raises_alert_and_becomes_last_resort() {
             fleet.world.join(index).await.unwrap();
         }
         observe(&fleet.world, &seen, 60).await;
-        let sent = about_unreachable(&fleet.world);
+        let sent = unreachable_alerts(&fleet.world);
         let [(AlertKind::Begin, text)] = &sent[..] else { panic!("{sent:?}") };
         let advice = "The relay gets no connections until this is fixed. Check the port forward and firewall";
         assert!(text.contains("nodes cannot reach fra:9443") && text.contains(advice), "{text}");
@@ -173,7 +173,7 @@ fn relay_unreachable_by_most_nodes_raises_alert_and_becomes_last_resort() {
         fleet.world.fabric.heal();
         until_slowly("it is assigned again", seconds(40), || fleet.assigned_relays().contains(&fra)).await;
         observe(&fleet.world, &seen, 330).await;
-        let sent = about_unreachable(&fleet.world);
+        let sent = unreachable_alerts(&fleet.world);
         assert!(matches!(&sent[..], [_, (AlertKind::End, _)]), "{sent:?}");
         assert_eq!((states(&fleet), verdicts(&fleet)), ([RelayState::Ready; 2], 2));
     });
@@ -208,7 +208,7 @@ fn unreachable_reports_during_relay_update_count_only_if_they_persist() {
                 }
             };
             tokio::join!(watch, observe(&fleet.world, &seen, 90));
-            let was_sent = !about_unreachable(&fleet.world).is_empty();
+            let was_sent = !unreachable_alerts(&fleet.world).is_empty();
             assert_eq!([is_missed(&fleet), was_named, was_sent, verdicts(&fleet) > 0], [persists; 4]);
         });
     }

@@ -305,8 +305,8 @@ fn flow_opened_on_closing_circuit_is_retried_on_another() {
             held.push(far);
         }
         for near in &mut near {
-            let answer = receive(&mut *near.read, 8, 0, 100);
-            assert_eq!(within("the answer comes", seconds(5), answer).await, Ok(()));
+            let response = receive(&mut *near.read, 8, 0, 100);
+            assert_eq!(within("the answer comes", seconds(5), response).await, Ok(()));
         }
         let third = tokio::time::timeout(seconds(15), target.accept()).await;
         assert!(third.is_err(), "one was connected twice");

@@ -55,8 +55,8 @@ async fn cannot_change_the_cluster(world: &World, index: usize) {
     let node = world.hosts[index].node.as_ref().unwrap().context();
     for action in [Action::LinkRemove { link: SQL }, Action::NodeRemoveForced { node: world.hosts[AMS].id.unwrap() }] {
         let command = Box::new(Command { at: node.wall(), proposer: node.me, expected: None, action });
-        let answer = ask(world, index, ControlRequest::Propose { command }).await;
-        assert!(matches!(answer, ControlResponse::Refused(_)), "{answer:?}");
+        let response = ask(world, index, ControlRequest::Propose { command }).await;
+        assert!(matches!(response, ControlResponse::Refused(_)), "{response:?}");
     }
 }
 

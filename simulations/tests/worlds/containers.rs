@@ -105,7 +105,7 @@ fn containers(world: &World, index: usize) -> Vec<Container> {
 }
 
 #[track_caller]
-fn assert_sound(world: &World) {
+fn assert_invariants(world: &World) {
     assert_eq!((world.engines.doubles(), world.engines.unprepared_starts()), (vec![], vec![]));
 }
 
@@ -159,7 +159,7 @@ fn av5_containers_of_each_kind_fail_over_without_registry_and_control_plane() {
             expect(&world, "the reboot's stopped containers are removed", 60, || containers(&world, A).is_empty())
                 .await;
             assert_eq!(lost_during(&world, sleep(seconds(1))).await, [], "{kind:?}");
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -177,7 +177,7 @@ fn partitioned_container_stops_before_replacement_starts_despite_hung_engine() {
         runs_only(&world, B, "v1", 11).await;
         world.engines.fail(host(A), None);
         expect(&world, "the old containers are removed", 60, || containers(&world, A).is_empty()).await;
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -197,7 +197,7 @@ fn engine_start_delayed_past_lease_expiry_runs_nothing() {
         runs_only(&world, B, "v1", 11).await;
         expect(&world, "the late start meets the closed gate", 15, || world.engines.gated_starts() > 0).await;
         assert_eq!(replicas(&world), [(host(B), "v1".to_owned())]);
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -235,7 +235,7 @@ fn slow_or_missing_image_does_not_stop_running_containers() {
         world.engines.set_registry_down(false);
         settles(&world, RolloutState::Done, 3).await;
         assert_eq!(replicas(&world), [(host(A), "v2".to_owned())]);
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -289,7 +289,7 @@ fn a_deployment_switches_and_falls_back_on_its_host_without_losing_a_request() {
         };
         assert_eq!(lost_during(&world, Box::pin(updates)).await, []);
         assert_eq!(containers(&world, B), []);
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 

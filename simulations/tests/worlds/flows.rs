@@ -72,8 +72,8 @@ fn full_windows_in_both_directions_survive_relay_failure() {
             })
             .await;
             assert_eq!(moved, (Ok(()), Ok(())), "round {round}");
-            up = up + more_up;
-            down = down + more_down;
+            up += more_up;
+            down += more_down;
             fleet.start(relay).await;
             fleet.settled().await;
         }

@@ -21,7 +21,7 @@ async fn wake_ups(world: &World) -> u64 {
 }
 
 /// Measures the latency of a connection, and asserts that `host` serves it.
-async fn answered_by(world: &World, host: usize) -> Duration {
+async fn served_by(world: &World, host: usize) -> Duration {
     let began = Instant::now();
     let (mut tcp, answered) = within("an answer", seconds(2), connect(world, PAR)).await.expect("it is served");
     assert_eq!(answered, host);
@@ -46,21 +46,21 @@ fn an_idle_consumer_sets_no_timer_and_still_finds_a_replica_that_has_moved() {
         open.write.reset();
         drop(open);
         let idle = wake_ups(&world).await;
-        let usual = answered_by(&world, WEB).await;
+        let usual = served_by(&world, WEB).await;
         println!("{busy} wake-ups with a connection, {idle} without; a connection takes {usual:?}");
         assert!(idle + 3 * MEASURED.as_secs() <= busy, "{busy} wake-ups with a connection, {idle} without");
 
         order(&world, ReplicaOrder::MoveTo(world.hosts[DB].id.unwrap())).await;
         moved(&world, DB, seconds(15)).await;
         sleep(seconds(15)).await;
-        let after_move = answered_by(&world, DB).await;
+        let after_move = served_by(&world, DB).await;
         assert!(after_move < 2 * usual + Duration::from_millis(125), "{after_move:?} after a move, {usual:?} before");
 
         sleep(seconds(2)).await;
         world.crash(DB);
         moved(&world, WEB, seconds(15)).await;
         sleep(seconds(2)).await;
-        let after_loss = answered_by(&world, WEB).await;
+        let after_loss = served_by(&world, WEB).await;
         println!("{after_move:?} after a move, {after_loss:?} after a loss");
         assert!(after_loss < 2 * usual + Duration::from_millis(25), "{after_loss:?} after a loss, {usual:?} before");
     });

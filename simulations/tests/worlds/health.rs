@@ -135,7 +135,7 @@ impl Mesh {
     }
 
     /// A server's health as the leader reports it to operators.
-    fn shown(&self, index: usize) -> ServerHealth {
+    fn server_health(&self, index: usize) -> ServerHealth {
         let control = self.world.hosts[0].node.as_ref().expect("the control node runs");
         let servers = control.components().health.servers().expect("it leads");
         servers.into_iter().find(|server| server.name == NAMES[index]).expect("there is such a server")
@@ -214,7 +214,7 @@ fn dead_site_is_removed_from_routes_in_one_change_and_returns() {
         assert!(events[0].evidence.contains("independent probers"), "{}", events[0].evidence);
         until("clients get the others", seconds(10), || mesh.served_by(1) == ["ams", "ber", "cph", "dub", "edi"]).await;
         mesh.hides_only(&dead, LONG_ENOUGH).await;
-        assert!(mesh.shown(5).no_data, "its node is silent");
+        assert!(mesh.server_health(5).no_data, "its node is silent");
         mesh.start(dead).await;
         mesh.hides(&[], BACK_WITHIN).await;
         until("clients get all", seconds(10), || mesh.served_by(1).len() == NAMES.len()).await;
@@ -243,7 +243,7 @@ fn servers_behind_one_uplink_count_as_one_vote() {
         }
         mesh.hides(&behind, FOUND_WITHIN).await;
         mesh.hides_only(&behind, LONG_ENOUGH).await;
-        assert!(mesh.shown(2).no_data);
+        assert!(mesh.server_health(2).no_data);
     });
 }
 
@@ -274,7 +274,7 @@ fn servers_that_cannot_reach_each_other_are_marked_but_not_hidden() {
         mesh.cut(1, 3, true);
         mesh.hides_only(&[], LONG_ENOUGH).await;
         until("both are marked", LONG_ENOUGH, || mesh.marked() == [1, 3]).await;
-        let shown = mesh.shown(3);
+        let shown = mesh.server_health(3);
         assert_eq!(shown.state, ServerState::Marked);
         assert!(shown.evidence.as_ref().is_some_and(|evidence| evidence.contains("ber (")), "{shown:?}");
         assert_eq!(mesh.served_by(2).len(), 5, "it still gets connections");
@@ -315,7 +315,7 @@ fn a_service_that_stops_is_unavailable_until_it_runs_again() {
             mesh.cut(2, other, true);
         }
         tokio::time::sleep(LONG_ENOUGH).await;
-        assert_eq!((mesh.verdict(2), mesh.shown(2).no_data), (unavailable, true));
+        assert_eq!((mesh.verdict(2), mesh.server_health(2).no_data), (unavailable, true));
         mesh.world.fabric.heal();
         mesh.serve(2);
         mesh.hides(&[], BACK_WITHIN).await;
@@ -342,7 +342,7 @@ fn mh13_verdict_reports_the_zone_that_cannot_reach_the_server() {
             mesh.cut(index, 1, true);
         }
         mesh.hides(&[1], FOUND_WITHIN).await;
-        let shown = mesh.shown(1);
+        let shown = mesh.server_health(1);
         let evidence = shown.evidence.unwrap_or_default();
         assert!(evidence.contains(" independent probers in us do not reach it"), "{evidence}");
         assert!(evidence.contains("reached by ams"), "{evidence}");
@@ -423,9 +423,9 @@ fn two_hosts_of_three_agree_that_the_third_is_dead() {
         mesh.world.fabric.heal();
         mesh.world.crash(2);
         mesh.hides(&[2], FOUND_WITHIN).await;
-        assert!(mesh.shown(2).evidence.unwrap().starts_with("2 of 2 independent probers do not reach it"));
+        assert!(mesh.server_health(2).evidence.unwrap().starts_with("2 of 2 independent probers do not reach it"));
         until("clients get the others", seconds(10), || mesh.served_by(1) == ["ams", "ber"]).await;
-        until("it gives no data", LONG_ENOUGH, || mesh.shown(2).no_data).await;
+        until("it gives no data", LONG_ENOUGH, || mesh.server_health(2).no_data).await;
 
         // The only remaining prober can mark the server.
         mesh.world.crash(1);
@@ -438,9 +438,9 @@ fn two_hosts_of_three_agree_that_the_third_is_dead() {
         mesh.change(HealthAction::Remove { name: name("ams") }).await;
         mesh.world.crash(2);
         until("it is hidden", FOUND_WITHIN, || mesh.verdict(2) == Some(Verdict::Unreachable)).await;
-        until("it gives no data", LONG_ENOUGH, || mesh.shown(2).no_data).await;
+        until("it gives no data", LONG_ENOUGH, || mesh.server_health(2).no_data).await;
         mesh.world.start(2).await.unwrap();
-        until("it reports", FOUND_WITHIN, || !mesh.shown(2).no_data).await;
+        until("it reports", FOUND_WITHIN, || !mesh.server_health(2).no_data).await;
         assert!(mesh.verdict(2).is_some(), "a report ends no claim");
     });
 }
@@ -506,27 +506,27 @@ fn node_reports_its_listener_service_and_host_metrics() {
         let spec = Box::new(ServerSpec { local: Some("ber:8080".to_owned()), ..record.spec });
         mesh.change(HealthAction::Set { name: name("ber"), spec, changed: record.changed }).await;
         mesh.hides_only(&[], seconds(20)).await;
-        let host = mesh.shown(1).host.unwrap();
+        let host = mesh.server_health(1).host.unwrap();
         assert_eq!((host.figures.load_percent, host.figures.memory_free_bytes, host.stale), (25, 3 << 30, false));
 
         mesh.world.crash(1);
         mesh.hides_only(&[], LONG_ENOUGH).await;
-        let shown = mesh.shown(1);
+        let shown = mesh.server_health(1);
         assert!(shown.no_data && shown.host.is_some_and(|host| host.stale && host.age_ms > 80_000), "{shown:?}");
 
         // After the reboot, only the service comes up.
         mesh.world.start(1).await.unwrap();
         let service = backend(&mesh);
         mesh.hides(&[1], FOUND_WITHIN).await;
-        assert!(mesh.shown(1).evidence.unwrap().contains("at the clients' address: connection refused"));
+        assert!(mesh.server_health(1).evidence.unwrap().contains("at the clients' address: connection refused"));
         mesh.serve(1);
         mesh.hides(&[], BACK_WITHIN).await;
         service.abort();
         mesh.hides(&[1], FOUND_WITHIN).await;
-        let since = mesh.shown(1).since;
+        let since = mesh.server_health(1).since;
         mesh.world.crash(1);
         mesh.hides_only(&[1], LONG_ENOUGH).await;
-        let shown = mesh.shown(1);
+        let shown = mesh.server_health(1);
         assert_eq!((shown.state, shown.since, shown.no_data), (ServerState::Unavailable, since, true));
     });
 }
@@ -544,7 +544,7 @@ fn intermittent_fault_is_marked_lossy_and_only_long_outage_hides_server() {
                 assert!(began.elapsed() < Duration::from_mins(20), "{unaware:?}, down for {down} s");
                 mesh.stop(2).await;
                 mesh.hides_only(&[], seconds(down)).await;
-                unaware.retain(|prober| !has_noticed(&mesh.shown(2).probers[*prober]));
+                unaware.retain(|prober| !has_noticed(&mesh.server_health(2).probers[*prober]));
                 mesh.serve(2);
                 mesh.hides_only(&[], seconds(up)).await;
             }
@@ -572,12 +572,12 @@ fn checker_blocks_server_unless_contradicted_or_unreliable() {
         assert!(mesh.problem("SERVER_BLOCKED").unwrap().hint.contains("Replace its address"));
         set_checker("ams", true).await;
         mesh.hides(&[], BACK_WITHIN).await;
-        let evidence = mesh.shown(3).evidence.unwrap();
+        let evidence = mesh.server_health(3).evidence.unwrap();
         assert!(evidence.contains("checkers disagree"), "{evidence}");
         set_checker("ams", false).await;
         mesh.hides(&[3], FOUND_WITHIN).await;
         mesh.cut(1, 2, true);
-        until("it is in doubt", FOUND_WITHIN, || mesh.shown(3).probers["ber"].doubt.is_some()).await;
+        until("it is in doubt", FOUND_WITHIN, || mesh.server_health(3).probers["ber"].doubt.is_some()).await;
         mesh.hides(&[], BACK_WITHIN).await;
     });
 }

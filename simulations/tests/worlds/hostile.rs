@@ -42,16 +42,19 @@ use crate::support::{Fleet, Flow, ms, run, seconds, until, within};
 const OWN_PORT: u16 = 7_432;
 
 /// A fleet with an additional node that has its own link to `db`, and therefore a session, a grant and a circuit.
-pub(crate) async fn with_mole(seed: u64, relays: usize) -> (Fleet, usize) {
+pub(crate) async fn with_attacker(seed: u64, relays: usize) -> (Fleet, usize) {
     let mut fleet = Fleet::new(seed, PathCondition::default(), relays).await;
-    let mole = fleet.world.add(HostPlan { name: "mole", role: Role::Node });
-    fleet.world.join(mole).await.unwrap();
-    fleet.world.link("own", &[mole], OWN_PORT, fleet.db, 8_432).await.unwrap();
+    let attacker = fleet.world.add(HostPlan { name: "mole", role: Role::Node });
+    fleet.world.join(attacker).await.unwrap();
+    fleet.world.link("own", &[attacker], OWN_PORT, fleet.db, 8_432).await.unwrap();
     let db = fleet.id(fleet.db);
-    until("the mole has a circuit of its own", seconds(30), || fleet.node(mole).relays().circuit(db).is_some()).await;
-    until("the mole has sessions", seconds(30), || fleet.relays.iter().all(|relay| fleet.session_is_up(mole, *relay)))
+    until("the mole has a circuit of its own", seconds(30), || fleet.node(attacker).relays().circuit(db).is_some())
         .await;
-    (fleet, mole)
+    until("the mole has sessions", seconds(30), || {
+        fleet.relays.iter().all(|relay| fleet.session_is_up(attacker, *relay))
+    })
+    .await;
+    (fleet, attacker)
 }
 
 /// The node's session with a relay, as the node's own process holds it.
@@ -104,7 +107,7 @@ pub(crate) fn header(bytes: &[u8]) -> Option<Header> {
 }
 
 /// Captures the next channel datagram from one host to another.
-async fn overheard(fleet: &Fleet, flow: &mut Flow, from: usize, to: usize) -> Datagram {
+async fn capture_datagram(fleet: &Fleet, flow: &mut Flow, from: usize, to: usize) -> Datagram {
     let from = host(fleet, from);
     let to = host(fleet, to);
     let heard: Arc<Mutex<Option<Datagram>>> = Arc::default();
@@ -127,13 +130,13 @@ async fn overheard(fleet: &Fleet, flow: &mut Flow, from: usize, to: usize) -> Da
 #[test]
 fn flooding_node_does_not_affect_other_flows() {
     run(|| async {
-        let (mut fleet, mole) = with_mole(90, 1).await;
+        let (mut fleet, attacker) = with_attacker(90, 1).await;
         // Wait until the mole's pair has all its circuits too.
         tokio::time::sleep(seconds(10)).await;
         let mut flow = fleet.open().await;
         let relay = fleet.current_relay();
         let before = switch(&fleet, relay);
-        let from = address(&fleet, mole);
+        let from = address(&fleet, attacker);
         let to = address(&fleet, relay);
         for round in 0..20_u64 {
             for packet in 0..1_000_u64 {
@@ -153,7 +156,7 @@ fn flooding_node_does_not_affect_other_flows() {
         assert_eq!(after.channels, before.channels);
 
         // Send more requests than the relay handles concurrently, each for a made-up circuit.
-        let session = session(&fleet, mole, relay);
+        let session = session(&fleet, attacker, relay);
         let peer = fleet.id(fleet.db);
         let calls = (0..500_u64).map(|number| {
             let session = session.clone();
@@ -170,7 +173,7 @@ fn flooding_node_does_not_affect_other_flows() {
             refused += usize::from(!matches!(call.await.unwrap(), Ok(NodeResponse::ChannelOpened { .. })));
         }
         assert!(refused >= 500 - CHANNELS_PER_PAIR_MAX, "{refused} were refused");
-        let channels = fleet.service(relay).channels.keys().filter(|key| key.high == fleet.id(mole)).count();
+        let channels = fleet.service(relay).channels.keys().filter(|key| key.high == fleet.id(attacker)).count();
         assert!(channels <= CHANNELS_PER_PAIR_MAX, "{channels} channels of the mole");
         assert_eq!(fleet.current_relay(), relay, "the flow had no reason to move");
     });
@@ -181,7 +184,7 @@ fn flooding_node_does_not_affect_other_flows() {
 #[test]
 fn node_cannot_use_routes_of_other_nodes() {
     run(|| async {
-        let (mut fleet, mole) = with_mole(91, 1).await;
+        let (mut fleet, attacker) = with_attacker(91, 1).await;
         let mut flow = fleet.open().await;
         let relay = fleet.relays[1];
         let web = fleet.id(fleet.web);
@@ -194,12 +197,16 @@ fn node_cannot_use_routes_of_other_nodes() {
             let links = fleet.node(fleet.db).relays().link(sql).expect("db serves it");
             links.grants.last().cloned().expect("db has a grant")
         };
-        let to_relay = session(&fleet, mole, relay);
+        let to_relay = session(&fleet, attacker, relay);
         let tunnel = TunnelId(77);
         let registered = fleet.service(relay).registrations.clone();
         let own = LinkId(2);
-        let own_grant =
-            fleet.node(mole).relays().link(own).and_then(|link| link.grants.last().cloned()).expect("its own grant");
+        let own_grant = fleet
+            .node(attacker)
+            .relays()
+            .link(own)
+            .and_then(|link| link.grants.last().cloned())
+            .expect("its own grant");
         let ahead = |count, grant: SignedGrant| {
             let link = if grant == own_grant { own } else { sql };
             NodeRequest::AdmitBatch { tunnels: (0..count).map(TunnelId).collect(), link, generation, grant }
@@ -215,8 +222,8 @@ fn node_cannot_use_routes_of_other_nodes() {
             (NodeRequest::ChannelOpen { circuit: CircuitId(5), peer: web }, "no link joins the two"),
             (NodeRequest::ChannelOpen { circuit: CircuitId(5), peer: NodeId(999) }, "nobody"),
         ] {
-            let answer = ask(&to_relay, request).await;
-            assert!(!code(&answer).is_empty(), "{expected}: {answer:?}");
+            let response = ask(&to_relay, request).await;
+            assert!(!code(&response).is_empty(), "{expected}: {response:?}");
         }
         // These requests get a response but close nothing.
         for request in [
@@ -230,7 +237,7 @@ fn node_cannot_use_routes_of_other_nodes() {
         assert_eq!(fleet.service(relay).registrations, registered);
 
         // Repeat the attack directly at the target, on the mole's own circuit, for which it has a grant.
-        let (_, own_circuit) = fleet.node(mole).relays().circuit(db).expect("the mole's own circuit");
+        let (_, own_circuit) = fleet.node(attacker).relays().circuit(db).expect("the mole's own circuit");
         let refused = fleet.status(fleet.db).flows.refused;
         let garbage = SignedGrant { signature: vec![0; 64], ..own_grant.clone() };
         let frames = [
@@ -242,7 +249,7 @@ fn node_cannot_use_routes_of_other_nodes() {
         let count = frames.len() as u64;
         for frame in frames {
             // The relay admits every frame, which does not make an invalid grant valid.
-            send_admission(&fleet, relay, fleet.db, tunnel, frame.link, frame.generation, fleet.id(mole)).await;
+            send_admission(&fleet, relay, fleet.db, tunnel, frame.link, frame.generation, fleet.id(attacker)).await;
             let (mut out, mut back) = own_circuit.quinn().open_bi().await.unwrap();
             let bytes = codec::encode(&frame);
             out.write_all(&(bytes.len() as u32).to_be_bytes()).await.unwrap();
@@ -273,23 +280,23 @@ pub(crate) async fn send_admission(
     let number = fleet.service(relay).sessions[&fleet.id(target)];
     let connection = fleet.node(relay).context().connections.get(number).expect("the target's session");
     let request = RelayRequest::Admission { tunnel, link, generation, consumer };
-    let answer = connection.call::<RelayRequest, RelayResponse>(&request, CALL_TIMEOUT).await;
-    assert_eq!(answer.ok(), Some(RelayResponse::Done), "the target accepts the notice");
+    let response = connection.call::<RelayRequest, RelayResponse>(&request, CALL_TIMEOUT).await;
+    assert_eq!(response.ok(), Some(RelayResponse::Done), "the target accepts the notice");
 }
 
 // An intercepted channel token is useless from another address, regardless of the payload.
 #[test]
 fn packets_with_stolen_token_are_dropped() {
     run(|| async {
-        let (mut fleet, mole) = with_mole(92, 1).await;
+        let (mut fleet, attacker) = with_attacker(92, 1).await;
         let mut flow = fleet.open().await;
         let relay = fleet.current_relay();
-        let stolen = overheard(&fleet, &mut flow, fleet.web, relay).await;
+        let stolen = capture_datagram(&fleet, &mut flow, fleet.web, relay).await;
         let before = switch(&fleet, relay);
         let received = circuit(&fleet, fleet.db).received_bytes;
         let mut resting = received;
         for attempt in 0..1_000_u16 {
-            let from = (fleet.world.hosts[mole].host.ip(), 1_024 + attempt).into();
+            let from = (fleet.world.hosts[attacker].host.ip(), 1_024 + attempt).into();
             fleet.world.fabric.inject(Datagram { from, ..stolen.clone() });
         }
         tokio::time::sleep(ms(20)).await;
@@ -308,7 +315,7 @@ fn packets_with_stolen_token_are_dropped() {
 #[test]
 fn spoofed_move_is_ignored() {
     run(|| async {
-        let (mut fleet, _) = with_mole(93, 2).await;
+        let (mut fleet, _) = with_attacker(93, 2).await;
         let mut flow = fleet.open().await;
         let carrying = fleet.current_relay();
         let evil = fleet.relays.iter().copied().find(|relay| *relay != carrying).expect("there are three");
@@ -407,17 +414,17 @@ fn new_address_is_accepted_once_node_responds_to_challenge() {
 #[test]
 fn control_node_rejects_command_tunnel_request_from_plain_node() {
     run(|| async {
-        let (fleet, mole) = with_mole(1, 1).await;
-        let (control, connection) = fleet.node(mole).control().connections().pop_first().unwrap();
+        let (fleet, attacker) = with_attacker(1, 1).await;
+        let (control, connection) = fleet.node(attacker).control().connections().pop_first().unwrap();
         for node in [control, fleet.id(fleet.db)] {
             let mut tunnel = connection.open_tunnel().await.unwrap();
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             tunnel.write_u64(node.0).await.unwrap();
-            tunnel.read_to_end(&mut answer).await.unwrap();
-            let answer: ControlResponse = codec::decode(&answer[2..]).unwrap();
+            tunnel.read_to_end(&mut response).await.unwrap();
+            let response: ControlResponse = codec::decode(&response[2..]).unwrap();
             assert!(
-                matches!(&answer, ControlResponse::Refused(refusal) if refusal.code.as_str() == "NOT_CONTROL"),
-                "{answer:?}"
+                matches!(&response, ControlResponse::Refused(refusal) if refusal.code.as_str() == "NOT_CONTROL"),
+                "{response:?}"
             );
         }
     });

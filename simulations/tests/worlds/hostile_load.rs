@@ -27,7 +27,7 @@ use postroad_transport::{
 };
 
 use crate::{
-    hostile::with_mole,
+    hostile::with_attacker,
     support::{AMS, Fleet, ms, run, seconds, within},
 };
 
@@ -64,8 +64,8 @@ fn flood_of_circuit_offers_from_relay_does_not_crash_peer_actor() {
                     let offer = RelayRequest::ChannelOffer { circuit, peer: dials, token_out, token_in };
                     let closed = RelayRequest::ChannelClosed { circuit, peer: dials, reason: String::new() };
                     for request in [offer, closed] {
-                        let answer = session.call::<RelayRequest, RelayResponse>(&request, CALL_TIMEOUT).await;
-                        assert_eq!(answer, Ok(RelayResponse::Done));
+                        let response = session.call::<RelayRequest, RelayResponse>(&request, CALL_TIMEOUT).await;
+                        assert_eq!(response, Ok(RelayResponse::Done));
                     }
                 }
             });
@@ -116,22 +116,22 @@ async fn ask(control: &Connection, request: ControlRequest) -> ControlResponse {
 #[test]
 fn control_node_limits_resource_use_per_node() {
     run(|| async {
-        let (fleet, mole) = with_mole(112, 1).await;
-        let me = fleet.id(mole);
+        let (fleet, attacker) = with_attacker(112, 1).await;
+        let me = fleet.id(attacker);
         let control = fleet.id(AMS);
-        let connection = fleet.node(mole).control().connections().remove(&control).expect("it is connected");
+        let connection = fleet.node(attacker).control().connections().remove(&control).expect("it is connected");
 
         let reason = Err("x".repeat(REPORT_BYTES_MAX));
         let report = FleetReport { relays: BTreeMap::from([(NodeId(99), reason)]), ..FleetReport::default() };
-        let answer = ask(&connection, ControlRequest::Report(report)).await;
-        assert!(matches!(answer, ControlResponse::Refused(_)), "{answer:?}");
+        let response = ask(&connection, ControlRequest::Report(report)).await;
+        assert!(matches!(response, ControlResponse::Refused(_)), "{response:?}");
 
         let began = tokio::time::Instant::now();
         // Claiming a version that does not exist yet does not bypass the delay.
         for have in [0, 0, u64::MAX, u64::MAX].map(Version) {
-            let answer = ask(&connection, ControlRequest::SnapshotAfter { have, content_hash: None }).await;
-            let got = matches!(answer, ControlResponse::Snapshot(_) | ControlResponse::SnapshotTraced { .. });
-            assert!(got, "{answer:?}");
+            let response = ask(&connection, ControlRequest::SnapshotAfter { have, content_hash: None }).await;
+            let got = matches!(response, ControlResponse::Snapshot(_) | ControlResponse::SnapshotTraced { .. });
+            assert!(got, "{response:?}");
         }
         assert!(began.elapsed() >= 3 * SNAPSHOT_AGAIN_AFTER, "{:?}", began.elapsed());
 
@@ -142,9 +142,9 @@ fn control_node_limits_resource_use_per_node() {
             let host = Some(format!("rack-{number}").parse().unwrap());
             let domain = FailureDomain { host, ..FailureDomain::default() };
             let action = Action::NodeUpdate { node: me, advertised: None, domain };
-            let command = Command { at: fleet.node(mole).context().wall(), proposer: me, expected: None, action };
-            let answer = ask(&connection, ControlRequest::Propose { command: Box::new(command) }).await;
-            changed += usize::from(matches!(answer, ControlResponse::Outcome(Outcome::Done { .. })));
+            let command = Command { at: fleet.node(attacker).context().wall(), proposer: me, expected: None, action };
+            let response = ask(&connection, ControlRequest::Propose { command: Box::new(command) }).await;
+            changed += usize::from(matches!(response, ControlResponse::Outcome(Outcome::Done { .. })));
         }
         // The node itself also makes proposals, each time restoring what its own configuration specifies.
         assert!((1..=PROPOSALS_PER_NODE_MAX).contains(&changed), "{changed} were accepted");
@@ -154,7 +154,7 @@ fn control_node_limits_resource_use_per_node() {
         let mut open = Vec::new();
         for _ in 0..3 * CONTROL_CONNECTIONS_PER_NODE_MAX {
             let expect = ExpectedPeer { node: Some(control), role: Role::Control };
-            let outbound = &fleet.node(mole).context().outbound;
+            let outbound = &fleet.node(attacker).context().outbound;
             let more = outbound.connect(address, Protocol::Control, expect, transport::control()).await;
             open.push(more.expect("any node may connect"));
             tokio::time::sleep(ms(20)).await;

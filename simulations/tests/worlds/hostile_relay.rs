@@ -18,7 +18,7 @@ use postroad_transport::{
 };
 
 use crate::{
-    hostile::{circuit, header, host, is_of, send_admission, with_mole},
+    hostile::{circuit, header, host, is_of, send_admission, with_attacker},
     support::{Fleet, ms, receive, run, seconds, send, until, within},
 };
 
@@ -202,16 +202,16 @@ fn relay_cannot_forge_probe_responses() {
 #[test]
 fn target_rejects_forged_admissions_from_relay() {
     run(|| async {
-        let (fleet, mole) = with_mole(100, 1).await;
+        let (fleet, attacker) = with_attacker(100, 1).await;
         let evil = fleet.relays[1];
         let sql = LinkId(1);
         let db = fleet.id(fleet.db);
-        let (_, own_circuit) = fleet.node(mole).relays().circuit(db).expect("the mole's own circuit");
+        let (_, own_circuit) = fleet.node(attacker).relays().circuit(db).expect("the mole's own circuit");
         let generation = fleet.node(fleet.web).relays().link(sql).expect("web consumes it").generation;
-        let grant = fleet.node(mole).relays().link(LinkId(2)).and_then(|link| link.grants.last().cloned());
+        let grant = fleet.node(attacker).relays().link(LinkId(2)).and_then(|link| link.grants.last().cloned());
         let open = fleet.status(fleet.db).flows.open;
         let refused = fleet.status(fleet.db).flows.refused;
-        for (number, consumer) in [fleet.id(fleet.web), fleet.id(mole)].into_iter().enumerate() {
+        for (number, consumer) in [fleet.id(fleet.web), fleet.id(attacker)].into_iter().enumerate() {
             let tunnel = TunnelId(number as u64 + 500);
             send_admission(&fleet, evil, fleet.db, tunnel, sql, generation, consumer).await;
             let frame = OpenFrame { tunnel, link: sql, generation, grant: grant.clone().expect("its own grant") };

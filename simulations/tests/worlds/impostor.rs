@@ -15,7 +15,7 @@ use postroad_transport::{
 };
 
 /// Responds to every node that dials the control node's address.
-pub(crate) async fn impersonate<A, F>(stolen: Arc<NodeContext>, network: Arc<dyn Network>, answer: A)
+pub(crate) async fn impersonate<A, F>(stolen: Arc<NodeContext>, network: Arc<dyn Network>, response: A)
 where
     A: Fn(NodeId, ControlRequest) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = ControlResponse> + Send + 'static,
@@ -35,8 +35,8 @@ where
     let endpoint = Endpoint::new(socket, options).unwrap();
     while let Some(peer) = endpoint.accept().await {
         let InboundPeer::Peer(connection) = peer else { continue };
-        let answer = answer.clone();
+        let response = response.clone();
         let from = connection.node();
-        tokio::spawn(async move { connection.serve(move |request| answer(from, request)).await });
+        tokio::spawn(async move { connection.serve(move |request| response(from, request)).await });
     }
 }

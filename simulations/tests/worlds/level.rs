@@ -49,12 +49,12 @@ const ALL: [usize; 4] = [0, 1, 2, WEB];
 const WAIT: Duration = seconds(40);
 
 /// Three control nodes and `web`.
-struct Mixed {
+struct MixedFleet {
     world: World,
     seen: [ProblemAges; 4],
 }
 
-impl Mixed {
+impl MixedFleet {
     /// These hosts run the old release, so the cluster starts at its level.
     async fn new(old: &[usize]) -> Self {
         let mut world = World::new(7, PathCondition::default(), None);
@@ -118,7 +118,7 @@ impl Mixed {
 #[test]
 fn level_rises_automatically_after_all_nodes_upgrade_and_delay_passes() {
     run(|| async {
-        let mut fleet = Mixed::new(&ALL).await;
+        let mut fleet = MixedFleet::new(&ALL).await;
         for (port, index) in (5_000..).zip([WEB, 1, 0, 2]) {
             fleet.restart(index, NEW).await;
             fleet.reaches_web(&format!("link-{port}"), port).await;
@@ -146,7 +146,7 @@ fn level_rises_automatically_after_all_nodes_upgrade_and_delay_passes() {
 #[test]
 fn rejects_action_that_needs_next_level_and_lists_outdated_nodes() {
     run(|| async {
-        let mut fleet = Mixed::new(&[2, WEB]).await;
+        let mut fleet = MixedFleet::new(&[2, WEB]).await;
         let behind = "par (release 0.1.0, level 1), web (release 0.1.0, level 1)";
         for index in [0, 1] {
             // Level 3 comes after level 2, so this action requires a level that the cluster has not reached yet.
@@ -172,7 +172,7 @@ fn rejects_action_that_needs_next_level_and_lists_outdated_nodes() {
 #[test]
 fn downgrade_is_allowed_only_until_level_rises() {
     run(|| async {
-        let mut fleet = Mixed::new(&[WEB]).await;
+        let mut fleet = MixedFleet::new(&[WEB]).await;
         fleet.restart(WEB, NEW).await;
         for (port, index) in [(5_000, 0), (5_001, WEB)] {
             fleet.restart(index, OLD).await;
@@ -204,7 +204,7 @@ fn downgrade_is_allowed_only_until_level_rises() {
 fn node_downgraded_just_before_level_raise_is_reported_until_upgraded() {
     for index in [2, WEB] {
         run(move || async move {
-            let mut fleet = Mixed::new(&[index]).await;
+            let mut fleet = MixedFleet::new(&[index]).await;
             fleet.restart(index, NEW).await;
             fleet.world.stop(index).await;
             let refusal = fleet.raise(0).await.expect_err("it does not announce its release again");
@@ -231,7 +231,7 @@ fn node_downgraded_just_before_level_raise_is_reported_until_upgraded() {
 #[test]
 fn a_new_cluster_has_the_newest_level_and_an_older_release_cannot_join_it() {
     run(|| async {
-        let mut fleet = Mixed::new(&[]).await;
+        let mut fleet = MixedFleet::new(&[]).await;
         assert!(fleet.is_at(NEW));
         let late = fleet.world.add(HostPlan { name: "late", role: Role::Node });
         let token = fleet.world.token(Role::Node, seconds(600)).await.unwrap();
@@ -247,7 +247,7 @@ fn a_new_cluster_has_the_newest_level_and_an_older_release_cannot_join_it() {
 #[test]
 fn reports_connected_node_that_applies_no_snapshots() {
     run(|| async {
-        let mut fleet = Mixed::new(&[]).await;
+        let mut fleet = MixedFleet::new(&[]).await;
         // While changes keep arriving, every report is slightly out of date.
         for port in 5_000..5_020 {
             fleet.world.link(&format!("link-{port}"), &[WEB], port, 0, port).await.unwrap();

@@ -54,7 +54,7 @@ async fn stays(world: &World, on: &[Host], time: u64) {
     .await;
 }
 
-fn shown(world: &World, seen: &ProblemAges) -> Status {
+fn cluster_status(world: &World, seen: &ProblemAges) -> Status {
     let node = world.control().unwrap();
     status(node.components(), leader_facts(node.control(), seen), &[], seen)
 }
@@ -82,7 +82,7 @@ fn a_cluster_of_one_host_runs_and_updates_a_strict_workload() {
         let seen = ProblemAges::default();
         for _ in 0..2 {
             sleep(seconds(100)).await;
-            let Status { workloads, problems, .. } = shown(&world, &seen);
+            let Status { workloads, problems, .. } = cluster_status(&world, &seen);
             assert!(workloads[0].is_settled() && workloads[0].only_node.as_deref() == Some("ams"), "{workloads:?}");
             assert!(problems.iter().all(|problem| !problem.code.starts_with("WORKLOAD")), "{problems:?}");
         }
@@ -143,14 +143,14 @@ fn workload_gains_failover_without_restart_when_cluster_grows_to_three_hosts() {
         until("it runs", seconds(10), || places(&world) == [host(AMS)]).await;
         for index in [FRA, PAR] {
             sleep(seconds(10)).await;
-            let workloads = shown(&world, &ProblemAges::default()).workloads;
+            let workloads = cluster_status(&world, &ProblemAges::default()).workloads;
             assert!(workloads[0].is_settled() && workloads[0].reason.is_none(), "{workloads:?}");
             world.join(index).await.unwrap();
             world.promote(index).await.unwrap();
         }
         alone_until(&world, "it has a lease", 30, || record(&world).has_lease()).await;
         sleep(seconds(20)).await;
-        let status = shown(&world, &ProblemAges::default()).workloads.remove(0);
+        let status = cluster_status(&world, &ProblemAges::default()).workloads.remove(0);
         assert!(
             status.next.is_none()
                 && status.reason.is_some_and(|why| why.contains("cannot fail over for up to a minute"))
@@ -296,7 +296,7 @@ fn changing_only_node_waits_for_proof_that_old_replica_stopped() {
         set(&world, spec(&world, &[DB], "one")).await;
         order(&world, ReplicaOrder::MoveTo(world.hosts[DB].id.unwrap())).await;
         stays(&world, &[host(WEB)], 60).await;
-        let reason = shown(&world, &ProblemAges::default()).workloads[0].reason.clone().unwrap();
+        let reason = cluster_status(&world, &ProblemAges::default()).workloads[0].reason.clone().unwrap();
         assert!(reason.contains("it may still be running on web"), "{reason}");
         world.fabric.heal();
         alone_until(&world, "it has moved", 60, || places(&world) == [host(DB)]).await;

@@ -69,7 +69,7 @@ async fn keep_using(mut flow: TcpStream, echoes: Arc<AtomicU64>) {
 }
 
 /// The state of a fleet that shares one small CPU after a relay has died.
-struct Aftermath {
+struct FleetAfterFailure {
     flows_lost: usize,
     /// Sessions lost with the other relays.
     sessions_lost: u64,
@@ -77,7 +77,7 @@ struct Aftermath {
     at_rest_after: Option<Duration>,
 }
 
-async fn kill_a_relay_of_a_crowded_fleet(after: Duration) -> Aftermath {
+async fn kill_a_relay_of_a_crowded_fleet(after: Duration) -> FleetAfterFailure {
     const WINDOW: Duration = seconds(5);
     let size = Size { nodes: 30, relays: 4, links: 53 };
     let mut fleet = scale::fleet::Fleet::start(size).await.unwrap();
@@ -120,7 +120,7 @@ async fn kill_a_relay_of_a_crowded_fleet(after: Duration) -> Aftermath {
         at_rest_after = is_as_before.then(|| killed.elapsed());
     }
     let flows_lost = std::iter::from_fn(|| flows.try_join_next()).count();
-    Aftermath { flows_lost, sessions_lost: sessions_begun(world, &others) - sessions, at_rest_after }
+    FleetAfterFailure { flows_lost, sessions_lost: sessions_begun(world, &others) - sessions, at_rest_after }
 }
 
 fn assert_nothing_is_lost(after: Duration) {

@@ -31,12 +31,12 @@ pub(crate) fn program(world: &World, index: usize) -> Arc<AtomicBool> {
     tokio::spawn(async move {
         let mut open = Vec::new();
         while let Ok(mut tcp) = listener.accept().await {
-            let answer = match timeout(Duration::from_millis(50), next_byte(&mut tcp)).await {
+            let response = match timeout(Duration::from_millis(50), next_byte(&mut tcp)).await {
                 Ok(_) if is_healthy.load(Ordering::Relaxed) => b"HTTP/1.1 200 OK\r\n\r\n".to_vec(),
                 Ok(_) => b"HTTP/1.1 503 Busy\r\n\r\n".to_vec(),
                 Err(_) => vec![index as u8],
             };
-            let _ = poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(&answer)])).await;
+            let _ = poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(&response)])).await;
             open.push(tcp);
         }
     });

@@ -263,7 +263,7 @@ async fn serve(world: &World, policy: Policy) {
     change(world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
 }
 
-async fn answered_by(world: &World, limit: Duration) -> usize {
+async fn served_by(world: &World, limit: Duration) -> usize {
     within("an answer", limit, connect(world, PAR)).await.expect("it is served").1
 }
 
@@ -309,7 +309,7 @@ fn protected_relay_forwards_and_votes_but_rejects_access_to_its_host() {
         world.crash(AMS);
         world.crash(WEB);
         workload::moved(&world, DB, seconds(12)).await;
-        assert_eq!(answered_by(&world, seconds(5)).await, DB);
+        assert_eq!(served_by(&world, seconds(5)).await, DB);
     });
 }
 
@@ -356,10 +356,10 @@ fn workload_links_register_on_all_relays_and_standby_gets_no_traffic() {
         workload::moved(&world, WEB, seconds(10)).await;
         sleep(seconds(10)).await;
         for _ in 0..6 {
-            assert_eq!(answered_by(&world, seconds(1)).await, WEB);
+            assert_eq!(served_by(&world, seconds(1)).await, WEB);
         }
         world.crash(WEB);
-        assert_eq!(answered_by(&world, seconds(14)).await, DB);
+        assert_eq!(served_by(&world, seconds(14)).await, DB);
     });
 }
 
@@ -380,7 +380,7 @@ fn connections_fail_over_to_other_replicas_when_relays_drop_node() {
         let is_dropped = |relay: usize| !relay_of(&world.hosts[relay]).unwrap().sessions.contains_key(&web);
         until("the relays drop it", seconds(4), || is_dropped(FRA) && is_dropped(PAR)).await;
         for _ in 0..6 {
-            assert_eq!(answered_by(&world, ms(100)).await, DB);
+            assert_eq!(served_by(&world, ms(100)).await, DB);
         }
         let ended = within("its connection is reset at once", seconds(2), workload::next_byte(&mut open[0].0)).await;
         assert_eq!(ended, None);

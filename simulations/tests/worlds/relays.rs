@@ -95,7 +95,7 @@ fn relay_loss_stalls_flows_only_briefly() {
 
 /// Runs flows over paths with 1% loss and reordering. One flow is mostly idle, two exchange messages continuously, and
 /// one sends occasional bursts. Returns how often circuits moved, and why.
-async fn rough(seed: u64, duration: Duration) -> Vec<String> {
+async fn run_lossy(seed: u64, duration: Duration) -> Vec<String> {
     let lossy = PathCondition { delay: ms(2), jitter: ms(4), loss: 0.01, ..PathCondition::default() };
     let mut fleet = Fleet::new(seed, lossy, 2).await;
     let mut flows = Vec::new();
@@ -149,7 +149,9 @@ async fn rough(seed: u64, duration: Duration) -> Vec<String> {
 #[test]
 fn packet_loss_and_jitter_cause_no_failover() {
     for seed in [70, 170].into_iter().take(crate::support::cases(1, 2)) {
-        run(move || async move { assert_eq!(rough(seed, seconds(240)).await, Vec::<String>::new(), "seed {seed}") });
+        run(
+            move || async move { assert_eq!(run_lossy(seed, seconds(240)).await, Vec::<String>::new(), "seed {seed}") },
+        );
     }
 }
 

@@ -50,7 +50,7 @@ async fn update(world: &World, program: &SimProgram) {
 }
 
 /// The replica condition that a host last reported to the leader.
-fn heard(world: &World, index: usize) -> ReplicaCondition {
+fn reported_condition(world: &World, index: usize) -> ReplicaCondition {
     let registry = &world.hosts[AMS].node.as_ref().unwrap().context().registry;
     let (planner, _) = registry.find::<Planner, ()>("node/planner").unwrap().published().unwrap();
     let report = planner.reports.get(&world.hosts[index].id.unwrap());
@@ -67,11 +67,11 @@ async fn request(world: &World, from: usize) -> String {
     let address = SocketAddr::new(host(from).ip(), INGRESS);
     let mut tcp = world.hosts[from].applications.tcp_connect(address).await.unwrap();
     poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(b"POST / HTTP/1.1\r\n\r\n")])).await.unwrap();
-    let mut answer = String::new();
+    let mut response = String::new();
     while let Some(byte) = within("an answer", seconds(10), next_byte(&mut tcp)).await {
-        answer.push(byte.into());
+        response.push(byte.into());
     }
-    answer
+    response
 }
 
 // The preferred nodes do not pass the workload back and forth either.
@@ -92,7 +92,7 @@ fn strict_replica_that_never_becomes_healthy_moves_to_next_node() {
             assert!(!tried.contains(&next), "{next:?} after {tried:?}");
             tried.push(next);
         }
-        let failure = heard(&world, WEB).failure.expect("the leader has heard of it");
+        let failure = reported_condition(&world, WEB).failure.expect("the leader has heard of it");
         assert!(failure.reason.ends_with("start period of 120 s: GET /up responded with status 503"), "{failure:?}");
         let (last, is_healthy) = switches.iter().find(|(index, _)| host(*index) == tried[2]).unwrap();
         is_healthy.store(true, Ordering::Relaxed);
@@ -145,14 +145,17 @@ fn unhealthy_replica_gets_no_new_requests() {
         })
         .await;
         proven(&world).await;
-        until("both are healthy", seconds(5), || [WEB, DB].iter().all(|node| heard(&world, *node).is_healthy())).await;
+        until("both are healthy", seconds(5), || {
+            [WEB, DB].iter().all(|node| reported_condition(&world, *node).is_healthy())
+        })
+        .await;
         world.crash(AMS);
         world.replicas.set_ends_after(seconds(20));
         world.replicas.afflict(&api(), host(WEB), Some(Defect::Unhealthy));
         sleep(ms(2_050)).await;
         for _ in 0..20 {
-            let answer = request(&world, WEB).await;
-            assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+            let response = request(&world, WEB).await;
+            assert!(response.starts_with("HTTP/1.1 200"), "{response}");
             sleep(ms(100)).await;
         }
         assert!(world.replicas.all(&api()).iter().any(|replica| !replica.is_well), "it was still running");
@@ -223,7 +226,8 @@ fn a_crashed_replica_waits_for_its_restart_delay() {
             for (count, delay) in [(1, 3), (2, 5)] {
                 sleep(seconds(5)).await;
                 world.replicas.exit(&api());
-                let is_reported = || heard(&world, WEB).failure.is_some_and(|failure| failure.count == count);
+                let is_reported =
+                    || reported_condition(&world, WEB).failure.is_some_and(|failure| failure.count == count);
                 let took = until("the leader hears of it", ms(500), is_reported).await;
                 let took = took + moved(&world, WEB, seconds(delay + 1)).await;
                 assert!(took >= seconds(delay) && took < seconds(delay + 1), "{seed}: {took:?}");
@@ -247,7 +251,7 @@ fn a_reload_reaches_each_replica_once() {
         order(&world, ReplicaOrder::Reload).await;
         let entry = record(&world).reloaded;
         let has_reloaded =
-            |index: &usize| heard(&world, *index).running.is_some_and(|running| running.reloaded == entry);
+            |index: &usize| reported_condition(&world, *index).running.is_some_and(|running| running.reloaded == entry);
         until("both report it", seconds(2), || [WEB, DB].iter().all(has_reloaded)).await;
         world.kill(DB);
         world.start(DB).await.unwrap();

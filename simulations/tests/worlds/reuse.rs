@@ -38,7 +38,7 @@ const LARGE: usize = 8 << 20;
 
 /// What the replicas have seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct ReplicaCounts {
     /// The number of open connections that have carried a request.
     open: usize,
     bytes: usize,
@@ -46,10 +46,10 @@ struct Seen {
 
 struct Site {
     world: World,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<ReplicaCounts>>,
 }
 
-async fn serve(mut tcp: TcpStream, index: usize, seen: Arc<Mutex<Seen>>) {
+async fn serve(mut tcp: TcpStream, index: usize, seen: Arc<Mutex<ReplicaCounts>>) {
     let mut is_used = false;
     while let Some(byte) = next_byte(&mut tcp).await {
         seen.lock().unwrap().bytes += 1;
@@ -74,7 +74,7 @@ impl Site {
     /// `ams` and `web` forward requests, and `web` has a replica.
     async fn new(seed: u64, policy: Policy) -> Self {
         let world = world_with(seed, &[WEB, DB, PAR]).await;
-        let seen = Arc::<Mutex<Seen>>::default();
+        let seen = Arc::<Mutex<ReplicaCounts>>::default();
         for index in [WEB, DB, PAR] {
             let listener = listen(&world, index, PORT);
             let seen = Arc::clone(&seen);
@@ -93,7 +93,7 @@ impl Site {
         Self { world, seen }
     }
 
-    fn seen(&self) -> Seen {
+    fn seen(&self) -> ReplicaCounts {
         *self.seen.lock().unwrap()
     }
 

@@ -251,8 +251,8 @@ fn revocations_by_a_removed_control_node_are_forgotten() {
 
         let fra = fleet.relays[1];
         let session = fleet.node(fleet.web).relays().session(fleet.id(fra)).expect("a session").connection;
-        let answer = session.call::<_, NodeResponse>(&NodeRequest::Revocations { signed }, CALL_TIMEOUT).await;
-        assert!(matches!(answer, Ok(NodeResponse::Done)), "{answer:?}");
+        let response = session.call::<_, NodeResponse>(&NodeRequest::Revocations { signed }, CALL_TIMEOUT).await;
+        assert!(matches!(response, Ok(NodeResponse::Done)), "{response:?}");
         let refuses = |fleet: &Fleet| fleet.service(fra).revocations.is_revoked(link, Generation(1));
         crate::support::until("the relay takes them", seconds(2), || refuses(&fleet)).await;
 

@@ -114,13 +114,13 @@ async fn set(world: &World, next: &SimProgram) {
 pub(crate) async fn ask(network: SimNetwork) -> Option<String> {
     let mut tcp = network.tcp_connect(SocketAddr::new(host(EDGE).ip(), INGRESS)).await.ok()?;
     poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(b"GET / HTTP/1.1\r\n\r\n")])).await.ok()?;
-    let mut answer = String::new();
+    let mut response = String::new();
     let mut bytes = [0; 256];
     loop {
         poll_fn(|waker| tcp.read.poll_readable(waker)).await.ok()?;
         match tcp.read.try_read(&mut bytes) {
-            Ok(0) => return Some(answer),
-            Ok(count) => answer.push_str(&String::from_utf8_lossy(&bytes[..count])),
+            Ok(0) => return Some(response),
+            Ok(count) => response.push_str(&String::from_utf8_lossy(&bytes[..count])),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(_) => return None,
         }
@@ -143,7 +143,7 @@ pub(crate) async fn unanswered(network: SimNetwork, work: impl Future<Output = (
         () = client => {}
     }
     let mut lost = requests.into_inner().join_all().await;
-    lost.retain(|answer| !answer.as_ref().is_some_and(|answer| answer.starts_with("HTTP/1.1 200")));
+    lost.retain(|response| !response.as_ref().is_some_and(|response| response.starts_with("HTTP/1.1 200")));
     lost
 }
 
@@ -233,7 +233,7 @@ fn version_that_crashes_immediately_loses_no_requests() {
 #[test]
 fn version_that_turns_unhealthy_fails_only_requests_it_serves() {
     is_rolled_back(101, &second().with(Defect::Unhealthy, seconds(40)), |outcome| {
-        let is_own = |answer: &Option<String>| answer.as_ref().is_some_and(|answer| answer.contains("v2 "));
+        let is_own = |response: &Option<String>| response.as_ref().is_some_and(|response| response.contains("v2 "));
         assert!(outcome.lost.len() <= 30 && outcome.lost.iter().all(is_own), "{outcome:?}");
         assert!(outcome.reached.len() == 1 && outcome.proving > seconds(40), "{outcome:?}");
     });

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::support::{End, Fleet, NEAR_PORT, ended, ms, receive, run, seconds, send, until, within};
 
 /// Another connection of a node to a relay, with the node's own certificate.
-async fn another(fleet: &Fleet, node: usize, relay: usize) -> Connection {
+async fn extra_connection(fleet: &Fleet, node: usize, relay: usize) -> Connection {
     let address = (fleet.world.hosts[relay].host.ip(), PORT).into();
     let expect = ExpectedPeer { node: Some(fleet.id(relay)), role: Role::Relay };
     let outbound = &fleet.node(node).context().outbound;
@@ -46,10 +46,10 @@ fn late_goodbye_from_old_session_does_not_close_new_one() {
         assert!(serves(&fleet));
         for wait in [seconds(0), seconds(30)] {
             tokio::time::sleep(wait).await;
-            let late = another(&fleet, db, fra).await;
+            let late = extra_connection(&fleet, db, fra).await;
             let goodbye = NodeRequest::Goodbye { session: frozen };
-            let answer = late.call::<NodeRequest, NodeResponse>(&goodbye, CALL_TIMEOUT).await;
-            assert_eq!(answer.ok(), Some(NodeResponse::Done));
+            let response = late.call::<NodeRequest, NodeResponse>(&goodbye, CALL_TIMEOUT).await;
+            assert_eq!(response.ok(), Some(NodeResponse::Done));
             tokio::time::sleep(ms(300)).await;
             assert!(serves(&fleet));
             fleet.open().await.echo().await;

@@ -303,7 +303,7 @@ impl Fleet {
 
     /// Opens a flow and verifies it in both directions.
     pub(crate) async fn open(&mut self) -> Flow {
-        within("a new flow opens", seconds(2), self.open_somehow()).await
+        within("a new flow opens", seconds(2), self.open_any()).await
     }
 
     /// The target's listener.
@@ -316,7 +316,7 @@ impl Fleet {
         self.target.accept().await.expect("the target listens")
     }
 
-    async fn open_somehow(&mut self) -> Flow {
+    async fn open_any(&mut self) -> Flow {
         self.flows += 1;
         let number = self.flows;
         let mut near = self.connect(NEAR_PORT).await;
@@ -467,11 +467,11 @@ pub(crate) async fn half_close(mut flow: Flow, near_first: bool) {
     shut(&mut *flow.near.write).await;
     assert_eq!(receive(&mut *flow.far.read, 3, 0, 100_000).await, Ok(()));
     assert_eq!(within("end of file", seconds(1), ended(&mut *flow.far.read)).await, End::File);
-    let answer = async {
+    let response = async {
         send(&mut *flow.far.write, 4, 0, 1 << 20).await.unwrap();
         shut(&mut *flow.far.write).await;
     };
-    let ((), got) = tokio::join!(answer, receive(&mut *flow.near.read, 4, 0, 1 << 20));
+    let ((), got) = tokio::join!(response, receive(&mut *flow.near.read, 4, 0, 1 << 20));
     assert_eq!(got, Ok(()), "the other direction is whole");
     assert_eq!(within("end of file", seconds(1), ended(&mut *flow.near.read)).await, End::File);
 }

@@ -16,11 +16,11 @@ use postroad_simulations::network::PathCondition;
 use crate::support::{AMS, Fleet, run, seconds, until};
 
 /// One span: the node, the component that handled the message, the message kind, and the sender.
-type Seen = (String, String, String, String);
+type SpanSummary = (String, String, String, String);
 
 impl Fleet {
     /// Every span of a trace in the whole fleet. Each node's spans are ordered by its own clock.
-    fn steps(&self, trace: TraceId) -> Vec<Seen> {
+    fn steps(&self, trace: TraceId) -> Vec<SpanSummary> {
         let mut steps = Vec::new();
         for host in &self.world.hosts {
             let Some(node) = &host.node else { continue };
@@ -49,7 +49,7 @@ fn operator(number: u64) -> (TraceId, TraceContext) {
 }
 
 /// Creates a link and drains a relay, and returns the trace of each over the whole fleet.
-fn followed(seed: u64) -> [Vec<Seen>; 2] {
+fn followed(seed: u64) -> [Vec<SpanSummary>; 2] {
     let traced = Arc::new(Mutex::new(Vec::new()));
     let results = Arc::clone(&traced);
     run(move || async move {
@@ -88,8 +88,8 @@ fn followed(seed: u64) -> [Vec<Seen>; 2] {
 #[test]
 fn request_trace_spans_all_nodes_in_one_timeline() {
     let [making, draining] = followed(70);
-    let at = |steps: &[Seen], node: &str, place: &str, kind: &str, sender: &str| {
-        let is = |step: &&Seen| (&*step.0, &*step.1, &*step.2, &*step.3) == (node, place, kind, sender);
+    let at = |steps: &[SpanSummary], node: &str, place: &str, kind: &str, sender: &str| {
+        let is = |step: &&SpanSummary| (&*step.0, &*step.1, &*step.2, &*step.3) == (node, place, kind, sender);
         assert!(steps.iter().any(|step| is(&step)), "{node} {place} {kind} from {sender} is not in {steps:#?}");
     };
     // The trace goes from the request into the log, and from there as a snapshot to the affected nodes.

@@ -71,24 +71,24 @@ fn rejects_relay_of_another_cluster() {
         let mut flow = fleet.open().await;
         let fra = fleet.relays[1];
         let own = fleet.world.authority.take();
-        let mole = fleet.world.add(HostPlan { name: "mole", role: Role::Control });
-        fleet.world.init_cluster(mole).await.unwrap();
+        let attacker = fleet.world.add(HostPlan { name: "mole", role: Role::Control });
+        fleet.world.init_cluster(attacker).await.unwrap();
         fleet.world.authority = own;
         fleet.crash(fra);
-        fleet.world.fabric.name("fra", fleet.world.hosts[mole].host);
+        fleet.world.fabric.name("fra", fleet.world.hosts[attacker].host);
         within("the flow goes on", seconds(2), flow.echo()).await;
         let end = |fleet: &Fleet| fleet.session(fleet.web, fra).last_error.clone().unwrap_or_default();
         until("the dial is refused", seconds(20), || end(&fleet).contains("another cluster")).await;
         flow.busy(seconds(5)).await;
         assert!(!fleet.session_is_up(fleet.web, fra));
-        let service = fleet.service(mole);
+        let service = fleet.service(attacker);
         assert!(service.sessions.keys().all(|node| *node == NodeId(1)), "only its own node has a session there");
         assert_eq!(fleet.current_relay(), AMS);
 
         let sessions = fleet.service(AMS).sessions.clone();
         let address = (fleet.world.hosts[AMS].host.ip(), PORT).into();
         for (protocol, role) in [(Protocol::Relay, Role::Relay), (Protocol::Control, Role::Control)] {
-            let outbound = &fleet.node(mole).context().outbound;
+            let outbound = &fleet.node(attacker).context().outbound;
             let foreign =
                 outbound.connect(address, protocol, ExpectedPeer { node: None, role }, transport::session()).await;
             assert!(foreign.is_err(), "{protocol}");
@@ -103,11 +103,11 @@ fn rejects_relay_of_another_cluster() {
 fn a_control_node_has_no_rights_before_its_promotion() {
     run(|| async {
         let mut fleet = Fleet::new(53, PathCondition::default(), 0).await;
-        let mole = fleet.world.add(HostPlan { name: "mole", role: Role::Control });
-        fleet.world.join(mole).await.unwrap();
+        let attacker = fleet.world.add(HostPlan { name: "mole", role: Role::Control });
+        fleet.world.join(attacker).await.unwrap();
         tokio::time::sleep(seconds(20)).await;
-        let node = fleet.node(mole);
-        let me = fleet.id(mole);
+        let node = fleet.node(attacker);
+        let me = fleet.id(attacker);
         assert!(node.control().group().is_none(), "it has received the log");
         let expect = ExpectedPeer { node: Some(fleet.id(AMS)), role: Role::Control };
         let address = (fleet.world.hosts[AMS].host.ip(), PORT).into();
@@ -130,11 +130,11 @@ fn a_control_node_has_no_rights_before_its_promotion() {
             command(Action::IssuerAdd { node: me, issuer: keys }),
         ];
         for request in requests {
-            let answer = control.call::<ControlRequest, ControlResponse>(&request, CALL_TIMEOUT).await;
-            assert!(matches!(answer, Ok(ControlResponse::Refused(_))), "{request:?}: {answer:?}");
+            let response = control.call::<ControlRequest, ControlResponse>(&request, CALL_TIMEOUT).await;
+            assert!(matches!(response, Ok(ControlResponse::Refused(_))), "{request:?}: {response:?}");
         }
-        fleet.world.promote(mole).await.unwrap();
-        assert!(fleet.node(mole).control().group().is_some());
+        fleet.world.promote(attacker).await.unwrap();
+        assert!(fleet.node(attacker).control().group().is_some());
     });
 }
 
@@ -195,8 +195,8 @@ fn certificate_for_another_key_grants_no_access() {
             ControlRequest::SnapshotAfter { have: Version(0), content_hash: None },
             ControlRequest::Api { method: "GET".into(), path: "/api/status".into(), body: Vec::new() },
         ] {
-            let answer = control.call::<ControlRequest, ControlResponse>(&request, CALL_TIMEOUT).await;
-            let Ok(ControlResponse::Refused(refusal)) = &answer else { panic!("{request:?}: {answer:?}") };
+            let response = control.call::<ControlRequest, ControlResponse>(&request, CALL_TIMEOUT).await;
+            let Ok(ControlResponse::Refused(refusal)) = &response else { panic!("{request:?}: {response:?}") };
             assert_eq!(refusal.code.as_str(), "KEY_OTHER", "{refusal}");
         }
     });
@@ -235,8 +235,8 @@ fn certificate_is_valid_only_for_its_roles() {
                 ControlRequest::Propose { command: Box::new(other) },
             ];
             for request in requests {
-                let answer = control.call::<ControlRequest, ControlResponse>(&request, CALL_TIMEOUT).await;
-                assert!(matches!(answer, Ok(ControlResponse::Refused(_))), "{answer:?}");
+                let response = control.call::<ControlRequest, ControlResponse>(&request, CALL_TIMEOUT).await;
+                assert!(matches!(response, Ok(ControlResponse::Refused(_))), "{response:?}");
             }
         }
         assert_eq!(fleet.node(AMS).control().consensus.as_ref().unwrap().state().links.len(), 1);

@@ -413,7 +413,7 @@ fn connections_reach_the_replica_wherever_it_runs() {
 }
 
 /// Injects a random fault or operator change.
-async fn trouble(world: &mut World, rng: &mut StdRng) {
+async fn inject_fault(world: &mut World, rng: &mut StdRng) {
     let index = rng.random_range(0..5);
     let relays = [AMS, FRA, PAR];
     let is_up = world.hosts[index].node.is_some();
@@ -457,7 +457,7 @@ fn two_replicas_never_run() {
             let mut world = running(seed).await;
             let mut rng = StdRng::seed_from_u64(seed);
             for _ in 0..60 {
-                trouble(&mut world, &mut rng).await;
+                inject_fault(&mut world, &mut rng).await;
                 assert_eq!(world.replicas.doubles(), Vec::<String>::new(), "seed {seed}");
             }
             cut(&world, WEB, &[AMS, FRA, PAR], false);

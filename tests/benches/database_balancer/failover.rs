@@ -64,19 +64,19 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
             epoch += u64::from(change != Change::LostSilently);
             let began = Instant::now();
             match change {
-                Change::Announced => nodes[old].set(|says| says.primary = false),
-                Change::Lost | Change::LostSilently => nodes[old].set(|says| says.silent = true),
+                Change::Announced => nodes[old].set(|state| state.primary = false),
+                Change::Lost | Change::LostSilently => nodes[old].set(|state| state.silent = true),
             }
-            nodes[new].set(|says| {
-                says.primary = true;
-                says.epoch = epoch;
+            nodes[new].set(|state| {
+                state.primary = true;
+                state.epoch = epoch;
             });
             wait(to, &format!("n{}", new + 1))?;
             took.push(began.elapsed().as_secs_f64() * 1e3);
-            nodes[old].set(|says| {
-                says.primary = false;
-                says.silent = false;
-                says.epoch = epoch;
+            nodes[old].set(|state| {
+                state.primary = false;
+                state.silent = false;
+                state.epoch = epoch;
             });
             old = new;
         }
@@ -98,7 +98,7 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
 fn wait(to: std::net::SocketAddr, node: &str) -> Result<(), String> {
     let until = Instant::now() + Duration::from_secs(20);
     // Retry as an application would, if the connection is refused or routed to an unresponsive node.
-    while load::who(to, ATTEMPT).ok().as_deref() != Some(node) {
+    while load::serving_node(to, ATTEMPT).ok().as_deref() != Some(node) {
         if Instant::now() > until {
             return Err(format!("{node} is not reached"));
         }

@@ -73,13 +73,13 @@ pub(crate) fn idle(to: SocketAddr, count: usize) -> io::Result<Vec<TcpStream>> {
 
 /// Returns the node that serves a new connection, if it responds within `wait`. While writes are rejected, the balancer
 /// waits for a complete PostgreSQL startup message, which this client never sends.
-pub(crate) fn who(to: SocketAddr, wait: Duration) -> io::Result<String> {
+pub(crate) fn serving_node(to: SocketAddr, wait: Duration) -> io::Result<String> {
     let mut stream = connect(to)?;
     stream.set_read_timeout(Some(wait))?;
     stream.write_all(b"w")?;
-    let mut said = String::new();
-    stream.read_to_string(&mut said)?;
-    Ok(said.trim().to_owned())
+    let mut output = String::new();
+    stream.read_to_string(&mut output)?;
+    Ok(output.trim().to_owned())
 }
 
 /// The account and database that pgbench uses.
@@ -105,7 +105,7 @@ pub(crate) fn transactions(program: &Path, port: u16, duration: Duration) -> Res
     let words = ["--select-only", "--protocol=prepared", "--client=16", "--jobs=2", "--no-vacuum"];
     let mut arguments = words.map(str::to_owned).to_vec();
     arguments.push(format!("--time={}", duration.as_secs()));
-    let said = pgbench(program, port, &arguments)?;
-    let line = said.lines().find_map(|line| line.strip_prefix("number of transactions actually processed: "));
-    line.and_then(|count| count.trim().parse().ok()).ok_or_else(|| format!("pgbench told no count: {said}"))
+    let output = pgbench(program, port, &arguments)?;
+    let line = output.lines().find_map(|line| line.strip_prefix("number of transactions actually processed: "));
+    line.and_then(|count| count.trim().parse().ok()).ok_or_else(|| format!("pgbench printed no count: {output}"))
 }

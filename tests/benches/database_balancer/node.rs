@@ -14,7 +14,7 @@ use std::{
 
 /// What the node reports about itself.
 #[derive(Clone, Debug)]
-pub(crate) struct Says {
+pub(crate) struct NodeState {
     pub(crate) id: String,
     pub(crate) epoch: u64,
     pub(crate) primary: bool,
@@ -28,7 +28,7 @@ pub(crate) struct Says {
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) address: SocketAddr,
-    pub(crate) says: Arc<Mutex<Says>>,
+    pub(crate) state: Arc<Mutex<NodeState>>,
     closed: Arc<AtomicBool>,
 }
 
@@ -43,18 +43,18 @@ impl Node {
     pub(crate) fn start(id: &str, primary: bool) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
-        let says = Says { id: id.to_owned(), epoch: 1, primary, replicas: String::new(), silent: false };
-        let node = Self { address, says: Arc::new(Mutex::new(says)), closed: Arc::default() };
-        let says = Arc::clone(&node.says);
+        let state = NodeState { id: id.to_owned(), epoch: 1, primary, replicas: String::new(), silent: false };
+        let node = Self { address, state: Arc::new(Mutex::new(state)), closed: Arc::default() };
+        let state = Arc::clone(&node.state);
         let closed = Arc::clone(&node.closed);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 if closed.load(Ordering::Relaxed) {
                     return;
                 }
-                let says = Arc::clone(&says);
+                let state = Arc::clone(&state);
                 // An error means that the peer closed the connection.
-                let serve = move || drop(serve(&stream, &says));
+                let serve = move || drop(serve(&stream, &state));
                 thread::Builder::new().stack_size(STACK_BYTES).spawn(serve).expect("a thread");
             }
         });
@@ -62,34 +62,34 @@ impl Node {
     }
 
     /// Stops listening. Open connections, such as a probe's, stay open.
-    pub(crate) fn close_door(&self) {
+    pub(crate) fn stop_listening(&self) {
         self.closed.store(true, Ordering::Relaxed);
         while TcpStream::connect(self.address).is_ok() {
             thread::sleep(Duration::from_millis(1));
         }
     }
 
-    pub(crate) fn set(&self, change: impl FnOnce(&mut Says)) {
-        change(&mut self.says.lock().expect("nobody panics with it"));
+    pub(crate) fn set(&self, change: impl FnOnce(&mut NodeState)) {
+        change(&mut self.state.lock().expect("nobody panics with it"));
     }
 
     /// The line of `[nodes]`.
     pub(crate) fn line(&self) -> String {
-        format!("{} = \"{}\"\n", self.says.lock().expect("nobody panics with it").id, self.address)
+        format!("{} = \"{}\"\n", self.state.lock().expect("nobody panics with it").id, self.address)
     }
 }
 
-fn serve(mut stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
+fn serve(mut stream: &TcpStream, state: &Mutex<NodeState>) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut first = [0; 1];
     stream.read_exact(&mut first)?;
-    let now = || says.lock().expect("nobody panics with it").clone();
+    let now = || state.lock().expect("nobody panics with it").clone();
     while now().silent {
         thread::sleep(Duration::from_millis(5));
     }
     match first[0] {
         // The first byte of a startup message's length is zero.
-        0 => probe(stream, says),
+        0 => probe(stream, state),
         b'b' => bulk(stream),
         b'w' => stream.write_all(format!("{}\n", now().id).as_bytes()),
         _ => echo(stream, first[0]),
@@ -121,7 +121,7 @@ fn bulk(mut stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-fn probe(mut stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
+fn probe(mut stream: &TcpStream, state: &Mutex<NodeState>) -> io::Result<()> {
     let mut rest = [0; 3];
     stream.read_exact(&mut rest)?;
     let length = u32::from_be_bytes([0, rest[0], rest[1], rest[2]]) as usize;
@@ -133,12 +133,12 @@ fn probe(mut stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
         stream.read_exact(&mut head)?;
         let mut body = vec![0; u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize - 4];
         stream.read_exact(&mut body)?;
-        let says = || says.lock().expect("nobody panics with it").clone();
-        while says().silent {
+        let state = || state.lock().expect("nobody panics with it").clone();
+        while state().silent {
             thread::sleep(Duration::from_millis(5));
         }
         match head[0] {
-            b'Q' => stream.write_all(&answer(&says()))?,
+            b'Q' => stream.write_all(&answer(&state()))?,
             b'X' => return Ok(()),
             _ => stream.write_all(b"Z\0\0\0\x05I")?,
         }
@@ -146,10 +146,10 @@ fn probe(mut stream: &TcpStream, says: &Mutex<Says>) -> io::Result<()> {
 }
 
 /// One row with the identity, epoch and role, followed by the messages that complete a response.
-fn answer(says: &Says) -> Vec<u8> {
-    let epoch = says.epoch.to_string();
-    let role = if says.primary { "PRIMARY" } else { "SECONDARY" };
-    let row = [("identity", says.id.as_str()), ("epoch", &epoch), ("role", role), ("replicas", &says.replicas)];
+fn answer(state: &NodeState) -> Vec<u8> {
+    let epoch = state.epoch.to_string();
+    let role = if state.primary { "PRIMARY" } else { "SECONDARY" };
+    let row = [("identity", state.id.as_str()), ("epoch", &epoch), ("role", role), ("replicas", &state.replicas)];
     let mut names = (row.len() as u16).to_be_bytes().to_vec();
     let mut values = names.clone();
     for (name, value) in row {

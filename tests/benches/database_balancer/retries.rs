@@ -21,10 +21,10 @@ const MAX_MS: f64 = 50.0;
 
 /// Measures `count` connections with a node that refuses, and a tenth as many with a node that drops attempts.
 pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
-    let said = |error: std::io::Error| error.to_string();
+    let output = |error: std::io::Error| error.to_string();
     let nodes = [("n1", true), ("n2", false), ("n3", false)].map(|(id, primary)| Node::start(id, primary));
-    let nodes = nodes.into_iter().collect::<Result<Vec<_>, _>>().map_err(said)?;
-    nodes[0].set(|says| "n2,n3".clone_into(&mut says.replicas));
+    let nodes = nodes.into_iter().collect::<Result<Vec<_>, _>>().map_err(output)?;
+    nodes[0].set(|state| "n2,n3".clone_into(&mut state.replicas));
     // The period is so long that no probe after the first reveals that a node refuses connections.
     let balancer = tools::balance(&nodes.iter().collect::<Vec<_>>(), 60_000);
     let until = Instant::now() + Duration::from_secs(20);
@@ -40,20 +40,20 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
         (0..2 * count)
             .map(|_| {
                 let began = Instant::now();
-                let node = load::who(to, Duration::from_secs(5)).map_err(said)?;
+                let node = load::serving_node(to, Duration::from_secs(5)).map_err(output)?;
                 if node == "n3" { Ok(began.elapsed().as_secs_f64() * 1e3) } else { Err(format!("{node} answered")) }
             })
             .collect()
     };
     // The node still counts as healthy, but refuses new connections.
-    nodes[1].close_door();
+    nodes[1].stop_listening();
     let refused = times(count)?;
     // Nothing accepts connections and the backlog is full, so the next attempt is dropped.
-    let door = Socket::new(Domain::IPV4, Type::STREAM, None).map_err(said)?;
-    door.set_reuse_address(true).map_err(said)?;
-    door.bind(&nodes[1].address.into()).map_err(said)?;
-    door.listen(0).map_err(said)?;
-    let _waits = TcpStream::connect(nodes[1].address).map_err(said)?;
+    let door = Socket::new(Domain::IPV4, Type::STREAM, None).map_err(output)?;
+    door.set_reuse_address(true).map_err(output)?;
+    door.bind(&nodes[1].address.into()).map_err(output)?;
+    door.listen(0).map_err(output)?;
+    let _waits = TcpStream::connect(nodes[1].address).map_err(output)?;
     let swallowed = times(count.div_ceil(10))?;
     let mut table = Table::new(["the first node", "p50 ms", "p99 ms", "longest ms"]);
     let limit_ms = CONNECT_TIMEOUT.as_millis() as f64;

@@ -63,7 +63,7 @@ const FIGURES: [(&str, &str, &str); 6] = [
 ];
 
 /// Measurements by tool and by index into [`FIGURES`].
-type Found = BTreeMap<(&'static str, usize), Vec<f64>>;
+type Measurements = BTreeMap<(&'static str, usize), Vec<f64>>;
 
 /// The number of idle connections that the file descriptor limit allows the benchmark and every tool. Each connection
 /// takes two descriptors, and the balancer reserves a tenth for its probes and pipes.
@@ -87,7 +87,7 @@ pub(crate) fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Resul
     all.extend(tools::haproxy(directory.path(), node.address, postgres, idle)?);
     all.extend(tools::nginx(directory.path(), node.address, postgres, idle)?);
     all.push(tools::postroad(&node, postgres));
-    let mut found = Found::new();
+    let mut found = Measurements::new();
     let mut stolen = Vec::new();
     for round in 1..=size.rounds {
         eprintln!("round {round} of {} …", size.rounds);
@@ -105,20 +105,20 @@ pub(crate) fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Resul
             found.entry((tool.name, 5)).or_default().push(bytes);
         }
     }
-    tell(&all, &found, idle, median(&stolen), report);
+    report_results(&all, &found, idle, median(&stolen), report);
     Ok(())
 }
 
 /// Warms up and measures one tool once.
 fn round_of(tool: &Tool, chosen: &[&str], size: Size, pgbench: Option<&PathBuf>) -> Result<Vec<(usize, f64)>, String> {
-    let said = |error: io::Error| error.to_string();
+    let output = |error: io::Error| error.to_string();
     let mut stats = Vec::new();
     if chosen.contains(&"connections") {
-        load::connections(tool.plain, 1, size.connections / 10).map_err(said)?;
+        load::connections(tool.plain, 1, size.connections / 10).map_err(output)?;
         // Measure sequentially, and then with as many parallel clients as pgbench uses.
         for (place, clients) in [(0, 1), (1, 16)] {
             let each = size.connections / clients;
-            let (cpu, ()) = costing(tool.pids[0], || load::connections(tool.plain, clients, each).map_err(said))?;
+            let (cpu, ()) = costing(tool.pids[0], || load::connections(tool.plain, clients, each).map_err(output))?;
             stats.push((place, cpu * 1e6 / f64::from(each * clients)));
         }
     }
@@ -127,7 +127,7 @@ fn round_of(tool: &Tool, chosen: &[&str], size: Size, pgbench: Option<&PathBuf>)
         stats.push((2, cpu * 1e6 / count));
     }
     if chosen.contains(&"bulk") {
-        let (cpu, took) = costing(tool.pids[0], || load::bulk(tool.plain, size.bytes).map_err(said))?;
+        let (cpu, took) = costing(tool.pids[0], || load::bulk(tool.plain, size.bytes).map_err(output))?;
         stats.push((3, cpu * 1e9 / size.bytes as f64));
         stats.push((4, size.bytes as f64 / 1e6 / took.as_secs_f64()));
     }
@@ -150,7 +150,7 @@ fn idle_memory(tool: &Tool, count: usize) -> io::Result<f64> {
     Ok(after.saturating_sub(before) as f64 / count as f64)
 }
 
-fn tell(all: &[Tool], found: &Found, idle: usize, stolen: f64, report: &mut Report) {
+fn report_results(all: &[Tool], found: &Measurements, idle: usize, stolen: f64, report: &mut Report) {
     let of = |tool: &'static str, place: usize| found.get(&(tool, place)).map(|stats| median(stats));
     let mut table = Table::new(["", "haproxy", "nginx", "postroad", "to the better"]);
     let mut json = serde_json::Map::new();

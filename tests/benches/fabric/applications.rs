@@ -37,7 +37,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
 
 /// What the applications observed.
 #[derive(Debug)]
-pub(crate) struct Noticed {
+pub(crate) struct Observations {
     /// The number of flows, including the transfer and the paused reader.
     pub(crate) flows: usize,
     /// Flows that were reset, closed early, or received corrupt data.
@@ -91,12 +91,12 @@ impl Applications {
     }
 
     /// Checks once more that every flow is still open, and stops the load.
-    pub(crate) async fn end(self) -> io::Result<Noticed> {
+    pub(crate) async fn end(self) -> io::Result<Observations> {
         self.shared.is_over.store(true, Relaxed);
         let connections = self.connections.await?;
         let flows = self.flows.join_all().await;
         let failed = |all: &[io::Result<()>]| all.iter().filter(|ended| ended.is_err()).count();
-        Ok(Noticed {
+        Ok(Observations {
             flows: flows.len(),
             lost: failed(&flows),
             connections: connections.len(),
@@ -109,9 +109,9 @@ impl Applications {
 }
 
 /// Waits for a response, and records the longest wait.
-async fn timed(longest_us: &AtomicU64, answer: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+async fn timed(longest_us: &AtomicU64, response: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     let began = Instant::now();
-    timeout(GIVE_UP_AFTER, answer).await??;
+    timeout(GIVE_UP_AFTER, response).await??;
     longest_us.fetch_max(began.elapsed().as_micros() as u64, Relaxed);
     Ok(())
 }
@@ -128,11 +128,11 @@ async fn exchange(mut stream: TcpStream, mut turns: tokio::time::Interval, share
         turns.tick().await;
         let is_last = shared.is_over.load(Relaxed);
         message[..8].copy_from_slice(&number.to_be_bytes());
-        let answer = async {
+        let response = async {
             stream.write_all(&message).await?;
             read_numbered(&mut stream, &mut message, number).await
         };
-        timed(&shared.pause_us, answer).await?;
+        timed(&shared.pause_us, response).await?;
         if is_last {
             break;
         }

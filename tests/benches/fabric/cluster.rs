@@ -16,7 +16,7 @@ use postroad_test_support::{networks::Networks, paths, process::Process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{tools::said, wan};
+use crate::{tools::failure_text, wan};
 
 const RELAY_PORT: u16 = 7_000;
 
@@ -59,7 +59,7 @@ impl GrowingCluster {
         let mut cluster =
             Self { processes: Vec::new(), fingerprint: String::new(), links: AtomicU16::new(0), distant, directory };
         let [authority, passphrase] = ["authority", "passphrase"].map(|name| cluster.directory.path().join(name));
-        write_private(&passphrase, "a cluster for one benchmark").map_err(|failure| said(&failure))?;
+        write_private(&passphrase, "a cluster for one benchmark").map_err(|failure| failure_text(&failure))?;
         let first = Node::LEADER;
         cluster.configure(first, true)?;
         let mut init = cluster.command(first);
@@ -100,7 +100,7 @@ impl GrowingCluster {
 
     /// The node's name and log, for failure messages.
     pub(crate) fn log(&self, node: Node) -> String {
-        format!("the log of {}:\n{}", node.name(), self.processes[node.0].said())
+        format!("the log of {}:\n{}", node.name(), self.processes[node.0].printed())
     }
 
     pub(crate) fn kill(&mut self, node: Node) {
@@ -154,7 +154,7 @@ impl GrowingCluster {
             lines.extend(["listen.relay", "relay.advertised"].map(|key| format!("{key} = \"{relay}\"")));
             lines.extend(["host", "power", "network"].map(|kind| format!("domain.{kind} = \"{kind}-{name}\"")));
         }
-        write_private(&self.file(node, "toml"), &lines.join("\n")).map_err(|failure| said(&failure))
+        write_private(&self.file(node, "toml"), &lines.join("\n")).map_err(|failure| failure_text(&failure))
     }
 
     fn start(&self, node: Node) -> Result<Process, String> {

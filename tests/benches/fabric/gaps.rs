@@ -17,7 +17,7 @@ pub(crate) enum Packets {
 pub(crate) struct Row<'a>(pub(crate) &'a str, pub(crate) &'a [f64], pub(crate) Option<(f64, f64)>);
 
 /// Reports a step.
-pub(crate) fn tell(report: &mut Report, packets: Packets, step: &str, title: &str, rows: &[Row<'_>]) {
+pub(crate) fn report_results(report: &mut Report, packets: Packets, step: &str, title: &str, rows: &[Row<'_>]) {
     let (step, suffix) = match packets {
         Packets::OverUdp => (step.to_owned(), ""),
         Packets::OverTcp => (format!("{step}_over_tcp"), ", with UDP blocked"),

@@ -16,7 +16,7 @@ use crate::{
     load,
     meter::{Gaps, Meter},
     moves::{AROUND, READY_WITHIN, command},
-    tools::{Tool, said},
+    tools::{Tool, failure_text},
 };
 
 /// How long messages are exchanged during the transfer.
@@ -51,7 +51,13 @@ pub(crate) fn measure(
         Row("drains during which the machine paused", &drained.left_out, None),
         Row("kills during which it did", &killed.left_out, None),
     ];
-    gaps::tell(report, packets, "lanes", "A transfer at full speed, and when the relay of its lane goes", &rows);
+    gaps::report_results(
+        report,
+        packets,
+        "lanes",
+        "A transfer at full speed, and when the relay of its lane goes",
+        &rows,
+    );
     Ok(())
 }
 
@@ -75,7 +81,7 @@ async fn samples(tool: &mut Tool, count: u32) -> Result<Samples, String> {
     while samples.killed.kept.len() < count as usize {
         let relay = lane_relay(fleet).await?;
         meter.begin();
-        fleet.kill(&relay).map_err(|error| said(&error))?;
+        fleet.kill(&relay).map_err(|error| failure_text(&error))?;
         meter.end_after(AROUND * 2, &mut samples.killed).await;
         restart(fleet, &relay).await?;
     }
@@ -86,7 +92,7 @@ async fn samples(tool: &mut Tool, count: u32) -> Result<Samples, String> {
 /// [`lane_relay`] would mistake that for its return, and the next kill would leave two relays dead.
 async fn restart(fleet: &mut Fleet, relay: &str) -> Result<(), String> {
     both_ends(fleet, "the killed relay is missed", |seen| !seen.can_use_all_relays()).await?;
-    fleet.start(relay).map_err(|error| said(&error))
+    fleet.start(relay).map_err(|error| failure_text(&error))
 }
 
 /// The relay of the lane, once all relays are back.
@@ -98,6 +104,6 @@ async fn lane_relay(fleet: &mut Fleet) -> Result<String, String> {
 
 /// Waits for the receiving node and then for the sending node, and returns the sender's status.
 async fn both_ends(fleet: &mut Fleet, what: &str, wanted: fn(&NodeStatus) -> bool) -> Result<NodeStatus, String> {
-    fleet.wait_until(CONSUMER, what, READY_WITHIN, wanted).await.map_err(|error| said(&error))?;
-    fleet.wait_until(TARGET, what, READY_WITHIN, wanted).await.map_err(|error| said(&error))
+    fleet.wait_until(CONSUMER, what, READY_WITHIN, wanted).await.map_err(|error| failure_text(&error))?;
+    fleet.wait_until(TARGET, what, READY_WITHIN, wanted).await.map_err(|error| failure_text(&error))
 }

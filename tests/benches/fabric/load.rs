@@ -198,7 +198,7 @@ pub(crate) async fn exchange(to: SocketAddr, flows: usize, duration: Duration) -
 
 /// Exchanges messages over this many connections until it is dropped, and records the longest round trip in
 /// microseconds since the value was last reset to 0.
-pub(crate) fn restless(to: SocketAddr, flows: usize) -> (JoinSet<io::Result<()>>, Arc<AtomicU64>) {
+pub(crate) fn busy_flows(to: SocketAddr, flows: usize) -> (JoinSet<io::Result<()>>, Arc<AtomicU64>) {
     let longest_us = Arc::new(AtomicU64::new(0));
     let mut tasks = JoinSet::new();
     for _ in 0..flows {
@@ -215,7 +215,7 @@ pub(crate) fn restless(to: SocketAddr, flows: usize) -> (JoinSet<io::Result<()>>
     (tasks, longest_us)
 }
 
-/// Downloads until it is dropped, and records the longest wait for a block as [`restless`] does for a message.
+/// Downloads until it is dropped, and records the longest wait for a block as [`busy_flows`] does for a message.
 pub(crate) fn endless(to: SocketAddr) -> (JoinSet<io::Result<()>>, Arc<AtomicU64>) {
     let mut tasks = JoinSet::new();
     let longest_us = Arc::new(AtomicU64::new(0));

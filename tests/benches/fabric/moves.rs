@@ -15,7 +15,7 @@ use crate::{
     gaps::{self, Packets, Row},
     load,
     meter::{Gaps, Meter},
-    tools::{Tool, said},
+    tools::{Tool, failure_text},
 };
 
 /// The number of busy flows. With more flows than CPUs, they would wait for each other.
@@ -45,13 +45,13 @@ pub(crate) fn measure(
         Row("small flows in a drain", &drained.kept, Some((0.99, 20.0))),
         Row("drains during which the machine paused", &drained.left_out, None),
     ];
-    gaps::tell(report, packets, "moves", "The longest round trip of a message", &rows);
+    gaps::report_results(report, packets, "moves", "The longest round trip of a message", &rows);
     Ok(())
 }
 
 /// The longest pauses in milliseconds: before each drain, and during the drain.
 async fn samples(tool: &mut Tool, moves: u32) -> Result<(Gaps, Gaps), String> {
-    let (mut flows, longest_us) = load::restless(tool.address, FLOWS);
+    let (mut flows, longest_us) = load::busy_flows(tool.address, FLOWS);
     let fleet = tool.fleet().ok_or("nothing that could be drained")?;
     let mut usual = Gaps::default();
     let mut gaps = Gaps::default();
@@ -59,13 +59,13 @@ async fn samples(tool: &mut Tool, moves: u32) -> Result<(Gaps, Gaps), String> {
     while gaps.kept.len() < moves as usize {
         let what = "a relay carries the flows, and another one could";
         let ready = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();
-        let seen = fleet.wait_until(CONSUMER, what, READY_WITHIN, ready).await.map_err(|error| said(&error))?;
+        let seen = fleet.wait_until(CONSUMER, what, READY_WITHIN, ready).await.map_err(|error| failure_text(&error))?;
         let relay = seen.in_use().unwrap_or_default().to_owned();
         meter.begin();
         meter.end_after(AROUND, &mut usual).await;
         command(fleet, &["relay", "drain", &relay]).await?;
         meter.end_after(AROUND, &mut gaps).await;
-        let now = fleet.status(CONSUMER).await.map_err(|error| said(&error))?;
+        let now = fleet.status(CONSUMER).await.map_err(|error| failure_text(&error))?;
         if now.in_use() == Some(&relay) {
             return Err(format!("{relay} was drained and carries the flows still"));
         }
@@ -79,6 +79,6 @@ async fn samples(tool: &mut Tool, moves: u32) -> Result<(Gaps, Gaps), String> {
 }
 
 pub(crate) async fn command(fleet: &Fleet, words: &[&str]) -> Result<(), String> {
-    let step = fleet.step(setup::FIRST, words, None).map_err(|error| said(&error))?;
-    step.run().await.map(drop).map_err(|error| said(&error))
+    let step = fleet.step(setup::FIRST, words, None).map_err(|error| failure_text(&error))?;
+    step.run().await.map(drop).map_err(|error| failure_text(&error))
 }

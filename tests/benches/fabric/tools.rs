@@ -103,11 +103,11 @@ impl Tool {
                 process.listens(self.address, START_WITHIN)?;
             }
             Replacement::Reload => {
-                let loaded = |said: &str| said.matches(HAPROXY_LOADED).count();
-                let before = loaded(&process.said());
+                let loaded = |output: &str| output.matches(HAPROXY_LOADED).count();
+                let before = loaded(&process.printed());
                 let pid = Pid::from_raw(process.pid().cast_signed());
                 kill_process(pid.ok_or("a process has no id")?, Signal::USR2).map_err(|error| error.to_string())?;
-                process.says(START_WITHIN, |said| (loaded(said) > before).then_some(()))?;
+                process.await_output(START_WITHIN, |output| (loaded(output) > before).then_some(()))?;
             }
         }
         self.processes.insert(0, process);
@@ -122,7 +122,7 @@ impl Tool {
         let from = format!("{CONSUMER}={}", self.address);
         let to = format!("{TARGET}={target}");
         let step = fleet.step(setup::FIRST, &["link", "add", "second", "--from", &from, "--to", &to], None);
-        step.map_err(|error| said(&error))?.run().await.map_err(|error| said(&error))?;
+        step.map_err(|error| failure_text(&error))?.run().await.map_err(|error| failure_text(&error))?;
         Ok(())
     }
 
@@ -134,7 +134,7 @@ impl Tool {
     }
 }
 
-pub(crate) fn said(failure: &Failure) -> String {
+pub(crate) fn failure_text(failure: &Failure) -> String {
     format!("{} {}", failure.message, failure.hint.as_deref().unwrap_or_default())
 }
 
@@ -181,7 +181,7 @@ pub(crate) async fn between_relays(target: SocketAddr) -> Result<Tool, String> {
 
 /// `others` is the label for the nodes that are not an end of the link.
 async fn linked_fleet(nodes: &[Planned], others: &'static str, target: SocketAddr) -> Result<Tool, String> {
-    let failed = |error: Failure| said(&error);
+    let failed = |error: Failure| failure_text(&error);
     let mut fleet = Fleet::of(PathBuf::from(paths::program()), nodes, false).map_err(failed)?;
     let story = ProgressOutput::new(Style { colour: false }, true);
     setup::set_up(&mut fleet, &story, target.port()).await.map_err(failed)?;
@@ -231,7 +231,7 @@ pub(crate) fn haproxy(directory: &Path, target: SocketAddr) -> Result<Option<Too
 /// close.
 pub(crate) fn haproxy_master(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
     let Some(mut tool) = start_haproxy(directory, target, &["-W", "-db"])? else { return Ok(None) };
-    tool.processes[0].says(START_WITHIN, |said| said.contains(HAPROXY_LOADED).then_some(()))?;
+    tool.processes[0].await_output(START_WITHIN, |output| output.contains(HAPROXY_LOADED).then_some(()))?;
     Ok(Some(Tool { replacement: Some(Replacement::Reload), ..tool }))
 }
 
@@ -344,8 +344,8 @@ pub(crate) fn iroh(directory: &Path, target: SocketAddr) -> Result<Option<Tool>,
         Process::start(&format!("dumbpipe {mode}"), &mut command, &directory.join(format!("dumbpipe-{mode}.log")))
     };
     let mut far_end = start("listen-tcp", "--host", target, &[])?;
-    let ticket = far_end.says(IROH_WITHIN, |said| {
-        let mut words = said.split_whitespace();
+    let ticket = far_end.await_output(IROH_WITHIN, |output| {
+        let mut words = output.split_whitespace();
         words.find(|word| word.starts_with("endpoint") && word.len() > 40).map(str::to_owned)
     })?;
     let mut near_end = start("connect-tcp", "--addr", near, &[&ticket])?;

@@ -31,9 +31,9 @@ use serde_json::{Map, Value, json};
 use tokio::{runtime::Runtime, time::sleep};
 
 use crate::{
-    applications::{Applications, Noticed},
+    applications::{Applications, Observations},
     steps::{Size, connections_max},
-    tools::{self, Starter, said},
+    tools::{self, Starter, failure_text},
 };
 
 /// Makes this binary act as the target, listening on the given address. Holding both ends of 10,000 flows would take
@@ -59,7 +59,7 @@ const UPDATE_WITHIN: Duration = Duration::from_mins(10);
 /// The result of one replacement.
 struct Row {
     name: &'static str,
-    noticed: Noticed,
+    noticed: Observations,
     took: Duration,
     /// Processes of the old binary that are still running afterwards.
     old_processes: usize,
@@ -86,7 +86,7 @@ pub(crate) fn measure(runtime: &Runtime, size: Size, report: &mut Report) -> Res
         let old = tool.workers();
         rows.push(runtime.block_on(under_load(name, (address, usual), &old, async { tool.replace() }))?);
     }
-    tell(&rows, report);
+    report_results(&rows, report);
     Ok(())
 }
 
@@ -125,13 +125,14 @@ async fn postroad(directory: &Path, target: SocketAddr, usual: usize, many: usiz
     } else {
         key.pack(directory, &version, env::consts::ARCH, &archives::program_of(&version))
     };
-    let mut fleet = Fleet::of(PathBuf::from(paths::program()), &NODES, false).map_err(|failure| said(&failure))?;
+    let mut fleet =
+        Fleet::of(PathBuf::from(paths::program()), &NODES, false).map_err(|failure| failure_text(&failure))?;
     for (name, ..) in NODES {
         let file = fs::OpenOptions::new().append(true).open(fleet.directory.join(format!("{name}.toml")));
         writeln!(file.map_err(text)?, "\n[update]\nkeys = \"{}\"", key.public).map_err(text)?;
     }
     let story = ProgressOutput::new(Style { colour: false }, true);
-    setup::set_up(&mut fleet, &story, target.port()).await.map_err(|failure| said(&failure))?;
+    setup::set_up(&mut fleet, &story, target.port()).await.map_err(|failure| failure_text(&failure))?;
     let rows = replace_twice(&fleet, &archive, usual, many).await;
     // A replica outlives its node for some seconds.
     let stopped = ask(&fleet, FIRST, &["workload", "stop", "api"]).await;
@@ -208,11 +209,11 @@ async fn update(fleet: &Fleet, archive: &Path) -> Result<(), String> {
 }
 
 async fn ask(fleet: &Fleet, node: &str, words: &[&str]) -> Result<Value, String> {
-    let step = fleet.step(node, words, None).map_err(|failure| said(&failure))?;
-    step.run().await.map_err(|failure| said(&failure))
+    let step = fleet.step(node, words, None).map_err(|failure| failure_text(&failure))?;
+    step.run().await.map_err(|failure| failure_text(&failure))
 }
 
-fn tell(rows: &[Row], report: &mut Report) {
+fn report_results(rows: &[Row], report: &mut Report) {
     let mut table = Table::new([
         "",
         "flows lost",
@@ -225,7 +226,7 @@ fn tell(rows: &[Row], report: &mut Report) {
     ]);
     let mut data = Map::new();
     for Row { name, noticed, took, old_processes, restarts, .. } in rows {
-        let Noticed { flows, lost, connections, refused, pause_ms, connection_ms, first_error } = noticed;
+        let Observations { flows, lost, connections, refused, pause_ms, connection_ms, first_error } = noticed;
         table.row([
             (*name).to_owned(),
             format!("{lost} of {flows}"),

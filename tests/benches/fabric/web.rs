@@ -161,12 +161,12 @@ impl Requests {
                 count => filled += count,
             }
             let mut headers = [httparse::EMPTY_HEADER; 16];
-            let mut answer = httparse::Response::new(&mut headers);
-            if let httparse::Status::Complete(length) = answer.parse(&buffer[..filled]).map_err(io::Error::other)? {
-                if answer.code != Some(200) {
-                    return Err(io::Error::other(format!("nginx answers with {:?}", answer.code)));
+            let mut response = httparse::Response::new(&mut headers);
+            if let httparse::Status::Complete(length) = response.parse(&buffer[..filled]).map_err(io::Error::other)? {
+                if response.code != Some(200) {
+                    return Err(io::Error::other(format!("nginx answers with {:?}", response.code)));
                 }
-                let is_kept = answer.headers.iter().any(|header| header.value == b"keep-alive");
+                let is_kept = response.headers.iter().any(|header| header.value == b"keep-alive");
                 load::receive(stream, (length + self.bytes - filled) as u64, buffer).await?;
                 return Ok(is_kept);
             }

@@ -59,12 +59,12 @@ fn connect(tool: &Tool, tls: Option<&Arc<ClientConfig>>, request: &[u8]) -> io::
         }
     };
     connection.write_all(request)?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut buffer = [0; 1 << 10];
-    while !answer.windows(PAGE.len()).any(|part| part == PAGE.as_bytes()) {
+    while !response.windows(PAGE.len()).any(|part| part == PAGE.as_bytes()) {
         match connection.read(&mut buffer)? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            count => answer.extend_from_slice(&buffer[..count]),
+            count => response.extend_from_slice(&buffer[..count]),
         }
     }
     Ok(connection)

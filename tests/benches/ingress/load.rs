@@ -46,10 +46,10 @@ fn round(site: &ComparedSite, tool: &Tool, step: &str, seconds: u32) -> Result<R
     // Each line has the request's start time, its status, and its duration in microseconds.
     let lines = fs::read_to_string(&log).map_err(|error| error.to_string())?;
     let micros = |line: &str| line.split_once("\t200\t")?.1.parse::<f64>().ok();
-    let said = String::from_utf8_lossy(&output.stdout);
+    let printed = String::from_utf8_lossy(&output.stdout);
     let took = lines.lines().map(micros).collect::<Option<Vec<_>>>();
-    let took = took.filter(|took| !took.is_empty() && said.contains(" 0 failed, 0 errored"));
-    let took = took.ok_or_else(|| format!("requests through {} have failed: {said}", tool.name))?;
+    let took = took.filter(|took| !took.is_empty() && printed.contains(" 0 failed, 0 errored"));
+    let took = took.ok_or_else(|| format!("requests through {} have failed: {printed}", tool.name))?;
     let count = took.len() as f64;
     Ok(Round { cpu_us: cpu * 1e6 / count, per_second: count / f64::from(seconds), p99_ms: quantile(&took, 0.99) / 1e3 })
 }

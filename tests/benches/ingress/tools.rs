@@ -100,12 +100,12 @@ fn start_nginx(hosts: &Hosts, name: &str, http: &str, port: u16) -> Result<Proce
 
 /// Whether a request at this port reaches the web server.
 fn answers(port: u16, path: &str) -> bool {
-    let mut answer = String::new();
+    let mut response = String::new();
     let asked = TcpStream::connect(("127.0.0.1", port)).and_then(|mut tcp| {
         tcp.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes())?;
-        tcp.read_to_string(&mut answer)
+        tcp.read_to_string(&mut response)
     });
-    asked.is_ok() && answer.ends_with(PAGE)
+    asked.is_ok() && response.ends_with(PAGE)
 }
 
 impl ComparedSite {
@@ -172,7 +172,7 @@ impl ComparedSite {
     /// Turns on the access log of the ingress.
     pub(crate) fn log_requests(&self) -> Result<(), String> {
         self.hosts.configure(EDGE, &format!("{}'on'\n", self.edge));
-        self.hosts.say(EDGE, "node reload").done();
+        self.hosts.cli(EDGE, "node reload").done();
         self.wait_for_answers()
     }
 
@@ -192,7 +192,7 @@ impl Drop for ComparedSite {
     /// Replicas outlive their nodes.
     fn drop(&mut self) {
         for name in ["near", "far"] {
-            self.hosts.say(RELAY, &format!("workload stop {name}"));
+            self.hosts.cli(RELAY, &format!("workload stop {name}"));
         }
     }
 }

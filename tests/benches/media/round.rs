@@ -59,12 +59,12 @@ pub(crate) fn run(python: &Path, load: Load) -> Result<Round, String> {
     let mut in_use = relay(python, directory, first)?;
     let _spare = relay(python, directory, second)?;
     let process = balancer(directory, &table(&[("first", first), ("second", second)], &fingerprint), listen, admin)?;
-    let failed = |when: &str, reason| format!("{when}: {reason}\n{}", process.said());
+    let failed = |when: &str, reason| format!("{when}: {reason}\n{}", process.printed());
     let measured = costs(&client::server(listen, &fingerprint), load, [&in_use, &process]);
     let (mut audience, [relay_behind, balancer]) = measured.map_err(|reason| failed("through the balancer", reason))?;
     // If the relay was wrongly considered lost, its viewers have already moved and would not notice the kill.
-    if process.said().contains("WARN") {
-        eprintln!("the balancer has warned before the kill, so this round is doubtful:\n{}", process.said());
+    if process.printed().contains("WARN") {
+        eprintln!("the balancer has warned before the kill, so this round is doubtful:\n{}", process.printed());
     }
     let silences = audience.silences(|| in_use.kill()).map_err(|reason| failed("after the kill", reason));
     Ok(Round { relay_alone, relay_behind, balancer, silences })
@@ -106,7 +106,7 @@ fn relay(python: &Path, directory: &Path, port: u16) -> Result<Process, String> 
     command.args([concat!(env!("CARGO_MANIFEST_DIR"), "/tests/media/moq_net.py"), "relay", &port.to_string()]);
     command.args([files.certificate, files.key]);
     let mut process = Process::start("the relay", &mut command, &directory.join(format!("relay-{port}.log")))?;
-    process.says(START_WITHIN, |said| said.lines().any(|line| line == "ready").then_some(()))?;
+    process.await_output(START_WITHIN, |output| output.lines().any(|line| line == "ready").then_some(()))?;
     Ok(process)
 }
 

@@ -9,7 +9,7 @@ use std::{
 
 use postroad_test_support::{
     containers::{BACKUP, ContainerSite, FRONT, PRIMARY, SITES},
-    engines::{EngineBed, image::Image},
+    engines::{EngineEnv, image::Image},
     paths,
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -24,25 +24,25 @@ const CHANGE_BYTES: usize = MIB;
 const CONTAINERS: usize = 10;
 
 pub(crate) fn run(rounds: usize) {
-    let mut bed = EngineBed::fleet().expect("the benchmark of containers needs root and Docker");
+    let mut env = EngineEnv::fleet().expect("the benchmark of containers needs root and Docker");
     let image = Image::web("web:1", "one");
-    bed.load(&image);
-    bed.load(&image.renamed("web:2").layer(&[("/www/index.html", "two")]));
+    env.load(&image);
+    env.load(&image.renamed("web:2").layer(&[("/www/index.html", "two")]));
     let [web, api, _] = SITES;
     for site in [web, api] {
-        site.say(&bed, "add", &format!("--image web:1 {}", site.placement())).done();
-        site.say(&bed, "wait", "").done();
+        site.cli(&env, "add", &format!("--image web:1 {}", site.placement())).done();
+        site.cli(&env, "wait", "").done();
     }
-    switches(&bed, api, rounds);
-    transfers(&bed, api, &image);
-    api.say(&bed, "remove", "--force --yes").done();
-    accidents(&mut bed, web, rounds);
-    memory(&bed);
+    switches(&env, api, rounds);
+    transfers(&env, api, &image);
+    api.cli(&env, "remove", "--force --yes").done();
+    accidents(&mut env, web, rounds);
+    memory(&env);
 }
 
-fn accidents(bed: &mut EngineBed, site: ContainerSite, rounds: usize) {
-    let until_next = |bed: &EngineBed, before: Option<u64>, began: Instant| {
-        bed.eventually("the next replica answers", || site.epoch(bed) > before);
+fn accidents(env: &mut EngineEnv, site: ContainerSite, rounds: usize) {
+    let until_next = |env: &EngineEnv, before: Option<u64>, began: Instant| {
+        env.eventually("the next replica answers", || site.epoch(env) > before);
         began.elapsed()
     };
     let mut by_container = Vec::new();
@@ -50,31 +50,31 @@ fn accidents(bed: &mut EngineBed, site: ContainerSite, rounds: usize) {
     for _ in 0..rounds {
         // A replica that fails soon after its start is restarted with a delay.
         sleep(Duration::from_secs(12));
-        let engine = bed.engine(site.settled(bed));
-        let before = site.epoch(bed);
+        let engine = env.engine(site.settled(env));
+        let before = site.epoch(env);
         let container =
             site.containers(engine).into_iter().find(|container| container["State"] == "running").expect("it runs");
         let pid = engine.inspect(container["Id"].as_str().unwrap())["State"]["Pid"].as_i64().unwrap();
         kill_process(Pid::from_raw(pid as i32).unwrap(), Signal::KILL).expect("it is ours");
-        by_container.push(until_next(bed, before, Instant::now()));
+        by_container.push(until_next(env, before, Instant::now()));
 
-        let host = site.settled(bed);
-        let before = site.epoch(bed);
+        let host = site.settled(env);
+        let before = site.epoch(env);
         let began = Instant::now();
-        bed.power_off(host);
-        by_host.push(until_next(bed, before, began));
-        bed.power_on(host);
-        bed.hosts.start(host);
+        env.power_off(host);
+        by_host.push(until_next(env, before, began));
+        env.power_on(host);
+        env.hosts.start(host);
     }
     report("the container was killed", by_container);
     report("the container's host lost power", by_host);
 }
 
-fn switches(bed: &EngineBed, site: ContainerSite, rounds: usize) {
-    site.serves(bed, "one");
-    let (requests, lost) = site.under_load(bed, || {
+fn switches(env: &EngineEnv, site: ContainerSite, rounds: usize) {
+    site.serves(env, "one");
+    let (requests, lost) = site.under_load(env, || {
         for round in 0..rounds {
-            site.say(bed, "set", &format!("--image web:{}", 2 - round % 2)).done();
+            site.cli(env, "set", &format!("--image web:{}", 2 - round % 2)).done();
         }
     });
     println!("a deployment was switched: {rounds} times; {} of {requests} requests were lost", lost.len());
@@ -82,24 +82,24 @@ fn switches(bed: &EngineBed, site: ContainerSite, rounds: usize) {
 }
 
 /// Measures the bytes that a host receives for an image that only the other host has, and then for its next version.
-fn transfers(bed: &EngineBed, site: ContainerSite, image: &Image) {
+fn transfers(env: &EngineEnv, site: ContainerSite, image: &Image) {
     let received =
-        || bed.engine(BACKUP).run("grep eth0: /proc/net/dev").split_whitespace().nth(1).unwrap().parse::<usize>();
+        || env.engine(BACKUP).run("grep eth0: /proc/net/dev").split_whitespace().nth(1).unwrap().parse::<usize>();
     let first = image.renamed("large:1").noise(1, BASE_BYTES);
     for (image, new) in [(first.clone(), BASE_BYTES), (first.renamed("large:2").noise(2, CHANGE_BYTES), CHANGE_BYTES)] {
-        bed.engine(PRIMARY).load(&image);
+        env.engine(PRIMARY).load(&image);
         let before = received().unwrap();
-        site.say(bed, "set", &format!("--image {}", image.name())).done();
-        site.settled(bed);
+        site.cli(env, "set", &format!("--image {}", image.name())).done();
+        site.settled(env);
         let mebibytes = (received().unwrap() - before) as f64 / MIB as f64;
         println!("an image with {} MiB of new layers: the other host received {mebibytes:.2} MiB in all", new / MIB);
     }
 }
 
 /// The memory of a host's node and keepers, excluding the shared pages of the binary.
-fn own_bytes(bed: &EngineBed, host: usize) -> usize {
+fn own_bytes(env: &EngineEnv, host: usize) -> usize {
     let inode = |path: String| fs::metadata(path).map(|file| file.ino()).ok();
-    let node = bed.hosts.nodes[host].as_ref().expect("the node runs").id();
+    let node = env.hosts.nodes[host].as_ref().expect("the node runs").id();
     let wanted = (inode(paths::program().to_owned()), inode(format!("/proc/{node}/ns/net")));
     let kibibytes = fs::read_dir("/proc").unwrap().filter_map(|entry| {
         let path = entry.ok()?.path().display().to_string();
@@ -110,11 +110,11 @@ fn own_bytes(bed: &EngineBed, host: usize) -> usize {
     kibibytes.sum::<usize>() << 10
 }
 
-fn memory(bed: &EngineBed) {
-    let before = own_bytes(bed, PRIMARY);
+fn memory(env: &EngineEnv) {
+    let before = own_bytes(env, PRIMARY);
     for number in 0..CONTAINERS {
-        bed.hosts.say(FRONT, &format!("workload add idle-{number} --image web:1 --on fra-1")).done();
+        env.hosts.cli(FRONT, &format!("workload add idle-{number} --image web:1 --on fra-1")).done();
     }
-    let each = own_bytes(bed, PRIMARY).saturating_sub(before) as f64 / (CONTAINERS * MIB) as f64;
+    let each = own_bytes(env, PRIMARY).saturating_sub(before) as f64 / (CONTAINERS * MIB) as f64;
     println!("the node and its keepers need {each:.2} MiB more for each of {CONTAINERS} containers");
 }

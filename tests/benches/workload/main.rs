@@ -160,7 +160,7 @@ fn accidents(kills: usize) {
         "workload add api --run {program} --env PORT={port} --port {port} --from ams-1=127.0.0.1:{ingress} --on fra-1 --on \
          par-1"
     );
-    hosts.say(0, &add).done();
+    hosts.cli(0, &add).done();
     let mut by_program = Vec::new();
     let mut by_node = Vec::new();
     for _ in 0..kills {

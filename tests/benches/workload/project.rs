@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, env, fs, thread::sleep, time::Duration};
 use postroad_test_support::{
     bench::report::{Report, Table},
     debian::debian_root,
-    engines::{EngineBed, engine::compose_tool, image::Image},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
     programs,
     releases::Release,
     skip::note,
@@ -97,7 +97,7 @@ const CHANGES: [Change; 2] = [
 
 /// One workload of the project.
 struct Shop<'a> {
-    bed: &'a EngineBed,
+    env: &'a EngineEnv,
     name: String,
     layout: Layout,
     starts_first: bool,
@@ -133,7 +133,7 @@ impl Shop<'_> {
         if self.layout == Layout::Nginx {
             services["nginx"] = json!({ "image": "nginx:1", "restart": "unless-stopped", "depends_on": ["web"] });
         }
-        let directory = self.bed.hosts.path(&self.name);
+        let directory = self.env.hosts.path(&self.name);
         let path = directory.join("compose.yaml");
         fs::create_dir_all(&directory).unwrap();
         fs::write(&path, json!({ "services": services, "volumes": { "database": {} } }).to_string()).unwrap();
@@ -141,60 +141,60 @@ impl Shop<'_> {
     }
 
     #[track_caller]
-    fn say(&self, verb: &str, flags: &str) {
-        self.bed.hosts.say(0, &format!("workload {verb} {} {flags}", self.name)).done();
+    fn cli(&self, verb: &str, flags: &str) {
+        self.env.hosts.cli(0, &format!("workload {verb} {} {flags}", self.name)).done();
     }
 
     fn add(&self) {
         let service = if self.layout == Layout::Nginx { "nginx" } else { "web" };
         let file = self.write("1");
-        self.say("add", &format!("--compose {file} --service {service} --url http://{} {SETTINGS}", self.site()));
-        self.say("wait", "--timeout 300");
-        self.bed.eventually("the first version answers", || {
+        self.cli("add", &format!("--compose {file} --service {service} --url http://{} {SETTINGS}", self.site()));
+        self.cli("wait", "--timeout 300");
+        self.env.eventually("the first version answers", || {
             let site = self.site();
-            self.bed.hosts.networks().on(0, move || visitors::fetch(&site, "POST")).is_ok()
+            self.env.hosts.networks().on(0, move || visitors::fetch(&site, "POST")).is_ok()
         });
     }
 
     /// Returns the final state of the rollout, and what the clients observed.
     fn deploy(&self, change: &Change) -> (String, Vec<Visit>) {
         let line = format!("workload set {} --compose {} --timeout 300", self.name, self.write(change.version));
-        let (said, visits) = visitors::during(self.bed.hosts.networks(), &self.site(), || {
-            let said = self.bed.hosts.say(0, &line);
+        let (output, visits) = visitors::during(self.env.hosts.networks(), &self.site(), || {
+            let output = self.env.hosts.cli(0, &line);
             sleep(AFTERWARDS);
-            said
+            output
         });
-        let Some(state) = said.json["data"]["rollout"]["state"].as_str() else {
-            panic!("{line} has begun no rollout: {}", said.text);
+        let Some(state) = output.json["data"]["rollout"]["state"].as_str() else {
+            panic!("{line} has begun no rollout: {}", output.text);
         };
         // A deploy that does nothing would meet every goal.
         if self.starts_first {
             let serving = visits.iter().rev().find_map(|visit| visit.page.as_deref().ok());
-            assert_eq!((state, serving), (change.state, Some("2")), "{line}: {}\n{}", said.text, self.bed.logs());
+            assert_eq!((state, serving), (change.state, Some("2")), "{line}: {}\n{}", output.text, self.env.logs());
         }
         (state.to_owned(), visits)
     }
 }
 
 /// Starts one host that is the ingress and has all images.
-fn start_host(release: Release) -> Option<EngineBed> {
+fn start_host(release: Release) -> Option<EngineEnv> {
     programs::find(&["mmdebstrap"])?;
     compose_tool()?;
-    let mut bed = EngineBed::new(1)?;
-    bed.hosts.programs[0] = release.program();
-    bed.configure(0, "[http]\nlisten = \"0.0.0.0:80\"\n");
-    bed.start_fleet();
+    let mut env = EngineEnv::new(1)?;
+    env.hosts.programs[0] = release.program();
+    env.configure(0, "[http]\nlisten = \"0.0.0.0:80\"\n");
+    env.start_fleet();
 
     let debian = |name: &str, packages: &str| Image::of_root(name, fs::read(debian_root(packages)).unwrap());
-    bed.load(&debian("postgres:15", "postgresql").script(POSTGRES).set("StopSignal", json!("SIGINT")));
+    env.load(&debian("postgres:15", "postgresql").script(POSTGRES).set("StopSignal", json!("SIGINT")));
     let nginx = debian("nginx:1", "nginx").layer(&[("/site.conf", NGINX)]);
-    bed.load(&nginx.script("exec nginx -c /site.conf").set("StopSignal", json!("SIGQUIT")));
+    env.load(&nginx.script("exec nginx -c /site.conf").set("StopSignal", json!("SIGQUIT")));
     let python = debian("python:3", "gunicorn,python3-psycopg2").script(GUNICORN);
     for version in ["1", "2", "stuck"] {
         let files = [("/shop.py", APPLICATION), ("/version", version)];
-        bed.load(&python.renamed(&format!("shop:{version}")).layer(&files));
+        env.load(&python.renamed(&format!("shop:{version}")).layer(&files));
     }
-    Some(bed)
+    Some(env)
 }
 
 /// Counts the failures by method and error.
@@ -209,13 +209,13 @@ fn count_failures(visits: &[Visit]) -> BTreeMap<String, usize> {
 }
 
 /// Runs both deploys in each layout, and prints their table.
-fn measure(report: &mut Report, bed: &EngineBed, part: &str, title: &str, starts_first: bool) {
+fn measure(report: &mut Report, env: &EngineEnv, part: &str, title: &str, starts_first: bool) {
     let mut table = Table::new(["layout and deploy", "requests", "longest wait", "at", "failed", "rollout"]);
     let mut rows = Vec::new();
     let mut longest_wait = 0.0_f64;
     let mut failed_by_change = [0; CHANGES.len()];
     for layout in Layout::ALL {
-        let shop = Shop { bed, name: format!("{part}-{}", layout.name()), layout, starts_first };
+        let shop = Shop { env, name: format!("{part}-{}", layout.name()), layout, starts_first };
         shop.add();
         for (index, change) in CHANGES.iter().enumerate() {
             let (state, visits) = shop.deploy(change);
@@ -240,7 +240,7 @@ fn measure(report: &mut Report, bed: &EngineBed, part: &str, title: &str, starts
                 state,
             ]);
         }
-        shop.say("stop", "");
+        shop.cli("stop", "");
     }
     report.part(part, &format!("\nDeploys of a project on one host, {title}"), &table, Value::Array(rows));
     if starts_first {
@@ -253,16 +253,16 @@ fn measure(report: &mut Report, bed: &EngineBed, part: &str, title: &str, starts
 
 /// A quick run includes only the deploys that have goals.
 pub(crate) fn run(is_quick: bool) {
-    let Some(bed) = start_host(Release::This) else { return };
+    let Some(env) = start_host(Release::This) else { return };
     let mut report = Report::default();
-    measure(&mut report, &bed, "with-key", "with `order: start-first`", true);
+    measure(&mut report, &env, "with-key", "with `order: start-first`", true);
     if !is_quick {
-        measure(&mut report, &bed, "without-key", "without the key", false);
-        drop(bed);
+        measure(&mut report, &env, "without-key", "without the key", false);
+        drop(env);
         if env::var_os("POSTROAD_RELEASES").is_none() {
             note("POSTROAD_RELEASES names no directory with the program of release 0.3.0");
-        } else if let Some(bed) = start_host(Release::Fourth) {
-            measure(&mut report, &bed, "previous", "with release 0.3.0", false);
+        } else if let Some(env) = start_host(Release::Fourth) {
+            measure(&mut report, &env, "previous", "with release 0.3.0", false);
         }
     }
     report.finish();

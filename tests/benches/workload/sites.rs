@@ -16,7 +16,7 @@ use postroad_test_support::{
 };
 use serde_json::json;
 
-use self::bed::SiteBed;
+use self::bed::SiteEnv;
 
 const SITES: usize = 100;
 
@@ -26,36 +26,36 @@ const TRIAL: Duration = Duration::from_mins(1);
 pub(crate) fn run() {
     let mut report = Report::default();
     // The small fleet has its own cluster, so that the large one starts with an empty log.
-    let mut bed = SiteBed::start();
+    let mut env = SiteEnv::start();
     let ports = free_ports(SITES / 10);
-    let single_applies = [0, 1, 2].map(|site| bed.apply(&bed.write_sites(site..=site, &ports)));
-    let one_failover = bed.fail_over(&ports[..3]);
-    let files = bed.write_sites(0..ports.len(), &ports);
-    bed.apply(&files);
-    let plan_of_few = bed.plan(&files, 0);
-    drop(bed);
+    let single_applies = [0, 1, 2].map(|site| env.apply(&env.write_sites(site..=site, &ports)));
+    let one_failover = env.fail_over(&ports[..3]);
+    let files = env.write_sites(0..ports.len(), &ports);
+    env.apply(&files);
+    let plan_of_few = env.plan(&files, 0);
+    drop(env);
 
-    let mut bed = SiteBed::start();
-    let without_sites = bed.cpu_at_rest();
+    let mut env = SiteEnv::start();
+    let without_sites = env.cpu_at_rest();
     // These files are never applied, so their ports need not be free. A cluster may have 200 workloads with a lease.
     let ports: Vec<u16> = (20_000..20_500).collect();
-    let seconds = [20, 200].map(|count| bed.plan(&bed.write_sites(0..count, &ports), count));
+    let seconds = [20, 200].map(|count| env.plan(&env.write_sites(0..count, &ports), count));
     compare(&mut report, "plan of new workloads", [20, 200], seconds, 10.0);
-    let seconds = [50, 500].map(|count| bed.plan(&bed.write_links(&ports[..count]), count));
+    let seconds = [50, 500].map(|count| env.plan(&env.write_links(&ports[..count]), count));
     compare(&mut report, "plan of new links", [50, 500], seconds, 10.0);
 
     let ports = free_ports(SITES);
-    let files = bed.write_sites(0..SITES, &ports);
-    let seconds = [median(&single_applies), bed.apply(&files)];
+    let files = env.write_sites(0..SITES, &ports);
+    let seconds = [median(&single_applies), env.apply(&files)];
     compare(&mut report, "apply of new workloads", [1, SITES], seconds, 10.0);
 
     sleep(TRIAL);
-    bed.await_all(|site| site["state"] == "running" && site["rollout"]["state"] == "done");
-    report_rest(&mut report, &without_sites, &bed.cpu_at_rest());
-    let seconds = [plan_of_few, bed.plan(&files, 0)];
+    env.await_all(|site| site["state"] == "running" && site["rollout"]["state"] == "done");
+    report_rest(&mut report, &without_sites, &env.cpu_at_rest());
+    let seconds = [plan_of_few, env.plan(&files, 0)];
     compare(&mut report, "plan of applied workloads", [SITES / 10, SITES], seconds, 10.0);
 
-    let seconds = [one_failover, bed.fail_over(&ports)];
+    let seconds = [one_failover, env.fail_over(&ports)];
     compare(&mut report, "failover of a dead host's workloads", [1, SITES.div_ceil(3)], seconds, 2.0);
     report.finish();
 }

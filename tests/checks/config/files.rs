@@ -71,15 +71,15 @@ fn loads_certificates_and_keys_or_explains_what_is_wrong() {
         ("own.pem", "open $(key)", 3, "chmod 600 'DIR/open $(key)'"),
     ] {
         for section in ["[console]", "[http]\nlisten_tls = \"127.0.0.1:443\"", "[media]\nlisten = \"127.0.0.1:443\""] {
-            let (found, said) = check(section, certificate, key);
-            assert!(found == status && said.contains(&folder.filled(expected)), "{certificate}, {key}: {said}");
+            let (found, output) = check(section, certificate, key);
+            assert!(found == status && output.contains(&folder.filled(expected)), "{certificate}, {key}: {output}");
         }
     }
 
     // Check that the recommended conversion commands work.
     for (certificate, key) in [("own.der", "own.key"), ("own.p7b", "own.key"), ("own.p12", "own.key")] {
-        let (_, said) = check("[console]", certificate, key);
-        let advised = said.split_once("to convert it, run: ").unwrap().1.split_once(". ").unwrap().0;
+        let (_, output) = check("[console]", certificate, key);
+        let advised = output.split_once("to convert it, run: ").unwrap().1.split_once(". ").unwrap().0;
         let password = if advised.contains("pkcs12") { " -passin pass:" } else { "" };
         folder.write("converted.pem", shell(&folder, &format!("{advised}{password}")));
         assert_eq!(check("[console]", "converted.pem", key).0, 0, "{advised}");
@@ -91,8 +91,8 @@ fn loads_certificates_and_keys_or_explains_what_is_wrong() {
     folder.write("old.der", old.self_signed(&key).unwrap().der());
     folder.write("key.der", key.serialize_der());
     shell(&folder, "openssl x509 -inform DER -in old.der > old.pem; openssl pkey -inform DER -in key.der > own.key");
-    let (status, said) = check("[console]", "old.pem", "own.key");
-    assert!(status == 0 && said.contains("warning: console.certificate expired"), "{said}");
+    let (status, output) = check("[console]", "old.pem", "own.key");
+    assert!(status == 0 && output.contains("warning: console.certificate expired"), "{output}");
 }
 
 #[test]
@@ -132,8 +132,8 @@ fn check_finds_startup_and_port_problems_without_side_effects() {
         ("[alert]\ncommand = \"DIR/empty.toml\"", 1, "chmod +x"),
         ("[alert]\ncommand = \"/bin/sh\"", 0, "no problems found"),
     ] {
-        let (found, said) = folder.check(text);
-        assert!(found == status && said.contains(expected), "{text}\n{found}: {said}");
+        let (found, output) = folder.check(text);
+        assert!(found == status && output.contains(expected), "{text}\n{found}: {output}");
     }
     assert!(!folder.path("new").exists() && !folder.path("state").exists());
 }
@@ -148,17 +148,17 @@ fn token_and_passphrase_files_are_size_limited_and_accept_common_encodings() {
     folder.write("home/token", token.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
     for (variable, flags) in [("", " --token-file=~/token"), (token.as_str(), "")] {
         let line = format!("{join}{flags}");
-        let (_, said) = folder.run_with(&[("POSTROAD_JOIN_TOKEN", variable)], &line.split(' ').collect::<Vec<_>>());
-        assert!(said.contains("DATA_NO_DIRECTORY"), "{said}");
+        let (_, output) = folder.run_with(&[("POSTROAD_JOIN_TOKEN", variable)], &line.split(' ').collect::<Vec<_>>());
+        assert!(output.contains("DATA_NO_DIRECTORY"), "{output}");
     }
     for (file, expected) in [("/dev/zero", "size limit of 64 KiB"), ("home", "it is a directory")] {
         for line in [format!("{join} --token-file {file}"), format!("{INIT} {file}")] {
-            let (status, said) = folder.run(&line);
-            assert!(status == 1 && said.contains(expected), "{line}: {said}");
+            let (status, output) = folder.run(&line);
+            assert!(status == 1 && output.contains(expected), "{line}: {output}");
         }
     }
-    let (status, said) = folder.run(&format!("{} empty.toml", INIT.replace("127.0.0.1", "127.0.0.256")));
-    assert!(status == 3 && said.contains("four numbers") && said.contains("ADDRESS_INVALID"), "{said}");
+    let (status, output) = folder.run(&format!("{} empty.toml", INIT.replace("127.0.0.1", "127.0.0.256")));
+    assert!(status == 3 && output.contains("four numbers") && output.contains("ADDRESS_INVALID"), "{output}");
 }
 
 #[test]
@@ -168,9 +168,9 @@ fn paths_are_quoted_in_printed_commands() {
     let data = "it's $(touch ran)\nhere";
     let init: Vec<&str> = INIT.split(' ').chain(["passphrase"]).collect();
     for (arguments, before) in [(&init[..], "Next:\n"), (&["status"], "Start it: ")] {
-        let (_, said) =
+        let (_, output) =
             folder.run_with(&[("POSTROAD_LISTEN_RELAY", "127.0.0.1:0")], &[&["--data", data], arguments].concat());
-        let (_, advised) = said.split_once(before).unwrap_or_else(|| panic!("{said}"));
+        let (_, advised) = output.split_once(before).unwrap_or_else(|| panic!("{output}"));
         if before == "Next:\n" {
             for explanation in ["runs this node", "invites a second", "shows whether"] {
                 assert!(advised.contains(&format!("\n      {explanation}")), "{advised}");

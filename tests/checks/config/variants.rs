@@ -75,20 +75,20 @@ fn explains_unreadable_file_and_never_suggests_overwriting_it() {
             (text.repeat(5_000).into_bytes(), "size limit of 256 KiB"),
         ] {
             folder.write("file.toml", content);
-            let (status, said) = folder.run(&command.replace("balancer check", "balancer check --media"));
-            assert!(status == 1 && said.contains(cause) && !said.contains(" > "), "{cause}: {said}");
+            let (status, output) = folder.run(&command.replace("balancer check", "balancer check --media"));
+            assert!(status == 1 && output.contains(cause) && !output.contains(" > "), "{cause}: {output}");
         }
     }
-    let (_, said) = folder.run_with(&[], &["config", "check", "my node.toml"]);
-    assert!(said.ends_with("Create one: postroad config example > 'my node.toml'\n"), "{said}");
+    let (_, output) = folder.run_with(&[], &["config", "check", "my node.toml"]);
+    assert!(output.ends_with("Create one: postroad config example > 'my node.toml'\n"), "{output}");
 }
 
 #[test]
 fn file_with_many_errors_reports_their_count() {
     let keys: Vec<String> = (0..20_000).map(|number| format!("k{number}=1")).collect();
     for text in [format!("[link]\n{}", keys.join("\n")), format!("link = {{{}}}", keys.join(","))] {
-        let (status, said) = Folder::new().check(&text);
-        assert!(status == 1 && said.contains("and 19980 more") && said.len() < 10_000, "{said}");
+        let (status, output) = Folder::new().check(&text);
+        assert!(status == 1 && output.contains("and 19980 more") && output.len() < 10_000, "{output}");
     }
 }
 
@@ -119,13 +119,13 @@ fn errors_never_leak_secrets() {
     ] {
         let inline = format!("alert = {{ severity = 3, {} }}", lines.replace('\n', ", "));
         for text in [format!("[alert]\n{lines}\n"), inline] {
-            let (status, said) = folder.check(&text);
-            assert!(status == 1 && said.contains("node.toml:") && !said.contains("hush"), "{text}\n{said}");
+            let (status, output) = folder.check(&text);
+            assert!(status == 1 && output.contains("node.toml:") && !output.contains("hush"), "{text}\n{output}");
         }
     }
     for variable in ["POSTROAD_ALERT_MAIL_SERVER", "POSTROAD_ALERT_FORMAT", "POSTROAD_LINK_FLOW_WAIT_SECONDS"] {
-        let (status, said) = folder.run_with(&[(variable, "imap://kim:hush@example.org")], &["config", "check"]);
-        assert!(status == 1 && said.contains(variable) && !said.contains("hush"), "{said}");
+        let (status, output) = folder.run_with(&[(variable, "imap://kim:hush@example.org")], &["config", "check"]);
+        assert!(status == 1 && output.contains(variable) && !output.contains("hush"), "{output}");
     }
 }
 
@@ -134,9 +134,9 @@ fn expands_tilde_in_paths_and_ignores_empty_variables() {
     let folder = Folder::new();
     folder.write("home/node.toml", "[node]\ndata = \"~/postroad\"\n");
     let data = |variables: &[(&str, &str)], flags: &[&str]| {
-        let (status, said) = folder.run_with(variables, &[&["config", "show", "--json"], flags].concat());
-        assert_eq!(status, 0, "{said}");
-        let shown: serde_json::Value = serde_json::from_str(&said).unwrap();
+        let (status, output) = folder.run_with(variables, &[&["config", "show", "--json"], flags].concat());
+        assert_eq!(status, 0, "{output}");
+        let shown: serde_json::Value = serde_json::from_str(&output).unwrap();
         (shown["data"]["settings"][0]["value"].as_str().unwrap().to_owned(), shown["warnings"].to_string())
     };
     for (variables, flags) in [
@@ -147,8 +147,8 @@ fn expands_tilde_in_paths_and_ignores_empty_variables() {
     ] {
         assert_eq!(data(variables, flags).0, folder.filled("DIR/home/postroad"), "{variables:?} {flags:?}");
     }
-    let (status, said) = folder.check("[node]\ndata = \"~nobody-of-this-name/postroad\"\n");
-    assert!(status == 1 && said.contains("is not a known user"), "{said}");
+    let (status, output) = folder.check("[node]\ndata = \"~nobody-of-this-name/postroad\"\n");
+    assert!(status == 1 && output.contains("is not a known user"), "{output}");
 
     // A node that was set up by an earlier release must still find its keys.
     fs::create_dir_all(folder.path("~/postroad")).unwrap();

@@ -117,7 +117,7 @@ fn is_placeholder(word: &str) -> bool {
 }
 
 /// The parser's error for the arguments, if any. Prose may mention a command without all its required arguments.
-fn wrong(arguments: &[String], may_be_partial: bool) -> Option<String> {
+fn command_error(arguments: &[String], may_be_partial: bool) -> Option<String> {
     let may_be_partial = may_be_partial || arguments.iter().any(|word| is_ellipsis(word));
     let error = parse(arguments.iter().map(String::as_str)).err()?;
     let context = |kind| match error.get(kind) {
@@ -136,14 +136,14 @@ fn wrong(arguments: &[String], may_be_partial: bool) -> Option<String> {
         }
         ErrorKind::UnknownArgument => culprit(ContextKind::InvalidArg)
             .filter(|at| is_ellipsis(&arguments[*at]))
-            .is_some_and(|at| wrong(&[&arguments[..at], &arguments[at + 1..]].concat(), true).is_none()),
+            .is_some_and(|at| command_error(&[&arguments[..at], &arguments[at + 1..]].concat(), true).is_none()),
         // A flag without its value.
         ErrorKind::InvalidValue if context(ContextKind::InvalidValue) == [""] => may_be_partial,
         ErrorKind::InvalidValue | ErrorKind::ValueValidation => {
             culprit(ContextKind::InvalidValue).filter(|at| is_placeholder(&arguments[*at])).is_some_and(|at| {
                 context(ContextKind::ValidValue).into_iter().chain(VALUES).any(|value| {
                     let filled = [&arguments[..at], &[value.to_owned()], &arguments[at + 1..]].concat();
-                    wrong(&filled, may_be_partial).is_none()
+                    command_error(&filled, may_be_partial).is_none()
                 })
             })
         }
@@ -158,7 +158,10 @@ fn wrong(arguments: &[String], may_be_partial: bool) -> Option<String> {
 fn verdicts(line: &str, may_be_partial: bool) -> Vec<Option<String>> {
     let commands = simple_commands(line).into_iter().filter_map(|words| arguments(&words));
     // The binary's name or path alone is not a command.
-    commands.filter(|arguments| !arguments.is_empty()).map(|arguments| wrong(&arguments, may_be_partial)).collect()
+    commands
+        .filter(|arguments| !arguments.is_empty())
+        .map(|arguments| command_error(&arguments, may_be_partial))
+        .collect()
 }
 
 #[test]

@@ -139,7 +139,7 @@ fn every_rule_has_a_summary_and_a_next_step_that_works() {
         let parts = ["severity: ", "summary: ", "description: "];
         assert!(parts.iter().all(|part| template.contains(part)), "{expression} lacks one of {parts:?}");
         for command in advised::commands(&template.replace("{{ ", "{").replace(" }}", "}")) {
-            assert_eq!(advice::wrong(&command), None, "postroad {command}");
+            assert_eq!(advice::command_error(&command), None, "postroad {command}");
         }
     }
 }
@@ -159,8 +159,8 @@ fn promtool_accepts_the_rules_their_tests_and_the_dashboard() {
         ["check", "rules", recorded.to_str().unwrap()],
     ] {
         let output = Command::new(&programs[0]).args(arguments).current_dir(root()).output().unwrap();
-        let said = [output.stdout, output.stderr].concat();
-        assert!(output.status.success(), "promtool {arguments:?}:\n{}", String::from_utf8_lossy(&said));
+        let printed = [output.stdout, output.stderr].concat();
+        assert!(output.status.success(), "promtool {arguments:?}:\n{}", String::from_utf8_lossy(&printed));
     }
 }
 

@@ -82,7 +82,7 @@ pub(crate) fn altered_databases_open_or_say_why(count: usize) {
     let mut opened = 0;
     let mut refused = 0;
     // Silence the panics that the store catches, which would flood the output.
-    let said = std::panic::take_hook();
+    let output = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     for round in 0..count {
         let name = names[round % names.len()];
@@ -118,6 +118,6 @@ pub(crate) fn altered_databases_open_or_say_why(count: usize) {
             }
         }
     }
-    std::panic::set_hook(said);
+    std::panic::set_hook(output);
     assert!(opened > 0 && refused > 0, "{opened} opened, {refused} refused");
 }

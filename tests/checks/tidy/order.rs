@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_test_support::source::{Source, in_word};
 
 use super::{
-    Breach, breach,
+    Violation,
     rules::{ACTORS, CIRCLE_FILES_MAX, DECISIONS, ORDER, Order, REGISTERED},
+    violation,
 };
 
 /// The parts of a path, such as `relays`, `view`.
@@ -172,13 +173,13 @@ fn layer<'a>(file: &File<'a>) -> Option<(usize, &'a str)> {
 }
 
 /// Finds every import of a folder that is not in a lower layer.
-fn upwards(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<Breach> {
+fn upwards(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<Violation> {
     let mut found = Vec::new();
     for (file, targets) in files.iter().zip(imports) {
         let Some(folder) = file.module.first() else { continue };
         let Some(own) = layer(file) else {
             let what = format!("`{folder}` has no place in the order");
-            found.push(breach(file.source, 1, what, file.order.why, "name it in ORDER"));
+            found.push(violation(file.source, 1, what, file.order.why, "name it in ORDER"));
             continue;
         };
         for (target, line) in targets {
@@ -186,7 +187,7 @@ fn upwards(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<Breach
             if layer(target).is_some_and(|other| other.0 > own.0 || other.0 == own.0 && other.1 != own.1) {
                 let what = format!("`{folder}` imports `{}`, which is not below it", target.module.join("::"));
                 let instead = "move what both need below them, or hand it over as an argument";
-                found.push(breach(file.source, *line, what, file.order.why, instead));
+                found.push(violation(file.source, *line, what, file.order.why, instead));
             }
         }
     }
@@ -200,7 +201,7 @@ fn is_unnamed(source: &str, folder: &str) -> bool {
 }
 
 /// Finds every place where the actors of one capability refer to the decision logic of another.
-fn foreign_decisions(files: &[File<'_>]) -> Vec<Breach> {
+fn foreign_decisions(files: &[File<'_>]) -> Vec<Violation> {
     let (library, decisions) = DECISIONS;
     let exists = |folder: &str| files.iter().any(|file| file.order.source == decisions && file.module == [folder]);
     let mut found = Vec::new();
@@ -216,7 +217,7 @@ fn foreign_decisions(files: &[File<'_>]) -> Vec<Breach> {
             {
                 let what = format!("`{own}` names `{library}::{other}`, which is another capability");
                 let instead = "put a trait below both, as `relay_call` and `routed_link` are";
-                found.push(breach(file.source, *line, what, file.order.why, instead));
+                found.push(violation(file.source, *line, what, file.order.why, instead));
             }
         }
     }
@@ -243,7 +244,7 @@ fn in_one_folder(files: &[&File<'_>]) -> bool {
 }
 
 /// Finds every import cycle that is too large or spans several folders.
-fn circles(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<Breach> {
+fn import_cycles(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<Violation> {
     let reached: Vec<BTreeSet<usize>> = (0..files.len()).map(|file| reach(file, imports)).collect();
     let mut found = Vec::new();
     for (first, others) in reached.iter().enumerate() {
@@ -262,16 +263,16 @@ fn circles(files: &[File<'_>], imports: &[BTreeMap<usize, usize>]) -> Vec<Breach
             ("neither folder can be understood or changed alone", "a circle between folders".to_owned())
         };
         let instead = "move what they share into a file that imports none of them";
-        found.push(breach(members[0].source, 1, format!("{what}: {}", names.join(", ")), why, instead));
+        found.push(violation(members[0].source, 1, format!("{what}: {}", names.join(", ")), why, instead));
     }
     found
 }
 
 /// All violations of the layering of files and folders.
-pub(crate) fn order(sources: &[Source]) -> Vec<Breach> {
+pub(crate) fn order(sources: &[Source]) -> Vec<Violation> {
     let (files, imports) = Tree::new(sources).imports();
     let mut found = upwards(&files, &imports);
-    found.extend(circles(&files, &imports));
+    found.extend(import_cycles(&files, &imports));
     found.extend(foreign_decisions(&files));
     found
 }

@@ -8,7 +8,7 @@ use std::{
 
 use postroad_test_support::source::{self, Line, Source, in_word};
 
-use super::{begins, rules::RULE_FILES};
+use super::{has_prefix, rules::RULE_FILES};
 
 const SPEC: &str = "docs/spec/";
 
@@ -78,7 +78,7 @@ fn read_requirements(sources: &[Source]) -> Vec<Requirement> {
 
 /// The files whose requirement numbers are real references. These checks themselves only use numbers as examples.
 fn checked_files(sources: &[Source]) -> impl Iterator<Item = &Source> {
-    sources.iter().filter(|source| !begins(&source.path, RULE_FILES))
+    sources.iter().filter(|source| !has_prefix(&source.path, RULE_FILES))
 }
 
 fn test_lines(sources: &[Source]) -> Vec<&Line> {

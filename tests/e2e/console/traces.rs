@@ -54,9 +54,9 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
     assert!(times.is_sorted(), "{times:?}");
     // The command prints the same JSON on any node. It omits a node that takes a second to respond.
     eventually("the command shows the steps", || {
-        let told = fleet.run("web", &["trace", &trace]);
-        assert_eq!((&told["version"], &told["data"]["id"]), (&Value::from(1), &Value::from(trace.as_str())));
-        told["data"]["steps"].as_array().unwrap().len() >= wanted.len()
+        let printed = fleet.run("web", &["trace", &trace]);
+        assert_eq!((&printed["version"], &printed["data"]["id"]), (&Value::from(1), &Value::from(trace.as_str())));
+        printed["data"]["steps"].as_array().unwrap().len() >= wanted.len()
     });
     // Every message has a trace, and the trace of a ping continues on the relay.
     eventually("the trace of a ping has both of its nodes", || {

@@ -16,13 +16,13 @@ use postroad_test_support::{
 use serde_json::Value;
 
 /// A cluster of a single node. It stops when this is dropped.
-struct Single {
+struct SingleNode {
     directory: tempfile::TempDir,
     process: Option<Child>,
     console: String,
 }
 
-impl Single {
+impl SingleNode {
     fn found() -> Self {
         let ports = ports::free_ports(2);
         let directory = tempfile::tempdir().unwrap();
@@ -84,7 +84,7 @@ impl Single {
     }
 }
 
-impl Drop for Single {
+impl Drop for SingleNode {
     fn drop(&mut self) {
         if let Some(process) = &mut self.process {
             let _ = process.kill();
@@ -95,25 +95,26 @@ impl Drop for Single {
 
 #[test]
 fn actions_need_a_token_and_a_reason() {
-    let mut single = Single::found();
+    let mut single = SingleNode::found();
     let token = single.run("127.0.0.1:0", &["console", "--make-token", "ann"]);
     let token = token["data"]["token"].as_str().unwrap_or_else(|| panic!("{token}")).to_owned();
     let form = |token: &str| format!("do=restart&what=node%2Fcontrol&reason=it+looked+odd&token={token}");
     single.start("off");
-    let (status, answer) = act(&single.console, &form(&token));
-    assert_eq!((status, answer.contains("CONSOLE_READ_ONLY")), (403, true), "{answer}");
+    let (status, response) = act(&single.console, &form(&token));
+    assert_eq!((status, response.contains("CONSOLE_READ_ONLY")), (403, true), "{response}");
     single.start("on");
-    let (status, answer) = act_from("http://evil.example", &single.console, &form(&token));
-    assert_eq!((status, answer.contains("CROSS_SITE")), (403, true), "{answer}");
-    let (status, answer) = act(&single.console, &form("guess"));
-    assert_eq!((status, answer.contains("TOKEN_WRONG")), (401, true), "{answer}");
-    let restarts = |single: &Single| json(&single.console, "/actor/node/control")["data"]["actor"]["restarts"].as_u64();
+    let (status, response) = act_from("http://evil.example", &single.console, &form(&token));
+    assert_eq!((status, response.contains("CROSS_SITE")), (403, true), "{response}");
+    let (status, response) = act(&single.console, &form("guess"));
+    assert_eq!((status, response.contains("TOKEN_WRONG")), (401, true), "{response}");
+    let restarts =
+        |single: &SingleNode| json(&single.console, "/actor/node/control")["data"]["actor"]["restarts"].as_u64();
     assert_eq!(restarts(&single), Some(0), "nothing has acted yet");
-    let (status, answer) = act(&single.console, &form(&token));
-    assert_eq!(status, 303, "{answer}");
+    let (status, response) = act(&single.console, &form(&token));
+    assert_eq!(status, 303, "{response}");
     eventually("the actor was restarted", || restarts(&single) == Some(1));
-    let (status, answer) = act(&single.console, &format!("do=restart&what=nobody&reason=because&token={token}"));
-    assert_eq!((status, answer.contains("ACTOR_UNKNOWN")), (404, true), "{answer}");
+    let (status, response) = act(&single.console, &format!("do=restart&what=nobody&reason=because&token={token}"));
+    assert_eq!((status, response.contains("ACTOR_UNKNOWN")), (404, true), "{response}");
     let agreed = single.run("127.0.0.1:0", &["audit"]);
     let noted = "ann by the console of ams: restart actor node/control, since it looked odd";
     assert!(agreed.to_string().contains(noted), "{agreed}");
@@ -169,7 +170,7 @@ fn other_machines_need_a_token_and_tls_to_read() {
         skip("this host has no address but loopback");
         return;
     };
-    let mut single = Single::found();
+    let mut single = SingleNode::found();
     let port = single.console.rsplit_once(':').unwrap().1.to_owned();
     let run = |command: &mut Command| {
         let output = command.output().unwrap();

@@ -51,21 +51,21 @@ const RELAY_FAILURES_MAX: usize = 8;
 const FAILURE_SHOWS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Contract lines, by file.
-type Found = BTreeMap<&'static str, Lines>;
+type LinesByFile = BTreeMap<&'static str, Lines>;
 
-fn nothing() -> Found {
+fn empty_files() -> LinesByFile {
     FILES.map(|file| (file, Lines::default())).into()
 }
 
-fn merge(into: &mut Found, more: &Found) {
+fn merge(into: &mut LinesByFile, more: &LinesByFile) {
     for (file, lines) in into {
         lines.extend(&more[file]);
     }
 }
 
-fn take_all(tour: &mut Tour, section: &str) -> Found {
+fn take_all(tour: &mut Tour, section: &str) -> LinesByFile {
     let shapes = Shapes::new();
-    let mut found = nothing();
+    let mut found = empty_files();
     for (step, mut outcome) in tour.take_all(section) {
         // Responses that are read while the cluster is changing differ from run to run.
         outcome.exchanges.retain(|exchange| section == "read" || exchange.method != "GET");
@@ -77,7 +77,7 @@ fn take_all(tour: &mut Tour, section: &str) -> Found {
     found
 }
 
-fn note(shapes: &Shapes, step: &Step, outcome: &Outcome, found: &mut Found) {
+fn note(shapes: &Shapes, step: &Step, outcome: &Outcome, found: &mut LinesByFile) {
     let words: Vec<&str> = step.line.split(' ').collect();
     let mut add_json = |file, source: &str, value| shapes.add(source, value, found.get_mut(file).unwrap());
     for Exchange { method, path, request, answer, status } in &outcome.exchanges {
@@ -174,12 +174,12 @@ fn settings(tour: &mut Tour, found: &mut Lines) {
 
 /// Simulates a relay failure and repeats only `diagnose` until it reports the failure. If it never does, the contract
 /// check lists the missing lines.
-fn show_failing_relay(tour: &mut Tour, found: &mut Found) {
+fn show_failing_relay(tour: &mut Tour, found: &mut LinesByFile) {
     let step = |node: &str, line: &str| Step { node: node.to_owned(), line: line.to_owned(), ..Step::default() };
     let failure = step("web-1", "link test link-1 --seconds 1 --kill-relay --yes");
     let diagnose = step("ams-1", "diagnose");
     let shapes = Shapes::new();
-    let is_shown = |found: &Found| found[COMMANDS].has(FAILING_RELAYS, "array");
+    let is_shown = |found: &LinesByFile| found[COMMANDS].has(FAILING_RELAYS, "array");
     for _ in 0..RELAY_FAILURES_MAX {
         if is_shown(found) {
             return;
@@ -195,7 +195,7 @@ fn show_failing_relay(tour: &mut Tour, found: &mut Found) {
 
 /// Returns whether the contract has a missing line that another round of reading could find, which is the case if its
 /// source is part of `round`.
-fn is_incomplete(found: &Found, round: &Found) -> bool {
+fn is_incomplete(found: &LinesByFile, round: &LinesByFile) -> bool {
     [API, COMMANDS, EXITS, METRICS].into_iter().any(|file| {
         let is_read = |name: &str| match name.split_once(" .").or_else(|| name.split_once(" [")) {
             Some((source, _)) => source != "envelope" && round[file].has(&format!("{source} ."), lines::ANY),
@@ -205,28 +205,28 @@ fn is_incomplete(found: &Found, round: &Found) -> bool {
     })
 }
 
-fn keep_common(into: &mut Found, other: &Found) {
+fn keep_common(into: &mut LinesByFile, other: &LinesByFile) {
     for (file, lines) in into {
         *lines = lines.common(&other[file]);
     }
 }
 
 /// Returns the names that a contract file must have but is missing.
-fn lacking(file: &str, steady: &Found, optional: &Optional) -> Vec<String> {
+fn missing_names(file: &str, steady: &LinesByFile, optional: &Optional) -> Vec<String> {
     let recorded = Lines::recorded(file);
-    let mut names = recorded.lacks(&steady[file].promised());
+    let mut names = recorded.missing(&steady[file].promised());
     names.retain(|name| ![API, COMMANDS].contains(&file) || optional.is_certain(name, &recorded));
     names
 }
 
 /// Returns whether lines need to be added, which requires more than one observation.
-fn has_news(steady: &Found, optional: &Optional) -> bool {
-    lines::is_appending() || FILES.iter().any(|file| !lacking(file, steady, optional).is_empty())
+fn has_new_lines(steady: &LinesByFile, optional: &Optional) -> bool {
+    lines::is_appending() || FILES.iter().any(|file| !missing_names(file, steady, optional).is_empty())
 }
 
 /// Runs the tour on a new cluster. Returns everything that was observed, and the subset that appeared in every round of
 /// reading.
-fn observe(optional: &Optional) -> (Found, Found) {
+fn observe(optional: &Optional) -> (LinesByFile, LinesByFile) {
     let is_own = super::other_program().is_none();
     let mut tour = Tour::new(super::program(), super::program());
     let mut once = take_all(&mut tour, "build");
@@ -244,7 +244,7 @@ fn observe(optional: &Optional) -> (Found, Found) {
     let deadline = Instant::now() + PATIENCE;
     for rounds in 1.. {
         let is_waiting = is_own && is_incomplete(&found, &steady) && Instant::now() < deadline;
-        if !is_waiting && (rounds >= STEADY_ROUNDS || !has_news(&steady, optional)) {
+        if !is_waiting && (rounds >= STEADY_ROUNDS || !has_new_lines(&steady, optional)) {
             break;
         }
         thread::sleep(BETWEEN_ROUNDS);
@@ -262,7 +262,7 @@ fn observe(optional: &Optional) -> (Found, Found) {
 fn json_metrics_routes_and_settings_are_backward_compatible() {
     let optional = Optional::of_sources();
     let (found, mut steady) = observe(&optional);
-    if has_news(&steady, &optional) {
+    if has_new_lines(&steady, &optional) {
         // Anything that appears in only one cluster is incidental.
         keep_common(&mut steady, &observe(&optional).1);
     }
@@ -270,6 +270,6 @@ fn json_metrics_routes_and_settings_are_backward_compatible() {
         file,
         all: &found[file],
         steady: &steady[file],
-        lacking: lacking(file, &steady, &optional),
+        lacking: missing_names(file, &steady, &optional),
     }));
 }

@@ -58,10 +58,10 @@ fn is_read(program: &Program, name: &str, kind: &str) -> bool {
     let file = directory.path().join("file.toml");
     fs::write(&file, text).unwrap();
     let output = program.command(check).arg(&file).arg("--data").arg(directory.path()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
+    let printed = String::from_utf8_lossy(&output.stderr);
     // Media tables and earlier releases use the last wording.
-    let is_unknown = ["unknown key ", "unknown section ", " is unknown"].iter().any(|words| said.contains(words));
-    let is_refused = is_unknown || (kind == "value" && said.contains(", must be"));
+    let is_unknown = ["unknown key ", "unknown section ", " is unknown"].iter().any(|words| printed.contains(words));
+    let is_refused = is_unknown || (kind == "value" && printed.contains(", must be"));
     matches!(output.status.code(), Some(0 | 1 | 3)) && !is_refused
 }
 

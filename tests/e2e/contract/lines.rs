@@ -74,7 +74,7 @@ impl Lines {
     }
 
     /// Returns the names in `found` that have no line here.
-    pub(super) fn lacks(&self, found: &Self) -> Vec<String> {
+    pub(super) fn missing(&self, found: &Self) -> Vec<String> {
         let new = found.iter().filter(|(name, _)| !self.has(name, ANY));
         let mut names: Vec<String> = new.map(|(name, _)| name.to_owned()).collect();
         names.dedup();
@@ -115,7 +115,7 @@ pub(super) struct Findings<'a> {
 
 /// Checks the binary against a contract file whose lines are the same in every run.
 pub(super) fn hold_all(file: &str, found: &Lines) {
-    hold(&[Findings { file, all: found, steady: found, lacking: Lines::recorded(file).lacks(&found.promised()) }]);
+    hold(&[Findings { file, all: found, steady: found, lacking: Lines::recorded(file).missing(&found.promised()) }]);
 }
 
 /// Checks the binary against contract files. The binary of another release only appends its lines, because it cannot
@@ -155,7 +155,7 @@ fn report(file: &str, sentences: &[String]) -> String {
 fn new_name_counts_as_missing_but_new_type_does_not() {
     let found =
         Lines::parse("a = integer\na = number\nb = any\nb = string\nc = string\npostroad_problem{code} = label");
-    assert_eq!(Lines::parse("a = integer\nc = any").lacks(&found.promised()), ["b"]);
+    assert_eq!(Lines::parse("a = integer\nc = any").missing(&found.promised()), ["b"]);
 }
 
 #[test]

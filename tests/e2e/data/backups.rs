@@ -10,7 +10,7 @@ use std::{
 
 use postroad_test_support::{
     backups::Storage,
-    data_hosts::{DATA, DataHosts, await_moment, problem, texts},
+    data_hosts::{DATA, DataHosts, await_restore_point, problem, texts},
     programs,
 };
 use serde_json::Value;
@@ -41,12 +41,12 @@ impl BackedUp {
         let storage = Storage::directory(hosts)?;
         let run = fleet.program("app", APP);
         fs::write(fleet.create_data(owner).join("ledger"), "backed up").unwrap();
-        hosts.say(0, &format!("workload add app --run {run} --data-in {DATA} {nodes} --max-pause 10")).done();
-        hosts.say(0, "backups run").failed(3, "BACKUPS_OFF");
+        hosts.cli(0, &format!("workload add app --run {run} --data-in {DATA} {nodes} --max-pause 10")).done();
+        hosts.cli(0, "backups run").failed(3, "BACKUPS_OFF");
         let relative = format!("backups set backups --key-file {}", storage.key_file.display());
-        hosts.say(0, &relative).failed(3, "BACKUP_LOCATION_INVALID");
+        hosts.cli(0, &relative).failed(3, "BACKUP_LOCATION_INVALID");
 
-        let set = hosts.say(0, &storage.set_line());
+        let set = hosts.cli(0, &storage.set_line());
         let printed = format!("{}{}{}", set.text, hosts.log(0), hosts.log(owner));
         let page = set.done();
         assert!(!printed.contains(&storage.key()) && !printed.contains(&storage.password("app")), "{printed}");
@@ -69,7 +69,7 @@ impl BackedUp {
 
     #[track_caller]
     fn assert_backup_fails(&self, cause: &str) {
-        let failed = self.fleet.hosts().say(0, "backups run app");
+        let failed = self.fleet.hosts().cli(0, "backups run app");
         let backup = &failed.json["data"]["workloads"]["app"];
         assert!(failed.exit == 1 && backup["failure"]["cause"] == cause, "{cause}: {}", failed.text);
         assert_eq!(backup["last"]["snapshot"], self.page["workloads"]["app"]["last"]["snapshot"]);
@@ -87,28 +87,28 @@ fn output(command: &mut Command) -> Vec<u8> {
 
 #[test]
 fn the_standby_backs_up_and_plain_restic_opens_each_repository() {
-    let Some(bed) = BackedUp::with_standby() else { return };
-    let hosts = bed.fleet.hosts();
-    let storage = &bed.storage;
-    let last = &bed.page["workloads"]["app"]["last"];
+    let Some(env) = BackedUp::with_standby() else { return };
+    let hosts = env.fleet.hosts();
+    let storage = &env.storage;
+    let last = &env.page["workloads"]["app"]["last"];
     assert!(last["node"] == "par-1" && last["warning"].is_null(), "{last}");
     assert_eq!(fs::metadata(&storage.key_file).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_eq!(hosts.say(0, "workload data app").done()["backup"]["last"]["snapshot"], last["snapshot"]);
+    assert_eq!(hosts.cli(0, "workload data app").done()["backup"]["last"]["snapshot"], last["snapshot"]);
 
-    let whole = texts(&bed.fleet.data(bed.owner));
-    bed.change_ledger();
-    let backup = await_moment(hosts, "app", "backup");
-    hosts.say(0, &format!("workload restore app --at {backup} --to /srv/restored")).done();
-    assert_eq!(texts(&bed.fleet.data(bed.owner).with_file_name("restored").join("srv/data")), whole);
-    assert_eq!(bed.ledger(), "a mistake");
-    bed.assert_first_process_runs();
+    let whole = texts(&env.fleet.data(env.owner));
+    env.change_ledger();
+    let backup = await_restore_point(hosts, "app", "backup");
+    hosts.cli(0, &format!("workload restore app --at {backup} --to /srv/restored")).done();
+    assert_eq!(texts(&env.fleet.data(env.owner).with_file_name("restored").join("srv/data")), whole);
+    assert_eq!(env.ledger(), "a mistake");
+    env.assert_first_process_runs();
 
     let dump = ["dump", "--tag", "postroad", "--host", "app", "latest", "/srv/data/ledger"];
     assert_eq!(output(storage.restic(Some("app")).args(dump)), b"backed up");
     let file = hosts.path("cluster.backup");
     fs::write(&file, output(storage.restic(None).args(["dump", "latest", "/cluster.backup"]))).unwrap();
     hosts
-        .say(0, &format!("restore {} --check --passphrase-file {}", file.display(), storage.key_file.display()))
+        .cli(0, &format!("restore {} --check --passphrase-file {}", file.display(), storage.key_file.display()))
         .done();
 }
 
@@ -123,17 +123,17 @@ fn copies_continue_during_slow_first_upload() {
          exec {} \"$@\"\n",
         restic.display()
     );
-    let standby = fleet.bed.engine(2);
+    let standby = fleet.env.engine(2);
     standby.install("restic", &slow);
     let ledger = fleet.create_data(1).join("ledger");
     fs::write(&ledger, "first").unwrap();
     let options = "--on fra-1 --on par-1 --copy-every 2 --max-pause 10";
-    hosts.say(0, &format!("workload add app --run {} --data-in {DATA} {options}", fleet.program("app", APP))).done();
+    hosts.cli(0, &format!("workload add app --run {} --data-in {DATA} {options}", fleet.program("app", APP))).done();
 
     let setting = hosts.begin(0, &storage.set_line());
-    fleet.bed.eventually("the upload begins", || standby.path("srv/uploading").exists());
+    fleet.env.eventually("the upload begins", || standby.path("srv/uploading").exists());
     fs::write(&ledger, "second").unwrap();
-    fleet.bed.eventually("a copy arrives", || texts(&fleet.data(2)).values().eq(["second"]));
+    fleet.env.eventually("a copy arrives", || texts(&fleet.data(2)).values().eq(["second"]));
     standby.run("touch /srv/fast");
     setting.end().done();
 
@@ -145,47 +145,47 @@ fn copies_continue_during_slow_first_upload() {
 
 #[test]
 fn single_host_restores_backup_and_undoes_restore() {
-    let Some(bed) = BackedUp::on_one_host() else { return };
-    let hosts = bed.fleet.hosts();
-    assert_eq!(bed.page["workloads"]["app"]["last"]["node"], "ams-1");
-    bed.assert_first_process_runs();
-    assert_eq!(output(bed.storage.restic(Some("app")).args(["dump", "latest", "/srv/data/ledger"])), b"backed up");
+    let Some(env) = BackedUp::on_one_host() else { return };
+    let hosts = env.fleet.hosts();
+    assert_eq!(env.page["workloads"]["app"]["last"]["node"], "ams-1");
+    env.assert_first_process_runs();
+    assert_eq!(output(env.storage.restic(Some("app")).args(["dump", "latest", "/srv/data/ledger"])), b"backed up");
 
-    bed.change_ledger();
-    hosts.say(0, "workload restore app --at latest --yes").done();
-    assert_eq!(bed.ledger(), "backed up");
-    hosts.say(0, "workload restore app --undo --yes").done();
-    assert_eq!(bed.ledger(), "a mistake");
+    env.change_ledger();
+    hosts.cli(0, "workload restore app --at latest --yes").done();
+    assert_eq!(env.ledger(), "backed up");
+    hosts.cli(0, "workload restore app --undo --yes").done();
+    assert_eq!(env.ledger(), "a mistake");
 
-    hosts.say(0, "backups disable").done();
-    assert!(hosts.say(0, "backups").done()["location"].is_null());
-    assert!(Path::new(&bed.storage.location).join("workload-app/config").exists());
+    hosts.cli(0, "backups disable").done();
+    assert!(hosts.cli(0, "backups").done()["location"].is_null());
+    assert!(Path::new(&env.storage.location).join("workload-app/config").exists());
 }
 
 #[test]
 fn unusable_repository_reports_cause_and_replica_keeps_running() {
-    let Some(bed) = BackedUp::on_one_host() else { return };
-    let hosts = bed.fleet.hosts();
-    let repository = Path::new(&bed.storage.location).join("workload-app");
+    let Some(env) = BackedUp::on_one_host() else { return };
+    let hosts = env.fleet.hosts();
+    let repository = Path::new(&env.storage.location).join("workload-app");
     let aside = hosts.path("aside");
     fs::rename(&repository, &aside).unwrap();
-    bed.assert_backup_fails("absent");
+    env.assert_backup_fails("absent");
     assert!(!repository.exists(), "a repository that has had a backup is not made anew");
     hosts.until(0, "status", |status| problem(status, "BACKUP_FAILED").is_some());
     fs::rename(&aside, &repository).unwrap();
 
     // This restic holds an exclusive lock while it waits for the new password.
-    let mut changing = bed.storage.restic(Some("app"));
+    let mut changing = env.storage.restic(Some("app"));
     let mut changing = changing.args(["key", "passwd"]).stdin(Stdio::piped()).spawn().unwrap();
-    bed.fleet
-        .bed
+    env.fleet
+        .env
         .eventually("the repository is locked", || fs::read_dir(repository.join("locks")).unwrap().count() > 0);
-    bed.assert_backup_fails("locked");
+    env.assert_backup_fails("locked");
 
     writeln!(changing.stdin.take().unwrap(), "another password").unwrap();
     assert!(changing.wait().unwrap().success());
-    bed.assert_backup_fails("wrong-password");
+    env.assert_backup_fails("wrong-password");
 
-    fs::write(&bed.storage.key_file, "another key of more than thirty-two characters\n").unwrap();
-    hosts.say(0, &bed.storage.set_line()).failed(3, "BACKUP_REPOSITORY");
+    fs::write(&env.storage.key_file, "another key of more than thirty-two characters\n").unwrap();
+    hosts.cli(0, &env.storage.set_line()).failed(3, "BACKUP_REPOSITORY");
 }

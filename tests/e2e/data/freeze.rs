@@ -90,7 +90,7 @@ impl Host {
     }
 
     fn written(&self, file: &str) -> u64 {
-        fs::metadata(self.path(file)).map_or(0, |about| about.len())
+        fs::metadata(self.path(file)).map_or(0, |metadata| metadata.len())
     }
 
     fn assert_runs(&self, file: &str) {
@@ -98,7 +98,7 @@ impl Host {
         wait_until(&format!("{file} grows"), || self.written(file) > before);
     }
 
-    fn assert_still(&self, files: &[&str]) {
+    fn assert_no_writes(&self, files: &[&str]) {
         let sizes = || files.iter().map(|file| self.written(file)).collect::<Vec<_>>();
         let before = sizes();
         sleep(Duration::from_millis(200));
@@ -187,7 +187,7 @@ fn freeze_pauses_replica_and_is_confirmed_only_if_uninterrupted() {
     let (replica, group) = host.start(&node, ContainmentKind::Cgroup);
     let begun = Instant::now();
     node.block_on(replica.freeze(LONG)).unwrap();
-    host.assert_still(&["log"]);
+    host.assert_no_writes(&["log"]);
     let pause = node.block_on(replica.thaw()).unwrap();
     assert!((Duration::from_millis(200)..begun.elapsed()).contains(&pause), "{pause:?}");
     host.assert_runs("log");
@@ -242,7 +242,7 @@ fn freeze_covers_all_original_containers_and_paused_one_stays_paused() {
     let (Some(mut host), node) = (Host::new(), Runtime::new().unwrap()) else { return };
     let original = host.adopt(&node, &["web", "db"], true);
     node.block_on(original.freeze(LONG)).unwrap();
-    host.assert_still(&["web", "db"]);
+    host.assert_no_writes(&["web", "db"]);
     node.block_on(original.thaw()).unwrap();
     host.assert_runs("db");
 
@@ -251,7 +251,7 @@ fn freeze_covers_all_original_containers_and_paused_one_stays_paused() {
     node.block_on(original.freeze(LONG)).unwrap();
     node.block_on(original.thaw()).unwrap();
     host.assert_runs("web");
-    host.assert_still(&["db"]);
+    host.assert_no_writes(&["db"]);
     node.block_on(original.freeze(LONG)).unwrap();
     switch(&paused, "0");
     assert!(node.block_on(original.thaw()).is_err());

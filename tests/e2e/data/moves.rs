@@ -35,7 +35,7 @@ fn numbers(fleet: &DataHosts, host: usize, directory: &str) -> Vec<usize> {
 
 fn await_writes(fleet: &DataHosts, host: usize) {
     let before = numbers(fleet, host, "written").len();
-    fleet.bed.eventually("the replica writes", || numbers(fleet, host, "written").len() > before + 2);
+    fleet.env.eventually("the replica writes", || numbers(fleet, host, "written").len() > before + 2);
 }
 
 fn data(fleet: &DataHosts, wanted: impl Fn(&Value) -> bool) -> Value {
@@ -47,12 +47,12 @@ fn counting() -> Option<DataHosts> {
     let fleet = DataHosts::start()?;
     let run = fleet.program("app", COUNTER);
     for host in [FRA, PAR] {
-        fleet.bed.engine(host).run("mkdir -m 777 /srv/written");
+        fleet.env.engine(host).run("mkdir -m 777 /srv/written");
     }
     fleet.create_data(FRA);
     let options = "--on fra-1 --on par-1 --failover fast --copy-every 2 --max-pause 10 --stop-timeout 120";
-    fleet.hosts().say(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
-    fleet.bed.eventually("the standby has a copy", || !numbers(&fleet, PAR, "data").is_empty());
+    fleet.hosts().cli(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
+    fleet.env.eventually("the standby has a copy", || !numbers(&fleet, PAR, "data").is_empty());
     data(&fleet, |data| data["standby"] == "par-1" && data["copy"].is_object());
     Some(fleet)
 }
@@ -63,9 +63,9 @@ fn move_keeps_every_write_and_cancelled_move_leaves_workload_in_place() {
 
     let hold = fleet.data(FRA).with_file_name("hold");
     fs::write(&hold, "").unwrap();
-    fleet.hosts().say(0, "workload move app par-1 --detach").done();
+    fleet.hosts().cli(0, "workload move app par-1 --detach").done();
     data(&fleet, |data| data["change"]["step"] == "stopping");
-    fleet.hosts().say(0, "workload move app --cancel").done();
+    fleet.hosts().cli(0, "workload move app --cancel").done();
     fs::remove_file(hold).unwrap();
     await_writes(&fleet, FRA);
     assert_eq!(data(&fleet, |data| data["change"].is_null())["owner"], "fra-1");
@@ -74,10 +74,10 @@ fn move_keeps_every_write_and_cancelled_move_leaves_workload_in_place() {
     // A one-off command is frozen for copies. A move waits for it, and survives a reload of the other node.
     let migrate = fleet.program("migrate", MIGRATION);
     let migrating = fleet.hosts().begin(0, &format!("workload run app -- {migrate}"));
-    fleet.bed.eventually("a copy is made beside the one-off", || fleet.data(PAR).join("begun").exists());
+    fleet.env.eventually("a copy is made beside the one-off", || fleet.data(PAR).join("begun").exists());
     let moving = fleet.hosts().begin(0, "workload move app par-1");
     data(&fleet, |data| data["change"]["step"] == "copying");
-    fleet.hosts().say(PAR, "node reload").done();
+    fleet.hosts().cli(PAR, "node reload").done();
     fs::write(fleet.data(FRA).with_file_name("go"), "").unwrap();
     assert_eq!(migrating.end().exit, 0);
     moving.end().done();
@@ -87,8 +87,8 @@ fn move_keeps_every_write_and_cancelled_move_leaves_workload_in_place() {
     // With this much data, the move back starts with an ordinary copy.
     fs::File::create(fleet.data(PAR).join("sparse")).unwrap().set_len(300 << 20).unwrap();
     data(&fleet, |data| data["copy"]["bytes"].as_u64() > Some(300 << 20));
-    fleet.hosts().say(PAR, "node reload").done();
-    fleet.hosts().say(0, "workload move app fra-1").done();
+    fleet.hosts().cli(PAR, "node reload").done();
+    fleet.hosts().cli(0, "workload move app fra-1").done();
     await_writes(&fleet, FRA);
     // A lost write, or two concurrent replicas, would have used a number twice.
     let mut written = [numbers(&fleet, FRA, "written"), numbers(&fleet, PAR, "written")].concat();
@@ -100,7 +100,7 @@ fn move_keeps_every_write_and_cancelled_move_leaves_workload_in_place() {
     assert!(kept.len() >= count && kept.iter().copied().eq(1..=kept.len()), "{kept:?}");
 
     // If the directory is replaced while the node is running, no replica starts on it and it is never copied.
-    fleet.hosts().say(0, "workload stop app").done();
+    fleet.hosts().cli(0, "workload stop app").done();
     let live = fleet.data(FRA);
     let aside = fleet.data(FRA).with_file_name("aside");
     fs::rename(&live, &aside).unwrap();
@@ -121,19 +121,19 @@ fn promoted_standby_resumes_from_copy_and_old_owner_keeps_data_until_discard() {
     let left = (numbers(&fleet, FRA, "data"), numbers(&fleet, FRA, "written"));
     data(&fleet, |data| data["unreachable"][0] == "fra-1");
     let copied = numbers(&fleet, PAR, "data").len();
-    fleet.hosts().say(0, "workload promote app --yes").done();
+    fleet.hosts().cli(0, "workload promote app --yes").done();
     await_writes(&fleet, PAR);
     assert_eq!(numbers(&fleet, PAR, "written")[0], copied + 1);
 
     fleet.revive(FRA);
-    fleet.bed.eventually("the old owner steps down", || fleet.hosts().log(FRA).contains("StepDown"));
+    fleet.env.eventually("the old owner steps down", || fleet.hosts().log(FRA).contains("StepDown"));
     let status = data(&fleet, |data| data["unreachable"][0].is_null());
     assert!(status["owner"] == "par-1" && status["replaced"][0]["node"] == "fra-1", "{status}");
     assert_eq!((numbers(&fleet, FRA, "data"), numbers(&fleet, FRA, "written")), left);
 
-    fleet.hosts().say(0, "workload data app --discard fra-1 --yes").done();
+    fleet.hosts().cli(0, "workload data app --discard fra-1 --yes").done();
     data(&fleet, |data| data["standby"] == "fra-1" && data["copy"].is_object());
-    fleet.bed.eventually("it gets the new owner's data", || numbers(&fleet, FRA, "data").len() > left.0.len());
+    fleet.env.eventually("it gets the new owner's data", || numbers(&fleet, FRA, "data").len() > left.0.len());
     assert_eq!(numbers(&fleet, FRA, "written"), left.1);
 
     // An owner that returns with an empty directory neither starts the workload nor empties its standby.

@@ -2,7 +2,7 @@
 
 use std::{fs, thread::sleep, time::Duration};
 
-use postroad_test_support::data_hosts::{DATA, DataHosts, await_moment, problem, texts};
+use postroad_test_support::data_hosts::{DATA, DataHosts, await_restore_point, problem, texts};
 use serde_json::Value;
 
 const FRA: usize = 1;
@@ -23,7 +23,7 @@ fn running() -> Option<DataHosts> {
     for name in ["a", "b", "c", "d"] {
         fs::write(data.join(name), name.repeat(100)).unwrap();
     }
-    fleet.hosts().say(0, &add_line()).done();
+    fleet.hosts().cli(0, &add_line()).done();
     await_copy_of(&fleet, 4);
     Some(fleet)
 }
@@ -55,31 +55,31 @@ fn emptied_data_raises_alert_and_one_command_restores_held_copy() {
     fs::write(data.join("fresh"), "1").unwrap();
     let emptied = texts(&data);
 
-    let held = await_moment(hosts, "app", "before-deletion");
+    let held = await_restore_point(hosts, "app", "before-deletion");
     let status = hosts.until(0, "status", |status| problem(status, "WORKLOAD_DATA_DELETED").is_some());
     let hint = problem(&status, "WORKLOAD_DATA_DELETED").unwrap()["hint"].as_str().unwrap();
     let restore = format!("workload restore app --at {held}");
     assert!(hint.contains(&restore), "{hint}");
-    hosts.say(0, &restore).failed(3, "NOT_CONFIRMED");
+    hosts.cli(0, &restore).failed(3, "NOT_CONFIRMED");
     assert_eq!((&texts(&data), starts(&fleet, FRA)), (&emptied, 1));
 
-    hosts.say(0, &format!("{restore} --yes")).done();
+    hosts.cli(0, &format!("{restore} --yes")).done();
     assert_eq!(texts(&data), whole);
-    fleet.bed.eventually("the workload starts again", || starts(&fleet, FRA) == 2);
-    hosts.say(0, "workload restore app --undo --yes").done();
+    fleet.env.eventually("the workload starts again", || starts(&fleet, FRA) == 2);
+    hosts.cli(0, "workload restore app --undo --yes").done();
     assert_eq!(texts(&data), emptied);
-    hosts.say(0, &format!("{restore} --yes")).done();
+    hosts.cli(0, &format!("{restore} --yes")).done();
     assert_eq!(texts(&data), whole);
 
     // The standby may have held another copy during the undo. It will have reported that copy once it has this one.
     fs::write(data.join("later"), "2").unwrap();
     await_copy_of(&fleet, 5);
-    hosts.say(0, "workload data app --release").failed(3, "NOT_CONFIRMED");
-    hosts.say(0, "workload data app --release --yes").done();
+    hosts.cli(0, "workload data app --release").failed(3, "NOT_CONFIRMED");
+    hosts.cli(0, "workload data app --release --yes").done();
     hosts.until(0, "status", |status| problem(status, "WORKLOAD_DATA_DELETED").is_none());
     let is_held = |copy: &Value| copy["kind"].as_str().unwrap().starts_with("before-");
     hosts.until(0, "workload show app", |shown| !copies(shown).any(is_held));
-    fleet.bed.eventually("the owner has freed the room", || {
+    fleet.env.eventually("the owner has freed the room", || {
         let mut entries = fs::read_dir(hosts.path("data-1/copies/app")).unwrap().flatten();
         !entries.any(|entry| entry.file_name().to_string_lossy().starts_with("earlier-"))
     });
@@ -93,19 +93,19 @@ fn an_earlier_copy_is_restored_while_the_owner_is_off() {
     fs::write(data.join("a"), "a table was dropped").unwrap();
     fs::write(data.join("later"), "1").unwrap();
     await_copy_of(&fleet, 5);
-    let earlier = await_moment(fleet.hosts(), "app", "earlier-copy");
+    let earlier = await_restore_point(fleet.hosts(), "app", "earlier-copy");
     fleet.hosts().until(0, "workload show app", |shown| shown["status"]["reason"].is_null());
     fleet.kill(FRA);
 
     let hosts = fleet.hosts();
     hosts.until(0, "workload data app", |data| data["unreachable"][0] == "fra-1");
     let restore = format!("workload restore app --at {earlier}");
-    hosts.say(0, &restore).failed(3, "NOT_CONFIRMED");
-    hosts.say(0, &format!("{restore} --yes")).done();
+    hosts.cli(0, &restore).failed(3, "NOT_CONFIRMED");
+    hosts.cli(0, &format!("{restore} --yes")).done();
     assert_eq!((texts(&fleet.data(PAR)), starts(&fleet, PAR) <= 1), (intact, true));
     hosts.until(0, "workload data app", |data| data["owner"] == "par-1" && data["replaced"][0]["node"] == "fra-1");
 
-    hosts.say(0, "workload restore app --undo --yes").done();
+    hosts.cli(0, "workload restore app --undo --yes").done();
     assert_eq!(texts(&fleet.data(PAR))["a"], "a table was dropped");
 }
 
@@ -113,7 +113,7 @@ fn an_earlier_copy_is_restored_while_the_owner_is_off() {
 fn reverted_owner_overwrites_nothing_until_operator_chooses() {
     let Some(mut fleet) = running() else { return };
     let copier = fleet.hosts().path("data-1/copies/app");
-    fleet.bed.eventually("the owner has stored its index", || copier.join("index").exists());
+    fleet.env.eventually("the owner has stored its index", || copier.join("index").exists());
     let snapshot = ["record", "index"].map(|name| (copier.join(name), fs::read(copier.join(name)).unwrap()));
     fs::write(fleet.data(FRA).join("newer"), "written after the snapshot").unwrap();
     let newest = texts(&fleet.data(FRA));
@@ -132,10 +132,10 @@ fn reverted_owner_overwrites_nothing_until_operator_chooses() {
     sleep(Duration::from_secs(5));
     assert_eq!(texts(&fleet.data(PAR)), newest);
 
-    hosts.say(0, "workload promote app fra-1 --yes").done();
-    let held = await_moment(hosts, "app", "before-set-back");
+    hosts.cli(0, "workload promote app fra-1 --yes").done();
+    let held = await_restore_point(hosts, "app", "before-set-back");
     await_copy_of(&fleet, 4);
-    hosts.say(0, &format!("workload restore app --at {held} --yes")).done();
+    hosts.cli(0, &format!("workload restore app --at {held} --yes")).done();
     assert_eq!(texts(&fleet.data(FRA)), newest);
     hosts.until(0, "status", |status| problem(status, "WORKLOAD_DATA_LOST").is_none());
 }
@@ -144,17 +144,17 @@ fn reverted_owner_overwrites_nothing_until_operator_chooses() {
 fn a_workload_that_is_added_again_after_a_move_starts_on_its_newest_data() {
     let Some(fleet) = running() else { return };
     let hosts = fleet.hosts();
-    hosts.say(0, "workload move app par-1").done();
-    fleet.bed.eventually("it starts on the new owner", || starts(&fleet, PAR) == 1);
-    hosts.say(0, "workload stop app").done();
-    hosts.say(0, "workload remove app --yes").done();
+    hosts.cli(0, "workload move app par-1").done();
+    fleet.env.eventually("it starts on the new owner", || starts(&fleet, PAR) == 1);
+    hosts.cli(0, "workload stop app").done();
+    hosts.cli(0, "workload remove app --yes").done();
     fs::write(fleet.data(PAR).join("newest"), "in no copy").unwrap();
     let newest = texts(&fleet.data(PAR));
 
-    hosts.say(0, &format!("workload add app --run /srv/app --data-in {DATA} --on fra-1")).failed(3, "DATA_IN_THE_WAY");
-    hosts.say(0, &add_line()).done();
+    hosts.cli(0, &format!("workload add app --run /srv/app --data-in {DATA} --on fra-1")).failed(3, "DATA_IN_THE_WAY");
+    hosts.cli(0, &add_line()).done();
     hosts.until(0, "workload data app", |data| data["owner"] == "par-1" && data["standby"] == "fra-1");
-    fleet.bed.eventually("the outdated copy is brought up to date", || texts(&fleet.data(FRA)) == newest);
-    fleet.bed.eventually("it starts on the last owner", || starts(&fleet, PAR) == 2);
+    fleet.env.eventually("the outdated copy is brought up to date", || texts(&fleet.data(FRA)) == newest);
+    fleet.env.eventually("it starts on the last owner", || starts(&fleet, PAR) == 2);
     assert_eq!((texts(&fleet.data(PAR)), starts(&fleet, FRA)), (newest, 1));
 }

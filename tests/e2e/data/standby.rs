@@ -31,16 +31,16 @@ fn check_and_status_report_symlink_pointing_outside_data() {
     symlink("/srv/wal", data.join("pg_wal")).unwrap();
     symlink("/srv/data/pg_wal", data.join("inward")).unwrap();
     let run = fleet.program("app", IDLE);
-    fleet.hosts().say(0, &format!("workload add app --run {run} --data-in {DATA} --on fra-1")).done();
+    fleet.hosts().cli(0, &format!("workload add app --run {run} --data-in {DATA} --on fra-1")).done();
     let set = "workload set app --on par-1 --failover fast --copy-every 2 --max-pause 20";
     let set = fleet.hosts().command(0, &set.split(' ').collect::<Vec<_>>()).output().unwrap();
-    let said = String::from_utf8_lossy(&[set.stdout, set.stderr].concat()).into_owned();
-    assert!(set.status.success() && said.contains("app cannot rely on a standby if fra-1 is lost"), "{said}");
-    assert!(!said.contains("is lost, promote the standby"), "{said}");
+    let output = String::from_utf8_lossy(&[set.stdout, set.stderr].concat()).into_owned();
+    assert!(set.status.success() && output.contains("app cannot rely on a standby if fra-1 is lost"), "{output}");
+    assert!(!output.contains("is lost, promote the standby"), "{output}");
     fleet.hosts().until(0, "workload data app", |data| data["copy"].is_object());
 
     let words = "pg_wal in /srv/data is a symbolic link to /srv/wal";
-    let checked = fleet.hosts().say(0, "workload check app");
+    let checked = fleet.hosts().cli(0, "workload check app");
     assert!(checked.exit != 0 && checked.text.contains(words), "{}", checked.text);
     assert!(!checked.text.contains("inward"), "{}", checked.text);
     let names_link = |problem: &Value| {
@@ -60,11 +60,11 @@ fn promotion_warns_about_directory_missing_on_standby_and_continues_without_it()
     fleet.kill(1);
     fleet.hosts().until(0, "workload data app", |data| data["unreachable"] == json!(["fra-1"]));
 
-    fs::remove_file(fleet.bed.engine(2).path("srv/app")).unwrap();
-    fleet.hosts().say(0, "workload set app --data-in /srv/more --detach").done();
+    fs::remove_file(fleet.env.engine(2).path("srv/app")).unwrap();
+    fleet.hosts().cli(0, "workload set app --data-in /srv/more --detach").done();
     let lacks_both = |data: &Value| data["uncopied"] == json!(["/srv/more"]) && data["start_obstacle"].is_string();
     fleet.hosts().until(0, "workload data app", lacks_both);
-    let question = fleet.hosts().say(0, "workload promote app").failed(3, "NOT_CONFIRMED");
+    let question = fleet.hosts().cli(0, "workload promote app").failed(3, "NOT_CONFIRMED");
     assert!(question.contains("no data in /srv/more") && question.contains("stay down until par-1"), "{question}");
 
     // The CLI of an earlier release sends this order without mentioning the directory.
@@ -88,14 +88,14 @@ fn node_restarts_after_receiving_copy_in_its_data_directory() {
     let mounts = hosts.path("data-2/mounts");
     let files = mounts.join("app/project/files");
     let of_standby = hosts.path("data-2");
-    fleet.bed.engine(1).run(&format!("mount --bind /srv {}; mkdir -p {}", of_standby.display(), files.display()));
+    fleet.env.engine(1).run(&format!("mount --bind /srv {}; mkdir -p {}", of_standby.display(), files.display()));
     let flags = format!("--data-in {} --on fra-1 --on par-1 --max-pause 20", files.display());
-    hosts.say(0, &format!("workload add app --run {} {flags}", fleet.program("app", IDLE))).done();
+    hosts.cli(0, &format!("workload add app --run {} {flags}", fleet.program("app", IDLE))).done();
     hosts.until(0, "workload data app", |data| data["copy"].is_object());
-    hosts.say(2, "node reload").done();
+    hosts.cli(2, "node reload").done();
     assert_eq!(fs::metadata(&mounts).unwrap().mode() & 0o777, 0o700);
 
     // Release 0.3.0 leaves the directory with this mode.
     fs::set_permissions(&mounts, Permissions::from_mode(0o755)).unwrap();
-    hosts.say(2, "node reload").done();
+    hosts.cli(2, "node reload").done();
 }

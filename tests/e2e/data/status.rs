@@ -24,14 +24,14 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
     fs::write(&notify, format!("#!/bin/sh\n/bin/cat >>{}\n", alerts.display())).unwrap();
     fs::set_permissions(&notify, fs::Permissions::from_mode(0o700)).unwrap();
     let console = format!("[console]\nserve = \"on\"\nlisten = \"{CONSOLE}\"\n");
-    fleet.bed.configure(0, &format!("{console}[alert]\ncommand = {notify:?}\nbegins_after_seconds = 1\n"));
-    fleet.bed.hosts.signal(0, Signal::TERM);
-    fleet.bed.hosts.start(0);
+    fleet.env.configure(0, &format!("{console}[alert]\ncommand = {notify:?}\nbegins_after_seconds = 1\n"));
+    fleet.env.hosts.signal(0, Signal::TERM);
+    fleet.env.hosts.start(0);
     fleet.hosts().until(0, "control list", |control| control["leader"].is_u64());
     let run = fleet.program("app", "#!/bin/sh\nwhile :; do sleep 1; done\n");
     fs::write(fleet.create_data(1).join("rows"), [7; 3_000]).unwrap();
     let flags = format!("--data-in {DATA} --on fra-1 --on par-1 --copy-every 2 --max-pause 20 --detach");
-    fleet.hosts().say(0, &format!("workload add app --run {run} {flags}")).done();
+    fleet.hosts().cli(0, &format!("workload add app --run {run} {flags}")).done();
 
     // The standby responds although it is not a control node.
     let has_copy = |data: &Value| data["status"]["state"] == "running" && data["status"]["data"]["copy"].is_object();
@@ -45,7 +45,7 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
 
     let networks = fleet.hosts().networks();
     let page = move |path: &'static str| networks.on(0, move || request(CONSOLE, "GET", path, "").2);
-    fleet.bed.eventually("the console and the metrics show the copy", || {
+    fleet.env.eventually("the console and the metrics show the copy", || {
         let workloads = page("/workloads") + &page("/workloads/app");
         let metrics = page("/metrics");
         let has_metric =
@@ -54,7 +54,7 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
             && has_metric("age")
             && has_metric("pause")
     });
-    fleet.hosts().say(0, "workload promote app --yes").failed(3, "DATA_OWNER_ANSWERS");
+    fleet.hosts().cli(0, "workload promote app --yes").failed(3, "DATA_OWNER_ANSWERS");
 
     // The owner knows the copy's age even while the standby is unreachable.
     fleet.kill(2);
@@ -63,10 +63,10 @@ fn copy_status_is_shown_everywhere_and_stale_copy_raises_alert() {
             && problem["message"].as_str().unwrap().contains("the copy on par-1, which is unreachable, is ")
     };
     fleet.hosts().until(0, "status", |status| status["problems"].as_array().unwrap().iter().any(is_stale));
-    fleet.bed.eventually("the alert is sent", || {
+    fleet.env.eventually("the alert is sent", || {
         fs::read_to_string(&alerts).is_ok_and(|text| text.contains("WORKLOAD_COPY_STALE"))
     });
-    assert_eq!(fleet.hosts().say(0, "workload show app").done()["status"]["state"], "running");
+    assert_eq!(fleet.hosts().cli(0, "workload show app").done()["status"]["state"], "running");
 }
 
 /// A workload without a replica, whose owner is a and whose standby b has a copy. `change` overrides its data status.

@@ -4,7 +4,7 @@ use std::{fs, path::Path, process::Command};
 
 use postroad_test_support::{
     backups::Storage,
-    data_hosts::{DataHosts, await_moment},
+    data_hosts::{DataHosts, await_restore_point},
 };
 
 #[test]
@@ -30,14 +30,14 @@ fn restore_from(archive: &Path) {
     let dump = storage.restic(None).args(["dump", "latest", "/cluster.backup"]).output().unwrap();
     fs::write(&cluster_backup, dump.stdout).unwrap();
     let key_file = storage.key_file.display();
-    hosts.say(0, &format!("restore {} --check --passphrase-file {key_file}", cluster_backup.display())).done();
+    hosts.cli(0, &format!("restore {} --check --passphrase-file {key_file}", cluster_backup.display())).done();
 
-    hosts.say(0, &storage.set_line()).done();
+    hosts.cli(0, &storage.set_line()).done();
     let pages = fleet.data(0).with_file_name("pages");
     fs::create_dir(&pages).unwrap();
     let program = fleet.program("wiki", "#!/bin/sh\nexec sleep 1000\n");
-    hosts.say(0, &format!("workload add wiki --run {program} --data-in /srv/pages --on ams-1 --max-pause 10")).done();
-    let backup = await_moment(hosts, "wiki", "backup");
-    hosts.say(0, &format!("workload restore wiki --at {backup} --yes")).done();
+    hosts.cli(0, &format!("workload add wiki --run {program} --data-in /srv/pages --on ams-1 --max-pause 10")).done();
+    let backup = await_restore_point(hosts, "wiki", "backup");
+    hosts.cli(0, &format!("workload restore wiki --at {backup} --yes")).done();
     assert_eq!(fs::read_to_string(pages.join("home")).unwrap(), "Welcome\n");
 }

@@ -18,20 +18,20 @@ fn set_mode(path: &Path, mode: u32) {
 }
 
 fn allow_only_nobody(fleet: &DataHosts, host: usize) {
-    fleet.bed.configure(host, "users = \"nobody\"\n");
-    fleet.hosts().say(host, "node reload").done();
+    fleet.env.configure(host, "users = \"nobody\"\n");
+    fleet.hosts().cli(host, "node reload").done();
 }
 
 /// Runs a process as `nobody` on fra-1, and waits until par-1 has a copy that was made with root privileges.
 fn copy_without_limits(fleet: &DataHosts) {
     let run = fleet.program("app", "#!/bin/sh\nmktemp -p /srv/data\nexec sleep 1000\n");
     let options = "--user nobody --on fra-1 --on par-1 --copy-every 2 --max-pause 10";
-    fleet.hosts().say(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
+    fleet.hosts().cli(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
     fleet.hosts().until(0, "workload data app", |data| data["copy"].is_object());
 }
 
 #[track_caller]
-fn await_trouble(fleet: &DataHosts, parts: &[&str]) {
+fn await_data_problem(fleet: &DataHosts, parts: &[&str]) {
     fleet.hosts().until(0, "workload data app", |data| {
         let troubles = data["troubles"].to_string();
         parts.iter().all(|part| troubles.contains(part))
@@ -49,16 +49,16 @@ fn root_owned_files_are_neither_read_nor_discarded() {
 
     allow_only_nobody(&fleet, FRA);
     fs::write(data.join("ledger"), "new").unwrap();
-    await_trouble(&fleet, &["ledger", "workload.users"]);
+    await_data_problem(&fleet, &["ledger", "workload.users"]);
 
     allow_only_nobody(&fleet, PAR);
     let discarding = fleet.hosts().begin(0, "workload data app --discard par-1 --yes");
-    await_trouble(&fleet, &["cannot remove", "workload.users"]);
+    await_data_problem(&fleet, &["cannot remove", "workload.users"]);
     assert_eq!(fs::read_to_string(fleet.data(PAR).join("ledger")).unwrap(), "old");
 
     chown(fleet.data(PAR), Some(NOBODY), None).unwrap();
-    fleet.hosts().say(PAR, "node reload").done();
-    fleet.bed.eventually("what nobody may delete is discarded", || !fleet.data(PAR).join("ledger").exists());
+    fleet.hosts().cli(PAR, "node reload").done();
+    fleet.env.eventually("what nobody may delete is discarded", || !fleet.data(PAR).join("ledger").exists());
     discarding.end();
 }
 
@@ -78,7 +78,7 @@ fn existing_copy_still_moves_and_root_setuid_files_are_rejected() {
         chown(&staged, Some(user), Some(0)).unwrap();
         set_mode(&staged, mode);
         fs::rename(&staged, data.join(name)).unwrap();
-        await_trouble(&fleet, &[name, "workload.users"]);
+        await_data_problem(&fleet, &[name, "workload.users"]);
         assert!(!fleet.data(PAR).join(name).exists());
         fs::remove_file(data.join(name)).unwrap();
     }
@@ -86,10 +86,10 @@ fn existing_copy_still_moves_and_root_setuid_files_are_rejected() {
     fs::write(data.join("rows"), "of nobody").unwrap();
     chown(data.join("rows"), Some(NOBODY), Some(0)).unwrap();
     allow_only_nobody(&fleet, FRA);
-    fleet.hosts().say(0, "workload move app par-1").done();
+    fleet.hosts().cli(0, "workload move app par-1").done();
     let rows = fs::metadata(fleet.data(PAR).join("rows")).unwrap();
     assert_eq!((rows.uid(), rows.gid(), rows.len()), (NOBODY, 0, 9));
-    fleet.hosts().say(0, "workload move app fra-1").done();
+    fleet.hosts().cli(0, "workload move app fra-1").done();
 }
 
 #[test]
@@ -106,15 +106,15 @@ fn standby_rejects_changes_it_cannot_apply_but_accepts_empty_lost_and_found() {
     set_mode(&outside, 0o700);
     fs::rename(&outside, data.join("lost+found")).unwrap();
     let is_roots = || fs::metadata(fleet.data(PAR).join("lost+found")).is_ok_and(|found| found.uid() == 0);
-    fleet.bed.eventually("lost+found arrives", is_roots);
+    fleet.env.eventually("lost+found arrives", is_roots);
 
     fs::hard_link(data.join("old/file"), data.join("second")).unwrap();
-    await_trouble(&fleet, &["second", "workload.users"]);
+    await_data_problem(&fleet, &["second", "workload.users"]);
     fs::write(data.join("a-row"), "of nobody").unwrap();
     chown(data.join("a-row"), Some(NOBODY), None).unwrap();
     fs::rename(data.join("old"), &outside).unwrap();
     fs::remove_file(data.join("second")).unwrap();
-    await_trouble(&fleet, &["cannot remove", "workload.users"]);
+    await_data_problem(&fleet, &["cannot remove", "workload.users"]);
     assert!(fleet.data(PAR).join("old/file").exists() && !fleet.data(PAR).join("a-row").exists());
 }
 
@@ -136,7 +136,7 @@ fn standby_keeps_copy_intact_when_new_path_requires_root() {
     };
     let refuses = |name: &str| {
         fs::rename(&staged, data.join(name)).unwrap();
-        await_trouble(&fleet, &[name]);
+        await_data_problem(&fleet, &[name]);
         assert_eq!(fs::read_link(fleet.data(PAR).join("var/current")).unwrap(), Path::new("v1"), "after {name}");
         fs::remove_file(data.join(name)).unwrap();
     };
@@ -151,7 +151,7 @@ fn standby_keeps_copy_intact_when_new_path_requires_root() {
 
     stage_own_file();
     fs::rename(&staged, own.join("rows")).unwrap();
-    fleet.bed.eventually("copies go on", || fleet.data(PAR).join("var/rows").exists());
+    fleet.env.eventually("copies go on", || fleet.data(PAR).join("var/rows").exists());
 }
 
 #[test]
@@ -160,8 +160,8 @@ fn host_with_workloads_disabled_accepts_no_copies() {
     let data = fleet.create_data(FRA);
     copy_without_limits(&fleet);
     fleet.hosts().configure(PAR, "");
-    fleet.hosts().say(PAR, "node reload").done();
+    fleet.hosts().cli(PAR, "node reload").done();
     fs::write(data.join("later"), "text").unwrap();
-    await_trouble(&fleet, &["this host does not run workloads"]);
+    await_data_problem(&fleet, &["this host does not run workloads"]);
     assert!(!fleet.data(PAR).join("later").exists());
 }

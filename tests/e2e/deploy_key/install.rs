@@ -63,12 +63,12 @@ fn expect(home: &Path, flags: &str, exit: i32, outcomes: &[&str]) -> Value {
     command.env_clear().env("HOME", home).env("XDG_RUNTIME_DIR", home).env("POSTROAD_CONTEXT", "harbour");
     command.env("PATH", format!("{}/bin:/usr/bin:/bin", home.display())).current_dir(home).stdin(Stdio::null());
     let output = command.args(["--json", "deploy-key", "ci.pub"]).args(flags.split(' ')).output().unwrap();
-    let said: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let hosts = said["data"]["hosts"].as_array().into_iter().flatten();
+    let printed: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let hosts = printed["data"]["hosts"].as_array().into_iter().flatten();
     let found: Vec<&str> = hosts.map(|host| host["outcome"].as_str().unwrap()).collect();
-    assert_eq!(found, outcomes, "{said}");
-    assert_eq!(output.status.code(), Some(exit), "{said}");
-    said
+    assert_eq!(found, outcomes, "{printed}");
+    assert_eq!(output.status.code(), Some(exit), "{printed}");
+    printed
 }
 
 #[test]
@@ -89,12 +89,12 @@ fn a_key_is_installed_and_revoked_on_every_host_or_the_command_fails() {
     let made = home.join("fra-1/.ssh/authorized_keys");
     let read = |path: &Path| fs::read_to_string(path).unwrap();
 
-    let said = expect(home, "--workload blog --install", 4, &["failed", "installed", "installed"]);
-    assert_eq!(said["data"]["hosts"][0]["error"]["code"], "NOT_REACHABLE");
+    let output = expect(home, "--workload blog --install", 4, &["failed", "installed", "installed"]);
+    assert_eq!(output["data"]["hosts"][0]["error"]["code"], "NOT_REACHABLE");
     fs::create_dir(home.join("par-1")).unwrap();
     expect(home, "--workload shop --install", 0, &["installed", "replaced", "replaced"]);
-    let said = expect(home, "--workload shop --install", 0, &["unchanged"; 3]);
-    assert_eq!(said["data"]["controls_without_login"], json!([]), "{said}");
+    let output = expect(home, "--workload shop --install", 0, &["unchanged"; 3]);
+    assert_eq!(output["data"]["controls_without_login"], json!([]), "{output}");
     let line = format!("restrict,command=\"postroad connect --key ci --workload shop\" {KEY} ci\n");
     assert_eq!(read(&linked), format!("{BEFORE}\n{line}"));
     assert_eq!(read(&made), line);
@@ -102,9 +102,9 @@ fn a_key_is_installed_and_revoked_on_every_host_or_the_command_fails() {
 
     // The control node is not in the context.
     save_context(home, &["fra-1"]);
-    let said = expect(home, "--revoke", 3, &["revoked"]);
-    assert_eq!(said["data"]["controls_without_login"], json!(["ams-1"]));
-    assert_eq!(said["data"]["complete"], false);
+    let output = expect(home, "--revoke", 3, &["revoked"]);
+    assert_eq!(output["data"]["controls_without_login"], json!(["ams-1"]));
+    assert_eq!(output["data"]["complete"], false);
     save_context(home, &["par-1", "ams-1", "fra-1"]);
     expect(home, "--revoke", 0, &["revoked", "revoked", "absent"]);
     assert_eq!(read(&linked), format!("{BEFORE}\n"));

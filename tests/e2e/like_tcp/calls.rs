@@ -11,7 +11,7 @@ use std::{
 use postroad_test_support::hosts::PATIENCE;
 use socket2::SockRef;
 
-use super::{Seen, Way, compare_ways, connect, content, read};
+use super::{NamedPath, ReadResult, compare_ways, connect, content, read};
 
 const MESSAGE_BYTES: usize = 1_000;
 
@@ -22,7 +22,7 @@ const BULK_BYTES: usize = 2 << 20;
 const BURST: usize = 20;
 
 /// A case's name, the sender's action, and what the reader sees. The sender returns its socket if it stays open.
-type Case = (&'static str, fn(TcpStream) -> Option<TcpStream>, Seen);
+type Case = (&'static str, fn(TcpStream) -> Option<TcpStream>, ReadResult);
 
 const CASES: [Case; 8] = [
     ("an urgent byte", |tcp| Some(send_urgently(tcp, MESSAGE_BYTES)), (MESSAGE_BYTES, Ok(()))),
@@ -35,7 +35,7 @@ const CASES: [Case; 8] = [
     ("a disconnect", |tcp| linger(disconnect(send(tcp)), 60), RESET),
 ];
 
-const RESET: Seen = (MESSAGE_BYTES, Err(ErrorKind::ConnectionReset));
+const RESET: ReadResult = (MESSAGE_BYTES, Err(ErrorKind::ConnectionReset));
 
 fn send(mut tcp: TcpStream) -> TcpStream {
     tcp.write_all(&content(MESSAGE_BYTES)).unwrap();
@@ -69,7 +69,7 @@ fn linger(tcp: TcpStream, seconds: u64) -> Option<TcpStream> {
     None
 }
 
-fn play((_, act, (length, _)): Case, [sender, mut reader]: [TcpStream; 2]) -> Seen {
+fn play((_, act, (length, _)): Case, [sender, mut reader]: [TcpStream; 2]) -> ReadResult {
     thread::scope(|scope| {
         let sending = scope.spawn(move || act(sender));
         let (count, end) = read(&reader, length, || ());
@@ -104,7 +104,7 @@ fn in_band_data_arrives_regardless_of_sender_socket_calls() {
 }
 
 /// Returns how many messages of a burst arrive, each followed by its reset.
-fn count_arrivals((_, address, accept): Way<'_>) -> usize {
+fn count_arrivals((_, address, accept): NamedPath<'_>) -> usize {
     for _ in 0..BURST {
         linger(send(TcpStream::connect(address).unwrap()), 0);
     }

@@ -22,14 +22,14 @@ use super::support::{MediaSite, Process};
 const DRAFT: u8 = 18;
 
 /// A request as a relay receives it.
-struct Asked {
+struct RelayRequest {
     session: Arc<Session>,
     setup: Setup,
     message: Message,
     stream: RequestStream,
 }
 
-impl Asked {
+impl RelayRequest {
     async fn send(&mut self, message: Message) {
         self.stream.sender.send(&message).await.unwrap();
     }
@@ -41,7 +41,7 @@ impl Asked {
 }
 
 /// Starts a relay that passes its requests to the test.
-fn relay(site: &MediaSite, port: u16) -> mpsc::Receiver<Asked> {
+fn relay(site: &MediaSite, port: u16) -> mpsc::Receiver<RelayRequest> {
     let [certificate, key] = ["certificate", "key"].map(|name| site.hosts.path(name));
     let files = CertificateFiles { section: "media", unusable: "UNUSABLE", exposed: "EXPOSED", certificate, key };
     let config = server::config(&Arc::new(ServerCertificate::read(files).unwrap()), &[DRAFT]).unwrap();
@@ -57,7 +57,7 @@ fn relay(site: &MediaSite, port: u16) -> mpsc::Receiver<Asked> {
                 while let Ok(mut stream) = session.accept_request().await {
                     let Ok(Some(message)) = stream.receiver.message().await else { continue };
                     requests
-                        .send(Asked { session: Arc::clone(&session), setup: setup.clone(), message, stream })
+                        .send(RelayRequest { session: Arc::clone(&session), setup: setup.clone(), message, stream })
                         .await
                         .ok()?;
                 }
@@ -68,10 +68,10 @@ fn relay(site: &MediaSite, port: u16) -> mpsc::Receiver<Asked> {
     asked
 }
 
-struct Scene {
+struct ScriptedEnv {
     balancer: Process,
     site: MediaSite,
-    relays: [mpsc::Receiver<Asked>; 2],
+    relays: [mpsc::Receiver<RelayRequest>; 2],
     client: Arc<Session>,
 }
 
@@ -86,31 +86,31 @@ async fn connect(site: &MediaSite) -> Result<Arc<Session>, String> {
 }
 
 /// Runs a test with a connected client.
-fn scene(test: impl AsyncFnOnce(&mut Scene)) {
+fn with_env(test: impl AsyncFnOnce(&mut ScriptedEnv)) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let site = MediaSite::new();
         let relays = site.relay_ports.map(|port| relay(&site, port));
         let balancer = site.balancer("drafts = [18]");
         let client = connect(&site).await.unwrap();
         let _control = client.accept_uni().await.unwrap();
-        let mut scene = Scene { balancer, site, relays, client };
-        timeout(PATIENCE, test(&mut scene)).await.expect("the test waits in vain");
+        let mut env = ScriptedEnv { balancer, site, relays, client };
+        timeout(PATIENCE, test(&mut env)).await.expect("the test waits in vain");
     });
 }
 
-impl Scene {
+impl ScriptedEnv {
     async fn request(&self, message: Message) -> RequestStream {
         let mut stream = self.client.open_request().await.unwrap();
         stream.sender.send(&message).await.unwrap();
         stream
     }
 
-    async fn asked(&mut self, relay: usize) -> Asked {
+    async fn asked(&mut self, relay: usize) -> RelayRequest {
         self.relays[relay].recv().await.unwrap()
     }
 
     /// Creates a subscription whose alias is 7 at the first relay and 1 at the client.
-    async fn subscribe(&mut self) -> (RequestStream, Asked) {
+    async fn subscribe(&mut self) -> (RequestStream, RelayRequest) {
         let mut viewer = self.request(track().integer(0).message(kind::SUBSCRIBE)).await;
         let asked = self.asked(0).await.accept(7).await;
         assert_eq!(next(&mut viewer).await.number(), Some(1));
@@ -158,29 +158,29 @@ async fn read_all(mut stream: Receiver) -> Result<Vec<u8>, StreamError> {
 
 #[test]
 fn restarted_balancer_sends_stateless_resets_for_old_sessions() {
-    scene(async |scene| {
-        let _subscription = scene.subscribe().await;
-        scene.balancer.kill();
+    with_env(async |env| {
+        let _subscription = env.subscribe().await;
+        env.balancer.kill();
         // Simulate a client whose address has changed. Only the secret is kept, so the reset is sent in response to the
         // client's next ping.
-        let files = std::fs::read_dir(scene.site.file("")).unwrap().map(|entry| entry.unwrap().path());
+        let files = std::fs::read_dir(env.site.file("")).unwrap().map(|entry| entry.unwrap().path());
         for file in files.filter(|path| path.to_string_lossy().contains("postroad-media-")) {
             let text = std::fs::read_to_string(&file).unwrap();
             std::fs::write(file, text.lines().next().unwrap()).unwrap();
         }
-        scene.balancer = scene.site.start_balancer();
-        assert_eq!(scene.client.connection.closed().await, quinn::ConnectionError::Reset);
+        env.balancer = env.site.start_balancer();
+        assert_eq!(env.client.connection.closed().await, quinn::ConnectionError::Reset);
     });
 }
 
 #[test]
 fn forwards_streams_datagrams_and_closes_with_rewritten_alias() {
-    scene(async |scene| {
-        let (mut viewer, mut asked) = scene.subscribe().await;
+    with_env(async |env| {
+        let (mut viewer, mut asked) = env.subscribe().await;
         asked.session.send_datagram(&[0, 7, 3, 4, 5]);
-        assert_eq!(scene.client.datagram().await.unwrap(), [0, 1, 3, 4, 5][..]);
+        assert_eq!(env.client.datagram().await.unwrap(), [0, 1, 3, 4, 5][..]);
         let mut late = begin(&asked.session, subgroup(7, 0, "too late")).await;
-        let cut = scene.stream().await;
+        let cut = env.stream().await;
         late.cancel(2);
         assert_eq!(read_all(cut).await, Err(StreamError::Cancelled(2)));
 
@@ -188,21 +188,21 @@ fn forwards_streams_datagrams_and_closes_with_rewritten_alias() {
         asked.stream.end_with(&done).await;
         assert_eq!(next(&mut viewer).await, done);
         begin(&asked.session, subgroup(7, 1, "behind the end")).await.finish();
-        assert_eq!(read_all(scene.stream().await).await, Ok(subgroup(1, 1, "behind the end")));
+        assert_eq!(read_all(env.stream().await).await, Ok(subgroup(1, 1, "behind the end")));
     });
 }
 
 #[test]
 fn stalled_viewer_applies_backpressure_to_relay() {
-    scene(async |scene| {
-        let (_viewer, asked) = scene.subscribe().await;
+    with_env(async |env| {
+        let (_viewer, asked) = env.subscribe().await;
         let mut sender = begin(&asked.session, subgroup(7, 0, "")).await;
         let mut writing = Box::pin(async {
             sender.write(&mut [vec![9; 4 << 20].into()]).await.unwrap();
             sender.finish();
         });
         assert!(timeout(Duration::from_secs(1), &mut writing).await.is_err());
-        let ((), read) = tokio::join!(writing, read_all(scene.stream().await));
+        let ((), read) = tokio::join!(writing, read_all(env.stream().await));
         assert_eq!(read.unwrap().len(), 3 + (4 << 20));
     });
 }
@@ -219,8 +219,8 @@ async fn write_packet(connection: &quinn::Connection, sender: &mut Sender, objec
 
 #[test]
 fn small_objects_are_read_ahead_only_within_the_window_of_their_session() {
-    scene(async |scene| {
-        let (_viewer, asked) = scene.subscribe().await;
+    with_env(async |env| {
+        let (_viewer, asked) = env.subscribe().await;
         let connection = &asked.session.connection;
         let mut sender = begin(&asked.session, subgroup(7, 0, "")).await;
         let mut sent = 0;
@@ -232,15 +232,15 @@ fn small_objects_are_read_ahead_only_within_the_window_of_their_session() {
             sender.write(&mut [vec![9; 4 << 20].into()]).await.unwrap();
             sender.finish();
         };
-        let ((), read) = tokio::join!(writing, read_all(scene.stream().await));
+        let ((), read) = tokio::join!(writing, read_all(env.stream().await));
         assert!(read.unwrap().len() > sent + (4 << 20));
     });
 }
 
 #[test]
 fn small_objects_wait_for_a_viewer_that_pauses() {
-    scene(async |scene| {
-        let (_viewer, asked) = scene.subscribe().await;
+    with_env(async |env| {
+        let (_viewer, asked) = env.subscribe().await;
         let connection = &asked.session.connection;
         let mut sender = begin(&asked.session, subgroup(7, 0, "")).await;
         let mut expected = subgroup(1, 0, "");
@@ -253,54 +253,54 @@ fn small_objects_wait_for_a_viewer_that_pauses() {
             write_packet(connection, &mut sender, object).await;
         }
         sender.finish();
-        let read = read_all(scene.stream().await).await;
+        let read = read_all(env.stream().await).await;
         assert!(read == Ok(expected), "{:?}", connection.close_reason());
     });
 }
 
 #[test]
 fn a_move_keeps_updates_and_lets_the_old_relay_finish_its_group() {
-    scene(async |scene| {
-        let (mut viewer, mut old) = scene.subscribe().await;
+    with_env(async |env| {
+        let (mut viewer, mut old) = env.subscribe().await;
         let priority = [1, 0x20, 5];
         viewer.sender.send(&Writer::default().integer(2).raw(&priority).message(kind::REQUEST_UPDATE)).await.unwrap();
         assert_eq!(next(&mut old.stream).await.kind, kind::REQUEST_UPDATE);
         let mut running = begin(&old.session, subgroup(7, 4, "old")).await;
-        let fourth = scene.stream().await;
+        let fourth = env.stream().await;
 
-        scene.pin_to(1);
+        env.pin_to(1);
         let refusal = Message::error(error::DOES_NOT_EXIST, None, "no publisher yet");
-        scene.asked(1).await.stream.end_with(&refusal).await;
-        let new = scene.asked(1).await.accept(9).await;
+        env.asked(1).await.stream.end_with(&refusal).await;
+        let new = env.asked(1).await.accept(9).await;
         assert_eq!(new.message.with_number(0), Some(track().raw(&priority).message(kind::SUBSCRIBE)));
         assert_eq!(next(&mut viewer).await, Message::ok(), "the old relay never answered the update");
         begin(&new.session, subgroup(9, 4, "new")).await.finish();
         begin(&new.session, subgroup(9, 5, "new")).await.finish();
-        assert_eq!(read_all(scene.stream().await).await, Ok(subgroup(1, 5, "new")));
+        assert_eq!(read_all(env.stream().await).await, Ok(subgroup(1, 5, "new")));
         begin(&old.session, subgroup(7, 6, "old")).await.finish();
         running.finish();
         assert_eq!(read_all(fourth).await, Ok(subgroup(1, 4, "old")));
         old.stream.cancelled().await;
         begin(&new.session, subgroup(9, 6, "new")).await.finish();
-        assert_eq!(read_all(scene.stream().await).await, Ok(subgroup(1, 6, "new")));
+        assert_eq!(read_all(env.stream().await).await, Ok(subgroup(1, 6, "new")));
     });
 }
 
 // CA-11: the number of moves is limited, and an address that does not belong to a relay is not followed.
 #[test]
 fn limits_moves_when_relay_repeatedly_sends_goaway() {
-    scene(async |scene| {
-        let (_viewer, mut asked) = scene.subscribe().await;
+    with_env(async |env| {
+        let (_viewer, mut asked) = env.subscribe().await;
         let go_away = GoAway { url: b"moqt://elsewhere.example".to_vec(), timeout: PATIENCE }.message(DRAFT, 0);
         for _ in 0..6 {
             asked.session.send_control(&go_away).await.unwrap();
-            let next = scene.asked(0).await.accept(7).await;
+            let next = env.asked(0).await.accept(7).await;
             tokio::spawn(async move { asked.stream.cancelled().await });
             asked = next;
         }
         asked.session.send_control(&go_away).await.unwrap();
-        assert!(timeout(Duration::from_secs(1), scene.asked(0)).await.is_err());
-        scene.site.until(|report| {
+        assert!(timeout(Duration::from_secs(1), env.asked(0)).await.is_err());
+        env.site.until(|report| {
             report.totals.moves == 6 && report.relays.values().all(|relay| relay.state == RelayState::Up)
         });
     });
@@ -309,35 +309,35 @@ fn limits_moves_when_relay_repeatedly_sends_goaway() {
 // CA-13
 #[test]
 fn relay_authorizes_client_and_rejection_is_reported() {
-    scene(async |scene| {
-        let mut viewer = scene.request(track().integer(0).message(kind::SUBSCRIBE)).await;
-        let asked = scene.asked(0).await;
+    with_env(async |env| {
+        let mut viewer = env.request(track().integer(0).message(kind::SUBSCRIBE)).await;
+        let asked = env.asked(0).await;
         assert_eq!((&asked.setup.path[..], &asked.setup.tokens[0][..]), (&b"/room?jwt=secret"[..], &b"token"[..]));
         asked.session.close(close::UNAUTHORIZED, "the ticket has expired");
         let refusal = next(&mut viewer).await;
         assert_eq!(refusal.error_code(), Some(error::UNAUTHORIZED));
         assert!(refusal.reason().contains("the ticket has expired"), "{}", refusal.reason());
-        assert!(!scene.balancer.has_printed("secret") && !scene.balancer.has_printed("is down"));
+        assert!(!env.balancer.has_printed("secret") && !env.balancer.has_printed("is down"));
 
-        let _nonsense = scene.request(Writer::default().integer(2).integer(99).message(kind::SUBSCRIBE)).await;
-        scene.client.connection.closed().await;
-        assert_eq!(scene.client.close_code(), Some(close::PROTOCOL_VIOLATION));
+        let _nonsense = env.request(Writer::default().integer(2).integer(99).message(kind::SUBSCRIBE)).await;
+        env.client.connection.closed().await;
+        assert_eq!(env.client.close_code(), Some(close::PROTOCOL_VIOLATION));
     });
 }
 
 // CA-13
 #[test]
 fn relays_with_wrong_certificate_or_draft_get_no_clients() {
-    scene(async |scene| {
-        let (mut viewer, asked) = scene.subscribe().await;
-        scene.site.fingerprint = "0".repeat(64);
-        scene.pin_to(0);
-        scene.balancer.wait_for("certificate fingerprint mismatch");
-        scene.site.write_table("drafts = [18, 22]", 0);
-        scene.balancer.signal(Signal::HUP);
-        scene.site.until(|report| report.unavailable.is_some());
-        scene.balancer.wait_for("it does not support draft 22");
-        let mut refused = scene.request(track().integer(0).message(kind::TRACK_STATUS)).await;
+    with_env(async |env| {
+        let (mut viewer, asked) = env.subscribe().await;
+        env.site.fingerprint = "0".repeat(64);
+        env.pin_to(0);
+        env.balancer.wait_for("certificate fingerprint mismatch");
+        env.site.write_table("drafts = [18, 22]", 0);
+        env.balancer.signal(Signal::HUP);
+        env.site.until(|report| report.unavailable.is_some());
+        env.balancer.wait_for("it does not support draft 22");
+        let mut refused = env.request(track().integer(0).message(kind::TRACK_STATUS)).await;
         assert_eq!(next(&mut refused).await.reason(), "no relay: all relays are down");
         asked.session.close(close::NO_ERROR, "");
         assert_eq!(next(&mut viewer).await, Message::done(0, "no relay: all relays are down"));
@@ -346,10 +346,10 @@ fn relays_with_wrong_certificate_or_draft_get_no_clients() {
 
 #[test]
 fn the_namespaces_of_all_relays_are_merged() {
-    scene(async |scene| {
+    with_env(async |env| {
         let name = |name, kind| Writer::default().integer(1).bytes(name).message(kind);
-        let mut viewer = scene.request(Writer::default().raw(&[0, 0, 0]).message(kind::SUBSCRIBE_NAMESPACE)).await;
-        let mut relays = [scene.asked(0).await, scene.asked(1).await];
+        let mut viewer = env.request(Writer::default().raw(&[0, 0, 0]).message(kind::SUBSCRIBE_NAMESPACE)).await;
+        let mut relays = [env.asked(0).await, env.asked(1).await];
         let added = name("both", kind::NAMESPACE);
         let removed = name("both", kind::NAMESPACE_DONE);
         let [first, second] = ["first", "second"].map(|label| name(label, kind::NAMESPACE));
@@ -376,41 +376,41 @@ fn the_namespaces_of_all_relays_are_merged() {
 // CA-10
 #[test]
 fn a_track_that_is_pushed_reaches_its_relay() {
-    scene(async |scene| {
-        let mut publisher = scene.request(track().integer(300).integer(0).message(kind::PUBLISH)).await;
-        let mut asked = scene.asked(0).await;
+    with_env(async |env| {
+        let mut publisher = env.request(track().integer(300).integer(0).message(kind::PUBLISH)).await;
+        let mut asked = env.asked(0).await;
         let alias = Request::read(&asked.message, DRAFT).unwrap().reference.unwrap();
         asked.send(Message::ok()).await;
         assert_eq!(next(&mut publisher).await, Message::ok());
-        begin(&scene.client, subgroup(300, 0, "pushed")).await.finish();
+        begin(&env.client, subgroup(300, 0, "pushed")).await.finish();
         assert_eq!(read_all(asked.session.accept_uni().await.unwrap()).await, Ok(subgroup(alias, 0, "pushed")));
     });
 }
 
 #[test]
 fn messages_from_old_relay_do_not_cancel_viewer_move() {
-    scene(async |scene| {
-        let (_viewer, mut old) = scene.subscribe().await;
-        scene.pin_to(1);
-        let new = scene.asked(1).await;
+    with_env(async |env| {
+        let (_viewer, mut old) = env.subscribe().await;
+        env.pin_to(1);
+        let new = env.asked(1).await;
         old.send(GoAway::default().message(22, 0)).await;
         assert!(timeout(Duration::from_millis(300), new.stream.sender.stopped()).await.is_err());
         let new = new.accept(9).await;
         begin(&new.session, subgroup(9, 0, "new")).await.finish();
-        assert_eq!(read_all(scene.stream().await).await, Ok(subgroup(1, 0, "new")));
+        assert_eq!(read_all(env.stream().await).await, Ok(subgroup(1, 0, "new")));
     });
 }
 
 #[test]
 fn incomplete_messages_are_not_buffered_indefinitely() {
-    scene(async |scene| {
+    with_env(async |env| {
         let endless = |kind| Writer::default().integer(kind).raw(&[0xff; 2]).raw(&vec![0; 60_000]).0;
-        let mut request = scene.client.open_request().await.unwrap();
+        let mut request = env.client.open_request().await.unwrap();
         request.sender.write(&mut [endless(kind::SUBSCRIBE).into()]).await.unwrap();
         timeout(Duration::from_secs(8), request.cancelled()).await.expect("before the timeout for silence");
-        let _second = begin(&scene.client, endless(kind::SETUP)[..10].to_vec()).await;
-        scene.client.connection.closed().await;
-        assert_eq!(scene.client.close_code(), Some(close::PROTOCOL_VIOLATION));
+        let _second = begin(&env.client, endless(kind::SETUP)[..10].to_vec()).await;
+        env.client.connection.closed().await;
+        assert_eq!(env.client.close_code(), Some(close::PROTOCOL_VIOLATION));
     });
 }
 

@@ -18,11 +18,11 @@ pub(crate) struct Case {
     /// The values that the operator substitutes for placeholders in the hint, such as NAME.
     pub(crate) values: &'static [(&'static str, &'static str)],
     /// The fix that the hint suggests.
-    pub(crate) way_out: WayOut,
+    pub(crate) remedy: Remedy,
 }
 
 /// What a hint advises. The table only has the start of each command, and the rest is taken from the hint.
-pub(crate) enum WayOut {
+pub(crate) enum Remedy {
     /// The status on this host explains how to start its node, after which the rejected command succeeds.
     Start(&'static str),
     /// Commands after which the rejected command succeeds. A shell command does what the hint describes in words.
@@ -37,10 +37,10 @@ pub(crate) enum WayOut {
     ByHand(&'static str, &'static [&'static str]),
 }
 
-use WayOut::{ByHand, First, Instead, See, With};
+use Remedy::{ByHand, First, Instead, See, With};
 
 /// A case without setup commands or placeholder values.
-const CASE: Case = Case { given: &[], refused: "", code: "", values: &[], way_out: First(&[]) };
+const CASE: Case = Case { given: &[], refused: "", code: "", values: &[], remedy: First(&[]) };
 
 /// The authority, which is substituted wherever a hint says FILE.
 const AUTHORITY: (&str, &str) = ("FILE", "DIR/authority --passphrase-file DIR/passphrase");
@@ -64,35 +64,35 @@ pub(crate) const NODES: &[Case] = &[
         given: &["ams-1: token create --role node", "osl-1: join INVITATION --name osl-1"],
         refused: "osl-2: join INVITATION --name osl-2",
         code: "TOKEN_USED",
-        way_out: First(&["ams-1: token create"]),
+        remedy: First(&["ams-1: token create"]),
         ..CASE
     },
     Case {
         given: &["ams-1: token create --role node --valid-for 1s", "$ sleep 1.1"],
         refused: "osl-3: join INVITATION --name osl-3",
         code: "TOKEN_EXPIRED",
-        way_out: First(&["ams-1: token create"]),
+        remedy: First(&["ams-1: token create"]),
         ..CASE
     },
     Case {
         given: &["ams-1: token create --role node", "ams-1: token revoke TOKEN"],
         refused: "osl-4: join INVITATION --name osl-4",
         code: "TOKEN_REVOKED",
-        way_out: First(&["ams-1: token create"]),
+        remedy: First(&["ams-1: token create"]),
         ..CASE
     },
     Case {
         given: &["ams-1: token create --role node --name osl-5"],
         refused: "osl-5: join INVITATION --name oslo-5",
         code: "TOKEN_OTHER_NAME",
-        way_out: With("--name"),
+        remedy: With("--name"),
         ..CASE
     },
     Case {
         given: &["ams-1: token create --role node --name oslo-6"],
         refused: "osl-6: join INVITATION --name osl-6",
         code: "TOKEN_OTHER_NAME",
-        way_out: First(&["ams-1: token create"]),
+        remedy: First(&["ams-1: token create"]),
         ..CASE
     },
     Case {
@@ -100,13 +100,13 @@ pub(crate) const NODES: &[Case] = &[
         refused: "osl-7: join INVITATION --name osl-1",
         code: "NAME_TAKEN",
         values: &[("--name", "--name osl-7")],
-        way_out: With("--name"),
+        remedy: With("--name"),
     },
     Case {
         given: &["ams-1: token create --role node"],
         refused: "osl-8: join INVITATION --name osl-1",
         code: "NAME_TAKEN",
-        way_out: First(&["ams-1: node remove"]),
+        remedy: First(&["ams-1: node remove"]),
         ..CASE
     },
     Case {
@@ -114,7 +114,7 @@ pub(crate) const NODES: &[Case] = &[
         refused: "fra-1: join INVITATION --name fra-1",
         code: "ADDRESS_MISSING",
         values: &[("HOST:9443", "@fra-1")],
-        way_out: With("--advertise"),
+        remedy: With("--advertise"),
     },
     Case {
         given: &[
@@ -124,28 +124,28 @@ pub(crate) const NODES: &[Case] = &[
         ],
         refused: "par-2: POSTROAD_DOMAIN_HOST=rack-1 join INVITATION --name par-2 --advertise @par-2",
         code: "RELAY_EXISTS",
-        way_out: First(&["ams-1: node remove"]),
+        remedy: First(&["ams-1: node remove"]),
         ..CASE
     },
     Case {
         given: &["ams-1: token create --role relay"],
         refused: "par-3: join INVITATION --name par-3 --advertise @par-2",
         code: "ADDRESS_TAKEN",
-        way_out: First(&["ams-1: node remove"]),
+        remedy: First(&["ams-1: node remove"]),
         ..CASE
     },
     Case {
         given: &["ams-1: token create --role node"],
         refused: "osl-2: join INVITATION --name osl-2",
         code: "ALREADY_JOINED",
-        way_out: First(&["osl-2: node", "osl-2: leave", "$ rm -r ~osl-2"]),
+        remedy: First(&["osl-2: node", "osl-2: leave", "$ rm -r ~osl-2"]),
         ..CASE
     },
     Case {
         given: &["ams-1: node remove osl-3 --yes", "osl-3: leave --forget", "ams-1: token create --role node"],
         refused: "osl-3: join INVITATION --name osl-3",
         code: "NODE_LEFT",
-        way_out: ByHand("Move the directory away", &["$ mv ~osl-3 ~osl-3.old", "osl-3: join INVITATION --name osl-3"]),
+        remedy: ByHand("Move the directory away", &["$ mv ~osl-3 ~osl-3.old", "osl-3: join INVITATION --name osl-3"]),
         ..CASE
     },
     Case {
@@ -155,7 +155,7 @@ pub(crate) const NODES: &[Case] = &[
             "NAME",
             "lab --name lab-1 --advertise @lab-1 --authority DIR/lab-1.authority --passphrase-file DIR/passphrase",
         )],
-        way_out: First(&["lab-1: init"]),
+        remedy: First(&["lab-1: init"]),
         ..CASE
     },
     Case {
@@ -163,31 +163,26 @@ pub(crate) const NODES: &[Case] = &[
                   DIR/passphrase",
         code: "AUTHORITY_EXISTS",
         values: &[("--authority", "--authority DIR/lab-2.authority")],
-        way_out: With("--authority"),
+        remedy: With("--authority"),
         ..CASE
     },
     // Tokens.
     Case {
         refused: "ams-1: token revoke token-1",
         code: "TOKEN_UNKNOWN",
-        way_out: See("ams-1: token list", "web-1"),
+        remedy: See("ams-1: token list", "web-1"),
         ..CASE
     },
     Case {
         given: &["ams-1: token create --role node", "osl-9: join INVITATION --name osl-9"],
         refused: "ams-1: token revoke TOKEN",
         code: "TOKEN_USED",
-        way_out: Instead("ams-1: node remove"),
+        remedy: Instead("ams-1: node remove"),
         ..CASE
     },
     // Removing nodes.
-    Case {
-        refused: "ams-1: node show oslo-5",
-        code: "NODE_UNKNOWN",
-        way_out: See("ams-1: node list", "osl-5"),
-        ..CASE
-    },
-    Case { refused: "ams-1: node remove osl-5", code: "NOT_CONFIRMED", way_out: With("--yes"), ..CASE },
+    Case { refused: "ams-1: node show oslo-5", code: "NODE_UNKNOWN", remedy: See("ams-1: node list", "osl-5"), ..CASE },
+    Case { refused: "ams-1: node remove osl-5", code: "NOT_CONFIRMED", remedy: With("--yes"), ..CASE },
     Case {
         given: &[
             "ams-1: link add mail --from osl-1=127.0.0.1:25 --to db-1=127.0.0.1:25",
@@ -197,74 +192,74 @@ pub(crate) const NODES: &[Case] = &[
         refused: "ams-1: node remove osl-1 --yes",
         code: "NODE_HAS_LINKS",
         values: &[("NODE", "web-1")],
-        way_out: First(&["ams-1: link remove mail", "ams-1: link set logs", "ams-1: link set wiki"]),
+        remedy: First(&["ams-1: link remove mail", "ams-1: link set logs", "ams-1: link set wiki"]),
     },
     Case {
         given: &["ams-1: balancer add stock --to n1=10.0.0.1:3306 --on osl-2"],
         refused: "ams-1: node remove osl-2 --yes",
         code: "NODE_HAS_BALANCERS",
         values: &[("NODE", "osl-3")],
-        way_out: First(&["ams-1: balancer set"]),
+        remedy: First(&["ams-1: balancer set"]),
     },
     Case {
         given: &["ams-1: balancer set stock --on web-1"],
         refused: "ams-1: node remove osl-3 --yes",
         code: "NODE_HAS_BALANCERS",
-        way_out: First(&["ams-1: balancer set"]),
+        remedy: First(&["ams-1: balancer set"]),
         ..CASE
     },
     Case {
         given: &["ams-1: balancer add bills --to n1=10.0.0.1:3306 --on osl-4"],
         refused: "ams-1: node remove osl-4 --yes",
         code: "NODE_HAS_BALANCERS",
-        way_out: First(&["ams-1: balancer remove"]),
+        remedy: First(&["ams-1: balancer remove"]),
         ..CASE
     },
     Case {
         given: &["ams-1: health server add mail --address 127.0.0.1:1 --on osl-6"],
         refused: "ams-1: node remove osl-6 --yes",
         code: "NODE_HAS_SERVERS",
-        way_out: First(&["ams-1: health server remove"]),
+        remedy: First(&["ams-1: health server remove"]),
         ..CASE
     },
     Case {
         refused: "ams-1: control remove osl-7 --yes",
         code: "ROLE_MISSING",
-        way_out: Instead("ams-1: node remove"),
+        remedy: Instead("ams-1: node remove"),
         ..CASE
     },
     // Control node commands for a node that is not a control node.
     Case {
         refused: "ams-1: control demote web-1",
         code: "ROLE_MISSING",
-        way_out: See("ams-1: control list", "ams-1"),
+        remedy: See("ams-1: control list", "ams-1"),
         ..CASE
     },
     Case {
         refused: "ams-1: control promote web-1 --authority DIR/authority",
         code: "ROLE_MISSING",
-        way_out: Instead("ams-1: token create"),
+        remedy: Instead("ams-1: token create"),
         ..CASE
     },
     Case {
         refused: "db-1: setting set flow_wait_seconds 90",
         code: "NOT_CONTROL",
-        way_out: ByHand("on one of the control nodes: @ams-1", &["ams-1: setting set flow_wait_seconds 90"]),
+        remedy: ByHand("on one of the control nodes: @ams-1", &["ams-1: setting set flow_wait_seconds 90"]),
         ..CASE
     },
     // Links.
-    Case { refused: "ams-1: link remove dc", code: "LINK_UNKNOWN", way_out: See("ams-1: link list", "db"), ..CASE },
-    Case { refused: "ams-1: explain dc", code: "NAME_UNKNOWN", way_out: See("ams-1: link list", "db"), ..CASE },
+    Case { refused: "ams-1: link remove dc", code: "LINK_UNKNOWN", remedy: See("ams-1: link list", "db"), ..CASE },
+    Case { refused: "ams-1: explain dc", code: "NAME_UNKNOWN", remedy: See("ams-1: link list", "db"), ..CASE },
     Case {
         refused: "ams-1: link add db --from db-1=127.0.0.1:80 --to web-1=127.0.0.1:80",
         code: "NAME_TAKEN",
-        way_out: See("ams-1: link show", "127.0.0.1:5432"),
+        remedy: See("ams-1: link show", "127.0.0.1:5432"),
         ..CASE
     },
     Case {
         refused: "ams-1: link add cache --from web-1=127.0.0.1:5432 --to db-1=127.0.0.1:6379",
         code: "LISTEN_TAKEN",
-        way_out: ByHand(
+        remedy: ByHand(
             "another address or port",
             &["ams-1: link add cache --from web-1=127.0.0.1:6379 --to db-1=127.0.0.1:6379"],
         ),
@@ -273,133 +268,133 @@ pub(crate) const NODES: &[Case] = &[
     Case {
         refused: "ams-1: link add mail --from web-1=mail.example:25 --to db-1=127.0.0.1:25",
         code: "ADDRESS_INVALID",
-        way_out: ByHand("127.0.0.1:5432", &["ams-1: link add mail --from web-1=127.0.0.1:25 --to db-1=127.0.0.1:25"]),
+        remedy: ByHand("127.0.0.1:5432", &["ams-1: link add mail --from web-1=127.0.0.1:25 --to db-1=127.0.0.1:25"]),
         ..CASE
     },
     Case {
         refused: "ams-1: link set db --spread 9",
         code: "SETTING_OUT_OF_BOUNDS",
         values: &[("NAME", "db")],
-        way_out: Instead("ams-1: link set"),
+        remedy: Instead("ams-1: link set"),
         ..CASE
     },
     Case {
         refused: "ams-1: link test db",
         code: "LINK_NOT_CONSUMED",
-        way_out: See("ams-1: link show", "web-1"),
+        remedy: See("ams-1: link show", "web-1"),
         ..CASE
     },
     // Relays.
     Case {
         refused: "ams-1: relay show fra-7",
         code: "RELAY_UNKNOWN",
-        way_out: See("ams-1: relay list", "fra-1"),
+        remedy: See("ams-1: relay list", "fra-1"),
         ..CASE
     },
     Case {
         refused: "ams-1: relay drain web-1",
         code: "ROLE_MISSING",
-        way_out: See("ams-1: relay list", "fra-1"),
+        remedy: See("ams-1: relay list", "fra-1"),
         ..CASE
     },
-    Case { refused: "ams-1: relay resume fra-1", code: "RELAY_NOT_CONNECTED", way_out: WayOut::Start("fra-1"), ..CASE },
+    Case { refused: "ams-1: relay resume fra-1", code: "RELAY_NOT_CONNECTED", remedy: Remedy::Start("fra-1"), ..CASE },
     Case {
         refused: "ams-1: relay force-disconnect fra-1 --yes",
         code: "RELAY_NOT_DRAINING",
-        way_out: First(&["ams-1: relay drain"]),
+        remedy: First(&["ams-1: relay drain"]),
         ..CASE
     },
     // Balancers.
     Case {
         refused: "ams-1: balancer show order",
         code: "BALANCER_UNKNOWN",
-        way_out: See("ams-1: balancer list", "orders"),
+        remedy: See("ams-1: balancer list", "orders"),
         ..CASE
     },
     Case {
         refused: "ams-1: balancer set orders --without n7",
         code: "DATABASE_UNKNOWN",
-        way_out: See("ams-1: balancer show", "n1"),
+        remedy: See("ams-1: balancer show", "n1"),
         ..CASE
     },
     Case {
         refused: "ams-1: balancer set orders --off db-1",
         code: "BALANCER_NOT_ASSIGNED",
-        way_out: See("ams-1: balancer show", "web-1"),
+        remedy: See("ams-1: balancer show", "web-1"),
         ..CASE
     },
     Case {
         refused: "ams-1: balancer set orders --off web-1",
         code: "BALANCER_INVALID",
         values: &[("NODE", "db-1")],
-        way_out: With("--on"),
+        remedy: With("--on"),
         ..CASE
     },
     Case {
         refused: "ams-1: balancer add orders --to n2=10.0.0.2:3306 --on web-1",
         code: "NAME_TAKEN",
         values: &[("orders", "orders --to n2=10.0.0.2:3306")],
-        way_out: Instead("ams-1: balancer set"),
+        remedy: Instead("ams-1: balancer set"),
         ..CASE
     },
     // Servers.
     Case {
         refused: "ams-1: health explain shops",
         code: "SERVER_UNKNOWN",
-        way_out: See("ams-1: health", "shop"),
+        remedy: See("ams-1: health", "shop"),
         ..CASE
     },
     Case {
         refused: "ams-1: health server show shops",
         code: "SERVER_UNKNOWN",
-        way_out: See("ams-1: health server list", "shop"),
+        remedy: See("ams-1: health server list", "shop"),
         ..CASE
     },
     Case {
         refused: "ams-1: health route show shops",
         code: "ROUTE_UNKNOWN",
-        way_out: See("ams-1: health route list", "shop"),
+        remedy: See("ams-1: health route list", "shop"),
         ..CASE
     },
     Case {
         refused: "ams-1: health server add forum",
         code: "SERVER_INVALID",
         values: &[("HOST:PORT", "127.0.0.1:1")],
-        way_out: With("--address"),
+        remedy: With("--address"),
         ..CASE
     },
     Case {
         refused: "ams-1: health server add shop --address 127.0.0.1:2",
         code: "NAME_TAKEN",
         values: &[("shop", "shop --address 127.0.0.1:2")],
-        way_out: Instead("ams-1: health server set"),
+        remedy: Instead("ams-1: health server set"),
         ..CASE
     },
     // Settings, and commands that concern a single host.
     Case {
         refused: "ams-1: setting set flow_wait 90",
         code: "SETTING_UNKNOWN",
-        way_out: See("ams-1: setting list", "flow_wait_seconds"),
+        remedy: See("ams-1: setting list", "flow_wait_seconds"),
         ..CASE
     },
     Case {
         refused: "ams-1: actor node/nobody",
         code: "ACTOR_UNKNOWN",
-        way_out: See("ams-1: top --limit 100", "node/control"),
+        remedy: See("ams-1: top --limit 100", "node/control"),
         ..CASE
     },
     Case {
         given: &["ams-1: console --make-token ann"],
         refused: "ams-1: console --make-token ann",
         code: "TOKEN_TAKEN",
-        way_out: ByHand("another name", &["ams-1: console --make-token bob"]),
+        remedy: ByHand("another name", &["ams-1: console --make-token bob"]),
         ..CASE
     },
     Case {
         given: &["$ chmod 644 ~ams-1/console.tokens"],
         refused: "ams-1: console --make-token eve",
         code: "TOKENS_EXPOSED",
-        way_out: ByHand(
+        remedy: ByHand(
             "chmod 600 ~ams-1/console.tokens",
             &["$ chmod 600 ~ams-1/console.tokens", "ams-1: console --make-token eve"],
         ),
@@ -410,7 +405,7 @@ pub(crate) const NODES: &[Case] = &[
         refused: "ams-1: service remove --yes --units DIR/none",
         code: "SERVICE_UNKNOWN",
         values: &[("DIR", "DIR/units")],
-        way_out: With("--units"),
+        remedy: With("--units"),
     },
 ];
 
@@ -425,7 +420,7 @@ pub(crate) const CONTROLS: &[Case] = &[
         refused: "ams-1: control remove ams-1 --yes",
         code: "LAST_CONTROL",
         values: &[("NAME", "ams-2"), AUTHORITY],
-        way_out: First(&["ams-2: control promote"]),
+        remedy: First(&["ams-2: control promote"]),
     },
     Case {
         given: &[
@@ -436,13 +431,13 @@ pub(crate) const CONTROLS: &[Case] = &[
         refused: "ams-2: control demote ams-2",
         code: "CONTROL_LAST_VOTER",
         values: &[("NAME", "ams-3"), AUTHORITY],
-        way_out: First(&["ams-3: control promote"]),
+        remedy: First(&["ams-3: control promote"]),
     },
     Case {
         refused: "ams-3: control step-down",
         code: "CONTROL_NO_SUCCESSOR",
         values: &[("NAME", "ams-2"), AUTHORITY],
-        way_out: First(&["ams-2: control promote"]),
+        remedy: First(&["ams-2: control promote"]),
         ..CASE
     },
     Case {
@@ -450,14 +445,14 @@ pub(crate) const CONTROLS: &[Case] = &[
         refused: "ams-2: control promote ams-3 --authority DIR/authority",
         code: "CONTROL_OTHER_HOST",
         values: &[AUTHORITY],
-        way_out: Instead("ams-3: control promote"),
+        remedy: Instead("ams-3: control promote"),
     },
     // The leader of two control nodes is lost.
     Case {
         given: &["ams-2: stop"],
         refused: "ams-3: setting set flow_wait_seconds 90",
         code: "NO_LEADER",
-        way_out: WayOut::Start("ams-2"),
+        remedy: Remedy::Start("ams-2"),
         ..CASE
     },
     Case {
@@ -469,7 +464,7 @@ pub(crate) const CONTROLS: &[Case] = &[
         refused: "ams-4: node list",
         code: "NOT_CERTIFIED",
         values: &[AUTHORITY],
-        way_out: First(&["ams-4: control promote"]),
+        remedy: First(&["ams-4: control promote"]),
     },
     // All control nodes but one are permanently lost.
     Case {
@@ -483,13 +478,13 @@ pub(crate) const CONTROLS: &[Case] = &[
         ],
         refused: "web-1: leave --yes",
         code: "CONTROL_UNREACHABLE",
-        way_out: ByHand("stop it and run: postroad leave --forget", &["web-1: stop", "web-1: leave --forget"]),
+        remedy: ByHand("stop it and run: postroad leave --forget", &["web-1: stop", "web-1: leave --forget"]),
         ..CASE
     },
     Case {
         refused: "ams-4: control recover --lost ams-2 --yes",
         code: "RECOVERY_REFUSED",
-        way_out: Instead("ams-4: control recover"),
+        remedy: Instead("ams-4: control recover"),
         ..CASE
     },
 ];

@@ -23,7 +23,7 @@ fn archive_on(hosts: &Hosts) -> PathBuf {
 
 fn verify(hosts: &Hosts, keys: &[&str], archive: &Path) -> CommandOutput {
     hosts.configure(0, &format!("[update]\nkeys = {keys:?}\n"));
-    hosts.say(0, &format!("update verify {}", archive.display()))
+    hosts.cli(0, &format!("update verify {}", archive.display()))
 }
 
 /// Runs minisign in the hosts' directory, with `typed` as its input.
@@ -46,17 +46,17 @@ fn minisign_verifies_our_signature_and_signs_with_our_key() {
     let key = hosts.path("release.key");
     let passphrase = hosts.path("passphrase");
     let keygen = format!("update keygen {} --passphrase-file {}", key.display(), passphrase.display());
-    let made = hosts.say(0, &keygen).done();
+    let made = hosts.cli(0, &keygen).done();
     let secret = fs::read(&key).unwrap();
     assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
-    hosts.say(0, &keygen).failed(3, "SIGNING_KEY_EXISTS");
+    hosts.cli(0, &keygen).failed(3, "SIGNING_KEY_EXISTS");
     assert_eq!(fs::read(&key).unwrap(), secret);
 
     let sign = format!("update sign {} --key {} --passphrase-file", archive.display(), key.display());
-    hosts.say(0, &format!("{sign} {}", hosts.path("script").display())).failed(1, "SIGNING_KEY_UNUSABLE");
-    assert_eq!(hosts.say(0, &format!("{sign} {}", passphrase.display())).done()["key"], made["key"]);
-    let said = minisign(&hosts, &format!("-V -H -p release.pub -m {}", archive.display()), "");
-    assert!(said.contains(&format!("Trusted comment: postroad 0.4.0 for {ARCH}")), "{said}");
+    hosts.cli(0, &format!("{sign} {}", hosts.path("script").display())).failed(1, "SIGNING_KEY_UNUSABLE");
+    assert_eq!(hosts.cli(0, &format!("{sign} {}", passphrase.display())).done()["key"], made["key"]);
+    let output = minisign(&hosts, &format!("-V -H -p release.pub -m {}", archive.display()), "");
+    assert!(output.contains(&format!("Trusted comment: postroad 0.4.0 for {ARCH}")), "{output}");
 
     minisign(&hosts, &format!("-S -s release.key -m {}", archive.display()), "four random words\n");
     assert_eq!(verify(&hosts, &[made["public_key"].as_str().unwrap()], &archive).done()["key"], made["key"]);
@@ -87,7 +87,7 @@ fn accepts_minisign_keys_and_signatures_in_both_formats() {
     assert!(padded.output().unwrap().status.success());
     assert!(verify(&hosts, &[public], &archive).failed(3, "RELEASE_SIGNATURE_INVALID").contains("ends in a space"));
 
-    hosts.say(0, &format!("update sign {} --key {}", archive.display(), hosts.path("theirs.key").display())).done();
+    hosts.cli(0, &format!("update sign {} --key {}", archive.display(), hosts.path("theirs.key").display())).done();
     minisign(&hosts, &format!("-V -H -P {public} -m {}", archive.display()), "");
 }
 
@@ -102,8 +102,8 @@ fn each_archive_or_signature_defect_has_distinct_error() {
     let refused = |code| verify(&hosts, &trusted, &archive).failed(3, code);
     assert!(refused("RELEASE_SIGNATURE_INVALID").contains(".minisig is missing"));
     other.sign(&archive);
-    let said = refused("RELEASE_KEY_UNKNOWN");
-    assert!(said.contains(&key.id) && said.contains(&other.id), "{said}");
+    let output = refused("RELEASE_KEY_UNKNOWN");
+    assert!(output.contains(&key.id) && output.contains(&other.id), "{output}");
     assert!(verify(&hosts, &[], &archive).failed(3, "RELEASE_KEY_UNKNOWN").contains("is not set"));
     verify(&hosts, &[&key.public[1..]], &archive).failed(1, "CONFIG_INVALID");
 
@@ -122,7 +122,7 @@ fn each_archive_or_signature_defect_has_distinct_error() {
         assert!(refused("RELEASE_DAMAGED").contains("is truncated"));
     }
     let sign =
-        |file: &Path, key: &Path| hosts.say(0, &format!("update sign {} --key {}", file.display(), key.display()));
+        |file: &Path, key: &Path| hosts.cli(0, &format!("update sign {} --key {}", file.display(), key.display()));
     sign(&archive, &key.file).failed(3, "RELEASE_DAMAGED");
     sign(&hosts.path(""), &key.file).failed(1, "RELEASE_UNREADABLE");
     sign(&archive_on(&hosts), &beside).failed(1, "SIGNING_KEY_UNUSABLE");

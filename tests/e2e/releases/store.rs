@@ -216,8 +216,8 @@ fn signed_archive_extracts_only_its_binary() {
         ("tar --hard-dereference -czf odd.tgz top top/bin; exit", "twice"),
         ("touch top/x; tar -czf odd.tgz --transform s,/x,/$(printf %070000d 0), top; exit", "a header is too long"),
     ] {
-        let said = node.refused(repack(&format!("{commands}; tar -czf odd.tgz top")), code::RELEASE_DAMAGED);
-        assert!(said.contains(defect), "{commands}: {said}");
+        let output = node.refused(repack(&format!("{commands}; tar -czf odd.tgz top")), code::RELEASE_DAMAGED);
+        assert!(output.contains(defect), "{commands}: {output}");
     }
     // Two gzip streams, followed by the zero padding that bsdtar adds when it writes to a pipe.
     let padded = "tar -cf t top; (head -c 700 t | gzip; tail -c +701 t | gzip; head -c 999 /dev/zero) >odd.tgz";
@@ -232,8 +232,8 @@ fn binary_that_fails_trial_run_is_removed() {
     let node = Node::new();
     for (commands, reason) in [("echo no libc >&2; exit 7", "no libc"), ("echo postroad 0.4.1", "postroad 0.4.1")] {
         let archive = node.receive_script("0.4.0", ARCH, commands, &node.key);
-        let said = node.refused(node.store.prepare(archive), code::RELEASE_NOT_STARTING);
-        assert!(said.contains(reason) && node.programs() == 0, "{said}");
+        let output = node.refused(node.store.prepare(archive), code::RELEASE_NOT_STARTING);
+        assert!(output.contains(reason) && node.programs() == 0, "{output}");
     }
 }
 

@@ -13,9 +13,9 @@ use super::{
 #[test]
 fn command_without_context_suggests_setup_or_context_add() {
     let hosts = Hosts::new(1);
-    let Some(laptop) = Laptop::beside(&hosts) else { return };
+    let Some(laptop) = Laptop::for_hosts(&hosts) else { return };
     for line in ["status", "workload list", "node list"] {
-        let error = laptop.say(line).failed(4, "NOT_REACHABLE");
+        let error = laptop.cli(line).failed(4, "NOT_REACHABLE");
         assert!(error.contains("postroad setup") && error.contains("postroad context add"), "{error}");
     }
 }
@@ -27,32 +27,32 @@ fn hung_host_is_skipped_and_corrupt_last_host_file_is_ignored() {
     assert_eq!(answering(&laptop, ""), "ams-1");
     let worker = hosts.worker(1);
     kill_process(worker, Signal::STOP).unwrap();
-    let said = laptop.say("--context fra-1,ams-1 token create --role node");
+    let output = laptop.cli("--context fra-1,ams-1 token create --role node");
     // The supervisor may have replaced the worker by now.
     let _ = kill_process(worker, Signal::CONT);
-    assert!(said.exit == 0 && said.text.contains("the node on fra-1 is not responding"), "{}", said.text);
+    assert!(output.exit == 0 && output.text.contains("the node on fra-1 is not responding"), "{}", output.text);
 }
 
 #[test]
 fn selects_and_then_prefers_host_that_can_reach_leader() {
-    let Some(mut hosts) = Hosts::apart(NAMES.len()) else { return };
-    let Some(laptop) = Laptop::beside(&hosts) else { return };
+    let Some(mut hosts) = Hosts::in_namespaces(NAMES.len()) else { return };
+    let Some(laptop) = Laptop::for_hosts(&hosts) else { return };
     hosts.init_cluster();
     for (host, name) in NAMES.iter().enumerate().skip(1) {
         hosts.join_control(host, name);
         hosts.promote(host, name).done();
     }
-    laptop.say("context add harbour ams-1 fra-1 par-1").done();
+    laptop.cli("context add harbour ams-1 fra-1 par-1").done();
     let await_leader = |hosts: &Hosts, host| {
-        eventually("it has a leader", || hosts.say(host, "setting list").json["warnings"] == serde_json::json!([]));
+        eventually("it has a leader", || hosts.cli(host, "setting list").json["warnings"] == serde_json::json!([]));
     };
-    let tokens = || laptop.say("token list").done()["tokens"].as_array().unwrap().len();
+    let tokens = || laptop.cli("token list").done()["tokens"].as_array().unwrap().len();
     let before = tokens();
 
     hosts.networks().plug(0, false);
     await_leader(&hosts, 1);
-    let said = laptop.say("token create --role node");
-    assert!(said.exit == 0 && said.text.contains("the node on ams-1 cannot reach the leader"), "{}", said.text);
+    let output = laptop.cli("token create --role node");
+    assert!(output.exit == 0 && output.text.contains("the node on ams-1 cannot reach the leader"), "{}", output.text);
     laptop.logins();
     assert_eq!(tokens(), before + 1);
     assert_eq!(laptop.logins(), ["fra-1"]);

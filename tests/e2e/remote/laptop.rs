@@ -46,7 +46,7 @@ pub(super) fn script(path: &Path, text: &str) {
 
 impl Laptop {
     /// The hosts must already be configured. Returns `None` if OpenSSH is not installed.
-    pub(super) fn beside(hosts: &Hosts) -> Option<Self> {
+    pub(super) fn for_hosts(hosts: &Hosts) -> Option<Self> {
         let [ssh, sshd, keygen] = programs::find(&["ssh", "sshd", "ssh-keygen"])?.try_into().unwrap();
         let home = tempfile::tempdir().unwrap();
         let port = free_port();
@@ -127,7 +127,7 @@ impl Laptop {
         command
     }
 
-    pub(super) fn say(&self, line: &str) -> CommandOutput {
+    pub(super) fn cli(&self, line: &str) -> CommandOutput {
         Self::run(self.command(&format!("--json {line}")))
     }
 

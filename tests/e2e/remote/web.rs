@@ -23,7 +23,7 @@ fn start(laptop: &Laptop, line: &str) -> Process {
 pub(super) fn the_browser_is_redirected_once(laptop: &Laptop) {
     let mut console = start(laptop, "console --web");
     let printed = |text: &str| text.split_whitespace().find(|word| word.contains("/#key=")).map(str::to_owned);
-    let operator_url = console.says(PATIENCE, printed).unwrap();
+    let operator_url = console.await_output(PATIENCE, printed).unwrap();
     eventually("the browser is opened", || laptop.path("opened").exists());
     let opened = fs::read_to_string(laptop.path("opened")).unwrap();
     let address = opened.trim().trim_start_matches("http://");
@@ -37,8 +37,8 @@ pub(super) fn the_browser_is_redirected_once(laptop: &Laptop) {
 pub(super) fn its_key_operates_as_the_user(laptop: &Laptop) {
     let mut console = start(laptop, "--json console --web");
     let printed = |text: &str| text.lines().find_map(|line| serde_json::from_str::<Value>(line).ok());
-    let answer = console.says(PATIENCE, printed).unwrap();
-    let address = |field: &str| answer["data"][field].as_str().unwrap_or_else(|| panic!("{answer}"));
+    let response = console.await_output(PATIENCE, printed).unwrap();
+    let address = |field: &str| response["data"][field].as_str().unwrap_or_else(|| panic!("{response}"));
     let kim = Caller::at(address("operator_url"));
     let reader = kim.with_key("");
     assert_eq!(kim.name(), "kim");
@@ -57,10 +57,10 @@ pub(super) fn its_key_operates_as_the_user(laptop: &Laptop) {
     reader.submit("/do/link/add", &inputs).refused(403, "TOKEN_MISSING");
     kim.with_key("guess").submit("/do/link/add", &inputs).refused(403, "TOKEN_WRONG");
     kim.with_origin(address("url")).submit("/do/link/add", &inputs).refused(403, "CROSS_SITE");
-    laptop.say("link show db").failed(3, "LINK_UNKNOWN");
+    laptop.cli("link show db").failed(3, "LINK_UNKNOWN");
     kim.submit("/do/link/add", &inputs).done();
-    laptop.say("link show db").done();
-    let audit = laptop.say("audit").done();
+    laptop.cli("link show db").done();
+    let audit = laptop.cli("audit").done();
     let mut lines = audit["lines"].as_array().unwrap().iter().map(Value::to_string);
     assert!(lines.any(|line| line.contains("kim@") && line.contains("over ssh for POST /api/links")), "{audit}");
 
@@ -74,11 +74,11 @@ pub(super) fn its_key_operates_as_the_user(laptop: &Laptop) {
 pub(super) fn a_context_on_this_machine_operates(laptop: &Laptop) {
     let login = laptop.path("login-ams-1");
     script(&laptop.path("bin/postroad"), &format!("SSH_ORIGINAL_COMMAND=\"postroad $*\" exec {}", login.display()));
-    laptop.say("context add here localhost").done();
+    laptop.cli("context add here localhost").done();
     let mut console = start(laptop, "--json --context here console --web");
     let printed = |text: &str| text.lines().find_map(|line| serde_json::from_str::<Value>(line).ok());
-    let answer = console.says(PATIENCE, printed).unwrap();
-    let kim = Caller::at(answer["data"]["operator_url"].as_str().unwrap_or_else(|| panic!("{answer}")));
+    let response = console.await_output(PATIENCE, printed).unwrap();
+    let kim = Caller::at(response["data"]["operator_url"].as_str().unwrap_or_else(|| panic!("{response}")));
     kim.submit("/do/link/remove?of=db", "").done();
-    laptop.say("link show db").failed(3, "LINK_UNKNOWN");
+    laptop.cli("link show db").failed(3, "LINK_UNKNOWN");
 }

@@ -40,8 +40,8 @@ fn root_administers_a_node_that_runs_as_the_packages_user() {
     let foreign = format!("install -d -o nobody -m 700 /tmp/data; ! postroad --data /tmp/data {INIT} 2>&1");
     assert!(host.run(&foreign).contains("DATA_OTHER_OWNER"));
 
-    let said = host.run(&format!("SUDO_USER=kim postroad {INIT}"));
-    assert_eq!(first_step(&said), "sudo systemctl enable --now postroad");
+    let output = host.run(&format!("SUDO_USER=kim postroad {INIT}"));
+    assert_eq!(first_step(&output), "sudo systemctl enable --now postroad");
     assert_eq!(host.run("stat -c %U /tmp/authority"), "root");
     assert!(host.run("! postroad status 2>&1").contains("Start it: systemctl enable --now postroad"));
     host.run(&format!("postroad console --make-token kim; {ONLY_ITS_FILES}; systemctl enable --now postroad"));
@@ -80,8 +80,8 @@ fn root_administers_a_node_that_runs_as_the_packages_user() {
     host.run(ONLY_ITS_FILES);
 
     // A unit in `/etc` only exists while the package's unit does not fit the configuration.
-    let said = host.follow("postroad service install", "To start it");
-    assert!(said.starts_with("the packaged unit already matches"), "{said}");
+    let output = host.follow("postroad service install", "To start it");
+    assert!(output.starts_with("the packaged unit already matches"), "{output}");
     assert!(host.run(&format!("test ! -e {OWN_UNIT}; ! postroad service remove --yes 2>&1")).contains("disable --now"));
     host.write("/etc/postroad/postroad.toml", 0o644, "[workload]\nrun = \"on\"\n");
     let stopped = host.run("systemctl stop postroad; ! postroad status 2>&1");
@@ -90,14 +90,14 @@ fn root_administers_a_node_that_runs_as_the_packages_user() {
     assert_eq!(user_of_node(&host), "postroad");
     host.run("systemctl is-active postroad-keeper.socket");
     host.follow("postroad service install --user root", "To start it");
-    let said = host.follow("postroad service install", "To start it");
+    let output = host.follow("postroad service install", "To start it");
     assert_eq!(user_of_node(&host), "root");
 
     let unit = host.run(&format!("cat {OWN_UNIT}"));
     host.run(advice(&host.run("postroad service remove --yes"), "To undo"));
     assert_eq!(host.run(&format!("cat {OWN_UNIT}")), unit);
     host.write("/etc/postroad/postroad.toml", 0o644, "");
-    host.run(advice(&said, "To switch back"));
+    host.run(advice(&output, "To switch back"));
     assert_eq!(user_of_node(&host), "postroad");
     host.run("postroad service install --user root; postroad service install --user postroad");
     assert_eq!(host.run("systemctl is-enabled -q postroad; find /etc/systemd/system -type f -name 'postroad*'"), "");

@@ -13,15 +13,15 @@ use serde_json::{Value, json};
 #[test]
 fn host_reports_its_cluster_whether_or_not_node_is_running() {
     let mut hosts = Hosts::new(1);
-    assert_eq!(hosts.say(0, "service inspect").done(), json!({ "member": null }));
+    assert_eq!(hosts.cli(0, "service inspect").done(), json!({ "member": null }));
     assert!(!hosts.path("data-0").exists());
     hosts.init_cluster();
-    let mut member = hosts.say(0, "service inspect").done()["member"].clone();
+    let mut member = hosts.cli(0, "service inspect").done()["member"].clone();
     assert_eq!((&member["name"], &member["is_running"]), (&json!("ams-1"), &json!(true)));
     assert_eq!(member["fingerprint"], hosts.token("node")["fingerprint"]);
     hosts.signal(0, Signal::TERM);
     member["is_running"] = false.into();
-    assert_eq!(hosts.say(0, "service inspect").done()["member"], member);
+    assert_eq!(hosts.cli(0, "service inspect").done()["member"], member);
 }
 
 /// Returns the rest of the next line that starts with `beginning`.
@@ -32,7 +32,7 @@ fn read(child: &mut Child, beginning: &str) -> String {
 
 #[test]
 fn a_probe_reaches_a_running_node_and_another_probe_but_no_closed_port() {
-    let Some(mut hosts) = Hosts::apart(3) else { return };
+    let Some(mut hosts) = Hosts::in_namespaces(3) else { return };
     hosts.init_cluster();
     let mut probes = [1, 2].map(|host| {
         let mut command = hosts.command(host, &["service", "probe", "9443"]);

@@ -48,12 +48,12 @@ http.server.ThreadingHTTPServer(('127.0.0.1', 8080), Api).serve_forever()
 ";
 
 /// Three hosts that run [`API`] as the workload `api`. The first host is the ingress.
-struct Three(Hosts);
+struct ThreeHosts(Hosts);
 
-impl Three {
+impl ThreeHosts {
     fn start(flags: &str) -> Option<Self> {
         programs::find(&["python3", "hostname", "ip"])?;
-        let mut hosts = cluster_on(Hosts::apart(NAMES.len())?, API);
+        let mut hosts = cluster_on(Hosts::in_namespaces(NAMES.len())?, API);
         hosts.configure(0, "[workload]\nrun = \"on\"\n[http]\nlisten = \"127.0.0.1:8000\"\n");
         hosts.signal(0, Signal::TERM);
         hosts.start(0);
@@ -62,9 +62,9 @@ impl Three {
         let program = three.0.path("api").display().to_string();
         three
             .0
-            .say(0, &format!("workload add api --run {program} --port 8080 --health /up --prove-after 1 {flags}"))
+            .cli(0, &format!("workload add api --run {program} --port 8080 --health /up --prove-after 1 {flags}"))
             .done();
-        three.0.say(0, "workload wait api").done();
+        three.0.cli(0, "workload wait api").done();
         Some(three)
     }
 
@@ -74,18 +74,18 @@ impl Three {
             let mut tcp = TcpStream::connect("127.0.0.1:8000").unwrap();
             tcp.set_read_timeout(Some(PATIENCE)).unwrap();
             tcp.write_all(b"GET / HTTP/1.1\r\nHost: example.org\r\nConnection: close\r\n\r\n").unwrap();
-            let mut answer = String::new();
-            tcp.read_to_string(&mut answer).unwrap();
-            answer.starts_with(&format!("HTTP/1.1 {status}"))
+            let mut response = String::new();
+            tcp.read_to_string(&mut response).unwrap();
+            response.starts_with(&format!("HTTP/1.1 {status}"))
         };
         self.0.networks().on(0, move || (0..requests).filter(|_| get()).count())
     }
 }
 
-impl Drop for Three {
+impl Drop for ThreeHosts {
     /// Stops the workload, because replicas without a lease would outlive their nodes by minutes.
     fn drop(&mut self) {
-        self.0.say(0, "workload stop api");
+        self.0.cli(0, "workload stop api");
     }
 }
 
@@ -113,21 +113,21 @@ fn set(server: &Server, flags: &[&str]) -> (i32, String) {
 fn health_check_sends_client_like_request_and_warns_on_redirect() {
     let Some((server, run)) = site() else { return };
     server.add(&run(200), &["--health", "/up", "--from", "ams-1=https://shop.example"]).unwrap();
-    server.hosts.say(0, "workload wait app").done();
+    server.hosts.cli(0, "workload wait app").done();
 
-    let (exit, said) = set(&server, &["--run", &run(500), "--health-start-period", "3"]);
+    let (exit, output) = set(&server, &["--run", &run(500), "--health-start-period", "3"]);
     assert!(
-        exit == 1 && said.contains("GET /up responded with status 500, requested as https://shop.example"),
-        "{said}"
+        exit == 1 && output.contains("GET /up responded with status 500, requested as https://shop.example"),
+        "{output}"
     );
 
-    let (exit, said) = set(&server, &["--health", "http://shop.example/up"]);
-    assert!(exit == 0 && said.contains("only passes because of a redirect"), "{said}");
-    let shown = server.hosts.say(0, "workload check app");
+    let (exit, output) = set(&server, &["--health", "http://shop.example/up"]);
+    assert!(exit == 0 && output.contains("only passes because of a redirect"), "{output}");
+    let shown = server.hosts.cli(0, "workload check app");
     assert!(shown.json["data"]["notes"].to_string().contains("only passes because of a redirect"), "{}", shown.text);
-    let (exit, said) = set(&server, &["--health", "https://shop.example/up"]);
-    assert!(exit == 0 && !said.contains("redirect"), "{said}");
-    server.hosts.say(0, "workload stop app").done();
+    let (exit, output) = set(&server, &["--health", "https://shop.example/up"]);
+    assert!(exit == 0 && !output.contains("redirect"), "{output}");
+    server.hosts.cli(0, "workload stop app").done();
 }
 
 #[test]
@@ -147,9 +147,9 @@ fn health_check_fails_if_another_program_holds_port() {
 
     drop(stranger);
     // The listener is a grandchild of the replica's program.
-    let (exit, said) = set(&server, &["--run", &format!("/bin/sh -c '({} &); sleep 600'", run(200))]);
-    assert_eq!(exit, 0, "{said}");
-    server.hosts.say(0, "workload stop app").done();
+    let (exit, output) = set(&server, &["--run", &format!("/bin/sh -c '({} &); sleep 600'", run(200))]);
+    assert_eq!(exit, 0, "{output}");
+    server.hosts.cli(0, "workload stop app").done();
 }
 
 #[test]
@@ -157,23 +157,25 @@ fn bad_deploy_after_failed_rollback_reverts_to_last_working_revision() {
     let Some((server, run)) = site() else { return };
     server.write("first.py", STRICT_SITE);
     server.add(&run(200).replace("site.py", "first.py"), &["--drain", "0"]).unwrap();
-    server.hosts.say(0, "workload wait app").done();
+    server.hosts.cli(0, "workload wait app").done();
     assert_eq!(set(&server, &["--run", &run(200)]).0, 0);
     fs::remove_file(server.path("first.py")).unwrap();
-    assert_eq!(server.hosts.say(0, "workload rollback app").exit, 1);
+    assert_eq!(server.hosts.cli(0, "workload rollback app").exit, 1);
 
-    let (exit, said) = set(&server, &["--run", "/bin/false"]);
-    assert!(exit == 1 && said.contains("rolled back to revision 2"), "{said}");
-    server.hosts.say(0, "workload stop app").done();
+    let (exit, output) = set(&server, &["--run", "/bin/false"]);
+    assert!(exit == 1 && output.contains("rolled back to revision 2"), "{output}");
+    server.hosts.cli(0, "workload stop app").done();
 }
 
 #[test]
 fn version_that_returns_5xx_gets_traffic_share_and_fails_trial() {
-    let Some(three) = Three::start("--on any --replicas 3 --drain 0 --from ams-1=http://example.org") else { return };
+    let Some(three) = ThreeHosts::start("--on any --replicas 3 --drain 0 --from ams-1=http://example.org") else {
+        return;
+    };
     let hosts = &three.0;
     eventually("the ingress answers", || three.count(10, 200) == 10);
 
-    hosts.say(0, "workload set api --env STATUS=404 --prove-after 600 --detach").done();
+    hosts.cli(0, "workload set api --env STATUS=404 --prove-after 600 --detach").done();
     let is_tried = |workload: &Value, revision: u32| {
         let serves = |replica: &Value| replica["revision"] == revision && replica["obstacle"].is_null();
         replicas(workload).iter().any(|replica| replica["node"] == "ams-1" && serves(replica))
@@ -183,8 +185,8 @@ fn version_that_returns_5xx_gets_traffic_share_and_fails_trial() {
     let share = three.count(150, 404);
     assert!((10..=100).contains(&share), "the replica on trial got {share} of 150 requests");
 
-    hosts.say(0, "workload set api --env STATUS=500 --detach").done();
-    let rollout = || hosts.say(0, "workload show api").done()["status"]["rollout"].clone();
+    hosts.cli(0, "workload set api --env STATUS=500 --detach").done();
+    let rollout = || hosts.cli(0, "workload show api").done()["status"]["rollout"].clone();
     eventually("the trial fails", || {
         three.count(10, 500);
         rollout()["state"] == "rolled-back"
@@ -198,7 +200,7 @@ fn version_that_returns_5xx_gets_traffic_share_and_fails_trial() {
     let restart = hosts.begin(0, "workload restart api");
     eventually("the restart halts", || {
         three.count(10, 500);
-        hosts.say(0, "workload show api").text.contains("restart was halted")
+        !hosts.cli(0, "workload show api").json["data"]["status"]["restart_error"].is_null()
     });
     let halted = restart.end();
     assert!(halted.exit == 5 && halted.json["data"]["output"].to_string().contains("Traceback"), "{}", halted.text);
@@ -207,29 +209,29 @@ fn version_that_returns_5xx_gets_traffic_share_and_fails_trial() {
 
 #[test]
 fn version_that_fails_on_error_responses_keeps_output_with_secrets_redacted() {
-    let Some(three) = Three::start("--on fra-1 --on par-1 --from ams-1=http://example.org") else { return };
+    let Some(three) = ThreeHosts::start("--on fra-1 --on par-1 --from ams-1=http://example.org") else { return };
     let hosts = &three.0;
     fs::write(hosts.path("key"), "sesame").unwrap();
-    hosts.say(0, &format!("secret set key --file {}", hosts.path("key").display())).done();
+    hosts.cli(0, &format!("secret set key --file {}", hosts.path("key").display())).done();
     let deploy =
         hosts.begin(0, "workload set api --env STATUS=500 --secret-env KEY=key --prove-after 600 --timeout 90");
     eventually("the trial fails", || {
         three.count(10, 500);
-        hosts.say(0, "workload show api").done()["status"]["rollout"]["state"] == "rolled-back"
+        hosts.cli(0, "workload show api").done()["status"]["rollout"]["state"] == "rolled-back"
     });
-    for said in [deploy.end(), hosts.say(0, "workload history api")] {
-        let json = said.json.to_string();
+    for output in [deploy.end(), hosts.cli(0, "workload history api")] {
+        let json = output.json.to_string();
         assert!(json.contains("Traceback: no login with [secret]") && !json.contains("sesame"), "{json}");
     }
 }
 
 #[test]
 fn a_restart_halts_at_the_first_replica_that_fails() {
-    let Some(three) = Three::start("--on any --replicas 3 --drain 0") else { return };
+    let Some(three) = ThreeHosts::start("--on any --replicas 3 --drain 0") else { return };
     let hosts = &three.0;
-    let before = hosts.say(0, "workload set api --prove-after 20").done();
+    let before = hosts.cli(0, "workload set api --prove-after 20").done();
     fs::write(hosts.path("crashes"), "").unwrap();
-    let halted = hosts.say(0, "workload restart api");
+    let halted = hosts.cli(0, "workload restart api");
     assert!(halted.exit == 5 && halted.text.contains("its restart was halted"), "{}", halted.text);
     let start = |replica: &Value| (replica["node"].clone(), replica["since"].clone());
     let is_kept = |old: &&Value| replicas(&halted.json["data"]).iter().any(|replica| start(replica) == start(old));
@@ -237,33 +239,33 @@ fn a_restart_halts_at_the_first_replica_that_fails() {
     hosts.until(0, "status", |status| status["problems"].to_string().contains("WORKLOAD_ROLLOUT_FAILED"));
 
     fs::remove_file(hosts.path("crashes")).unwrap();
-    hosts.say(0, "workload set api --prove-after 1").done();
-    let after = hosts.say(0, "workload restart api").done();
+    hosts.cli(0, "workload set api --prove-after 1").done();
+    let after = hosts.cli(0, "workload restart api").done();
     assert_eq!((&after["status"]["state"], &after["status"]["reason"]), (&"running".into(), &Value::Null));
 }
 
 #[test]
 fn sole_replica_moves_off_host_where_it_cannot_start() {
-    let Some(three) = Three::start("--on fra-1 --on par-1 --mode available") else { return };
+    let Some(three) = ThreeHosts::start("--on fra-1 --on par-1 --mode available") else { return };
     let hosts = &three.0;
-    assert_eq!(node_of(&hosts.say(0, "workload show api").done()), "fra-1");
+    assert_eq!(node_of(&hosts.cli(0, "workload show api").done()), "fra-1");
     fs::write(hosts.path("broken-2"), "").unwrap();
-    hosts.say(0, "workload stop api").done();
-    hosts.say(0, "workload start api");
+    hosts.cli(0, "workload stop api").done();
+    hosts.cli(0, "workload start api");
     hosts.until(0, "workload show api", |shown| shown["status"]["state"] == "running" && node_of(shown) == "par-1");
 }
 
 #[test]
 fn unrelated_listener_gets_no_connections_meant_for_strict_replica() {
-    let Some(three) = Three::start("--on fra-1 --on par-1 --from ams-1=127.0.0.1:9000") else { return };
+    let Some(three) = ThreeHosts::start("--on fra-1 --on par-1 --from ams-1=127.0.0.1:9000") else { return };
     let hosts = &three.0;
     let networks = three.0.networks();
     let stranger = networks.on(1, || TcpListener::bind("127.0.0.1:8081").unwrap());
     stranger.set_nonblocking(true).unwrap();
     // With a TCP health check, a strict replica receives connections as soon as it starts.
-    hosts.say(0, "workload set api --port 8081 --health= --detach").done();
+    hosts.cli(0, "workload set api --port 8081 --health= --detach").done();
     hosts.until(0, "workload show api", |api| api["status"]["reason"].to_string().contains("another program"));
     let _visitor = networks.on(0, || TcpStream::connect("127.0.0.1:9000").unwrap());
-    hosts.say(0, "workload stop api").done();
+    hosts.cli(0, "workload stop api").done();
     assert_eq!(stranger.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
 }

@@ -32,11 +32,11 @@ fn migration_runs_once_per_revision_and_failure_keeps_old_revision_running() {
     let history = |server: &Server| fs::read_to_string(server.path("history")).unwrap_or_default();
 
     let flags = ["--env", "VERSION=1", "--secret-env", "PASSWORD=db", "--before-rollout", "/bin/sh migrate"];
-    let said = server.add(APP, &[&flags[..], &["--health-command", "/bin/true"]].concat()).unwrap_err();
-    assert!(said.contains("exited with status 3") && said.contains("  | no such table"), "{said}");
+    let printed = server.add(APP, &[&flags[..], &["--health-command", "/bin/true"]].concat()).unwrap_err();
+    assert!(printed.contains("exited with status 3") && printed.contains("  | no such table"), "{printed}");
     fs::remove_file(server.path("broken")).unwrap();
-    server.hosts.say(0, "workload retry app").done();
-    server.hosts.say(0, "workload wait app").done();
+    server.hosts.cli(0, "workload retry app").done();
+    server.hosts.cli(0, "workload wait app").done();
     // The health check passes before the shell has written anything.
     eventually("the replica has begun", || history(&server).contains("starts 1"));
     assert_eq!(history(&server), "migrates to 1\nmigrates to 1\nstarts 1 on 1\n");
@@ -64,17 +64,17 @@ fn migration_runs_once_per_revision_and_failure_keeps_old_revision_running() {
 
     fs::remove_file(server.path("broken")).unwrap();
     server.write("locked", "");
-    server.hosts.say(0, "workload set app --env VERSION=3 --detach").done();
+    server.hosts.cli(0, "workload set app --env VERSION=3 --detach").done();
     eventually("it runs", || history(&server).ends_with("migrates to 3\n"));
     server.hosts.signal(0, Signal::KILL);
     server.hosts.start(0);
     server.hosts.until(0, "workload show app", |shown| shown["status"]["rollout"]["state"] == "rolled-back");
-    let unknown = server.hosts.say(0, "workload wait app");
+    let unknown = server.hosts.cli(0, "workload wait app");
     assert!(unknown.exit == 1 && unknown.text.contains("its node has restarted"), "{}", unknown.text);
     eventually("only the replica is left", || server.keepers() == replica);
 
     fs::remove_file(server.path("locked")).unwrap();
-    server.hosts.say(0, "workload set app --env VERSION=4").done();
+    server.hosts.cli(0, "workload set app --env VERSION=4").done();
     eventually("the replica has begun", || history(&server).contains("starts 4"));
     assert!(
         history(&server).ends_with("migrates to 2\nmigrates to 3\nmigrates to 4\nstarts 4 on 4\n"),
@@ -86,7 +86,7 @@ fn migration_runs_once_per_revision_and_failure_keeps_old_revision_running() {
     let script = "cat; echo \" $VERSION $PASSWORD $POSTROAD_EPOCH\"; exit 7";
     let mut run = server.hosts.command(0, &["workload", "run", "app", "-i", "--", "sh", "-c", script]);
     let ran = run.stdin(fs::File::open(server.path("password")).unwrap()).output().unwrap();
-    let epoch = &server.hosts.say(0, "workload show app").done()["status"]["copies"][0]["epoch"];
+    let epoch = &server.hosts.cli(0, "workload show app").done()["status"]["copies"][0]["epoch"];
     let expected = format!("correct-horse 4 correct-horse {epoch}\n");
     assert_eq!((ran.status.code(), String::from_utf8_lossy(&ran.stdout)), (Some(7), expected.into()), "{ran:?}");
     eventually("only the replica is left", || server.keepers() == replica);

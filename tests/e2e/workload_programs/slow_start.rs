@@ -18,8 +18,8 @@ fn commands_wait_for_the_start_period_unless_they_have_a_timeout() {
     server.write("app.sh", &format!("echo recovering\nuntil rm ready 2>/dev/null; do sleep 0.2; done\n{serve}\n"));
     server.write("ready", "");
     server.add("/bin/sh app.sh", &["--drain", "0"]).unwrap();
-    hosts.say(0, "workload wait app").done();
-    hosts.say(0, "workload stop app").done();
+    hosts.cli(0, "workload wait app").done();
+    hosts.cli(0, "workload stop app").done();
 
     let start = hosts.begin(0, "workload start app");
     hosts.until(0, "workload show app", |app| app["status"]["copies"][0]["failed_check"].is_string());
@@ -29,7 +29,7 @@ fn commands_wait_for_the_start_period_unless_they_have_a_timeout() {
     server.write("ready", "");
     let ends = [start.end(), wait.end()];
     let impatient = impatient.end();
-    hosts.say(0, "workload stop app").done();
+    hosts.cli(0, "workload stop app").done();
     for end in ends {
         end.done();
     }

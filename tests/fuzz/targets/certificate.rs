@@ -14,13 +14,13 @@ use super::mutation::{Repeating, edited};
 /// 2026-01-01 00:00 UTC.
 const WALL: WallTime = WallTime(1_767_225_600_000);
 
-struct Good {
+struct ValidInput {
     anchors: Anchors,
     chain: Vec<Vec<u8>>,
 }
 
-fn good() -> &'static Good {
-    static GOOD: OnceLock<Good> = OnceLock::new();
+fn good() -> &'static ValidInput {
+    static GOOD: OnceLock<ValidInput> = OnceLock::new();
     GOOD.get_or_init(|| {
         let cluster = "harbour".parse().expect("it is a name");
         let authority = Authority::create(&cluster, &Repeating(1), WALL).expect("an authority is made");
@@ -31,7 +31,7 @@ fn good() -> &'static Good {
         let roles = [Role::Node, Role::Relay].into();
         let subject = Subject { node: NodeId(7), roles, lifetime: CERTIFICATE_LIFETIME };
         let chain = issuer.issue(&subject, SigningKey::generate(&Repeating(4)).public(), WALL, &Repeating(5));
-        Good {
+        ValidInput {
             anchors: Anchors::of_authority(cluster, authority.certificate().to_vec()),
             chain: chain.expect("a node is certified"),
         }

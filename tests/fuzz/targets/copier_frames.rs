@@ -10,8 +10,8 @@ use tokio::{
 };
 
 use super::{
-    host::{SimDataHost, block_on, picture},
-    story::{Call, STORY, STREAM_BYTES, Scene, Story},
+    host::{SimDataHost, block_on, file_tree},
+    story::{Call, RECORDING, RecordedSide, Recording, STREAM_BYTES},
 };
 
 /// The header of a frame that no honest owner sends. Its single operation truncates the file `new` beyond its size.
@@ -37,10 +37,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
     assert_eq!(reencode_frame(LONG_CUT).as_deref(), Some(LONG_CUT));
     let lengths = [LONG_CUT.len() as u8, 0, 0, 0, 0, 0, 0, 0];
     let mut seeds = Vec::new();
-    for (number, scene) in STORY.scenes.iter().enumerate() {
-        assert!(block_on(hear(&STORY, scene, &scene.heard)), "scene {number} succeeds as it was recorded");
-        let (last, _) = frames(&scene.heard).pop().expect("each host has heard something");
-        let earlier = &scene.heard[..scene.heard.len() - last.len()];
+    for (number, side) in RECORDING.sides.iter().enumerate() {
+        assert!(block_on(feed(&RECORDING, side, &side.heard)), "side {number} succeeds as it was recorded");
+        let (last, _) = frames(&side.heard).pop().expect("each host has heard something");
+        let earlier = &side.heard[..side.heard.len() - last.len()];
         seeds.push([&[number as u8][..], earlier, last].concat());
         seeds.push([&[number as u8][..], earlier, &lengths[..], LONG_CUT, last].concat());
     }
@@ -54,13 +54,13 @@ pub fn run(data: &[u8]) {
             assert_eq!(reencode_frame(&written).as_ref(), Some(&written), "what was written is read");
         }
     }
-    let story = &*STORY;
-    block_on(hear(story, &story.scenes[usize::from(*number) % story.scenes.len()], bytes));
+    let recording = &*RECORDING;
+    block_on(feed(recording, &recording.sides[usize::from(*number) % recording.sides.len()], bytes));
 }
 
 /// Acts as the peer, checks the host's files afterwards, and returns whether the host's call succeeded.
-async fn hear(story: &Story, scene: &Scene, bytes: &[u8]) -> bool {
-    let host = SimDataHost::new(scene.disk.clone());
+async fn feed(recording: &Recording, side: &RecordedSide, bytes: &[u8]) -> bool {
+    let host = SimDataHost::new(side.disk.clone());
     let (mut near, mut far) = duplex(STREAM_BYTES);
     let peer = async {
         for (frame, _) in frames(bytes) {
@@ -71,25 +71,25 @@ async fn hear(story: &Story, scene: &Scene, bytes: &[u8]) -> bool {
         sleep(Duration::from_millis(1)).await;
         far.shutdown().await.expect("both ends are open");
     };
-    let (result, ()) = tokio::join!(biased; Box::pin(scene.call.make(&host, &mut near)), peer);
+    let (result, ()) = tokio::join!(biased; Box::pin(side.call.make(&host, &mut near)), peer);
     assert!(!host.lock().has_refused_path, "a path through a link is admitted: {result:?}");
 
-    let before = picture(&scene.disk);
-    match scene.call {
+    let before = file_tree(&side.disk);
+    match side.call {
         Call::Send => assert!(!host.lock().has_written_data, "a sender only reads its files"),
         // A restore has to trust the standby's data, because the owner has no digest of that restore point.
         Call::Restore if result.is_ok() => {}
         Call::Restore => {
             undo_restore(&mut host.site(), &host.files()).await.expect("a failed restore is undone");
-            assert_eq!(picture(&host.disk()), before, "{result:?}");
+            assert_eq!(file_tree(&host.disk()), before, "{result:?}");
         }
         Call::Receive => {
-            let had_copy = story.generations.contains(&before);
+            let had_copy = recording.generations.contains(&before);
             let has_copy = host.has_copy().await.expect("no peer keeps a standby from starting");
             assert_eq!(has_copy, had_copy || result.is_ok(), "{result:?}");
             // No mutation produces a valid digest, so only the files of a recorded commit may count as a copy.
-            let after = picture(&host.disk());
-            assert!(!has_copy || story.generations.contains(&after), "it has accepted {after:?}");
+            let after = file_tree(&host.disk());
+            assert!(!has_copy || recording.generations.contains(&after), "it has accepted {after:?}");
             assert!(!had_copy || result.is_ok() || after == before, "a failed copy has left {after:?}");
         }
     }

@@ -4,9 +4,9 @@
 use postroad_copier::with_prefix;
 
 use super::{
-    host::{OWN, SimDataHost, block_on, picture},
+    host::{OWN, SimDataHost, block_on, file_tree},
     mutation::edited,
-    story::{Call, STORY, converse},
+    story::{Call, RECORDING, converse},
 };
 
 /// What is corrupted. Each higher number selects a journal message, which gets a valid hash after it is mutated.
@@ -27,7 +27,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         &[FORGED + 1, 16, 0, b'.', 0, 17, 0, b'.', 0, 18, 0, b'/', 0],
         &[FORGED + 2, 30, 0, 0, 2],
     ];
-    let count = u8::try_from(STORY.moments.len()).expect("one byte selects a moment");
+    let count = u8::try_from(RECORDING.moments.len()).expect("one byte selects a moment");
     (0..count).flat_map(|moment| damages.map(|damage| [&[moment][..], damage].concat())).collect()
 }
 
@@ -47,7 +47,7 @@ pub fn run(data: &[u8]) {
     let [moment, damage, edits @ ..] = data else { return };
     let damage = *damage % DAMAGES;
     let is_forged = damage >= FORGED;
-    let story = &*STORY;
+    let story = &*RECORDING;
     let mut disk = story.moments[usize::from(*moment) % story.moments.len()].clone();
     let name = if damage == BLOCKS { "blocks" } else { "journal" };
     let file = disk.find(OWN, name.as_bytes()).expect("the journal comes after its blocks, and goes first");
@@ -56,10 +56,10 @@ pub fn run(data: &[u8]) {
     disk.resize(file, 0);
     disk.modify(file).content.write(0, &bad);
 
-    let before = picture(&disk);
+    let before = file_tree(&disk);
     let standby = SimDataHost::new(disk);
     let has_copy = block_on(standby.has_copy());
-    let after = picture(&standby.disk());
+    let after = file_tree(&standby.disk());
     let is_generation = story.generations.contains(&after);
     assert!(bad != good || has_copy == Ok(true), "a whole journal costs no copy: {has_copy:?}");
     assert!(has_copy != Ok(true) || is_generation, "it has accepted {after:?}");
@@ -70,6 +70,6 @@ pub fn run(data: &[u8]) {
     assert!(is_generation || after == before, "half of the journal is applied: {after:?}");
     if !has_copy.expect("damage keeps no standby from starting") {
         block_on(converse(&SimDataHost::new(story.owner.clone()), Call::Send, &standby));
-        assert_eq!(picture(&standby.disk()), story.generations[1], "the next copy mends the files");
+        assert_eq!(file_tree(&standby.disk()), story.generations[1], "the next copy mends the files");
     }
 }

@@ -19,7 +19,7 @@ use super::{
     content::Content,
     disk::{Details, Disk, LEAVES_ROOT},
     files::SimFiles,
-    packet::Still,
+    packet::FrozenClock,
 };
 
 /// The names of the data directory and the copier's directory on the disk.
@@ -30,16 +30,16 @@ pub(crate) const WORKLOAD: u64 = 7;
 pub(crate) const TERM: u64 = 1;
 
 /// Everything that a copy preserves about each path. The number is its hard link count.
-pub(crate) type Picture = Vec<(Vec<u8>, Kind, u32, Details, Content)>;
+pub(crate) type FileTree = Vec<(Vec<u8>, Kind, u32, Details, Content)>;
 
-pub(crate) fn picture(disk: &Disk) -> Picture {
-    let mut picture = Picture::new();
+pub(crate) fn file_tree(disk: &Disk) -> FileTree {
+    let mut file_tree = FileTree::new();
     for (path, id) in disk.walk(DATA) {
         let inode = disk.inode(id);
         let details = Details { changed: 0, ..inode.body.details.clone() };
-        picture.push((path, inode.kind, inode.about().links, details, inode.body.content.clone()));
+        file_tree.push((path, inode.kind, inode.about().links, details, inode.body.content.clone()));
     }
-    picture
+    file_tree
 }
 
 /// Time only advances while all tasks are waiting, so a hang fails immediately.
@@ -81,7 +81,7 @@ impl SimDataHost {
     }
 
     pub(crate) fn site(&self) -> Site {
-        let mut site = Site::new(Arc::new(self.clone()), Arc::new(Still));
+        let mut site = Site::new(Arc::new(self.clone()), Arc::new(FrozenClock));
         site.set_keeping(Keeping { tells_counter: true, ..Keeping::default() });
         site
     }

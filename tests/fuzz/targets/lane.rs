@@ -20,9 +20,9 @@ use postroad_transport::{
 };
 
 /// A connection that delivers a fixed number of bytes at a time.
-struct Pieces(Cursor<Vec<u8>>, usize);
+struct ChunkedStream(Cursor<Vec<u8>>, usize);
 
-impl TcpRead for Pieces {
+impl TcpRead for ChunkedStream {
     fn poll_readable(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -42,7 +42,7 @@ pub fn run(bytes: &[u8]) {
 }
 
 fn greeting(bytes: &[u8], piece: usize) {
-    let mut read = Pieces(Cursor::new(bytes.to_vec()), piece);
+    let mut read = ChunkedStream(Cursor::new(bytes.to_vec()), piece);
     let found = pin!(purpose(&mut read)).poll(&mut Context::from_waker(Waker::noop()));
     let is_lane = matches!(found, Poll::Ready(Some(Purpose::Lane(_))));
     assert_eq!(is_lane, bytes.starts_with(&FOR_LANE) && bytes.len() >= 24);
@@ -60,7 +60,7 @@ fn records(flips: &[u8], piece: usize) {
     }
     wire.iter_mut().zip(flips).for_each(|(byte, flip)| *byte ^= flip);
     let intact = flips.iter().position(|flip| *flip != 0).map_or(3, |at| (at / (HEADER_BYTES + 10)).min(3));
-    let mut read = Pieces(Cursor::new(wire), piece);
+    let mut read = ChunkedStream(Cursor::new(wire), piece);
     let mut reader = RecordReader::default();
     let mut opened = 0;
     while let Ok(length) = reader.open(&mut key, u64::from(opened) * 10) {

@@ -28,9 +28,9 @@ use quinn::{
 
 /// A clock that does not advance.
 #[derive(Debug)]
-pub(crate) struct Still;
+pub(crate) struct FrozenClock;
 
-impl Clock for Still {
+impl Clock for FrozenClock {
     fn now(&self) -> MonotonicTime {
         MonotonicTime(1_000_000_000)
     }
@@ -185,7 +185,7 @@ async fn drain(socket: &dyn AsyncUdpSocket, known: &BTreeSet<SocketAddr>) -> (us
 
 async fn at_a_relay(data: &[u8]) {
     let kernel = Arc::new(Kernel::default());
-    let (switch, quic) = Switch::start(kernel.clone(), Arc::new(Still));
+    let (switch, quic) = Switch::start(kernel.clone(), Arc::new(FrozenClock));
     for (number, last) in [(1, 1), (2, 2)] {
         switch.session_address(SwitchSession(number), address(last));
     }
@@ -222,7 +222,7 @@ async fn at_a_relay(data: &[u8]) {
 
 async fn at_a_node(data: &[u8]) {
     let kernel = Arc::new(Kernel::default());
-    let (socket, _events) = NodeSocket::new(kernel.clone(), Arc::new(Still));
+    let (socket, _events) = NodeSocket::new(kernel.clone(), Arc::new(FrozenClock));
     let key = CircuitKey { peer: NodeId(2), circuit: CircuitId(5) };
     let spec = CircuitSpec { key, me: NodeId(1), packet_bytes: 1_436 };
     let constant = socket.circuit_add(spec).expect("there is room");

@@ -17,19 +17,19 @@ use tokio::io::{AsyncRead, ReadBuf};
 use super::{
     host::block_on,
     mutation::edited,
-    proxy_protocol::{Peek, read_visitor},
+    proxy_protocol::{Peek, read_client_address},
 };
 
 const BALANCER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 4_000);
 
 /// A connection whose bytes arrive in chunks of a fixed size.
-struct Pieces<'a> {
+struct ChunkedStream<'a> {
     bytes: &'a [u8],
     size: usize,
     taken: usize,
 }
 
-impl Peek for Pieces<'_> {
+impl Peek for ChunkedStream<'_> {
     fn poll_arrived(&self, _context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let rest = &self.bytes[self.taken..];
         let count = rest.len().min(buffer.len()).min(self.size - self.taken % self.size);
@@ -38,7 +38,7 @@ impl Peek for Pieces<'_> {
     }
 }
 
-impl AsyncRead for Pieces<'_> {
+impl AsyncRead for ChunkedStream<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -54,8 +54,8 @@ impl AsyncRead for Pieces<'_> {
 
 /// The client address, and the number of bytes that the ingress consumed.
 async fn read_at_ingress(bytes: &[u8], size: usize) -> (Result<IpAddr, ProxyHeaderError>, usize) {
-    let mut pieces = Pieces { bytes, size, taken: 0 };
-    let visitor = read_visitor(&mut pieces, BALANCER).await;
+    let mut pieces = ChunkedStream { bytes, size, taken: 0 };
+    let visitor = read_client_address(&mut pieces, BALANCER).await;
     (visitor, pieces.taken)
 }
 

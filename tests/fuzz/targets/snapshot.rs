@@ -17,15 +17,15 @@ use super::mutation::{Repeating, edited};
 /// 2026-01-01 00:00 UTC.
 const WALL: WallTime = WallTime(1_767_225_600_000);
 
-struct Good {
+struct ValidInput {
     anchors: Anchors,
     key: PublicKey,
     snapshot: SignedSnapshot,
     grant: SignedGrant,
 }
 
-fn good() -> &'static Good {
-    static GOOD: OnceLock<Good> = OnceLock::new();
+fn good() -> &'static ValidInput {
+    static GOOD: OnceLock<ValidInput> = OnceLock::new();
     GOOD.get_or_init(|| {
         let cluster: postroad_cluster::id::Name = "harbour".parse().expect("it is a name");
         let authority = Authority::create(&cluster, &Repeating(1), WALL).expect("an authority is made");
@@ -51,7 +51,7 @@ fn good() -> &'static Good {
             issued: WALL,
             expires: WALL.after(Duration::from_hours(96)),
         };
-        Good {
+        ValidInput {
             anchors: Anchors::of_authority(cluster, authority.certificate().to_vec()),
             key: key.public(),
             snapshot: sign_snapshot(&key, NodeId(1), certified, &header, Some(content)),

@@ -14,20 +14,20 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, W
 
 use super::{
     disk::Disk,
-    host::{DATA, OWN, Picture, SimDataHost, TERM, WORKLOAD, block_on, picture},
-    packet::Still,
+    host::{DATA, FileTree, OWN, SimDataHost, TERM, WORKLOAD, block_on, file_tree},
+    packet::FrozenClock,
 };
 
 /// A stream of this size never blocks a write, and only uses memory for what is written.
 pub(crate) const STREAM_BYTES: usize = 1 << 30;
 
 /// The first access must happen outside a runtime.
-pub(crate) static STORY: LazyLock<Story> = LazyLock::new(|| block_on(record_story()));
+pub(crate) static RECORDING: LazyLock<Recording> = LazyLock::new(|| block_on(record_exchanges()));
 
-pub(crate) struct Story {
-    pub(crate) scenes: Vec<Scene>,
+pub(crate) struct Recording {
+    pub(crate) sides: Vec<RecordedSide>,
     /// The owner's files at each of the two copies.
-    pub(crate) generations: [Picture; 2],
+    pub(crate) generations: [FileTree; 2],
     /// The standby's disk after each change, for as long as the later copy's journal exists.
     pub(crate) moments: Vec<Disk>,
     /// The owner's disk at the end.
@@ -35,7 +35,7 @@ pub(crate) struct Story {
 }
 
 /// One side of a conversation, with its initial disk and the bytes that it received.
-pub(crate) struct Scene {
+pub(crate) struct RecordedSide {
     pub(crate) call: Call,
     pub(crate) disk: Disk,
     pub(crate) heard: Vec<u8>,
@@ -68,7 +68,7 @@ impl Call {
             }
             Self::Receive => site.receive(&files, stream, "").await.map(drop),
             Self::Restore => {
-                let source = Source::Standby { stream, workload: WORKLOAD, term: TERM, taken: Still.wall() };
+                let source = Source::Standby { stream, workload: WORKLOAD, term: TERM, taken: FrozenClock.wall() };
                 let mut restore = Restore::begin(&mut site, &files).await?;
                 restore.fetch(&files, source).await?;
                 restore.write(&files, 1).await
@@ -91,7 +91,7 @@ async fn tap(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) 
 }
 
 /// Makes an owner call its standby. Both sides must succeed.
-pub(crate) async fn converse(owner: &SimDataHost, call: Call, standby: &SimDataHost) -> [Scene; 2] {
+pub(crate) async fn converse(owner: &SimDataHost, call: Call, standby: &SimDataHost) -> [RecordedSide; 2] {
     let owners_disk = owner.disk();
     let standbys_disk = standby.disk();
     let (mut near, near_tap) = duplex(STREAM_BYTES);
@@ -104,8 +104,8 @@ pub(crate) async fn converse(owner: &SimDataHost, call: Call, standby: &SimDataH
         tokio::join!(biased; asks, answers, tap(from_standby, to_owner), tap(from_owner, to_standby));
     assert_eq!((asked, answered), (Ok(()), Ok(())));
     [
-        Scene { call, disk: owners_disk, heard: owner_heard.expect("both ends are open") },
-        Scene { call: Call::Receive, disk: standbys_disk, heard: standby_heard.expect("both ends are open") },
+        RecordedSide { call, disk: owners_disk, heard: owner_heard.expect("both ends are open") },
+        RecordedSide { call: Call::Receive, disk: standbys_disk, heard: standby_heard.expect("both ends are open") },
     ]
 }
 
@@ -133,7 +133,7 @@ fn change_files(disk: &mut Disk) -> io::Result<()> {
     Ok(())
 }
 
-async fn record_story() -> Story {
+async fn record_exchanges() -> Recording {
     let mut disk = Disk::new();
     disk.create(OWN, b"", Kind::Directory, b"").expect("the disk is empty");
     let standby = SimDataHost::new(disk.clone());
@@ -142,16 +142,16 @@ async fn record_story() -> Story {
     owner.call(add_files).expect("the names are free");
     owner.site().found(&owner.files(), WORKLOAD, TERM).await.expect("the root is there");
 
-    let mut scenes = Vec::from(converse(&owner, Call::Send, &standby).await);
-    let first = picture(&owner.disk());
+    let mut sides = Vec::from(converse(&owner, Call::Send, &standby).await);
+    let first = file_tree(&owner.disk());
     owner.call(change_files).expect("the files are there");
     // The restore gets a copy of the owner's disk, so that the changes are left for the later copy.
     let restored = SimDataHost::new(owner.disk());
-    scenes.extend(converse(&restored, Call::Restore, &standby).await);
-    assert_eq!(picture(&restored.disk()), first);
+    sides.extend(converse(&restored, Call::Restore, &standby).await);
+    assert_eq!(file_tree(&restored.disk()), first);
 
     standby.lock().moments = Some(Vec::new());
-    scenes.extend(converse(&owner, Call::Send, &standby).await);
+    sides.extend(converse(&owner, Call::Send, &standby).await);
     let moments = standby.lock().moments.take().expect("it was set");
-    Story { scenes, generations: [first, picture(&owner.disk())], moments, owner: owner.disk() }
+    Recording { sides, generations: [first, file_tree(&owner.disk())], moments, owner: owner.disk() }
 }

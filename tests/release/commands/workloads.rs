@@ -8,7 +8,7 @@ use std::{
 
 use postroad_test_support::{
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Setup, compose_tool},
         image::Image,
     },
@@ -95,7 +95,7 @@ const WORKLOADS: [(&str, &str); 7] = [
 const NOT_STORED: &str = "--build --push --detach --yes --help --json --data --config --context --node";
 
 struct Fleet {
-    bed: EngineBed,
+    env: EngineEnv,
     earlier: Release,
 }
 
@@ -103,15 +103,15 @@ impl Fleet {
     fn start(earlier: Release, nodes: Release) -> Option<Self> {
         compose_tool()?;
         let setup = Setup { at_boot: Some("mkdir -p srv/data; mount --bind srv /srv"), ..Setup::default() };
-        let mut bed = EngineBed::with(&vec![setup; 3])?;
-        bed.hosts.programs.fill(nodes.program());
-        bed.configure(0, "[http]\nlisten = \"0.0.0.0:80\"\n");
-        bed.start_fleet();
-        bed.load(&Image::web("web:1", "one"));
-        bed.load(&Image::web("db:1", "db").set("Volumes", json!({ "/anonymous": {} })));
-        let fleet = Self { bed, earlier };
+        let mut env = EngineEnv::with(&vec![setup; 3])?;
+        env.hosts.programs.fill(nodes.program());
+        env.configure(0, "[http]\nlisten = \"0.0.0.0:80\"\n");
+        env.start_fleet();
+        env.load(&Image::web("web:1", "one"));
+        env.load(&Image::web("db:1", "db").set("Volumes", json!({ "/anonymous": {} })));
+        let fleet = Self { env, earlier };
         fleet.write("app", "#!/bin/sh\necho started\nexec sleep 3600\n");
-        fs::set_permissions(fleet.bed.hosts.path("app"), Permissions::from_mode(0o755)).unwrap();
+        fs::set_permissions(fleet.env.hosts.path("app"), Permissions::from_mode(0o755)).unwrap();
         fleet.write("app.env", "B=2\n");
         fleet.write("fleet/workloads/shop/.env", "PASSWORD=hush\n");
         fleet.write("fleet/workloads/shop/conf/site", "a setting");
@@ -123,7 +123,7 @@ impl Fleet {
     }
 
     fn write(&self, name: &str, text: &str) {
-        let path = self.bed.hosts.path(name);
+        let path = self.env.hosts.path(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
@@ -134,9 +134,9 @@ impl Fleet {
 
     /// Runs a command of `release` on the control node. `DIR` stands for the directory of the test's files.
     fn run(&mut self, release: Release, line: &str) -> CommandOutput {
-        self.bed.hosts.programs[0] = release.program();
-        let directory = self.bed.hosts.path("");
-        let mut output = self.bed.hosts.say(0, &line.replace("DIR/", directory.to_str().unwrap()));
+        self.env.hosts.programs[0] = release.program();
+        let directory = self.env.hosts.path("");
+        let mut output = self.env.hosts.cli(0, &line.replace("DIR/", directory.to_str().unwrap()));
         output.text = format!("{release:?}: {line}\n{}", output.text);
         output
     }
@@ -147,11 +147,11 @@ impl Fleet {
     }
 
     fn add_workloads(&mut self) {
-        self.bed.engine(0).run("printf hush | postroad secret set key");
+        self.env.engine(0).run("printf hush | postroad secret set key");
         self.run_earlier("health server add outside --address 127.0.0.1:1 --route web --zone a");
-        let wiki = self.bed.hosts.path("fleet/workloads/wiki/compose.yaml");
-        self.bed.engine(2).run(&format!("docker-compose --file {} up --detach --pull never", wiki.display()));
-        self.bed.engine(2).run("docker run --detach --name store --volume store:/data --publish 8092:80 web:1");
+        let wiki = self.env.hosts.path("fleet/workloads/wiki/compose.yaml");
+        self.env.engine(2).run(&format!("docker-compose --file {} up --detach --pull never", wiki.display()));
+        self.env.engine(2).run("docker run --detach --name store --volume store:/data --publish 8092:80 web:1");
         for line in commands_of(self.earlier) {
             self.run_earlier(&format!("workload {line} --prove-after 0"));
         }
@@ -159,15 +159,15 @@ impl Fleet {
 
     fn upgrade(&mut self) {
         for host in [2, 1, 0] {
-            switch(&mut self.bed.hosts, host, Release::This);
+            switch(&mut self.env.hosts, host, Release::This);
         }
-        self.bed.hosts.until(0, "node raise-level --yes", |_| true);
+        self.env.hosts.until(0, "node raise-level --yes", |_| true);
     }
 
     fn await_workloads(&self) {
         for name in names() {
             let line = format!("workload show {name}");
-            self.bed.hosts.until(0, &line, |workload| workload["status"]["state"] == "running");
+            self.env.hosts.until(0, &line, |workload| workload["status"]["state"] == "running");
         }
     }
 
@@ -189,7 +189,7 @@ impl Fleet {
         assert_eq!(self.run(Release::This, "export DIR/fleet").done()["changed"], json!([]));
 
         let before = self.run(Release::This, "workload show shop").done();
-        let file = fs::read_to_string(self.bed.hosts.path("fleet/workloads/shop.toml")).unwrap();
+        let file = fs::read_to_string(self.env.hosts.path("fleet/workloads/shop.toml")).unwrap();
         assert_eq!(before["status"]["loopback"], file.contains("loopback = true"), "{file}");
         let after = self.run(Release::This, "workload apply DIR/fleet/workloads/shop.toml --yes").done();
         assert_eq!(after["spec"], before["spec"]);
@@ -211,7 +211,7 @@ impl Fleet {
                 self.run_earlier(&format!("workload {verb} {name}"));
             }
         }
-        assert_eq!(self.bed.engine(1).run("docker exec bare-web-1 sh -c 'echo $STEP'"), "2");
+        assert_eq!(self.env.engine(1).run("docker exec bare-web-1 sh -c 'echo $STEP'"), "2");
         for line in
             ["logs app", "exec shop -- true", "run shop -- true", "data app", "rollback shop", "restart shop", "list"]
         {

@@ -11,7 +11,7 @@ use std::{
 
 use postroad_test_support::{
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Setup, compose_tool},
         image::Image,
         node_name,
@@ -51,26 +51,27 @@ volumes: { postgres: , mariadb: , mapped: }
 ";
 
 pub(super) struct Bank {
-    pub(super) bed: EngineBed,
+    pub(super) env: EngineEnv,
     /// The directory of each store on [`FIRST`].
     pub(super) sources: BTreeMap<String, String>,
 }
 
 /// The round of each store, or what is wrong with it.
 #[derive(Debug)]
-pub(super) struct Found(pub(super) Value);
+pub(super) struct StoreRounds(pub(super) Value);
 
-impl Found {
+impl StoreRounds {
     /// Returns the last round that all stores have, if all are intact and consistent with a single point in time.
-    pub(super) fn moment(&self) -> Option<u64> {
+    pub(super) fn consistent_round(&self) -> Option<u64> {
         let rounds: Vec<u64> = STORES.iter().map(|store| self.0[store].as_u64()).collect::<Option<_>>()?;
         let last = *rounds.last()?;
         (rounds.is_sorted_by(|earlier, later| earlier >= later) && rounds[0] <= last + 1).then_some(last)
     }
 
     #[track_caller]
-    pub(super) fn whole(&self) -> u64 {
-        self.moment().unwrap_or_else(|| panic!("the stores are damaged, or show different moments: {:#}", self.0))
+    pub(super) fn intact_round(&self) -> u64 {
+        self.consistent_round()
+            .unwrap_or_else(|| panic!("the stores are damaged, or show different moments: {:#}", self.0))
     }
 }
 
@@ -79,7 +80,7 @@ impl Found {
 pub(super) struct Start {
     /// The last round that was acknowledged before this start.
     pub(super) acknowledged: u64,
-    pub(super) found: Found,
+    pub(super) found: StoreRounds,
 }
 
 pub(super) fn image() -> Image {
@@ -123,15 +124,15 @@ impl Bank {
             skip("python3-psycopg2, python3-pymysql or python3-redis is not on this machine");
             return None;
         }
-        let mut bed = EngineBed::with(&[Setup::default(), setup.clone(), setup])?;
-        bed.start_fleet();
-        bed.load(&image());
-        bed.load(&image().renamed("redis:1").set("Volumes", json!({ "/data/redis": {} })));
-        let log = bed.hosts.path("bank");
-        let file = bed.hosts.path("compose.yaml");
+        let mut env = EngineEnv::with(&[Setup::default(), setup.clone(), setup])?;
+        env.start_fleet();
+        env.load(&image());
+        env.load(&image().renamed("redis:1").set("Volumes", json!({ "/data/redis": {} })));
+        let log = env.hosts.path("bank");
+        let file = env.hosts.path("compose.yaml");
         fs::create_dir(&log).unwrap();
         fs::write(&file, PROJECT.replace("LOG", log.to_str().unwrap())).unwrap();
-        let engine = bed.engine(FIRST);
+        let engine = env.engine(FIRST);
         engine.run(&format!("docker-compose --file {} up --detach --pull never", file.display()));
         let mounts = engine.containers().into_iter().flat_map(|container| {
             engine.inspect(container["Id"].as_str().unwrap())["Mounts"].as_array().unwrap().clone()
@@ -141,26 +142,26 @@ impl Bank {
             Some((store.to_owned(), mount["Source"].as_str()?.to_owned()))
         };
         let sources = mounts.filter_map(source).collect();
-        let bank = Self { bed, sources };
-        bank.goes_on();
+        let bank = Self { env, sources };
+        bank.await_progress();
         // Neither Docker nor a server syncs the directory of a new volume.
-        bank.bed.engine(FIRST).run("sync -f /srv");
+        bank.env.engine(FIRST).run("sync -f /srv");
         let mount = format!("--mount {}=host", log.display());
-        bank.say(&format!("adopt bank --on fra-1 --on par-1 {mount} --prove-after 1 --yes {flags}")).done();
+        bank.cli(&format!("adopt bank --on fra-1 --on par-1 {mount} --prove-after 1 --yes {flags}")).done();
         Some(bank)
     }
 
     /// Runs `workload LINE`.
-    pub(super) fn say(&self, line: &str) -> CommandOutput {
-        let mut said = self.bed.hosts.say(0, &format!("workload {line}"));
-        if said.exit != 0 {
-            said.text += &self.bed.logs();
+    pub(super) fn cli(&self, line: &str) -> CommandOutput {
+        let mut output = self.env.hosts.cli(0, &format!("workload {line}"));
+        if output.exit != 0 {
+            output.text += &self.env.logs();
         }
-        said
+        output
     }
 
     pub(super) fn status(&self) -> Value {
-        self.bed.hosts.say(0, "workload show bank").json["data"]["status"].take()
+        self.env.hosts.cli(0, "workload show bank").json["data"]["status"].take()
     }
 
     /// Waits until the data status satisfies a condition, and returns that status.
@@ -172,7 +173,7 @@ impl Bank {
             if !status["data"].is_null() && holds(&status["data"]) {
                 return status["data"].take();
             }
-            assert!(began.elapsed() < 4 * PATIENCE, "waited in vain until {what}: {status:#}\n{}", self.bed.logs());
+            assert!(began.elapsed() < 4 * PATIENCE, "waited in vain until {what}: {status:#}\n{}", self.env.logs());
             sleep(Duration::from_millis(250));
         }
     }
@@ -192,7 +193,7 @@ impl Bank {
 
     /// Returns the writer's log from all hosts. Power cuts do not affect this file.
     pub(super) fn log(&self) -> Vec<Value> {
-        let text = fs::read_to_string(self.bed.hosts.path("bank/writes")).unwrap_or_default();
+        let text = fs::read_to_string(self.env.hosts.path("bank/writes")).unwrap_or_default();
         let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
         lines.map(|line| serde_json::from_str(line).unwrap()).collect()
     }
@@ -212,7 +213,7 @@ impl Bank {
                 acknowledged = round;
                 is_new = false;
             } else if line.is_object() {
-                starts.push(Start { acknowledged, found: Found(line) });
+                starts.push(Start { acknowledged, found: StoreRounds(line) });
                 is_new = true;
             }
         }
@@ -221,19 +222,19 @@ impl Bank {
 
     /// Waits until more rounds are acknowledged.
     #[track_caller]
-    pub(super) fn goes_on(&self) {
+    pub(super) fn await_progress(&self) {
         let before = self.log().len();
         let began = Instant::now();
         while self.log().iter().skip(before).filter(|line| line.is_u64()).count() < 5 {
-            assert!(began.elapsed() < 4 * PATIENCE, "nothing is written: {:#}\n{}", self.status(), self.bed.logs());
+            assert!(began.elapsed() < 4 * PATIENCE, "nothing is written: {:#}\n{}", self.status(), self.env.logs());
             sleep(Duration::from_millis(100));
         }
     }
 
     /// Returns the paths through which the test accesses each store's directory on a host.
     pub(super) fn directories(&self, host: usize) -> BTreeMap<String, PathBuf> {
-        let [first, own] = [FIRST, host].map(|host| self.bed.engine(host).path("").display().to_string());
-        let reach = |source: &String| disk::reach(&self.bed, host, source.replace(&first, &own));
+        let [first, own] = [FIRST, host].map(|host| self.env.engine(host).path("").display().to_string());
+        let reach = |source: &String| disk::reach(&self.env, host, source.replace(&first, &own));
         self.sources.iter().map(|(store, source)| (store.clone(), reach(source))).collect()
     }
 
@@ -243,15 +244,15 @@ impl Bank {
 
     /// The copier's own directory on a host.
     pub(super) fn copier(&self, host: usize) -> PathBuf {
-        disk::reach(&self.bed, host, self.bed.hosts.path(&format!("data-{host}/copies/bank")))
+        disk::reach(&self.env, host, self.env.hosts.path(&format!("data-{host}/copies/bank")))
     }
 
     /// Checks the files that a standby has between two copies.
     #[track_caller]
-    pub(super) fn check_standby(&self, host: usize) -> Found {
-        let taken = self.bed.hosts.path("taken");
+    pub(super) fn check_standby(&self, host: usize) -> StoreRounds {
+        let taken = self.env.hosts.path("taken");
         let is_applied = || !self.copier(host).join(JOURNAL).exists();
-        self.bed.eventually("the standby's files stand still", || {
+        self.env.eventually("the standby's files stand still", || {
             let _ = fs::remove_dir_all(&taken);
             fs::create_dir(&taken).unwrap();
             let before = self.stamps(host);
@@ -265,11 +266,11 @@ impl Bank {
 
     /// Starts all stores on the subdirectories of this directory, and runs their integrity checks.
     #[track_caller]
-    pub(super) fn check(&self, directory: &Path) -> Found {
+    pub(super) fn check(&self, directory: &Path) -> StoreRounds {
         let mounts = format!("--volume /usr:/usr:ro --volume {}:/data", directory.display());
-        let said =
-            self.bed.engine(0).run(&format!("docker run --rm --pull never --network none {mounts} bank:1 check"));
-        Found(serde_json::from_str(&said).unwrap())
+        let output =
+            self.env.engine(0).run(&format!("docker run --rm --pull never --network none {mounts} bank:1 check"));
+        StoreRounds(serde_json::from_str(&output).unwrap())
     }
 }
 

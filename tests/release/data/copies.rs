@@ -20,7 +20,7 @@ use postroad_copier::{
 };
 use postroad_test_support::engines::{engine::Setup, node_name};
 
-use super::bank::{Bank, FIRST, Found, SECOND, STORES};
+use super::bank::{Bank, FIRST, SECOND, STORES, StoreRounds};
 
 /// The high pause limit is needed on a busy machine.
 const FLAGS: &str = "--copy-every 1 --max-pause 10";
@@ -41,7 +41,7 @@ fn each_copy_of_five_data_stores_is_intact_and_consistent() {
     let mut checked = 0;
     while checked < rounds() {
         let copy = bank.next_copy()["copy"].take();
-        let round = bank.check_standby(SECOND).whole();
+        let round = bank.check_standby(SECOND).intact_round();
         println!("round {round}: {copy}");
         assert!(round >= last, "round {round} follows {last}");
         // The files may have belonged to a copy that the status did not show yet.
@@ -56,12 +56,12 @@ fn a_move_there_and_back_keeps_every_acknowledged_write() {
     let Some(bank) = Bank::adopt("--max-pause 10") else { return };
     for (from, to) in [(FIRST, SECOND), (SECOND, FIRST)] {
         let starts = bank.starts().len();
-        bank.say(&format!("move bank {}", node_name(to))).done();
-        bank.goes_on();
-        assert_eq!((bank.hosts(), bank.bed.engine(from).running().len()), ((to, from), 0));
+        bank.cli(&format!("move bank {}", node_name(to))).done();
+        bank.await_progress();
+        assert_eq!((bank.hosts(), bank.env.engine(from).running().len()), ((to, from), 0));
         let [start] = &bank.starts()[starts..] else { panic!("it has not started once: {:#?}", bank.starts()) };
-        assert!(start.found.whole() >= start.acknowledged && start.acknowledged > 0, "{start:#?}");
-        assert_eq!(bank.check_standby(from).whole(), start.found.whole(), "the old owner is the standby");
+        assert!(start.found.intact_round() >= start.acknowledged && start.acknowledged > 0, "{start:#?}");
+        assert_eq!(bank.check_standby(from).intact_round(), start.found.intact_round(), "the old owner is the standby");
     }
 }
 
@@ -93,14 +93,14 @@ impl Threads for SlowThreads {
 /// The copier resolves its roots, so it cannot reach them through the host's own mounts.
 fn live_directories(bank: &Bank) -> BTreeMap<String, PathBuf> {
     let outside = |source: &str| match source.strip_prefix("/srv/") {
-        Some(rest) => bank.bed.engine(FIRST).path("srv").join(rest),
+        Some(rest) => bank.env.engine(FIRST).path("srv").join(rest),
         None => source.into(),
     };
     bank.sources.iter().map(|(store, source)| (store.clone(), outside(source))).collect()
 }
 
 /// Copies the live data with the real copier while the programs keep running, and checks the result.
-async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Error> {
+async fn copy_without_freeze(bank: &Bank) -> Result<StoreRounds, postroad_copier::Error> {
     let place = tempfile::tempdir().unwrap();
     let directory = |name: &str| {
         fs::create_dir(place.path().join(name)).unwrap();
@@ -146,7 +146,7 @@ async fn copies_without_a_freeze_fail_the_same_checks() {
             Ok(found) => {
                 println!("{}", found.0);
                 damaged.extend(STORES.into_iter().filter(|store| found.0[store].is_string()));
-                torn += usize::from(found.moment().is_none());
+                torn += usize::from(found.consistent_round().is_none());
             }
             Err(error) => println!("the copier has given up: {error}"),
         }

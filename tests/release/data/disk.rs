@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, process::Command};
 
-use postroad_test_support::engines::{EngineBed, engine::Setup};
+use postroad_test_support::engines::{EngineEnv, engine::Setup};
 
 /// The kernel releases an image only some time after its host has exited, and would remount the dead file system.
 const MOUNT: &str = r#"for disk in node work; do
@@ -25,30 +25,30 @@ pub(super) fn setup() -> Setup {
 }
 
 /// Returns the path through which the test accesses a file on a powered-on host.
-pub(super) fn reach(bed: &EngineBed, host: usize, path: impl Into<PathBuf>) -> PathBuf {
-    bed.engine(host).inside(path.into().to_str().unwrap())
+pub(super) fn reach(env: &EngineEnv, host: usize, path: impl Into<PathBuf>) -> PathBuf {
+    env.engine(host).inside(path.into().to_str().unwrap())
 }
 
 /// Freezes the host first, so that none of its processes sees the disks fail. The host then loses all unsynced writes.
-pub(super) fn cut_power(bed: &mut EngineBed, host: usize) {
-    let engine = bed.engine(host);
+pub(super) fn cut_power(env: &mut EngineEnv, host: usize) {
+    let engine = env.engine(host);
     fs::write(engine.inside("/sys/fs/cgroup/cgroup.freeze"), "1").unwrap();
-    bed.plug(host, false);
-    let disks = ["node", "work"].map(|disk| reach(bed, host, engine.path(disk)));
+    env.plug(host, false);
+    let disks = ["node", "work"].map(|disk| reach(env, host, engine.path(disk)));
     for disk in &disks {
         fs::write(disk.join("unsynced"), "lost").unwrap();
     }
     assert!(Command::new("/usr/bin/python3").args(["-c", SHUT_DOWN]).args(disks).status().unwrap().success());
-    bed.power_off(host);
+    env.power_off(host);
 }
 
 /// Whether the last power cut lost the writes made just before it. A sync in progress may have saved them.
-pub(super) fn has_lost_writes(bed: &EngineBed, host: usize) -> bool {
-    let file = |disk| reach(bed, host, bed.engine(host).path(disk)).join("unsynced");
+pub(super) fn has_lost_writes(env: &EngineEnv, host: usize) -> bool {
+    let file = |disk| reach(env, host, env.engine(host).path(disk)).join("unsynced");
     ["node", "work"].into_iter().all(|disk| fs::read(file(disk)).unwrap_or_default().is_empty())
 }
 
 /// Gives a powered-off host an empty disk for its workloads. Its engine keeps its images and containers.
-pub(super) fn replace(bed: &EngineBed, host: usize) {
-    fs::remove_file(bed.engine(host).path("work.image")).unwrap();
+pub(super) fn replace(env: &EngineEnv, host: usize) {
+    fs::remove_file(env.engine(host).path("work.image")).unwrap();
 }

@@ -53,9 +53,9 @@ fn is_frozen(group: &Path) -> bool {
 fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], begin: impl FnOnce()) -> bool {
     let before = generation(&bank.status()["data"]);
     let starts = bank.starts().len();
-    let groups = bank.bed.engine(owner).inside("/sys/fs/cgroup");
+    let groups = bank.env.engine(owner).inside("/sys/fs/cgroup");
     let [blocks, journal, record] = ["blocks", JOURNAL, "record"].map(|name| bank.copier(standby).join(name));
-    let log = bank.bed.hosts.path("bank/writes");
+    let log = bank.env.hosts.path("bank/writes");
     let written = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
     let holds = |step: Step| match step {
         Step::Receiving => fs::metadata(&blocks).is_ok_and(|file| file.len() > 0) && !journal.exists(),
@@ -77,7 +77,7 @@ fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], be
     let mut looked = Instant::now();
     for step in steps {
         while !holds(*step) {
-            assert!(began.elapsed() < 4 * PATIENCE, "{step:?} does not come: {:#}\n{}", bank.status(), bank.bed.logs());
+            assert!(began.elapsed() < 4 * PATIENCE, "{step:?} does not come: {:#}\n{}", bank.status(), bank.env.logs());
             if looked.elapsed() > Duration::from_secs(5) {
                 if *step != Step::Started && holds(Step::Started) && holds(Step::Committed) {
                     return false;
@@ -115,35 +115,35 @@ fn cut_copies(victim: usize) {
         let step = steps[steps.len() - 1];
         // A copy must survive once it is recorded.
         let is_recorded = matches!(step, Step::Applying | Step::Acknowledged);
-        let round = bank.check_standby(SECOND).whole() + u64::from(is_recorded);
+        let round = bank.check_standby(SECOND).intact_round() + u64::from(is_recorded);
         if step == Step::Acknowledged {
             // The status may not show the checked copy yet.
             bank.next_copy();
         }
         assert!(await_steps(&bank, (FIRST, SECOND), steps, || ()));
-        disk::cut_power(&mut bank.bed, victim);
+        disk::cut_power(&mut bank.env, victim);
         let known = generation(&bank.status()["data"]);
         if victim == SECOND {
-            bank.goes_on();
+            bank.await_progress();
             // With the network disconnected, no later copy can hide the effects of the power cut.
-            bank.bed.engine(SECOND).boot();
-            bank.bed.hosts.start(SECOND);
+            bank.env.engine(SECOND).boot();
+            bank.env.hosts.start(SECOND);
         }
-        let found = bank.check_standby(SECOND).whole();
+        let found = bank.check_standby(SECOND).intact_round();
         println!("{step:?}: the standby had round {round}, and has {found} of {}", bank.acknowledged());
         assert!(found >= round, "{step:?}: the copy has fallen from round {round} to {found}");
         if victim == SECOND {
-            bank.bed.plug(SECOND, true);
+            bank.env.plug(SECOND, true);
         } else {
-            bank.bed.power_on(FIRST);
-            bank.bed.hosts.start(FIRST);
+            bank.env.power_on(FIRST);
+            bank.env.hosts.start(FIRST);
         }
-        has_lost_writes |= disk::has_lost_writes(&bank.bed, victim);
-        bank.goes_on();
+        has_lost_writes |= disk::has_lost_writes(&bank.env, victim);
+        bank.await_progress();
         bank.until("copies go on", |data| generation(data) > known);
         assert_nothing_is_lost(&bank);
     }
-    bank.check_standby(SECOND).whole();
+    bank.check_standby(SECOND).intact_round();
     assert!(has_lost_writes, "no cut has lost an unsynced write");
 }
 
@@ -151,7 +151,7 @@ fn cut_moves(is_owner_cut: bool) {
     let Some(mut bank) = Bank::adopt(FLAGS) else { return };
     bank.next_copy();
     // From now on only moves send anything.
-    bank.say("set bank --copy-every 3600").done();
+    bank.cli("set bank --copy-every 3600").done();
     let cases: [&[Step]; 6] = [
         &[Step::Receiving],
         &[Step::Stopping],
@@ -163,28 +163,28 @@ fn cut_moves(is_owner_cut: bool) {
     for steps in cases {
         let is_ready = |data: &serde_json::Value| data["sending"].is_null() && data["unreachable"][0].is_null();
         let caught = (0..TRIES).find_map(|_| {
-            bank.goes_on();
+            bank.await_progress();
             bank.until("both hosts are idle", is_ready);
             let (owner, standby) = bank.hosts();
             let line = format!("move bank {} --detach", node_name(standby));
             let begin = || {
-                bank.bed.eventually("the move begins", || bank.bed.hosts.say(0, &format!("workload {line}")).exit == 0);
+                bank.env.eventually("the move begins", || bank.env.hosts.cli(0, &format!("workload {line}")).exit == 0);
             };
             await_steps(&bank, (owner, standby), steps, begin).then_some((owner, standby))
         });
         let (owner, standby) = caught.unwrap_or_else(|| panic!("no move was seen at {steps:?}"));
         let victim = if is_owner_cut { owner } else { standby };
-        disk::cut_power(&mut bank.bed, victim);
+        disk::cut_power(&mut bank.env, victim);
         let (now, other) = bank.hosts();
         println!("{steps:?}: {}", bank.status()["data"]["outcome"]);
         if now != victim {
-            bank.goes_on();
+            bank.await_progress();
         }
-        bank.bed.engine(victim).boot();
-        bank.bed.hosts.start(victim);
-        bank.check_standby(other).whole();
-        bank.bed.plug(victim, true);
-        bank.goes_on();
+        bank.env.engine(victim).boot();
+        bank.env.hosts.start(victim);
+        bank.check_standby(other).intact_round();
+        bank.env.plug(victim, true);
+        bank.await_progress();
         assert_nothing_is_lost(&bank);
     }
 }

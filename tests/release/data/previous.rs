@@ -3,9 +3,9 @@
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use postroad_test_support::{
-    data_hosts::{DATA, DataHosts, await_moment},
+    data_hosts::{DATA, DataHosts, await_restore_point},
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Product, Setup},
     },
     releases::{Release, switch},
@@ -18,15 +18,15 @@ const PAR: usize = 2;
 fn copied_by(release: Release) -> Option<DataHosts> {
     let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
     let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
-    let mut bed = EngineBed::with(&vec![setup; 3])?;
-    bed.hosts.programs.fill(release.program());
-    bed.start_fleet();
-    let fleet = DataHosts { bed };
+    let mut env = EngineEnv::with(&vec![setup; 3])?;
+    env.hosts.programs.fill(release.program());
+    env.start_fleet();
+    let fleet = DataHosts { env };
     let program = fleet.program("app", "#!/bin/sh\nexec sleep 600\n");
     fs::write(fleet.create_data(FRA).join("note"), "first").unwrap();
     fs::write(fleet.data(FRA).join("large"), vec![7; 2_000_000]).unwrap();
     let options = "--on fra-1 --on par-1 --max-pause 10";
-    fleet.hosts().say(0, &format!("workload add app --run {program} --data-in {DATA} {options}")).done();
+    fleet.hosts().cli(0, &format!("workload add app --run {program} --data-in {DATA} {options}")).done();
     fleet.hosts().until(0, "workload data app", |data| data["copy"].is_object());
     Some(fleet)
 }
@@ -40,10 +40,10 @@ fn data_moves_to_upgraded_standby_and_back() {
 
 fn assert_data_moves_both_ways(release: Release) {
     let Some(mut fleet) = copied_by(release) else { return };
-    switch(&mut fleet.bed.hosts, PAR, Release::This);
+    switch(&mut fleet.env.hosts, PAR, Release::This);
     for (from, to, name) in [(FRA, PAR, "par-1"), (PAR, FRA, "fra-1")] {
         fs::write(fleet.data(from).join("note"), name).unwrap();
-        fleet.hosts().say(0, &format!("workload move app {name}")).done();
+        fleet.hosts().cli(0, &format!("workload move app {name}")).done();
         assert_eq!(fs::read_to_string(fleet.data(to).join("note")).unwrap(), name);
     }
 }
@@ -61,18 +61,18 @@ fn assert_copy_is_continued(release: Release) {
     let stamp = || fs::metadata(&large).map(|file| (file.ino(), file.ctime(), file.ctime_nsec())).unwrap();
     let stored = stamp();
     for host in [PAR, FRA, 0] {
-        switch(&mut fleet.bed.hosts, host, Release::This);
+        switch(&mut fleet.env.hosts, host, Release::This);
     }
     fleet.hosts().until(0, "node raise-level --yes", |_| true);
-    await_moment(fleet.hosts(), "app", "newest-copy");
+    await_restore_point(fleet.hosts(), "app", "newest-copy");
 
     fs::write(fleet.data(FRA).join("note"), "second").unwrap();
-    fleet.hosts().say(0, "workload set app --copy-every 2").done();
+    fleet.hosts().cli(0, "workload set app --copy-every 2").done();
     let note = |host| fs::read_to_string(fleet.data(host).join("note")).unwrap();
-    fleet.bed.eventually("the standby has the change", || note(PAR) == "second");
+    fleet.env.eventually("the standby has the change", || note(PAR) == "second");
     assert_eq!(stamp(), stored, "the standby has written a file that it had already");
 
-    let earlier = await_moment(fleet.hosts(), "app", "earlier-copy");
-    fleet.hosts().say(0, &format!("workload restore app --at {earlier} --yes")).done();
+    let earlier = await_restore_point(fleet.hosts(), "app", "earlier-copy");
+    fleet.hosts().cli(0, &format!("workload restore app --at {earlier} --yes")).done();
     assert_eq!(note(FRA), "first");
 }

@@ -21,29 +21,29 @@ fn names(list: &Value, host: usize) -> bool {
 
 /// Promotes the standby of an owner that is off or lost. The writer must start on exactly the standby's copy.
 fn promote(bank: &Bank, standby: usize) {
-    let copied = bank.check_standby(standby).whole();
+    let copied = bank.check_standby(standby).intact_round();
     let starts = bank.starts().len();
-    bank.say("promote bank").failed(3, "NOT_CONFIRMED");
-    bank.say("promote bank --yes").done();
-    bank.goes_on();
-    assert_eq!((bank.hosts().0, bank.starts()[starts].found.whole()), (standby, copied));
+    bank.cli("promote bank").failed(3, "NOT_CONFIRMED");
+    bank.cli("promote bank --yes").done();
+    bank.await_progress();
+    assert_eq!((bank.hosts().0, bank.starts()[starts].found.intact_round()), (standby, copied));
 }
 
 fn cut(bank: &mut Bank, owner: usize) {
-    disk::cut_power(&mut bank.bed, owner);
+    disk::cut_power(&mut bank.env, owner);
     bank.until("the owner is missed", |data| names(&data["unreachable"], owner));
 }
 
-fn bring_back(bank: &mut Bank, host: usize) {
-    bank.bed.power_on(host);
-    bank.bed.hosts.start(host);
+fn restart_host(bank: &mut Bank, host: usize) {
+    bank.env.power_on(host);
+    bank.env.hosts.start(host);
     bank.until("it is back", |data| !names(&data["unreachable"], host));
 }
 
 #[track_caller]
 fn stays_stopped(bank: &Bank, host: usize) {
     for _ in 0..WATCHED.as_secs() * 4 {
-        assert_eq!(bank.bed.engine(host).running(), [""; 0]);
+        assert_eq!(bank.env.engine(host).running(), [""; 0]);
         sleep(Duration::from_millis(250));
     }
 }
@@ -51,9 +51,9 @@ fn stays_stopped(bank: &Bank, host: usize) {
 /// After a discard, the host becomes the standby and receives a full copy.
 fn discard(bank: &Bank, host: usize) {
     let round = bank.acknowledged();
-    bank.say(&format!("data bank --discard {} --yes", node_name(host))).done();
+    bank.cli(&format!("data bank --discard {} --yes", node_name(host))).done();
     bank.until("it has a copy", |data| data["standby"] == node_name(host) && generation(data).is_some());
-    assert!(bank.check_standby(host).whole() >= round);
+    assert!(bank.check_standby(host).intact_round() >= round);
 }
 
 #[test]
@@ -65,59 +65,59 @@ fn replaced_owner_never_restarts_with_or_without_its_data() {
         status["voters"][0].is_object() && status["reason"].is_null()
     });
     bank.next_copy();
-    bank.goes_on();
+    bank.await_progress();
     cut(&mut bank, FIRST);
     promote(&bank, SECOND);
 
     // At first, the old owner cannot learn that it was replaced.
-    bank.bed.engine(FIRST).boot();
+    bank.env.engine(FIRST).boot();
     let stamps = bank.stamps(FIRST);
-    bank.bed.hosts.start(FIRST);
+    bank.env.hosts.start(FIRST);
     stays_stopped(&bank, FIRST);
-    bank.bed.plug(FIRST, true);
+    bank.env.plug(FIRST, true);
     bank.until("it is back", |data| !names(&data["unreachable"], FIRST));
     stays_stopped(&bank, FIRST);
     assert!(stamps.contains("PG_VERSION") && bank.stamps(FIRST) == stamps, "its data was touched");
     assert!(names(&bank.status()["data"]["replaced"], FIRST));
-    assert_eq!(bank.say("move bank fra-1").exit, 3);
+    assert_eq!(bank.cli("move bank fra-1").exit, 3);
     discard(&bank, FIRST);
 
     cut(&mut bank, SECOND);
     promote(&bank, FIRST);
-    disk::replace(&bank.bed, SECOND);
-    bring_back(&mut bank, SECOND);
+    disk::replace(&bank.env, SECOND);
+    restart_host(&mut bank, SECOND);
     stays_stopped(&bank, SECOND);
-    bank.goes_on();
+    bank.await_progress();
     discard(&bank, SECOND);
 }
 
 #[test]
 fn an_owner_that_returns_empty_neither_starts_nor_overwrites_the_standby() {
     let Some(mut bank) = Bank::adopt(FLAGS) else { return };
-    bank.say("restart bank").done();
+    bank.cli("restart bank").done();
     bank.next_copy();
     cut(&mut bank, FIRST);
-    let copied = bank.check_standby(SECOND).whole();
+    let copied = bank.check_standby(SECOND).intact_round();
     let stamps = bank.stamps(SECOND);
     let starts = bank.starts().len();
-    disk::replace(&bank.bed, FIRST);
-    bring_back(&mut bank, FIRST);
+    disk::replace(&bank.env, FIRST);
+    restart_host(&mut bank, FIRST);
     let is_lost = |data: &Value| data["troubles"].as_array().unwrap().iter().any(|problem| problem["kind"] == "lost");
     bank.until("the data is known to be lost", is_lost);
     stays_stopped(&bank, FIRST);
 
     // Someone recreates the directories, and the node has also lost its record of the data.
-    bank.bed.hosts.signal(FIRST, rustix::process::Signal::TERM);
+    bank.env.hosts.signal(FIRST, rustix::process::Signal::TERM);
     fs::remove_dir_all(bank.copier(FIRST)).unwrap();
     for directory in bank.directories(FIRST).values() {
         fs::create_dir_all(directory).unwrap();
     }
-    bank.bed.engine(FIRST).restart();
-    bank.bed.hosts.start(FIRST);
+    bank.env.engine(FIRST).restart();
+    bank.env.hosts.start(FIRST);
     stays_stopped(&bank, FIRST);
     bank.until("the data is known to be lost", is_lost);
     assert_eq!((bank.stamps(SECOND), bank.starts().len()), (stamps, starts));
 
     promote(&bank, SECOND);
-    assert_eq!(bank.starts()[starts].found.whole(), copied);
+    assert_eq!(bank.starts()[starts].found.intact_round(), copied);
 }

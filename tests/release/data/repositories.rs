@@ -31,13 +31,13 @@ impl Site {
         let program = programs::find(&[restic])?.remove(0);
         let fleet = DataHosts::start_with(1)?;
         let storage = Storage::directory(fleet.hosts())?;
-        fleet.bed.engine(0).install("restic", &format!("#!/bin/sh\nexec {} \"$@\"\n", program.display()));
+        fleet.env.engine(0).install("restic", &format!("#!/bin/sh\nexec {} \"$@\"\n", program.display()));
         fleet.create_data(0);
         let site = Self { fleet, storage };
         site.write_new_data();
         let run = site.fleet.program("app", APP);
-        site.hosts().say(0, &format!("workload add app --run {run} --data-in {DATA} --on ams-1")).done();
-        site.hosts().say(0, &site.storage.set_line()).done();
+        site.hosts().cli(0, &format!("workload add app --run {run} --data-in {DATA} --on ams-1")).done();
+        site.hosts().cli(0, &site.storage.set_line()).done();
         Some(site)
     }
 
@@ -46,7 +46,7 @@ impl Site {
     }
 
     fn run(&self, script: &str) -> String {
-        self.fleet.bed.engine(0).run(script)
+        self.fleet.env.engine(0).run(script)
     }
 
     fn write_new_data(&self) {
@@ -61,7 +61,7 @@ impl Site {
 
     #[track_caller]
     fn failed_backup(&self, command: &str) -> Value {
-        let mut failed = self.hosts().say(0, command);
+        let mut failed = self.hosts().cli(0, command);
         assert_eq!(failed.exit, 1, "{}", failed.text);
         failed.json["data"]["workloads"]["app"].take()
     }
@@ -74,7 +74,7 @@ impl Site {
     #[track_caller]
     fn assert_healthy_and_restorable(&self) {
         self.hosts().until(0, "status", |status| problem(status, "BACKUP_CHECK_FAILED").is_none());
-        self.hosts().say(0, "workload restore app --at latest --to /srv/restored").done();
+        self.hosts().cli(0, "workload restore app --at latest --to /srv/restored").done();
         self.run("cmp /srv/data/ledger /srv/restored/srv/data/ledger");
     }
 }
@@ -88,7 +88,7 @@ fn a_lost_pack_raises_an_alert_and_the_next_backup_uploads_its_data_again() {
         assert_eq!(backup["damage"]["incomplete"].as_array().unwrap().len(), 2, "{restic}: {backup}");
         let alert = site.await_alert("BACKUP_CHECK_FAILED");
         assert!(alert["hint"].as_str().unwrap().ends_with("postroad backups run app"), "{alert}");
-        assert!(site.hosts().say(0, "backups run app").done()["workloads"]["app"]["verified"].is_u64());
+        assert!(site.hosts().cli(0, "backups run app").done()["workloads"]["app"]["verified"].is_u64());
         site.assert_healthy_and_restorable();
     }
 }
@@ -103,14 +103,14 @@ fn the_next_backup_of_a_standby_uploads_the_unchanged_files_of_a_lost_pack_again
     site.write_new_data();
     let run = site.fleet.program("app", APP);
     let options = "--on ams-1 --on fra-1 --max-pause 10";
-    site.hosts().say(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
+    site.hosts().cli(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
     site.hosts().until(0, "workload data app", |data| data["copy"].is_object());
-    let page = site.hosts().say(0, &site.storage.set_line()).done();
+    let page = site.hosts().cli(0, &site.storage.set_line()).done();
     assert_eq!(page["workloads"]["app"]["last"]["node"], "fra-1");
 
     fs::remove_file(site.largest_pack()).unwrap();
     site.failed_backup("backups run app");
-    site.hosts().say(0, "backups run app").done();
+    site.hosts().cli(0, "backups run app").done();
     site.assert_healthy_and_restorable();
 }
 
@@ -123,14 +123,14 @@ fn a_repair_deletes_only_the_backups_whose_data_is_gone_for_good() {
     site.failed_backup("backups run app");
     let backup = site.failed_backup("backups run app");
     assert!(backup["failure"].is_null(), "{backup}");
-    let list = site.hosts().say(0, "workload restore app").done();
+    let list = site.hosts().cli(0, "workload restore app").done();
     assert!(list["moments"][0]["is_damaged"].is_null() && list["moments"][2]["is_damaged"] == true, "{list}");
 
-    site.hosts().say(0, "backups repair app").failed(3, "NOT_CONFIRMED");
-    let repair = site.hosts().say(0, "backups repair app --yes").done();
+    site.hosts().cli(0, "backups repair app").failed(3, "NOT_CONFIRMED");
+    let repair = site.hosts().cli(0, "backups repair app --yes").done();
     let deleted = list["moments"][2]["id"].as_str().unwrap();
     assert!(repair["workloads"]["app"]["last"]["warning"].to_string().contains(deleted), "{repair}");
-    assert_eq!(site.hosts().say(0, "workload restore app").done()["moments"].as_array().unwrap().len(), 3);
+    assert_eq!(site.hosts().cli(0, "workload restore app").done()["moments"].as_array().unwrap().len(), 3);
     site.assert_healthy_and_restorable();
 }
 
@@ -139,7 +139,7 @@ fn a_restore_that_needs_a_lost_pack_recommends_an_older_backup_and_a_repair() {
     for restic in ["restic", "restic-newest"] {
         let Some(site) = Site::start(restic) else { return };
         fs::remove_file(site.largest_pack()).unwrap();
-        let restore = site.hosts().say(0, "workload restore app --at latest --to /srv/restored");
+        let restore = site.hosts().cli(0, "workload restore app --at latest --to /srv/restored");
         let advice = ["older backup", "postroad backups repair app"];
         assert!(advice.iter().all(|words| restore.text.contains(words)), "{restic}: {}", restore.text);
     }
@@ -149,20 +149,20 @@ fn a_restore_that_needs_a_lost_pack_recommends_an_older_backup_and_a_repair() {
 fn a_corrupt_pack_is_found_by_reading_it() {
     for restic in ["restic", "restic-newest"] {
         let Some(site) = Site::start(restic) else { return };
-        site.hosts().say(0, &format!("{} --verify-days 1", site.storage.set_line())).done();
+        site.hosts().cli(0, &format!("{} --verify-days 1", site.storage.set_line())).done();
         let pack = site.largest_pack();
         fs::set_permissions(&pack, fs::Permissions::from_mode(0o600)).unwrap();
         fs::File::options().write(true).open(&pack).unwrap().write_all_at(b"bit rot", 1_000).unwrap();
         let backup = site.failed_backup("backups run app");
         assert_eq!(backup["damage"]["is_located"], false, "{restic}: {backup}");
 
-        let repair = site.hosts().say(0, "backups repair app --yes");
+        let repair = site.hosts().cli(0, "backups repair app --yes");
         if repair.exit != 0 {
             // restic before 0.17 cannot salvage a pack file, so the operator removes it.
             let name = pack.file_name().unwrap().to_str().unwrap();
             assert!(restic == "restic" && repair.text.contains(name), "{}", repair.text);
             fs::remove_file(&pack).unwrap();
-            site.hosts().say(0, "backups repair app --yes").done();
+            site.hosts().cli(0, "backups repair app --yes").done();
         }
         site.assert_healthy_and_restorable();
     }
@@ -174,7 +174,7 @@ fn backups_that_were_deleted_from_outside_are_not_reported() {
     for workload in [Some("app"), None] {
         assert!(site.storage.restic(workload).args(["forget", "--prune", "latest"]).output().unwrap().status.success());
     }
-    let list = site.hosts().say(0, "backups");
+    let list = site.hosts().cli(0, "backups");
     assert!(list.text.contains("no longer in its repository"), "{}", list.text);
     let page = list.done();
     assert!(page["workloads"]["app"]["last"].is_null() && page["cluster"]["last"].is_null(), "{page}");
@@ -184,13 +184,13 @@ fn backups_that_were_deleted_from_outside_are_not_reported() {
 fn a_backup_of_a_bare_mount_point_raises_an_alert_and_holds_the_last_full_one() {
     let Some(site) = Site::start("restic") else { return };
     site.run("mv /srv/data /srv/disk; mkdir /srv/data");
-    site.hosts().say(0, "backups run app").done();
+    site.hosts().cli(0, "backups run app").done();
     let alert = site.await_alert("WORKLOAD_DATA_DELETED");
-    let list = site.hosts().say(0, "workload restore app").done();
+    let list = site.hosts().cli(0, "workload restore app").done();
     assert!(list["moments"][0]["bytes"] == 0 && list["moments"][1]["bytes"] == 2_000_000, "{list}");
     assert!(alert["hint"].as_str().unwrap().ends_with(list["moments"][1]["id"].as_str().unwrap()), "{alert}");
 
-    let released = site.hosts().say(0, "workload data app --release --yes").done();
+    let released = site.hosts().cli(0, "workload data app --release --yes").done();
     assert_eq!(released["released"][0], list["moments"][1]["id"]);
     site.hosts().until(0, "status", |status| problem(status, "WORKLOAD_DATA_DELETED").is_none());
 }
@@ -211,11 +211,11 @@ fn the_snapshots_of_another_cluster_are_neither_expired_nor_the_latest() {
         add_snapshot(own, &["--time", time]);
         add_snapshot("cluster:rehearsal-0", &["--time", time]);
     }
-    let page = site.hosts().say(0, "backups run app").done();
+    let page = site.hosts().cli(0, "backups run app").done();
     assert!(page["workloads"]["app"]["last"]["warning"].is_null(), "{page}");
     add_snapshot("cluster:rehearsal-0", &[]);
 
-    let list = site.hosts().say(0, "workload restore app").done();
+    let list = site.hosts().cli(0, "workload restore app").done();
     let (foreign, own): (Vec<_>, Vec<_>) =
         list["moments"].as_array().unwrap().iter().partition(|moment| moment["is_foreign"] == true);
     assert_eq!([foreign.len(), own.len()], [4, 4], "{list}");
@@ -230,20 +230,20 @@ fn an_upload_to_a_frozen_server_is_aborted_and_copies_continue() {
     let ledger = fleet.create_data(1).join("ledger");
     fs::write(&ledger, "first").unwrap();
     let options = "--on fra-1 --on par-1 --copy-every 2 --max-pause 10";
-    hosts.say(0, &format!("workload add app --run {} --data-in {DATA} {options}", fleet.program("app", APP))).done();
-    hosts.say(0, &storage.set_line()).done();
+    hosts.cli(0, &format!("workload add app --run {} --data-in {DATA} {options}", fleet.program("app", APP))).done();
+    hosts.cli(0, &storage.set_line()).done();
 
     // The upload is slow enough to still be in progress when the server freezes.
     let restic = programs::find(&["restic"]).unwrap().remove(0);
-    let standby = fleet.bed.engine(2);
+    let standby = fleet.env.engine(2);
     let slow = format!(
         "#!/bin/sh\nif [ $1 = backup ]; then touch /srv/uploading; fi\nexec {} --limit-upload 500 \"$@\"\n",
         restic.display()
     );
     standby.install("restic", &slow);
-    fleet.bed.engine(1).run("head -c 20000000 /dev/urandom >/srv/data/large");
-    hosts.say(0, "backups run app --no-wait").done();
-    fleet.bed.eventually("the upload starts", || standby.path("srv/uploading").exists());
+    fleet.env.engine(1).run("head -c 20000000 /dev/urandom >/srv/data/large");
+    hosts.cli(0, "backups run app --no-wait").done();
+    fleet.env.eventually("the upload starts", || standby.path("srv/uploading").exists());
     sleep(Duration::from_secs(5));
     let server = Pid::from_raw(storage.server.as_ref().unwrap().pid().try_into().unwrap()).unwrap();
     kill_process(server, Signal::STOP).unwrap();
@@ -263,6 +263,6 @@ fn an_upload_to_a_frozen_server_is_aborted_and_copies_continue() {
 fn a_restore_to_a_directory_writes_the_data_that_the_workload_no_longer_has() {
     let Some(site) = Site::start("restic") else { return };
     site.run("mkdir /srv/renamed");
-    site.hosts().say(0, "workload set app --no-data-in /srv/data --data-in /srv/renamed --detach").done();
+    site.hosts().cli(0, "workload set app --no-data-in /srv/data --data-in /srv/renamed --detach").done();
     site.assert_healthy_and_restorable();
 }

@@ -9,9 +9,9 @@ use std::{
 };
 
 use postroad_test_support::{
-    data_hosts::await_moment,
+    data_hosts::await_restore_point,
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Product, Setup},
     },
     hosts::PATIENCE,
@@ -50,33 +50,33 @@ enum Step {
 }
 
 struct Owner {
-    bed: EngineBed,
+    env: EngineEnv,
 }
 
 impl Owner {
     fn start() -> Option<Self> {
         programs::find(&["losetup", "mkfs.ext4"])?;
         let setup = Setup { product: Product::None, ..disk::setup() };
-        let mut bed = EngineBed::with(&[Setup { at_boot: None, ..setup.clone() }, setup.clone(), setup])?;
-        bed.start_fleet();
-        let notes = bed.hosts.path("notes");
+        let mut env = EngineEnv::with(&[Setup { at_boot: None, ..setup.clone() }, setup.clone(), setup])?;
+        env.start_fleet();
+        let notes = env.hosts.path("notes");
         fs::create_dir(&notes).unwrap();
         let script = notes.join("app");
         fs::write(&script, APP.replace("NOTES", notes.to_str().unwrap())).unwrap();
-        let engine = bed.engine(OWNER);
+        let engine = env.engine(OWNER);
         engine.run(&format!("chmod 755 {}; mkdir /srv/data", script.display()));
         engine.run(&format!("head -c 10000000 /dev/urandom >/srv/data/same; {FILL}"));
         let options = "--on fra-1 --on par-1 --failover fast --max-pause 10";
-        bed.hosts.say(0, &format!("workload add app --run {} --data-in /srv/data {options}", script.display())).done();
-        Some(Self { bed })
+        env.hosts.cli(0, &format!("workload add app --run {} --data-in /srv/data {options}", script.display())).done();
+        Some(Self { env })
     }
 
     fn sums(&self) -> String {
-        self.bed.engine(OWNER).run("echo $(cksum /srv/data/*)")
+        self.env.engine(OWNER).run("echo $(cksum /srv/data/*)")
     }
 
     fn note(&self, name: &str) -> PathBuf {
-        self.bed.hosts.path("notes").join(name)
+        self.env.hosts.path("notes").join(name)
     }
 
     fn starts(&self) -> Vec<String> {
@@ -85,12 +85,12 @@ impl Owner {
 
     #[track_caller]
     fn await_start_on(&self, sums: &str) {
-        self.bed
+        self.env
             .eventually("the workload starts on those files", || self.starts().last().is_some_and(|last| last == sums));
     }
 
     fn vault_bytes(&self) -> u64 {
-        let copier = disk::reach(&self.bed, OWNER, self.bed.hosts.path("data-1/copies/app"));
+        let copier = disk::reach(&self.env, OWNER, self.env.hosts.path("data-1/copies/app"));
         let entries = fs::read_dir(copier).unwrap().flatten();
         let packs = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("earlier-blocks-"));
         packs.filter_map(|pack| pack.metadata().ok()).map(|pack| pack.len()).sum()
@@ -98,7 +98,7 @@ impl Owner {
 
     fn first_bytes(&self, name: &str) -> [u8; 16] {
         let mut bytes = [0; 16];
-        File::open(disk::reach(&self.bed, OWNER, "/srv/data").join(name)).unwrap().read_exact(&mut bytes).unwrap();
+        File::open(disk::reach(&self.env, OWNER, "/srv/data").join(name)).unwrap().read_exact(&mut bytes).unwrap();
         bytes
     }
 
@@ -109,7 +109,7 @@ impl Owner {
         let starts = self.starts().len();
         let _ = fs::remove_file(self.note("stopping"));
         let has_come = || match step {
-            Step::Opening => self.bed.hosts.say(0, "workload show app").json["data"]["status"]["restore"].is_object(),
+            Step::Opening => self.env.hosts.cli(0, "workload show app").json["data"]["status"]["restore"].is_object(),
             Step::Copying => self.vault_bytes() > 0,
             Step::Fetching => self.vault_bytes() > BEYOND_PRESENT_BYTES,
             Step::Verified => self.note("stopping").exists(),
@@ -120,7 +120,7 @@ impl Owner {
         let begun = begin();
         let began = Instant::now();
         while !has_come() {
-            assert!(began.elapsed() < 2 * PATIENCE, "{step:?} does not come\n{}", self.bed.logs());
+            assert!(began.elapsed() < 2 * PATIENCE, "{step:?} does not come\n{}", self.env.logs());
             sleep(Duration::from_millis(1));
         }
         begun
@@ -133,8 +133,8 @@ fn restore_completes_and_can_be_undone_after_power_loss_at_any_step() {
     let earlier = owner.sums();
     owner.await_start_on(&earlier);
     // The first copy keeps its ID when it becomes an earlier copy.
-    let moment = await_moment(&owner.bed.hosts, "app", "newest-copy");
-    owner.bed.engine(OWNER).run(FILL);
+    let moment = await_restore_point(&owner.env.hosts, "app", "newest-copy");
+    owner.env.engine(OWNER).run(FILL);
     let later = owner.sums();
 
     for step in [
@@ -148,25 +148,25 @@ fn restore_completes_and_can_be_undone_after_power_loss_at_any_step() {
     ] {
         println!("{step:?}");
         let line = format!("workload restore app --at {moment} --yes");
-        let restoring = owner.await_step(step, || owner.bed.hosts.begin(0, &line));
-        disk::cut_power(&mut owner.bed, OWNER);
-        owner.bed.power_on(OWNER);
-        owner.bed.hosts.start(OWNER);
-        let said = restoring.end();
-        let status = owner.bed.hosts.until(0, "workload data app", |data| data["restore"].is_null());
-        assert!(status["last_restore"]["failure"].is_null(), "{step:?}: {status:#}\n{}", said.text);
+        let restoring = owner.await_step(step, || owner.env.hosts.begin(0, &line));
+        disk::cut_power(&mut owner.env, OWNER);
+        owner.env.power_on(OWNER);
+        owner.env.hosts.start(OWNER);
+        let output = restoring.end();
+        let status = owner.env.hosts.until(0, "workload data app", |data| data["restore"].is_null());
+        assert!(status["last_restore"]["failure"].is_null(), "{step:?}: {status:#}\n{}", output.text);
         assert_eq!(owner.sums(), earlier, "{step:?}");
         owner.await_start_on(&earlier);
 
-        let hosts = &owner.bed.hosts;
-        await_moment(hosts, "app", "before-restore");
-        hosts.say(0, "workload restore app --undo --yes").done();
+        let hosts = &owner.env.hosts;
+        await_restore_point(hosts, "app", "before-restore");
+        hosts.cli(0, "workload restore app --undo --yes").done();
         assert_eq!(owner.sums(), later, "{step:?}");
         owner.await_start_on(&later);
         let starts = owner.starts();
         assert!(starts.iter().all(|sums| *sums == earlier || *sums == later), "{step:?}: it ran on a mix: {starts:#?}");
 
-        hosts.say(0, "workload data app --release --yes").done();
-        owner.bed.eventually("the held copies are deleted", || owner.vault_bytes() == 0);
+        hosts.cli(0, "workload data app --release --yes").done();
+        owner.env.eventually("the held copies are deleted", || owner.vault_bytes() == 0);
     }
 }

@@ -4,9 +4,9 @@ use std::{fs, ops::RangeInclusive, process::Command};
 
 use postroad_test_support::{
     backups::Storage,
-    data_hosts::await_moment,
+    data_hosts::await_restore_point,
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Setup, compose_tool},
     },
     programs,
@@ -33,7 +33,7 @@ volumes: { postgres: }
 const TURNOVER: usize = 25;
 
 struct Shop {
-    bed: EngineBed,
+    env: EngineEnv,
 }
 
 impl Shop {
@@ -47,29 +47,29 @@ impl Shop {
             return None;
         }
         let setup = Setup { at_boot: Some("mkdir -p srv; mount --bind srv /srv"), ..Setup::default() };
-        let mut bed = EngineBed::with(&vec![setup; 3])?;
-        bed.each(|engine| engine.install("restic", &format!("#!/bin/sh\nexec {} \"$@\"\n", restic.display())));
-        bed.start_fleet();
-        bed.load(&image().renamed("shop:1").layer(&[("/shop.py", include_str!("shop.py"))]));
-        let log = bed.hosts.path("shop");
-        let file = bed.hosts.path("compose.yaml");
+        let mut env = EngineEnv::with(&vec![setup; 3])?;
+        env.each(|engine| engine.install("restic", &format!("#!/bin/sh\nexec {} \"$@\"\n", restic.display())));
+        env.start_fleet();
+        env.load(&image().renamed("shop:1").layer(&[("/shop.py", include_str!("shop.py"))]));
+        let log = env.hosts.path("shop");
+        let file = env.hosts.path("compose.yaml");
         fs::create_dir(&log).unwrap();
         fs::write(&file, PROJECT.replace("LOG", log.to_str().unwrap())).unwrap();
-        bed.engine(FIRST).run(&format!("docker-compose --file {} up --detach --pull never", file.display()));
-        Some(Self { bed })
+        env.engine(FIRST).run(&format!("docker-compose --file {} up --detach --pull never", file.display()));
+        Some(Self { env })
     }
 
     #[track_caller]
-    fn say(&self, line: &str) -> Value {
-        let mut said = self.bed.hosts.say(0, line);
-        if said.exit != 0 {
-            said.text += &self.bed.logs();
+    fn cli(&self, line: &str) -> Value {
+        let mut output = self.env.hosts.cli(0, line);
+        if output.exit != 0 {
+            output.text += &self.env.logs();
         }
-        said.done()
+        output.done()
     }
 
     fn log(&self) -> Vec<Value> {
-        let text = fs::read_to_string(self.bed.hosts.path("shop/orders")).unwrap_or_default();
+        let text = fs::read_to_string(self.env.hosts.path("shop/orders")).unwrap_or_default();
         let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
         lines.map(|line| serde_json::from_str(line).unwrap()).collect()
     }
@@ -79,28 +79,28 @@ impl Shop {
     }
 
     #[track_caller]
-    fn await_turnover(&self) {
+    fn await_log_growth(&self) {
         let before = self.log().len();
-        self.bed.eventually("orders are added", || self.log().len() > before + TURNOVER);
+        self.env.eventually("orders are added", || self.log().len() > before + TURNOVER);
     }
 
     /// Drops the table, waits until the standby has that change, and restores a restore point whose newest order is in
     /// the range `newest`.
     #[track_caller]
     fn drop_table_and_restore(&self, moment: &str, newest: RangeInclusive<u64>) {
-        self.await_turnover();
+        self.await_log_growth();
         // An engine cannot run a command in an original while it is paused.
         let line = "workload exec shop --service web -- python3 /shop.py drop";
-        self.bed.hosts.until(0, line, |ended| ended["exit_code"] == 0);
+        self.env.hosts.until(0, line, |ended| ended["exit_code"] == 0);
         // The first of these copies may have started before the drop.
         for _ in 0..2 {
-            let before = generation(&self.say("workload data shop"));
-            self.bed.hosts.until(0, "workload data shop", |data| generation(data) > before);
+            let before = generation(&self.cli("workload data shop"));
+            self.env.hosts.until(0, "workload data shop", |data| generation(data) > before);
         }
 
         let lines = self.log().len();
-        self.say(&format!("workload restore shop --at {moment} --yes"));
-        self.await_turnover();
+        self.cli(&format!("workload restore shop --at {moment} --yes"));
+        self.await_log_growth();
         let found = self.log().swap_remove(lines);
         assert_eq!(found["lacking"], json!([]), "rows lack their uploads: {found}");
         assert!(newest.contains(&found["newest"].as_u64().unwrap()), "{found} is not of the orders {newest:?}");
@@ -110,19 +110,19 @@ impl Shop {
 #[test]
 fn restore_after_dropped_table_keeps_rows_and_uploads_consistent() {
     let Some(shop) = Shop::start() else { return };
-    let hosts = &shop.bed.hosts;
+    let hosts = &shop.env.hosts;
     let Some(storage) = Storage::bucket(hosts) else { return };
-    shop.await_turnover();
+    shop.await_log_growth();
 
     // An order may be stored but not logged yet, so each range includes one more order.
     let before = shop.newest_order();
     let flags = format!("--mount {}=host --copy-every 3 --max-pause 10", hosts.path("shop").display());
-    shop.say(&format!("workload adopt shop --on fra-1 --on par-1 {flags} --prove-after 1 --yes"));
-    let copy = await_moment(hosts, "shop", "earlier-copy");
+    shop.cli(&format!("workload adopt shop --on fra-1 --on par-1 {flags} --prove-after 1 --yes"));
+    let copy = await_restore_point(hosts, "shop", "earlier-copy");
     shop.drop_table_and_restore(&copy, before..=shop.newest_order() + 1);
 
     let before = shop.newest_order();
-    let last = shop.say(&storage.set_line())["workloads"]["shop"]["last"].take();
+    let last = shop.cli(&storage.set_line())["workloads"]["shop"]["last"].take();
     assert!(last["node"] == "par-1" && last["warning"].is_null(), "{last}");
     shop.drop_table_and_restore(last["snapshot"].as_str().unwrap(), before..=shop.newest_order() + 1);
 }

@@ -22,7 +22,7 @@ use postroad_cluster::{
 use postroad_core::time::MonotonicTime;
 use postroad_test_support::{
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Cgroups, Product, Setup},
         image::Image,
     },
@@ -40,10 +40,10 @@ const IDLE: &str = "while :; do sleep 600 & wait $!; done";
 
 const STOPPED: ReplicaEnd = ReplicaEnd { cause: Cause::Kept, failure: None, kill: None };
 
-fn bed(product: Product) -> Option<EngineBed> {
-    let bed = EngineBed::with(&[Setup { product, ..Setup::default() }])?;
-    bed.load(&Image::busybox(IMAGE));
-    Some(bed)
+fn new_env(product: Product) -> Option<EngineEnv> {
+    let env = EngineEnv::with(&[Setup { product, ..Setup::default() }])?;
+    env.load(&Image::busybox(IMAGE));
+    Some(env)
 }
 
 fn signal(process: &FirstProcess, signal: Signal) {
@@ -52,26 +52,26 @@ fn signal(process: &FirstProcess, signal: Signal) {
 
 #[test]
 fn containers_are_fenced_while_docker_hangs() {
-    let Some(bed) = bed(Product::Docker) else { return };
-    a_stop_closes_the_gate_and_then_signals_and_kills(&bed);
-    a_queued_start_runs_nothing(&bed);
-    containers_end_with_their_keeper(&bed);
-    the_next_node_kills_what_is_not_tied(&bed);
-    a_tied_program_behaves_as_usual(&bed);
-    a_crash_ends_a_tied_program(&bed);
-    nothing_runs_after_a_proof_in_the_middle_of_a_start(&bed);
+    let Some(env) = new_env(Product::Docker) else { return };
+    a_stop_closes_the_gate_and_then_signals_and_kills(&env);
+    a_queued_start_runs_nothing(&env);
+    containers_end_with_their_keeper(&env);
+    the_next_node_kills_what_is_not_tied(&env);
+    a_tied_program_behaves_as_usual(&env);
+    a_crash_ends_a_tied_program(&env);
+    nothing_runs_after_a_proof_in_the_middle_of_a_start(&env);
 }
 
 #[test]
 fn containers_are_fenced_while_podman_hangs() {
-    let Some(bed) = bed(Product::Podman) else { return };
-    a_stop_closes_the_gate_and_then_signals_and_kills(&bed);
-    a_queued_start_runs_nothing(&bed);
-    containers_end_with_their_keeper(&bed);
+    let Some(env) = new_env(Product::Podman) else { return };
+    a_stop_closes_the_gate_and_then_signals_and_kills(&env);
+    a_queued_start_runs_nothing(&env);
+    containers_end_with_their_keeper(&env);
 }
 
-fn a_stop_closes_the_gate_and_then_signals_and_kills(bed: &EngineBed) {
-    let node = Node::start(bed.engine(0));
+fn a_stop_closes_the_gate_and_then_signals_and_kills(env: &EngineEnv) {
+    let node = Node::start(env.engine(0));
     let keeper = node.open(&gated());
     let gate = keeper.gate().unwrap();
     let is_open = || node.engine.try_run(&format!("test -d {}", gate.directory)).is_ok();
@@ -88,12 +88,12 @@ fn a_stop_closes_the_gate_and_then_signals_and_kills(bed: &EngineBed) {
     assert!(node.wait(keeper.hold(outsider.clone())).unwrap_err().contains("outside the replica's v2 cgroup"));
     assert!(node.wait(keeper.detach()).unwrap_err().contains("only an original"));
     assert_eq!((node.gap(&keeper), is_open()), (None, true));
-    bed.eventually("the polite container has set its trap", || !node.shared("ready").is_empty());
+    env.eventually("the polite container has set its trap", || !node.shared("ready").is_empty());
 
     node.engine.hang();
     keeper.order(Order::StopTimeout(PATIENCE * 10));
     keeper.order(Order::Stop);
-    bed.eventually("the polite container has exited", || !is_alive(polite.pid));
+    env.eventually("the polite container has exited", || !is_alive(polite.pid));
     assert_eq!((node.shared("last").as_str(), is_open(), is_alive(stubborn.pid)), ("sesame", false, true));
     keeper.order(Order::Kill);
     assert!(node.ended(&keeper).kill.is_some());
@@ -103,11 +103,11 @@ fn a_stop_closes_the_gate_and_then_signals_and_kills(bed: &EngineBed) {
     node.engine.resume();
 
     assert_eq!(fs::read_dir(node.engine.inside("/run/postroad-gates")).unwrap().count(), 0);
-    bed.eventually("the replica's cgroup is removed", || !node.engine.inside(&gate.cgroup).exists());
+    env.eventually("the replica's cgroup is removed", || !node.engine.inside(&gate.cgroup).exists());
 }
 
-fn a_queued_start_runs_nothing(bed: &EngineBed) {
-    let node = Node::start(bed.engine(0));
+fn a_queued_start_runs_nothing(env: &EngineEnv) {
+    let node = Node::start(env.engine(0));
     let keeper = node.open(&gated());
     let container = node.create(Some(&keeper), "echo ran >/shared/late");
     node.engine.hang();
@@ -115,20 +115,20 @@ fn a_queued_start_runs_nothing(bed: &EngineBed) {
     keeper.order(Order::Stop);
     assert_eq!(node.ended(&keeper), STOPPED);
     node.engine.resume();
-    let (code, answer) = queued.answer().unwrap();
-    assert!(code >= 400 && answer.to_string().contains("postroad-gates"), "{code} {answer}");
+    let (code, response) = queued.answer().unwrap();
+    assert!(code >= 400 && response.to_string().contains("postroad-gates"), "{code} {response}");
     node.try_start(&container).unwrap_err();
     assert_eq!(node.shared("late"), "");
 }
 
 /// Kills the node and then the replica's keeper. Returns a new node, which has not searched for replicas yet.
-fn kill_node_and_keeper<'a>(bed: &'a EngineBed, node: Node<'a>, start: &FenceStart) -> Node<'a> {
+fn kill_node_and_keeper<'a>(env: &'a EngineEnv, node: Node<'a>, start: &FenceStart) -> Node<'a> {
     let keeper = node.keeper_pid(start);
     drop(node);
     kill_process(keeper, Signal::KILL).unwrap();
     // The test is the keeper's parent, so it reaps the keeper as the host's init process would.
-    bed.eventually("the keeper is gone", || waitpid(Some(keeper), WaitOptions::NOHANG).is_err());
-    Node::start(bed.engine(0))
+    env.eventually("the keeper is gone", || waitpid(Some(keeper), WaitOptions::NOHANG).is_err());
+    Node::start(env.engine(0))
 }
 
 #[track_caller]
@@ -138,29 +138,29 @@ fn expect_lost_keeper(node: &Node) {
     assert!(node.ended(&found[0].handle).failure.unwrap().contains("its keeper"));
 }
 
-fn containers_end_with_their_keeper(bed: &EngineBed) {
-    let node = Node::start(bed.engine(0));
+fn containers_end_with_their_keeper(env: &EngineEnv) {
+    let node = Node::start(env.engine(0));
     let start = gated();
     let keeper = node.open(&start);
     let running = node.run(&keeper, STUBBORN);
     let waiting = node.create(Some(&keeper), IDLE);
     node.engine.hang();
-    let node = kill_node_and_keeper(bed, node, &start);
-    bed.eventually("the kernel has killed the container", || !is_alive(running.pid));
+    let node = kill_node_and_keeper(env, node, &start);
+    env.eventually("the kernel has killed the container", || !is_alive(running.pid));
     node.engine.resume();
     assert!(node.try_start(&waiting).unwrap_err().contains("postroad-gates"), "the gate has closed by itself");
     expect_lost_keeper(&node);
 }
 
-fn the_next_node_kills_what_is_not_tied(bed: &EngineBed) {
-    let node = Node::start(bed.engine(0));
+fn the_next_node_kills_what_is_not_tied(env: &EngineEnv) {
+    let node = Node::start(env.engine(0));
     let start = FenceStart { is_tied: false, ..gated() };
     let keeper = node.open(&start);
     let running = node.run(&keeper, STUBBORN);
     assert!(node.gap(&keeper).unwrap().contains("the workload has --tie off"));
     assert_eq!(status(running.pid, "TracerPid"), "0");
     node.engine.hang();
-    let node = kill_node_and_keeper(bed, node, &start);
+    let node = kill_node_and_keeper(env, node, &start);
     assert!(is_alive(running.pid));
     expect_lost_keeper(&node);
     assert_eq!(fs::read(format!("/proc/{}/cmdline", running.pid)).unwrap_or_default(), b"");
@@ -172,26 +172,26 @@ fn the_next_node_kills_what_is_not_tied(bed: &EngineBed) {
     assert_eq!(node.ended(&keeper).failure.unwrap(), "its container stopped");
 }
 
-fn a_tied_program_behaves_as_usual(bed: &EngineBed) {
-    let node = Node::start(bed.engine(0));
+fn a_tied_program_behaves_as_usual(env: &EngineEnv) {
+    let node = Node::start(env.engine(0));
     let keeper = node.open(&gated());
     let main = node.run(&keeper, &format!("trap 'exit 7' HUP; echo yes >/shared/trapped; {IDLE}"));
     let other = node.run(&keeper, STUBBORN);
     let one_off = FirstProcess { is_one_off: true, ..node.launch(Some(&keeper), IDLE) };
     node.wait(keeper.hold(one_off.clone())).unwrap();
     node.wait(keeper.started()).unwrap();
-    bed.eventually("the program has set its trap", || !node.shared("trapped").is_empty());
+    env.eventually("the program has set its trap", || !node.shared("trapped").is_empty());
     signal(&one_off, Signal::KILL);
-    bed.eventually("the one-off container is gone", || status(one_off.pid, "State").is_empty());
+    env.eventually("the one-off container is gone", || status(one_off.pid, "State").is_empty());
     // A SIGSEGV sent by a process is not a crash, and the first process of a namespace ignores it.
     signal(&main, Signal::SEGV);
     signal(&main, Signal::STOP);
-    bed.eventually("the program has stopped", || status(main.pid, "State").to_lowercase().starts_with('t'));
+    env.eventually("the program has stopped", || status(main.pid, "State").to_lowercase().starts_with('t'));
 
     // Both the node and the engine are killed, and only the node restarts.
     node.engine.kill();
     drop(node);
-    let node = Node::start(bed.engine(0));
+    let node = Node::start(env.engine(0));
     let found = node.wait(node.fence.find()).unwrap().remove(0);
     assert!(found.is_started && found.original.is_empty() && found.handle.gate() == keeper.gate(), "{found:?}");
     assert_ne!(status(main.pid, "TracerPid"), "0");
@@ -204,21 +204,21 @@ fn a_tied_program_behaves_as_usual(bed: &EngineBed) {
 }
 
 /// While the first process of a namespace is traced, the kernel shields it from its own crash.
-fn a_crash_ends_a_tied_program(bed: &EngineBed) {
-    let node = Node::start(bed.engine(0));
+fn a_crash_ends_a_tied_program(env: &EngineEnv) {
+    let node = Node::start(env.engine(0));
     let keeper = node.open(&gated());
     let script = "ulimit -c 0; ulimit -s 512; until [ -e /shared/crash ]; do usleep 20000; done; f() { f; }; f";
     let process = node.run(&keeper, script);
     fs::write(node.engine.path("shared/crash"), "").unwrap();
     assert_eq!(node.ended(&keeper).cause, Cause::Exited);
     let state = || node.engine.inspect(&process.container)["State"].clone();
-    bed.eventually("the engine knows of the exit", || state()["Running"] == false);
+    env.eventually("the engine knows of the exit", || state()["Running"] == false);
     assert_eq!(state()["ExitCode"], 128 + 11);
 }
 
-fn nothing_runs_after_a_proof_in_the_middle_of_a_start(bed: &EngineBed) {
+fn nothing_runs_after_a_proof_in_the_middle_of_a_start(env: &EngineEnv) {
     const ROUNDS: u32 = 10;
-    let node = Node::start(bed.engine(0));
+    let node = Node::start(env.engine(0));
     let mut whole = Duration::ZERO;
     for round in 0..=ROUNDS {
         let keeper = node.open(&gated());
@@ -229,23 +229,23 @@ fn nothing_runs_after_a_proof_in_the_middle_of_a_start(bed: &EngineBed) {
         if round == 0 {
             assert_eq!(starting.take().unwrap().answer().unwrap().0, 204);
             whole = began.elapsed();
-            bed.eventually("the container writes", || !node.shared("beats").is_empty());
+            env.eventually("the container writes", || !node.shared("beats").is_empty());
         }
         sleep(whole * round / ROUNDS);
         keeper.order(Order::Kill);
         assert_eq!(node.ended(&keeper), STOPPED);
         let at_the_proof = node.shared("beats").len();
-        let answer = starting.map(|request| request.answer().unwrap());
-        bed.eventually("the container has stopped", || node.engine.inspect(&container)["State"]["Running"] == false);
-        assert_eq!(node.shared("beats").len(), at_the_proof, "round {round}: {answer:?}");
+        let response = starting.map(|request| request.answer().unwrap());
+        env.eventually("the container has stopped", || node.engine.inspect(&container)["State"]["Running"] == false);
+        assert_eq!(node.shared("beats").len(), at_the_proof, "round {round}: {response:?}");
     }
 }
 
 #[test]
 fn unenforced_limit_is_reported() {
-    let Some(bed) = EngineBed::with(&[Setup { cgroups: Cgroups::Machine, ..Setup::default() }]) else { return };
-    bed.load(&Image::busybox(IMAGE));
-    let node = Node::start(bed.engine(0));
+    let Some(env) = EngineEnv::with(&[Setup { cgroups: Cgroups::Machine, ..Setup::default() }]) else { return };
+    env.load(&Image::busybox(IMAGE));
+    let node = Node::start(env.engine(0));
     let limits = Limits { tasks: Some(20), ..Limits::default() };
     let subject = FenceSubject::Gated { cgroup_driver: CgroupDriver::Cgroupfs, limits, secrets: Vec::new() };
     let keeper = node.open(&replica(subject));
@@ -261,13 +261,13 @@ fn unenforced_limit_is_reported() {
     assert_eq!(node.ended(&keeper), STOPPED);
     node.engine.resume();
     let left = || node.engine.run("find /sys/fs/cgroup -type d -name 'my_shop_*' 2>&1 || true");
-    bed.eventually("the replica's cgroups of both versions are removed", || left().is_empty());
+    env.eventually("the replica's cgroups of both versions are removed", || left().is_empty());
 }
 
 #[test]
 fn keeper_holds_releases_kills_and_seals_original_container() {
-    let Some(mut bed) = bed(Product::Docker) else { return };
-    let node = Node::start(bed.engine(0));
+    let Some(mut env) = new_env(Product::Docker) else { return };
+    let node = Node::start(env.engine(0));
     let workload = WORKLOAD.parse::<Name>().unwrap();
     let both = [node.launch(None, STUBBORN), node.launch(None, STUBBORN)];
     let original = |processes: &[FirstProcess]| replica(FenceSubject::Original(processes.to_vec()));
@@ -305,19 +305,19 @@ fn keeper_holds_releases_kills_and_seals_original_container() {
     assert!(node.wait(node.fence.seal(&workload)).unwrap_err().contains("has not removed its cgroup"));
     node.engine.resume();
     let group = node.engine.inside(&format!("/sys/fs/cgroup/docker/{}", first.container));
-    bed.eventually("the engine has removed the cgroup", || !group.exists());
+    env.eventually("the engine has removed the cgroup", || !group.exists());
     node.wait(node.fence.find()).unwrap();
     assert!(!group.exists(), "within one boot, a node seals only what the engine has reported as stopped");
-    bed.eventually("the original is sealed", || node.wait(node.fence.seal(&workload)).is_ok());
-    bed.eventually("the engine knows of the exits", || node.engine.running().is_empty());
+    env.eventually("the original is sealed", || node.wait(node.fence.seal(&workload)).is_ok());
+    env.eventually("the engine knows of the exits", || node.engine.running().is_empty());
     for process in [&first, &second, &first] {
         assert!(node.try_start(&process.container).unwrap_err().contains("frozen"));
     }
 
     drop(node);
-    bed.power_off(0);
-    bed.power_on(0);
-    let node = Node::start(bed.engine(0));
+    env.power_off(0);
+    env.power_on(0);
+    let node = Node::start(env.engine(0));
     assert!(node.wait(node.fence.find()).unwrap().is_empty());
     assert!(node.try_start(&first.container).unwrap_err().contains("frozen"));
     assert_eq!(node.fence.originals(), std::slice::from_ref(&workload));
@@ -325,9 +325,9 @@ fn keeper_holds_releases_kills_and_seals_original_container() {
     let seal = format!("/sys/fs/cgroup/docker/{}", second.container);
     let mut waiting = node.engine.command("sh").args(["-c", &format!("echo $$ >{seal}/cgroup.procs")]).spawn().unwrap();
     let events = node.engine.inside(&format!("{seal}/cgroup.events"));
-    bed.eventually("it is in the seal", || fs::read_to_string(&events).unwrap().contains("populated 1"));
+    env.eventually("it is in the seal", || fs::read_to_string(&events).unwrap().contains("populated 1"));
     node.wait(node.fence.unseal(&workload)).unwrap();
-    bed.eventually("it has gone on", || waiting.try_wait().unwrap().is_some());
+    env.eventually("it has gone on", || waiting.try_wait().unwrap().is_some());
     waiting.wait().unwrap();
     assert!(is_alive(node.try_start(&first.container).unwrap().pid) && node.fence.originals().is_empty());
 }

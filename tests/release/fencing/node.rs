@@ -134,16 +134,16 @@ impl<'a> Node<'a> {
         let host =
             json!({ "Mounts": mounts, "NetworkMode": "none", "CgroupParent": gate.map(|gate| gate.cgroup_parent) });
         let request = json!({ "Image": IMAGE, "Cmd": ["sh", "-c", script], "HostConfig": host });
-        let (status, answer) = self.engine.api("POST", "/containers/create", &request);
-        assert_eq!(status, 201, "{answer}");
-        answer["Id"].as_str().unwrap().to_owned()
+        let (status, response) = self.engine.api("POST", "/containers/create", &request);
+        assert_eq!(status, 201, "{response}");
+        response["Id"].as_str().unwrap().to_owned()
     }
 
     /// Asks the engine to start a container, and returns the engine's error if it fails.
     pub(super) fn try_start(&self, container: &str) -> Result<FirstProcess, String> {
-        let (status, answer) = self.engine.api("POST", &format!("/containers/{container}/start"), &Value::Null);
+        let (status, response) = self.engine.api("POST", &format!("/containers/{container}/start"), &Value::Null);
         if status != 204 {
-            return Err(format!("{status} {answer}"));
+            return Err(format!("{status} {response}"));
         }
         let pid = self.engine.inspect(container)["State"]["Pid"].as_u64().unwrap() as u32;
         Ok(FirstProcess { container: container.to_owned(), pid, stop_signal: None, is_one_off: false })

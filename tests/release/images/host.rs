@@ -21,7 +21,7 @@ use postroad_services::workload::docker::{
     client::Client,
     images::{Credentials, Images, local_name},
 };
-use postroad_test_support::engines::{EngineBed, engine::Engine, image::Image};
+use postroad_test_support::engines::{EngineEnv, engine::Engine, image::Image};
 use postroad_transport::network::Pending;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, copy, duplex, split};
@@ -29,7 +29,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, copy, duple
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) struct Host<'a> {
-    bed: &'a EngineBed,
+    env: &'a EngineEnv,
     pub(super) number: usize,
     pub(super) engine: &'a Engine,
     images: Images,
@@ -37,18 +37,18 @@ pub(super) struct Host<'a> {
 
 impl<'a> Host<'a> {
     /// Creating a second instance for the same host number simulates a node restart.
-    pub(super) fn new(bed: &'a EngineBed, number: usize) -> Self {
-        let engine = bed.engine(number);
+    pub(super) fn new(env: &'a EngineEnv, number: usize) -> Self {
+        let engine = env.engine(number);
         let search_path = format!("{}:/usr/bin:/bin", engine.path("bin").display()).into();
         let credentials = Credentials { directory: engine.path("client"), search_path };
         let images = Images::open(Client::new(engine.socket()), engine.path("images"), credentials);
-        Self { bed, number, engine, images }
+        Self { env, number, engine, images }
     }
 
     /// Runs in the host's network, as its node would.
     fn run<T: Send + 'static>(&self, work: impl AsyncFnOnce(Images) -> T + Send + 'static) -> T {
         let images = self.images.clone();
-        self.bed.hosts.networks().on(self.number, move || {
+        self.env.hosts.networks().on(self.number, move || {
             tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work(images))
         })
     }
@@ -89,7 +89,7 @@ impl<'a> Host<'a> {
     pub(super) fn get(&self, image: &PinnedImage, from: &Host<'_>) -> usize {
         match self.ensure(image, Some(vec![from.offering(image)])) {
             Ok(sent) => sent,
-            Err(error) => panic!("from host {} to host {}: {error}\n{}", from.number, self.number, self.bed.logs()),
+            Err(error) => panic!("from host {} to host {}: {error}\n{}", from.number, self.number, self.env.logs()),
         }
     }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, process::Child};
 use postroad_actors::ports::engine::EngineErrorKind;
 use postroad_test_support::{
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Product, Setup, compose_tool},
         image::Image,
     },
@@ -29,8 +29,8 @@ echo "credentials not found in native keychain"; exit 1
 pub(super) struct Registry(Child);
 
 impl Registry {
-    pub(super) fn start(bed: &EngineBed) -> Self {
-        let engine = bed.engine(0);
+    pub(super) fn start(env: &EngineEnv) -> Self {
+        let engine = env.engine(0);
         let config = json!({
             "version": "0.1",
             "storage": { "filesystem": { "rootdirectory": engine.path("registry") } },
@@ -43,7 +43,7 @@ impl Registry {
         let mut command = engine.command("docker-registry");
         command.args(["serve", "registry.yml"]).stdout(log.try_clone().unwrap()).stderr(log);
         let registry = Self(command.spawn().unwrap());
-        bed.eventually("the registry listens", || engine.try_run("exec 3<>/dev/tcp/10.97.0.1/5000").is_ok());
+        env.eventually("the registry listens", || engine.try_run("exec 3<>/dev/tcp/10.97.0.1/5000").is_ok());
         registry
     }
 }
@@ -68,19 +68,19 @@ pub(super) fn push(builder: &Host<'_>, image: &Image) {
 fn a_projects_pull_policy_is_followed_at_each_update() {
     let setup = Setup { arguments: vec!["--insecure-registry".to_owned(), REGISTRY.to_owned()], ..Setup::default() };
     let tools = programs::find(&["docker-registry"]).and_then(|_| compose_tool());
-    let Some(mut bed) = tools.and_then(|_| EngineBed::with(&[setup])) else { return };
-    bed.start_fleet();
-    let builder = Host::new(&bed, 0);
+    let Some(mut env) = tools.and_then(|_| EngineEnv::with(&[setup])) else { return };
+    env.start_fleet();
+    let builder = Host::new(&env, 0);
     let name = format!("{REGISTRY}/web:stable");
-    let _registry = Registry::start(&bed);
+    let _registry = Registry::start(&env);
     log_in(&builder);
     let deploy = |verb: &str, policy: &str| {
         let file = builder.engine.path("compose.yaml");
         fs::write(&file, format!("services: {{web: {{image: '{name}', pull_policy: {policy}}}}}")).unwrap();
         let flags = "--on ams-1 --mode available --prove-after 0";
-        bed.hosts.say(0, &format!("workload {verb} shop --compose {} {flags}", file.display()))
+        env.hosts.cli(0, &format!("workload {verb} shop --compose {} {flags}", file.display()))
     };
-    let page = || bed.hosts.say(0, "workload exec shop -- cat /www/index.html").done()["stdout"].take();
+    let page = || env.hosts.cli(0, "workload exec shop -- cat /www/index.html").done()["stdout"].take();
     push(&builder, &Image::web(&name, "new"));
     deploy("add", "never").failed(1, "IMAGE_NOT_PINNED");
     builder.engine.load(&Image::web(&name, "old"));
@@ -90,7 +90,7 @@ fn a_projects_pull_policy_is_followed_at_each_update() {
     assert_eq!(page(), "new");
     // The last pull left the tag on the host.
     push(&builder, &Image::web(&name, "newest"));
-    bed.hosts.say(0, &format!("workload set shop --image {name}")).done();
+    env.hosts.cli(0, &format!("workload set shop --image {name}")).done();
     assert_eq!(page(), "newest");
 }
 
@@ -98,11 +98,11 @@ fn a_projects_pull_policy_is_followed_at_each_update() {
 fn an_unchanged_service_with_data_keeps_its_image_when_its_tag_moves() {
     let setup = Setup { arguments: vec!["--insecure-registry".to_owned(), REGISTRY.to_owned()], ..Setup::default() };
     let tools = programs::find(&["docker-registry"]).and_then(|_| compose_tool());
-    let Some(mut bed) = tools.and_then(|_| EngineBed::with(&[setup])) else { return };
-    bed.start_fleet();
-    let builder = Host::new(&bed, 0);
+    let Some(mut env) = tools.and_then(|_| EngineEnv::with(&[setup])) else { return };
+    env.start_fleet();
+    let builder = Host::new(&env, 0);
     let database = format!("{REGISTRY}/db:16");
-    let registry = Registry::start(&bed);
+    let registry = Registry::start(&env);
     let engine = builder.engine;
     log_in(&builder);
     let deploy = |verb: &str, color: &str, policy: &str, more: &str| {
@@ -111,9 +111,9 @@ fn an_unchanged_service_with_data_keeps_its_image_when_its_tag_moves() {
         let web = format!("{{image: 'web:1', environment: {{COLOR: {color}}}}}");
         fs::write(&file, format!("services: {{db: {db}, web: {web}}}\nvolumes: {{data: {{}}}}")).unwrap();
         let flags = "--on ams-1 --service web --port 80 --prove-after 0";
-        let said = bed.hosts.say(0, &format!("workload {verb} shop --compose {} {flags} {more}", file.display()));
-        assert_eq!(said.exit, 0, "{}", said.text);
-        said.text
+        let output = env.hosts.cli(0, &format!("workload {verb} shop --compose {} {flags} {more}", file.display()));
+        assert_eq!(output.exit, 0, "{}", output.text);
+        output.text
     };
     let page = |service: &str| engine.run(&format!("docker exec shop-{service}-1 cat /www/index.html"));
     let process = || engine.inspect("shop-db-1")["State"]["Pid"].take();
@@ -130,16 +130,16 @@ fn an_unchanged_service_with_data_keeps_its_image_when_its_tag_moves() {
     let listed = [kept.as_str(), "~ web: environment.COLOR", "~ web: image", "! web has downtime"];
     assert!(listed.iter().all(|line| plan.contains(line)) && !plan.contains("db has downtime"), "{plan}");
     assert_eq!(page("web"), "one", "a dry run changes nothing");
-    let said = deploy("set", "green", "missing", "");
-    assert!(listed.iter().all(|line| said.contains(line)), "{said}");
+    let output = deploy("set", "green", "missing", "");
+    assert!(listed.iter().all(|line| output.contains(line)), "{output}");
     assert_eq!((page("web"), page("db"), process()), ("two".to_owned(), "16.1".to_owned(), first.clone()));
 
     drop(registry);
     deploy("set", "blue", "missing", "");
     assert_eq!((engine.run("docker exec shop-web-1 sh -c 'echo $COLOR'"), process()), ("blue".to_owned(), first));
 
-    let _registry = Registry::start(&bed);
-    bed.hosts.say(0, &update).done();
+    let _registry = Registry::start(&env);
+    env.hosts.cli(0, &update).done();
     assert_eq!(page("db"), "16.2");
     push(&builder, &Image::web(&database, "16.3"));
     assert!(!deploy("set", "blue", "always", "").contains("db keeps"));
@@ -154,11 +154,11 @@ fn images_come_from_a_private_registry_by_digest() {
     for setup in &mut setups {
         setup.arguments.extend(["--insecure-registry".to_owned(), REGISTRY.to_owned()]);
     }
-    let Some(bed) = programs::find(&["docker-registry"]).and_then(|_| EngineBed::with(&setups)) else { return };
-    let hosts: Vec<Host<'_>> = (0..setups.len()).map(|number| Host::new(&bed, number)).collect();
+    let Some(env) = programs::find(&["docker-registry"]).and_then(|_| EngineEnv::with(&setups)) else { return };
+    let hosts: Vec<Host<'_>> = (0..setups.len()).map(|number| Host::new(&env, number)).collect();
     let (builder, standbys) = hosts.split_first().unwrap();
     let name = format!("{REGISTRY}/shop/web:stable");
-    let registry = Registry::start(&bed);
+    let registry = Registry::start(&env);
     log_in(builder);
     push(builder, &Image::web(&name, "one"));
 
@@ -199,7 +199,7 @@ fn images_come_from_a_private_registry_by_digest() {
         assert_eq!(standby.ensure(&first, Some(vec![])).unwrap_err().kind, EngineErrorKind::Unavailable);
         assert!(standby.get(&second, builder) > 0);
     }
-    let _registry = Registry::start(&bed);
+    let _registry = Registry::start(&env);
     for standby in standbys {
         assert_eq!(standby.ensure(&first, Some(vec![])), Ok(0));
         assert_eq!(standby.page(&first) + &standby.page(&second), "onetwo");

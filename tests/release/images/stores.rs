@@ -4,7 +4,7 @@ use std::fs;
 
 use postroad_test_support::{
     engines::{
-        EngineBed,
+        EngineEnv,
         engine::{Engine, Setup, compose_tool},
         image::Image,
         newer::{self, ImageStore},
@@ -21,14 +21,14 @@ use super::{
 use crate::push::FleetWithLaptop;
 
 /// Host 0 has the classic store, which pushes compressed layers to a registry. The others have the containerd store.
-fn bed_for_registry(count: usize) -> Option<EngineBed> {
+fn registry_env(count: usize) -> Option<EngineEnv> {
     programs::find(&["docker-registry"])?;
     let mut setups = vec![newer::setup(ImageStore::Containerd)?; count];
     setups[0] = Setup::default();
     for setup in &mut setups {
         setup.arguments.push(format!("--insecure-registry={REGISTRY}"));
     }
-    EngineBed::with(&setups)
+    EngineEnv::with(&setups)
 }
 
 /// Builds a web server whose page is `built`, as `docker build` does with these options.
@@ -48,10 +48,10 @@ CMD ["/bin/busybox", "httpd", "-f", "-h", "/www"]
 
 #[test]
 fn pulled_image_with_volume_runs_alongside_image_with_same_base() {
-    let Some(mut bed) = compose_tool().and_then(|_| bed_for_registry(2)) else { return };
-    bed.start_fleet();
-    let _registry = Registry::start(&bed);
-    let [builder, home] = [0, 1].map(|number| Host::new(&bed, number));
+    let Some(mut env) = compose_tool().and_then(|_| registry_env(2)) else { return };
+    env.start_fleet();
+    let _registry = Registry::start(&env);
+    let [builder, home] = [0, 1].map(|number| Host::new(&env, number));
     log_in(&builder);
     log_in(&home);
     let database = format!("{REGISTRY}/db:1");
@@ -62,17 +62,17 @@ fn pulled_image_with_volume_runs_alongside_image_with_same_base() {
     let file = home.engine.path("compose.yaml");
     fs::write(&file, format!("services: {{web: {{image: 'web:1'}}, db: {{image: '{database}'}}}}")).unwrap();
     let add = format!("workload add shop --compose {} --on fra-1 --prove-after 0 --yes", file.display());
-    let added = bed.hosts.say(0, &add).done();
+    let added = env.hosts.cli(0, &add).done();
     assert_eq!(added["spec"]["containers"]["mounts"][0]["target"], "/db", "{added}");
-    assert_eq!(bed.hosts.say(0, "workload exec shop --service db -- cat /www/index.html").done()["stdout"], "db");
+    assert_eq!(env.hosts.cli(0, "workload exec shop --service db -- cat /www/index.html").done()["stdout"], "db");
     assert!(home.engine.inspect("postroad-image-probe").is_null());
 }
 
 #[test]
 fn host_forwards_image_whose_base_it_pulled() {
-    let Some(bed) = bed_for_registry(3) else { return };
-    let _registry = Registry::start(&bed);
-    let [builder, first, late] = [0, 1, 2].map(|number| Host::new(&bed, number));
+    let Some(env) = registry_env(3) else { return };
+    let _registry = Registry::start(&env);
+    let [builder, first, late] = [0, 1, 2].map(|number| Host::new(&env, number));
     let base = Image::web(&format!("{REGISTRY}/base:1"), "base").noise(1, LAYER_BYTES);
     log_in(&builder);
     push(&builder, &base);
@@ -93,9 +93,9 @@ fn host_forwards_image_whose_base_it_pulled() {
 #[test]
 fn adopts_project_after_rebuild_that_changed_only_image_id() {
     let setup = compose_tool().and_then(|_| newer::setup(ImageStore::Containerd));
-    let Some(mut bed) = setup.and_then(|setup| EngineBed::with(&[setup])) else { return };
-    bed.start_fleet();
-    let engine = bed.engine(0);
+    let Some(mut env) = setup.and_then(|setup| EngineEnv::with(&[setup])) else { return };
+    env.start_fleet();
+    let engine = env.engine(0);
     build(engine, "--provenance=true --tag web:1");
     fs::write(engine.path("shop/compose.yaml"), "services: {web: {image: 'web:1'}}").unwrap();
     engine.run("cd shop; docker-compose up --detach --pull never");
@@ -103,7 +103,7 @@ fn adopts_project_after_rebuild_that_changed_only_image_id() {
     let original = engine.inspect("shop-web-1");
     assert_ne!(original["Image"], engine.run("docker image inspect --format {{.Id}} web:1"));
 
-    bed.hosts.say(0, "workload adopt shop --on ams-1 --service web --port 80 --prove-after 1 --yes").done();
+    env.hosts.cli(0, "workload adopt shop --on ams-1 --service web --port 80 --prove-after 1 --yes").done();
     assert_eq!(engine.inspect("shop-web-1")["State"]["Pid"], original["State"]["Pid"]);
 }
 
@@ -116,10 +116,10 @@ fn an_image_with_zstd_layers_runs_on_a_classic_store_that_can_unpack_it() {
     build(fleet.local(), "--output type=image,name=web:1,compression=zstd,force-compression=true");
     let add = "add shop --image web:1 --port 80 --url http://shop.test --prove-after 0 --push";
 
-    let refusal = fleet.say(&format!("{add} --on fra-1")).failed(1, "PUSH_FAILED");
+    let refusal = fleet.cli(&format!("{add} --on fra-1")).failed(1, "PUSH_FAILED");
     assert!(refusal.contains("zstd") && refusal.contains("Upgrade Docker"), "{refusal}");
-    fleet.say(&format!("{add} --on par-1")).done();
-    let page = fleet.bed.hosts.say(0, "workload exec shop -- /bin/busybox cat /www/index.html").done();
+    fleet.cli(&format!("{add} --on par-1")).done();
+    let page = fleet.env.hosts.cli(0, "workload exec shop -- /bin/busybox cat /www/index.html").done();
     assert_eq!(page["stdout"], "built\n");
 }
 
@@ -132,7 +132,7 @@ fn push_needs_space_on_containerd_disk() {
     fleet.local().load(&Image::web("web:1", "one"));
     let add = "add shop --image web:1 --port 80 --prove-after 0 --push";
 
-    let refusal = fleet.say(&format!("{add} --on fra-1")).failed(1, "PUSH_FAILED");
-    assert!(refusal.contains(&fleet.bed.engine(1).path("containerd").display().to_string()), "{refusal}");
-    fleet.say(&format!("{add} --on par-1")).done();
+    let refusal = fleet.cli(&format!("{add} --on fra-1")).failed(1, "PUSH_FAILED");
+    assert!(refusal.contains(&fleet.env.engine(1).path("containerd").display().to_string()), "{refusal}");
+    fleet.cli(&format!("{add} --on par-1")).done();
 }

@@ -4,7 +4,7 @@
 use std::fs;
 
 use postroad_test_support::{
-    engines::{EngineBed, engine::compose_tool, image::Image},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
     hosts::CommandOutput,
 };
 use serde_json::json;
@@ -12,61 +12,61 @@ use serde_json::json;
 const SERVED: &str = "--service web --port 80 --prove-after 1";
 
 /// One host, whose ingress has port 80.
-fn bed() -> Option<EngineBed> {
-    let mut bed = compose_tool().and_then(|_| EngineBed::new(1))?;
-    bed.configure(0, "[http]\nlisten = \"0.0.0.0:80\"\n");
-    bed.start_fleet();
-    bed.load(&Image::web("web:1", "one"));
-    Some(bed)
+fn new_env() -> Option<EngineEnv> {
+    let mut env = compose_tool().and_then(|_| EngineEnv::new(1))?;
+    env.configure(0, "[http]\nlisten = \"0.0.0.0:80\"\n");
+    env.start_fleet();
+    env.load(&Image::web("web:1", "one"));
+    Some(env)
 }
 
 /// Writes a file of the project `shop`, and returns its path.
-fn write(bed: &EngineBed, name: &str, text: &str) -> String {
-    let path = bed.hosts.path("shop").join(name);
-    fs::create_dir_all(bed.hosts.path("shop")).unwrap();
+fn write(env: &EngineEnv, name: &str, text: &str) -> String {
+    let path = env.hosts.path("shop").join(name);
+    fs::create_dir_all(env.hosts.path("shop")).unwrap();
     fs::write(&path, text).unwrap();
     path.display().to_string()
 }
 
 /// The flag for a project with the services `db` and `web`, where `web` has these additional keys.
-fn project(bed: &EngineBed, keys: &str) -> String {
+fn project(env: &EngineEnv, keys: &str) -> String {
     let text = format!("services: {{ db: {{ image: 'web:1' }}, web: {{ image: 'web:1', {keys} }} }}");
-    format!("--compose {}", write(bed, "compose.yaml", &text))
+    format!("--compose {}", write(env, "compose.yaml", &text))
 }
 
-fn workload(bed: &EngineBed, line: &str) -> CommandOutput {
-    bed.hosts.say(0, &format!("workload {line}"))
+fn workload(env: &EngineEnv, line: &str) -> CommandOutput {
+    env.hosts.cli(0, &format!("workload {line}"))
 }
 
 #[test]
 fn check_lists_differences_on_one_screen_and_creates_nothing() {
-    let Some(bed) = bed() else { return };
-    write(&bed, "nginx.conf", "one");
-    let files = project(&bed, "ports: ['80:80'], depends_on: [db], volumes: ['./nginx.conf:/conf:z', '/uploads']");
+    let Some(env) = new_env() else { return };
+    write(&env, "nginx.conf", "one");
+    let files = project(&env, "ports: ['80:80'], depends_on: [db], volumes: ['./nginx.conf:/conf:z', '/uploads']");
     let line = format!("workload check {files} --service web --port 80 --url http://shop.test");
-    let output = bed.hosts.command(0, &line.split(' ').collect::<Vec<_>>()).output().unwrap();
+    let output = env.hosts.command(0, &line.split(' ').collect::<Vec<_>>()).output().unwrap();
     let screen = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned();
     assert!(output.status.success() && screen.lines().count() <= 24, "{screen}");
     assert!(screen.lines().nth(1).unwrap().contains("does not publish port 80"), "{screen}");
 
-    let checked = bed.hosts.say(0, &line).done();
+    let checked = env.hosts.cli(0, &line).done();
     assert_eq!(checked["on"], json!(["ams-1"]));
     let differences = checked["differences"].as_array().unwrap();
     for (kind, applies) in [("copied", true), ("forwarded", true), ("files-lost", false), ("project-name", false)] {
         assert_eq!(differences.iter().any(|difference| difference["kind"] == kind), applies, "{kind}: {checked}");
     }
-    assert_eq!(workload(&bed, "list").done()["workloads"], json!([]));
-    assert_eq!(bed.engine(0).run("docker ps --all --quiet; docker volume ls --quiet"), "");
-    assert!(!bed.hosts.path("data-0/mounts/shop").exists());
+    assert_eq!(workload(&env, "list").done()["workloads"], json!([]));
+    assert_eq!(env.engine(0).run("docker ps --all --quiet; docker volume ls --quiet"), "");
+    assert!(!env.hosts.path("data-0/mounts/shop").exists());
 }
 
 #[test]
 fn check_shows_only_specific_findings_and_lists_unset_variables_together() {
-    let Some(bed) = bed() else { return };
-    let files = project(&bed, "volumes: ['/uploads'], command: [echo, '$A', '$B', '$C', '$D', '$E', '$F']");
+    let Some(env) = new_env() else { return };
+    let files = project(&env, "volumes: ['/uploads'], command: [echo, '$A', '$B', '$C', '$D', '$E', '$F']");
     let screen = |flags: &str| {
         let line = format!("workload check {files} --service web --port 80 {flags}");
-        let output = bed.hosts.command(0, &line.split_whitespace().collect::<Vec<_>>()).output().unwrap();
+        let output = env.hosts.command(0, &line.split_whitespace().collect::<Vec<_>>()).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
     let short = screen("");
@@ -81,57 +81,57 @@ fn check_shows_only_specific_findings_and_lists_unset_variables_together() {
 
 #[test]
 fn the_error_for_env_file_names_the_variable_that_works() {
-    let Some(bed) = bed() else { return };
-    let variables = write(&bed, ".env.production", "STAGE=production\n");
-    let files = project(&bed, "environment: { STAGE: '${STAGE:?}' }");
+    let Some(env) = new_env() else { return };
+    let variables = write(&env, ".env.production", "STAGE=production\n");
+    let files = project(&env, "environment: { STAGE: '${STAGE:?}' }");
     let assert_rejected = |verb: &str| {
-        let error = workload(&bed, &format!("{verb} shop {files} --env-file .env.production"));
+        let error = workload(&env, &format!("{verb} shop {files} --env-file .env.production"));
         assert!(error.failed(3, "WORKLOAD_INVALID").contains("COMPOSE_ENV_FILES=.env.production"), "{verb}");
     };
     assert_rejected("check");
     assert_rejected("add");
-    bed.engine(0).run(&format!("COMPOSE_ENV_FILES={variables} postroad workload add shop {files} --on ams-1 {SERVED}"));
-    assert_eq!(bed.engine(0).run("docker exec shop-web-1 sh -c 'echo $STAGE'"), "production");
+    env.engine(0).run(&format!("COMPOSE_ENV_FILES={variables} postroad workload add shop {files} --on ams-1 {SERVED}"));
+    assert_eq!(env.engine(0).run("docker exec shop-web-1 sh -c 'echo $STAGE'"), "production");
     assert_rejected("set");
 }
 
 #[test]
 fn a_project_on_the_hosts_network_can_be_updated_and_can_leave_that_network() {
-    let Some(bed) = bed() else { return };
+    let Some(env) = new_env() else { return };
     let server = "ports: ['8090:8090'], stop_grace_period: 1s, command: [httpd, -f, -p, '8090', -h, /www]";
     for (verb, keys) in [
         ("add", "network_mode: host"),
         ("set", "network_mode: host, environment: [STEP=2]"),
         ("set", "environment: [STEP=3]"),
     ] {
-        let files = project(&bed, &format!("{server}, {keys}"));
-        workload(&bed, &format!("{verb} shop {files} --on ams-1 --service web --port 8090 --prove-after 1")).done();
+        let files = project(&env, &format!("{server}, {keys}"));
+        workload(&env, &format!("{verb} shop {files} --on ams-1 --service web --port 8090 --prove-after 1")).done();
     }
-    assert!(bed.engine(0).run("docker port shop-web-1").contains(":8090"));
+    assert!(env.engine(0).run("docker port shop-web-1").contains(":8090"));
 }
 
 #[test]
 fn a_writable_file_is_deployed_and_rolled_back_until_the_host_changes_its_copy() {
-    let Some(bed) = bed() else { return };
-    let engine = bed.engine(0);
+    let Some(env) = new_env() else { return };
+    let engine = env.engine(0);
     let command = "[sh, -c, 'cp /conf /loaded; grep -v bad /conf && exec httpd -f -p 80 -h /www']";
-    let files = project(&bed, &format!("volumes: ['./nginx.conf:/conf'], stop_grace_period: 1s, command: {command}"));
-    write(&bed, "nginx.conf", "one");
-    workload(&bed, &format!("add shop {files} {SERVED}")).done();
+    let files = project(&env, &format!("volumes: ['./nginx.conf:/conf'], stop_grace_period: 1s, command: {command}"));
+    write(&env, "nginx.conf", "one");
+    workload(&env, &format!("add shop {files} {SERVED}")).done();
     let database = engine.inspect("shop-db-1")["Id"].clone();
     let deploy = |content: &str| {
-        write(&bed, "nginx.conf", content);
-        let said = workload(&bed, &format!("set shop {files} --yes"));
-        let has_warned = said.text.contains("nginx.conf differs from");
-        let revision = said.done()["status"]["revision"].as_u64().unwrap();
+        write(&env, "nginx.conf", content);
+        let output = workload(&env, &format!("set shop {files} --yes"));
+        let has_warned = output.text.contains("nginx.conf differs from");
+        let revision = output.done()["status"]["revision"].as_u64().unwrap();
         (engine.run("docker exec shop-web-1 cat /loaded /conf"), revision, has_warned)
     };
     assert_eq!(deploy("one"), ("oneone".to_owned(), 1, false));
     assert_eq!(deploy("two"), ("twotwo".to_owned(), 2, false));
     assert_eq!(deploy("two"), ("twotwo".to_owned(), 2, false));
-    write(&bed, "nginx.conf", "bad");
-    let said = workload(&bed, &format!("set shop {files} --yes"));
-    assert_eq!(said.json["data"]["rollout"]["state"], "rolled-back", "{}", said.text);
+    write(&env, "nginx.conf", "bad");
+    let output = workload(&env, &format!("set shop {files} --yes"));
+    assert_eq!(output.json["data"]["rollout"]["state"], "rolled-back", "{}", output.text);
     assert_eq!(engine.run("docker exec shop-web-1 cat /loaded /conf"), "twotwo");
     engine.run("docker exec shop-web-1 sh -c 'echo own >/conf'");
     assert_eq!(deploy("three"), ("twoown".to_owned(), 2, true));
@@ -140,47 +140,47 @@ fn a_writable_file_is_deployed_and_rolled_back_until_the_host_changes_its_copy()
 
 #[test]
 fn mail_server_loses_only_ingress_port_and_that_warning_comes_first() {
-    let Some(bed) = bed() else { return };
-    let files = project(&bed, "ports: ['25:25', '993:993', '80:80'], volumes: ['./mail:/mail:z', './keys:/keys:Z']");
-    let added = workload(&bed, &format!("add shop {files} {SERVED} --url http://mail.test"));
+    let Some(env) = new_env() else { return };
+    let files = project(&env, "ports: ['25:25', '993:993', '80:80'], volumes: ['./mail:/mail:z', './keys:/keys:Z']");
+    let added = workload(&env, &format!("add shop {files} {SERVED} --url http://mail.test"));
     assert!(added.json["warnings"][0].as_str().unwrap().contains("does not publish port 80"), "{}", added.text);
     for warning in ["does publish port 25 of web, port 993 of web.", "FORWARDED_ALLOW_IPS=*"] {
         assert!(added.json["warnings"].to_string().contains(warning), "{}", added.text);
     }
     assert!(!added.text.contains("SELinux"), "{}", added.text);
     added.done();
-    let binds = bed.engine(0).inspect("shop-web-1")["HostConfig"]["Binds"].to_string();
+    let binds = env.engine(0).inspect("shop-web-1")["HostConfig"]["Binds"].to_string();
     assert!(binds.contains(":/mail:rw,z") && binds.contains(":/keys:rw,Z"), "{binds}");
-    let bindings = bed.engine(0).inspect("shop-web-1")["HostConfig"]["PortBindings"].clone();
+    let bindings = env.engine(0).inspect("shop-web-1")["HostConfig"]["PortBindings"].clone();
     assert_eq!(bindings.as_object().unwrap().keys().collect::<Vec<_>>(), ["25/tcp", "993/tcp"]);
-    assert_eq!(workload(&bed, &format!("set shop {files}")).done()["status"]["revision"], 1, "its own ports are free");
+    assert_eq!(workload(&env, &format!("set shop {files}")).done()["status"]["revision"], 1, "its own ports are free");
 }
 
 #[test]
 fn workload_without_published_ports_publishes_none_if_one_conflicts() {
-    let Some(bed) = bed() else { return };
-    workload(&bed, &format!("add shop {} --on ams-1 {SERVED}", project(&bed, "init: false"))).done();
-    let changed = workload(&bed, &format!("set shop {} --yes", project(&bed, "ports: ['5432:5432', '80:80']")));
+    let Some(env) = new_env() else { return };
+    workload(&env, &format!("add shop {} --on ams-1 {SERVED}", project(&env, "init: false"))).done();
+    let changed = workload(&env, &format!("set shop {} --yes", project(&env, "ports: ['5432:5432', '80:80']")));
     assert!(changed.text.contains("none of the project's ports are published"), "{}", changed.text);
     changed.done();
-    assert_eq!(bed.engine(0).run("docker port shop-web-1"), "");
+    assert_eq!(env.engine(0).run("docker port shop-web-1"), "");
 }
 
 #[test]
 fn port_used_by_node_or_another_program_is_rejected_up_front() {
-    let Some(bed) = bed() else { return };
-    bed.engine(0).run("docker run --detach --pull never --name stranger --publish 8080:80 web:1");
-    let address = bed.hosts.address(0);
+    let Some(env) = new_env() else { return };
+    env.engine(0).run("docker run --detach --pull never --name stranger --publish 8080:80 web:1");
+    let address = env.hosts.address(0);
     let relay = address.rsplit(':').next().unwrap();
     for (port, holder) in [(relay, "another program"), ("8080", "the container stranger")] {
-        let files = project(&bed, &format!("ports: ['{port}:80']"));
-        let checked = workload(&bed, &format!("check shop {files} --on ams-1"));
+        let files = project(&env, &format!("ports: ['{port}:80']"));
+        let checked = workload(&env, &format!("check shop {files} --on ams-1"));
         assert_eq!(checked.exit, 1, "{}", checked.text);
         assert_eq!(checked.json["data"]["found"][0]["code"], "HOST_PORT_BUSY");
-        let refusal = workload(&bed, &format!("add shop {files} --on ams-1 {SERVED}")).failed(3, "HOST_PORT_BUSY");
+        let refusal = workload(&env, &format!("add shop {files} --on ams-1 {SERVED}")).failed(3, "HOST_PORT_BUSY");
         assert!(refusal.contains(port) && refusal.contains(holder), "{refusal}");
     }
-    assert_eq!(workload(&bed, "list").done()["workloads"], json!([]));
+    assert_eq!(workload(&env, "list").done()["workloads"], json!([]));
 }
 
 #[test]
@@ -188,44 +188,48 @@ fn second_new_project_with_same_port_or_volume_is_rejected() {
     let with_port = "services: { web: { image: 'web:1', ports: ['8080:80'] } }";
     let with_volume = "services: { web: { image: 'web:1', volumes: ['db:/db'] } }\nvolumes: { db: { name: db } }";
     for (compose, code) in [(with_port, "HOST_PORT_BUSY"), (with_volume, "AVAILABILITY_HAS_MOUNTS")] {
-        let Some(bed) = bed() else { return };
-        fs::create_dir_all(bed.hosts.path("shop/workloads")).unwrap();
-        write(&bed, "workloads/compose.yaml", compose);
+        let Some(env) = new_env() else { return };
+        fs::create_dir_all(env.hosts.path("shop/workloads")).unwrap();
+        write(&env, "workloads/compose.yaml", compose);
         for name in ["first", "second"] {
             let file = format!("[workload]\nname = '{name}'\ncompose = 'compose.yaml'\non = 'ams-1'\n");
-            write(&bed, &format!("workloads/{name}.toml"), &file);
+            write(&env, &format!("workloads/{name}.toml"), &file);
         }
-        let applied = bed.hosts.say(0, &format!("apply {} --yes", bed.hosts.path("shop").display()));
+        let applied = env.hosts.cli(0, &format!("apply {} --yes", env.hosts.path("shop").display()));
         assert_eq!(applied.json["error"]["code"], code, "{}\n{}", applied.json, applied.text);
-        assert_eq!(bed.engine(0).run("docker ps --all --format '{{.Names}}' --filter name=web").trim(), "first-web-1");
+        assert_eq!(env.engine(0).run("docker ps --all --format '{{.Names}}' --filter name=web").trim(), "first-web-1");
     }
 }
 
 #[test]
 fn missing_bind_directory_is_reported() {
-    let Some(bed) = bed() else { return };
-    let place = bed.engine(0).path("place").display().to_string();
-    workload(&bed, &format!("add shop {} {SERVED}", project(&bed, &format!("volumes: ['{place}:/place']")))).done();
-    assert!(!workload(&bed, "check shop").text.contains("the source of its"));
-    bed.engine(0).run("mv place away");
-    let checked = workload(&bed, "check shop");
+    let Some(env) = new_env() else { return };
+    let place = env.engine(0).path("place").display().to_string();
+    workload(&env, &format!("add shop {} {SERVED}", project(&env, &format!("volumes: ['{place}:/place']")))).done();
+    assert!(!workload(&env, "check shop").text.contains("the source of its"));
+    env.engine(0).run("mv place away");
+    let checked = workload(&env, "check shop");
     assert!(checked.exit == 1 && checked.text.contains("the source of its mount /place"), "{}", checked.text);
 }
 
 #[test]
 fn project_rollback_to_pruned_image_fails_immediately_with_reason() {
-    let Some(bed) = bed() else { return };
-    let engine = bed.engine(0);
-    bed.load(&Image::web("new:1", "two"));
-    let files = |image: &str| write(&bed, "compose.yaml", &format!("services: {{ web: {{ image: '{image}' }} }}"));
-    workload(&bed, &format!("add shop --compose {} --on ams-1 {SERVED}", files("web:1"))).done();
-    workload(&bed, &format!("set shop --compose {}", files("new:1"))).done();
+    let Some(env) = new_env() else { return };
+    let engine = env.engine(0);
+    env.load(&Image::web("new:1", "two"));
+    let files = |image: &str| write(&env, "compose.yaml", &format!("services: {{ web: {{ image: '{image}' }} }}"));
+    workload(&env, &format!("add shop --compose {} --on ams-1 {SERVED}", files("web:1"))).done();
+    workload(&env, &format!("set shop --compose {}", files("new:1"))).done();
     // A prune keeps the image until the old container is gone.
-    bed.eventually("the first image is gone", || {
+    env.eventually("the first image is gone", || {
         !engine
             .run("docker image prune --all --force >/dev/null; docker images --format {{.Repository}}")
             .contains("web")
     });
-    let said = workload(&bed, "rollback shop 1 --timeout 25");
-    assert!(said.exit == 1 && said.text.contains("no host and no registry has this version of web:1"), "{}", said.text);
+    let output = workload(&env, "rollback shop 1 --timeout 25");
+    assert!(
+        output.exit == 1 && output.text.contains("no host and no registry has this version of web:1"),
+        "{}",
+        output.text
+    );
 }

@@ -8,7 +8,7 @@ mod races;
 
 use std::{fs, path::PathBuf, thread::sleep, time::Duration};
 
-use postroad_test_support::engines::{EngineBed, engine::compose_tool, image::Image};
+use postroad_test_support::engines::{EngineEnv, engine::compose_tool, image::Image};
 
 /// The pause before the last journal line reveals a service that stops while another still depends on it.
 const SERVICE: &str = r#"note() { echo "$NAME $*" >>/journal/all; }
@@ -60,7 +60,7 @@ enum Owner {
 }
 
 struct Scenario<'a> {
-    bed: &'a EngineBed,
+    env: &'a EngineEnv,
     owner: Owner,
     directory: PathBuf,
     /// The number of journal lines that have been consumed.
@@ -73,7 +73,7 @@ impl Scenario<'_> {
     }
 
     fn compose(&self, words: &str) {
-        self.bed.engine(0).run(&format!("cd {}; docker-compose {words}", self.directory.display()));
+        self.env.engine(0).run(&format!("cd {}; docker-compose {words}", self.directory.display()));
     }
 
     /// Runs the equivalent command with whichever tool owns the project.
@@ -81,7 +81,7 @@ impl Scenario<'_> {
         match self.owner {
             Owner::Compose if compose.is_empty() => {}
             Owner::Compose => self.compose(compose),
-            Owner::Postroad => drop(self.bed.hosts.say(0, &format!("workload {postroad}")).done()),
+            Owner::Postroad => drop(self.env.hosts.cli(0, &format!("workload {postroad}")).done()),
         }
     }
 
@@ -94,7 +94,7 @@ impl Scenario<'_> {
     /// Returns the journal's new lines, after waiting for `count` of them and for any restart that might follow.
     fn lines(&mut self, count: usize) -> Vec<String> {
         let read = || fs::read_to_string(self.directory.join("journal/all")).unwrap();
-        self.bed.eventually("the journal has grown", || read().lines().count() >= self.taken + count);
+        self.env.eventually("the journal has grown", || read().lines().count() >= self.taken + count);
         sleep(Duration::from_secs(3));
         let lines: Vec<String> = read().lines().skip(self.taken).map(str::to_owned).collect();
         self.taken += lines.len();
@@ -102,9 +102,9 @@ impl Scenario<'_> {
     }
 }
 
-fn journal(bed: &EngineBed, owner: Owner, name: &str) -> Vec<Vec<String>> {
-    let mut scenario = Scenario { bed, owner, directory: bed.hosts.path(name), taken: 0 };
-    bed.engine(0)
+fn journal(env: &EngineEnv, owner: Owner, name: &str) -> Vec<Vec<String>> {
+    let mut scenario = Scenario { env, owner, directory: env.hosts.path(name), taken: 0 };
+    env.engine(0)
         .run(&format!("mkdir -p -m 777 {0}/journal; umask 0; touch {0}/journal/all", scenario.directory.display()));
     scenario.write("app:1");
     scenario.compose("up --detach --pull never");
@@ -137,12 +137,12 @@ fn journal(bed: &EngineBed, owner: Owner, name: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn services_start_restart_and_stop_as_under_compose() {
-    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
-    bed.start_fleet();
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::new(1)) else { return };
+    env.start_fleet();
     for version in ["1", "2"] {
-        bed.load(&Image::busybox(&format!("app:{version}")).layer(&[("/version", version)]).script(SERVICE));
+        env.load(&Image::busybox(&format!("app:{version}")).layer(&[("/version", version)]).script(SERVICE));
     }
-    let expected = journal(&bed, Owner::Compose, "alone");
+    let expected = journal(&env, Owner::Compose, "alone");
     assert_eq!(expected[6], ["worker got TERM", "web got USR1", "db got QUIT"], "{expected:#?}");
-    assert_eq!(journal(&bed, Owner::Postroad, "adopted"), expected);
+    assert_eq!(journal(&env, Owner::Postroad, "adopted"), expected);
 }

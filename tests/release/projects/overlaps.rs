@@ -8,7 +8,7 @@ use std::fs;
 use postroad_test_support::{
     debian::debian_root,
     deploys::{Client, get},
-    engines::{EngineBed, engine::compose_tool, image::Image},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
     hosts::CommandOutput,
     programs,
     releases::{Release, switch},
@@ -40,62 +40,62 @@ const PORT: u16 = 8001;
 const SERVED: &str = "--on ams-1 --port 80 --from ams-1=127.0.0.1:8001 --prove-after 6";
 
 struct Shop {
-    bed: EngineBed,
+    env: EngineEnv,
     has_proxy: bool,
 }
 
 impl Shop {
     fn new(release: Release, has_proxy: bool) -> Option<Self> {
         compose_tool()?;
-        let mut bed = EngineBed::new(1)?;
-        bed.hosts.programs.fill(release.program());
-        bed.start_fleet();
+        let mut env = EngineEnv::new(1)?;
+        env.hosts.programs.fill(release.program());
+        env.start_fleet();
         for version in ["1", "2", "3"] {
-            bed.load(&Image::web(&format!("app:{version}"), version));
+            env.load(&Image::web(&format!("app:{version}"), version));
         }
         if has_proxy {
             programs::find(&["mmdebstrap"])?;
             let nginx = Image::of_root("nginx:1", fs::read(debian_root("nginx")).unwrap());
-            bed.load(&nginx.layer(&[("/site.conf", NGINX)]).script("exec nginx -c /site.conf"));
+            env.load(&nginx.layer(&[("/site.conf", NGINX)]).script("exec nginx -c /site.conf"));
         }
-        Some(Self { bed, has_proxy })
+        Some(Self { env, has_proxy })
     }
 
     /// Writes the project's file, and returns its path.
     fn write(&self, version: &str, command: &str) -> String {
-        let path = self.bed.hosts.path("shop/compose.yaml");
+        let path = self.env.hosts.path("shop/compose.yaml");
         let text = SHOP.replace("VERSION", version).replace("COMMAND", command);
-        fs::create_dir_all(self.bed.hosts.path("shop")).unwrap();
+        fs::create_dir_all(self.env.hosts.path("shop")).unwrap();
         fs::write(&path, text + if self.has_proxy { PROXY } else { "" }).unwrap();
         path.display().to_string()
     }
 
-    fn say(&self, line: &str) -> CommandOutput {
-        let mut said = self.bed.hosts.say(0, line);
-        if said.exit != 0 {
-            said.text += &self.bed.logs();
+    fn cli(&self, line: &str) -> CommandOutput {
+        let mut output = self.env.hosts.cli(0, line);
+        if output.exit != 0 {
+            output.text += &self.env.logs();
         }
-        said
+        output
     }
 
     fn set(&self, version: &str, command: &str, flags: &str) -> CommandOutput {
-        self.say(&format!("workload set shop --compose {} {flags}", self.write(version, command)))
+        self.cli(&format!("workload set shop --compose {} {flags}", self.write(version, command)))
     }
 
     fn pid(&self, service: &str) -> Value {
-        self.bed.engine(0).inspect(&format!("shop-{service}-1"))["State"]["Pid"].clone()
+        self.env.engine(0).inspect(&format!("shop-{service}-1"))["State"]["Pid"].clone()
     }
 
     fn await_page(&self, expected: &str) {
-        let page = || self.bed.hosts.networks().on(0, || get(PORT, "/"));
-        self.bed.eventually(&format!("version {expected} answers"), || page().as_deref() == Ok(expected));
+        let page = || self.env.hosts.networks().on(0, || get(PORT, "/"));
+        self.env.eventually(&format!("version {expected} answers"), || page().as_deref() == Ok(expected));
     }
 
     /// Runs `work` under load, and asserts that no request fails. Returns the versions that responded.
     fn served_during(&self, work: impl FnOnce()) -> Vec<String> {
-        let client = Client::start(self.bed.hosts.networks(), 0, PORT);
+        let client = Client::start(self.env.hosts.networks(), 0, PORT);
         work();
-        self.bed.hosts.say(0, "workload wait shop");
+        self.env.hosts.cli(0, "workload wait shop");
         let mut pages: Vec<String> = client.stop().into_iter().map(|(_, page)| page.unwrap()).collect();
         pages.sort();
         pages.dedup();
@@ -106,16 +106,20 @@ impl Shop {
 #[test]
 fn original_service_is_replaced_behind_nginx_and_bad_version_gets_no_traffic() {
     let Some(shop) = Shop::new(Release::This, true) else { return };
-    let engine = shop.bed.engine(0);
+    let engine = shop.env.engine(0);
     engine.run(&format!("docker-compose --file {} up --detach --pull never", shop.write("1", SERVES)));
-    shop.say(&format!("workload adopt shop --service proxy {SERVED} --yes")).done();
+    shop.cli(&format!("workload adopt shop --service proxy {SERVED} --yes")).done();
     shop.await_page("1");
     let untouched = [shop.pid("db"), shop.pid("proxy")];
 
     let served = shop.served_during(|| {
-        let said = shop.set("2", SERVES, "");
-        assert!(said.text.contains("app has no downtime") && !said.text.contains("has downtime"), "{}", said.text);
-        said.done();
+        let output = shop.set("2", SERVES, "");
+        assert!(
+            output.text.contains("app has no downtime") && !output.text.contains("has downtime"),
+            "{}",
+            output.text
+        );
+        output.done();
     });
     assert_eq!(served, ["1", "2"]);
     assert_eq!(engine.running(), ["shop-app-1", "shop-db-1", "shop-proxy-1"]);
@@ -123,15 +127,15 @@ fn original_service_is_replaced_behind_nginx_and_bad_version_gets_no_traffic() {
 
     let app = shop.pid("app");
     let served = shop.served_during(|| {
-        let said = shop.set("3", "exit 3", "");
-        assert_eq!(said.json["data"]["rollout"]["state"], "rolled-back", "{}", said.text);
+        let output = shop.set("3", "exit 3", "");
+        assert_eq!(output.json["data"]["rollout"]["state"], "rolled-back", "{}", output.text);
     });
     assert_eq!((served, shop.pid("app")), (vec!["2".to_owned()], app));
 
     // The original's address is free, so the container gets that address when it restarts.
     engine.run("docker restart shop-app-1");
     shop.await_page("2");
-    shop.say("workload disable shop --on ams-1 --yes").done();
+    shop.cli("workload disable shop --on ams-1 --yes").done();
     engine.run("until docker exec shop-db-1 timeout 2 wget -qO- http://proxy/ | grep -qx 1; do sleep 1; done");
     assert_eq!([shop.pid("db"), shop.pid("proxy")], untouched);
 }
@@ -139,38 +143,38 @@ fn original_service_is_replaced_behind_nginx_and_bad_version_gets_no_traffic() {
 #[test]
 fn main_service_overlap_survives_reload_and_rolls_back_on_failed_trial() {
     let Some(shop) = Shop::new(Release::This, false) else { return };
-    shop.say(&format!("workload add shop --compose {} --service app {SERVED}", shop.write("1", SERVES))).done();
-    shop.say("workload wait shop").done();
+    shop.cli(&format!("workload add shop --compose {} --service app {SERVED}", shop.write("1", SERVES))).done();
+    shop.cli("workload wait shop").done();
     let served = shop.served_during(|| {
         shop.set("2", SERVES, "--detach").done();
         let shown = shop
-            .bed
+            .env
             .hosts
             .until(0, "workload show shop", |shown| shown["status"]["copies"][0]["next_slot"].is_string());
         assert_eq!(shown["status"]["state"], "running");
-        shop.say("node reload").done();
+        shop.cli("node reload").done();
     });
     assert_eq!(served, ["1", "2"]);
 
     let app = shop.pid("app");
-    let said = shop.set("3", "httpd -p 80 -h /www; sleep 3; exit 3", "");
-    assert_eq!(said.json["data"]["rollout"]["state"], "rolled-back", "{}", said.text);
+    let output = shop.set("3", "httpd -p 80 -h /www; sleep 3; exit 3", "");
+    assert_eq!(output.json["data"]["rollout"]["state"], "rolled-back", "{}", output.text);
     assert_eq!(shop.pid("app"), app);
     shop.await_page("2");
 
-    let said = shop.say("workload set shop --env COLOUR=blue --detach");
-    assert!(said.text.contains("app has no downtime") && said.text.contains("db has downtime"), "{}", said.text);
+    let output = shop.cli("workload set shop --env COLOUR=blue --detach");
+    assert!(output.text.contains("app has no downtime") && output.text.contains("db has downtime"), "{}", output.text);
 }
 
 #[test]
 fn fourth_release_workload_ignores_start_first_until_confirmed_once() {
     let Some(mut shop) = Shop::new(Release::Fourth, false) else { return };
-    shop.say(&format!("workload add shop --compose {} --service app {SERVED}", shop.write("1", SERVES))).done();
-    shop.say("workload wait shop").done();
-    switch(&mut shop.bed.hosts, 0, Release::This);
+    shop.cli(&format!("workload add shop --compose {} --service app {SERVED}", shop.write("1", SERVES))).done();
+    shop.cli("workload wait shop").done();
+    switch(&mut shop.env.hosts, 0, Release::This);
     for (flags, is_ignored, revision) in [("", true, 1), ("--yes", false, 2), ("", false, 2)] {
-        let said = shop.set("1", SERVES, flags);
-        assert_eq!(said.text.contains("is ignored until you confirm"), is_ignored, "{}", said.text);
-        assert_eq!(said.done()["status"]["revision"], revision);
+        let output = shop.set("1", SERVES, flags);
+        assert_eq!(output.text.contains("is ignored until you confirm"), is_ignored, "{}", output.text);
+        assert_eq!(output.done()["status"]["revision"], revision);
     }
 }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use postroad_test_support::engines::{EngineBed, engine::compose_tool, image::Image, node_name};
+use postroad_test_support::engines::{EngineEnv, engine::compose_tool, image::Image, node_name};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
 
@@ -40,7 +40,7 @@ const CHANGES: [Change; 6] =
 
 /// The state that the operator has asked for.
 #[derive(Clone, Debug, Default)]
-struct Wanted {
+struct DesiredState {
     variables: [u32; SERVICES.len()],
     tags: [u32; SERVICES.len()],
     shared_variable: Option<u32>,
@@ -49,7 +49,7 @@ struct Wanted {
     is_available: bool,
 }
 
-impl Wanted {
+impl DesiredState {
     /// Applies random changes of these kinds, and returns the flags other than `--compose`.
     fn change(&mut self, changes: &[Change], random: &mut StdRng) -> String {
         let mut flags = String::new();
@@ -97,7 +97,7 @@ impl Wanted {
     }
 
     /// Writes the Compose file, and returns its path.
-    fn write(&self, bed: &EngineBed) -> String {
+    fn write(&self, env: &EngineEnv) -> String {
         let mut text = "services:\n".to_owned();
         for (index, (name, followed)) in SERVICES.iter().enumerate() {
             let tag = self.tags[index];
@@ -108,8 +108,8 @@ impl Wanted {
                     .unwrap();
             }
         }
-        let file = bed.hosts.path("shop/compose.yaml");
-        fs::create_dir_all(bed.hosts.path("shop")).unwrap();
+        let file = env.hosts.path("shop/compose.yaml");
+        fs::create_dir_all(env.hosts.path("shop")).unwrap();
         fs::write(&file, text).unwrap();
         file.display().to_string()
     }
@@ -131,14 +131,14 @@ struct Run {
 /// The running containers by service, on each host that has any.
 type Observed = BTreeMap<usize, BTreeMap<String, Run>>;
 
-fn observe(bed: &EngineBed) -> Observed {
+fn observe(env: &EngineEnv) -> Observed {
     let script = r#"for id in $(docker ps --quiet --filter label=com.docker.compose.project=shop); do
         about=$(docker inspect --format '{{index .Config.Labels "com.docker.compose.service"}}|{{.Id}} {{.State.StartedAt}}' $id)
         echo "$about|$(docker exec $id sh -c 'echo $(cat /www/index.html) own=$OWN shared=$SHARED')"
     done"#;
     let mut observed = Observed::new();
     for host in 0..HOSTS {
-        for line in bed.engine(host).run(script).lines() {
+        for line in env.engine(host).run(script).lines() {
             let [service, identity, version] = line.split('|').collect::<Vec<_>>()[..] else { panic!("{line}") };
             let run = Run { identity: identity.to_owned(), version: version.to_owned() };
             let other = observed.entry(host).or_default().insert(service.to_owned(), run);
@@ -162,7 +162,7 @@ struct Plan {
 }
 
 impl Plan {
-    fn read(bed: &EngineBed, lines: &Value) -> Self {
+    fn read(env: &EngineEnv, lines: &Value) -> Self {
         let mut plan = Self::default();
         for line in lines.as_array().unwrap().iter().map(|line| line.as_str().unwrap()) {
             let words: Vec<&str> = line.split([' ', ',']).filter(|word| !word.is_empty()).collect();
@@ -172,7 +172,7 @@ impl Plan {
                     plan.restarted.extend(services.iter().map(|service| (*service).to_owned()));
                 }
                 ["it", "moves", "off", ref nodes @ ..] => {
-                    plan.vacated.extend(nodes.iter().take_while(|word| **word != "and").map(|node| bed.host_of(node)));
+                    plan.vacated.extend(nodes.iter().take_while(|word| **word != "and").map(|node| env.host_of(node)));
                 }
                 ["it", "starts", count, _] => plan.growth = count.parse().unwrap(),
                 ["it", "stops", count, _] => plan.growth = -count.parse::<isize>().unwrap(),
@@ -201,8 +201,8 @@ impl Plan {
 }
 
 struct Shop {
-    bed: EngineBed,
-    wanted: Wanted,
+    env: EngineEnv,
+    wanted: DesiredState,
     /// The seed and the commands so far, for failure messages.
     story: String,
 }
@@ -210,38 +210,38 @@ struct Shop {
 impl Shop {
     /// A project without volumes on one node.
     fn start(is_adopted: bool, story: String) -> Option<Self> {
-        let bed = compose_tool().and_then(|_| EngineBed::fleet())?;
+        let env = compose_tool().and_then(|_| EngineEnv::fleet())?;
         for image in SERVICES.iter().flat_map(|(name, _)| [format!("{name}:0"), format!("{name}:1")]) {
-            bed.load(&Image::web(&image, &image));
+            env.load(&Image::web(&image, &image));
         }
-        let wanted = Wanted { hosts: vec![1], replicas: 1, ..Wanted::default() };
-        let file = wanted.write(&bed);
+        let wanted = DesiredState { hosts: vec![1], replicas: 1, ..DesiredState::default() };
+        let file = wanted.write(&env);
         let how = if is_adopted {
-            bed.engine(1).run(&format!("docker-compose --file {file} up --detach --pull never"));
+            env.engine(1).run(&format!("docker-compose --file {file} up --detach --pull never"));
             "adopt shop --yes".to_owned()
         } else {
             format!("add shop --compose {file} --on {}", node_name(1))
         };
-        bed.hosts.say(0, &format!("workload {how} --service web --port 80 --prove-after 1")).done();
-        bed.hosts.say(0, "workload wait shop").done();
-        Some(Self { bed, wanted, story })
+        env.hosts.cli(0, &format!("workload {how} --service web --port 80 --prove-after 1")).done();
+        env.hosts.cli(0, "workload wait shop").done();
+        Some(Self { env, wanted, story })
     }
 
     /// Plans and makes a change. `self.wanted` must already include it.
     fn set(&mut self, flags: &str) -> Plan {
-        let bed = &self.bed;
+        let env = &self.env;
         let command = format!("workload set shop {flags}");
         write!(self.story, "\n{command}").unwrap();
         let story = &self.story;
-        let before = observe(bed);
-        let plan = Plan::read(bed, &bed.hosts.say(0, &format!("{command} --dry-run")).done()["plan"]);
-        assert_eq!(observe(bed), before, "the dry run changed containers, in {story}");
+        let before = observe(env);
+        let plan = Plan::read(env, &env.hosts.cli(0, &format!("{command} --dry-run")).done()["plan"]);
+        assert_eq!(observe(env), before, "the dry run changed containers, in {story}");
 
-        let said = bed.hosts.say(0, &format!("{command} --timeout 120"));
-        assert_eq!(said.exit, 0, "{story}\n{}\n{}", said.text, bed.logs());
-        let after = observe(bed);
+        let output = env.hosts.cli(0, &format!("{command} --timeout 120"));
+        assert_eq!(output.exit, 0, "{story}\n{}\n{}", output.text, env.logs());
+        let after = observe(env);
         for line in &plan.lines {
-            assert!(said.text.contains(line), "the command did not print {line:?}, in {story}\n{}", said.text);
+            assert!(output.text.contains(line), "the command did not print {line:?}, in {story}\n{}", output.text);
         }
         assert_eq!(after.len(), self.wanted.replicas, "{story}\n{after:#?}");
         let expected: Vec<String> = (0..SERVICES.len()).map(|index| self.wanted.version(index)).collect();
@@ -252,7 +252,7 @@ impl Shop {
         }
         plan.compare(&before, &after, story);
         sleep(QUIET);
-        assert_eq!(observe(bed), after, "containers changed after the command, in {story}\n{}", bed.logs());
+        assert_eq!(observe(env), after, "containers changed after the command, in {story}\n{}", env.logs());
         plan
     }
 }
@@ -271,7 +271,7 @@ fn make_random_changes(seed: u64, is_adopted: bool) {
             }
             let mut flags = shop.wanted.change(&changes, &mut random);
             if changes.contains(&Change::Variable) {
-                write!(flags, " --compose {}", shop.wanted.write(&shop.bed)).unwrap();
+                write!(flags, " --compose {}", shop.wanted.write(&shop.env)).unwrap();
             }
             let policy = shop.wanted.policy_flags();
             shop.set(&format!("{policy}{flags}"));
@@ -295,7 +295,7 @@ fn an_adopted_project_gets_its_lease_and_changes_its_mode_without_a_restart() {
     shop.wanted.hosts.push(2);
     for (flags, has_lease) in [("--on par-1", true), ("--mode available", false), ("--mode strict", true)] {
         assert_eq!(shop.set(flags).lines, Vec::<String>::new());
-        let shown = shop.bed.hosts.say(0, "workload show shop").done();
+        let shown = shop.env.hosts.cli(0, "workload show shop").done();
         assert_eq!(shown["status"]["voters"].as_array().unwrap().len(), if has_lease { HOSTS } else { 0 }, "{flags}");
     }
 }

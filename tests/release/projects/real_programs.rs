@@ -14,7 +14,7 @@ use std::{
 use postroad_test_support::{
     debian::debian_root,
     deploys::get,
-    engines::{EngineBed, engine::compose_tool, image::Image},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
     programs,
 };
 use serde_json::{Value, json};
@@ -86,45 +86,45 @@ struct Writes {
     failed: usize,
 }
 
-fn load_images(bed: &EngineBed) {
+fn load_images(env: &EngineEnv) {
     let debian = Image::of_root("debian:1", fs::read(debian_root(PACKAGES)).unwrap());
     let volume = json!({ "/data": {} });
-    bed.load(&debian.renamed("postgres:15").script(POSTGRES).set("StopSignal", json!("SIGINT")));
+    env.load(&debian.renamed("postgres:15").script(POSTGRES).set("StopSignal", json!("SIGINT")));
     let redis = "exec redis-server --dir /data --appendonly yes --appendfsync always --protected-mode no";
-    bed.load(&debian.renamed("redis:7").script(redis).set("Volumes", volume));
+    env.load(&debian.renamed("redis:7").script(redis).set("Volumes", volume));
     for (version, application) in [("1", APPLICATION), ("2", APPLICATION), ("bad", "import absent\n")] {
         let web = debian.renamed(&format!("shop:{version}")).layer(&[("/shop.py", application), ("/version", version)]);
-        bed.load(&web.script("exec gunicorn --bind 0.0.0.0:80 shop"));
+        env.load(&web.script("exec gunicorn --bind 0.0.0.0:80 shop"));
     }
 }
 
-fn write_project(bed: &EngineBed, image: &str) -> String {
-    let path = bed.hosts.path("shop/compose.yaml");
-    fs::create_dir_all(bed.hosts.path("shop/uploads")).unwrap();
+fn write_project(env: &EngineEnv, image: &str) -> String {
+    let path = env.hosts.path("shop/compose.yaml");
+    fs::create_dir_all(env.hosts.path("shop/uploads")).unwrap();
     fs::write(&path, PROJECT.replace("WEB", image)).unwrap();
     path.display().to_string()
 }
 
-fn serves(bed: &EngineBed, version: &str) {
-    let answer = || bed.hosts.networks().on(0, || get(PORT, "/"));
-    bed.eventually(&format!("version {version} serves"), || answer().as_deref() == Ok(version));
+fn serves(env: &EngineEnv, version: &str) {
+    let response = || env.hosts.networks().on(0, || get(PORT, "/"));
+    env.eventually(&format!("version {version} serves"), || response().as_deref() == Ok(version));
 }
 
 #[test]
 fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_write() {
-    let Some(mut bed) = programs::find(&["mmdebstrap"]).and(compose_tool()).and_then(|_| EngineBed::new(1)) else {
+    let Some(mut env) = programs::find(&["mmdebstrap"]).and(compose_tool()).and_then(|_| EngineEnv::new(1)) else {
         return;
     };
-    bed.start_fleet();
-    load_images(&bed);
-    bed.engine(0).run(&format!("docker-compose --file {} up --detach --pull never", write_project(&bed, "shop:1")));
-    serves(&bed, "1");
-    let process = |bed: &EngineBed| -> Value { bed.engine(0).inspect("shop-db-1")["State"]["Pid"].clone() };
-    let postgres = process(&bed);
+    env.start_fleet();
+    load_images(&env);
+    env.engine(0).run(&format!("docker-compose --file {} up --detach --pull never", write_project(&env, "shop:1")));
+    serves(&env, "1");
+    let process = |env: &EngineEnv| -> Value { env.engine(0).inspect("shop-db-1")["State"]["Pid"].clone() };
+    let postgres = process(&env);
 
     let writes = Arc::new(Mutex::new(Writes::default()));
     let is_over = Arc::new(AtomicBool::new(false));
-    let networks = bed.hosts.networks();
+    let networks = env.hosts.networks();
     let seen = Arc::clone(&writes);
     let stops = Arc::clone(&is_over);
     let writer = thread::spawn(move || {
@@ -138,42 +138,42 @@ fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_writ
             }
         });
     });
-    let goes_on = |bed: &EngineBed| {
+    let goes_on = |env: &EngineEnv| {
         let before = writes.lock().unwrap().acknowledged.len();
-        bed.eventually("writes succeed", || writes.lock().unwrap().acknowledged.len() > before + 5);
+        env.eventually("writes succeed", || writes.lock().unwrap().acknowledged.len() > before + 5);
     };
-    let say = |bed: &EngineBed, line: &str| bed.hosts.say(0, line);
-    goes_on(&bed);
-    say(&bed, "workload adopt shop --service web --port 80 --prove-after 3 --yes").done();
-    say(&bed, "node reload").done();
-    goes_on(&bed);
+    let cli = |env: &EngineEnv, line: &str| env.hosts.cli(0, line);
+    goes_on(&env);
+    cli(&env, "workload adopt shop --service web --port 80 --prove-after 3 --yes").done();
+    cli(&env, "node reload").done();
+    goes_on(&env);
     assert_eq!(writes.lock().unwrap().failed, 0, "the adoption or the reload has cost a request");
 
     let deploy =
-        |bed: &EngineBed, image| say(bed, &format!("workload set shop --compose {}", write_project(bed, image)));
-    deploy(&bed, "shop:2").done();
-    serves(&bed, "2");
-    let bad = deploy(&bed, "shop:bad");
+        |env: &EngineEnv, image| cli(env, &format!("workload set shop --compose {}", write_project(env, image)));
+    deploy(&env, "shop:2").done();
+    serves(&env, "2");
+    let bad = deploy(&env, "shop:bad");
     assert!(bad.json["data"]["rollout"]["state"] == "rolled-back" && bad.text.contains("absent"), "{}", bad.text);
-    serves(&bed, "2");
-    say(&bed, "workload rollback shop 1").done();
-    serves(&bed, "1");
-    say(&bed, "node reload").done();
-    goes_on(&bed);
-    assert_eq!(process(&bed), postgres);
+    serves(&env, "2");
+    cli(&env, "workload rollback shop 1").done();
+    serves(&env, "1");
+    cli(&env, "node reload").done();
+    goes_on(&env);
+    assert_eq!(process(&env), postgres);
 
-    let host_name = |bed: &EngineBed| say(bed, "workload exec shop --service db -- uname -n").done()["stdout"].clone();
-    let before = host_name(&bed);
-    bed.reboot(0);
-    goes_on(&bed);
-    bed.hosts.until(0, "workload show shop", |shown| shown["status"]["state"] == "running");
-    assert_eq!(host_name(&bed), before, "some programs find their data by this name");
-    say(&bed, "workload disable shop --on ams-1 --yes").done();
-    goes_on(&bed);
+    let host_name = |env: &EngineEnv| cli(env, "workload exec shop --service db -- uname -n").done()["stdout"].clone();
+    let before = host_name(&env);
+    env.reboot(0);
+    goes_on(&env);
+    env.hosts.until(0, "workload show shop", |shown| shown["status"]["state"] == "running");
+    assert_eq!(host_name(&env), before, "some programs find their data by this name");
+    cli(&env, "workload disable shop --on ams-1 --yes").done();
+    goes_on(&env);
     is_over.store(true, Ordering::Relaxed);
     writer.join().unwrap();
-    let stored = bed.hosts.networks().on(0, || get(PORT, "/read")).unwrap();
+    let stored = env.hosts.networks().on(0, || get(PORT, "/read")).unwrap();
     let stored: BTreeSet<u64> = stored.split(' ').map(|number| number.parse().unwrap()).collect();
     assert_eq!(writes.lock().unwrap().acknowledged.difference(&stored).collect::<Vec<_>>(), [&0; 0]);
-    assert_eq!(bed.engine(0).running(), ["shop-cache-1", "shop-db-1", "shop-web-1"]);
+    assert_eq!(env.engine(0).running(), ["shop-cache-1", "shop-db-1", "shop-web-1"]);
 }

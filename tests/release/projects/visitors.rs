@@ -8,7 +8,7 @@ use std::{
 
 use postroad_test_support::{
     debian::debian_root,
-    engines::{EngineBed, engine::compose_tool, image::Image},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
     programs,
 };
 use serde_json::Value;
@@ -27,129 +27,129 @@ http { server { listen 80; root /www; location /admin { allow 127.0.0.1; deny al
 const SERVED: &str = "--on ams-1 --port 80 --prove-after 1";
 
 /// Hosts that are all ingresses.
-fn bed(hosts: usize) -> Option<EngineBed> {
-    let mut bed = programs::find(&["curl"]).and(compose_tool()).and_then(|_| EngineBed::new(hosts))?;
+fn new_env(hosts: usize) -> Option<EngineEnv> {
+    let mut env = programs::find(&["curl"]).and(compose_tool()).and_then(|_| EngineEnv::new(hosts))?;
     for host in 0..hosts {
-        bed.configure(host, "[http]\nlisten = \"0.0.0.0:80\"\n");
+        env.configure(host, "[http]\nlisten = \"0.0.0.0:80\"\n");
     }
-    bed.start_fleet();
-    Some(bed)
+    env.start_fleet();
+    Some(env)
 }
 
 #[track_caller]
-fn workload(bed: &EngineBed, line: &str) -> Value {
-    let mut said = bed.hosts.say(0, &format!("workload {line}"));
-    if said.exit != 0 {
-        said.text += &bed.logs();
+fn workload(env: &EngineEnv, line: &str) -> Value {
+    let mut output = env.hosts.cli(0, &format!("workload {line}"));
+    if output.exit != 0 {
+        output.text += &env.logs();
     }
-    said.done()
+    output.done()
 }
 
 /// Writes the file of a project, and returns its path.
-fn write(bed: &EngineBed, text: &str) -> String {
-    let path = bed.hosts.path("shop/compose.yaml");
-    fs::create_dir_all(bed.hosts.path("shop")).unwrap();
+fn write(env: &EngineEnv, text: &str) -> String {
+    let path = env.hosts.path("shop/compose.yaml");
+    fs::create_dir_all(env.hosts.path("shop")).unwrap();
     fs::write(&path, text).unwrap();
     path.display().to_string()
 }
 
 /// Adds [`SHOP`], and waits until its revision is proven.
-fn add_shop(bed: &EngineBed, flags: &str) {
-    bed.load(&Image::web("app:1", "app"));
-    bed.load(&Image::web("api:1", "api").layer(&[("/v2/index.html", "api v2")]));
-    workload(bed, &format!("add shop --compose {} --service app {SERVED} {flags}", write(bed, SHOP)));
-    bed.hosts.until(0, "workload show shop", |shop| shop["status"]["rollout"]["state"] == "done");
+fn add_shop(env: &EngineEnv, flags: &str) {
+    env.load(&Image::web("app:1", "app"));
+    env.load(&Image::web("api:1", "api").layer(&[("/v2/index.html", "api v2")]));
+    workload(env, &format!("add shop --compose {} --service app {SERVED} {flags}", write(env, SHOP)));
+    env.hosts.until(0, "workload show shop", |shop| shop["status"]["rollout"]["state"] == "done");
 }
 
 /// The page that a host's ingress returns within three seconds, or else curl's error.
-fn get(bed: &EngineBed, host: usize, name: &str, path: &str) -> String {
+fn get(env: &EngineEnv, host: usize, name: &str, path: &str) -> String {
     let curl = format!("curl -sSf --max-time 3 --noproxy '*' -H 'Host: {name}' http://127.0.0.1{path}");
-    bed.engine(host).try_run(&curl).unwrap_or_else(|error| error)
+    env.engine(host).try_run(&curl).unwrap_or_else(|error| error)
 }
 
-fn pid(bed: &EngineBed, service: &str) -> Value {
-    bed.engine(0).inspect(&format!("shop-{service}-1"))["State"]["Pid"].clone()
+fn pid(env: &EngineEnv, service: &str) -> Value {
+    env.engine(0).inspect(&format!("shop-{service}-1"))["State"]["Pid"].clone()
 }
 
 #[test]
 fn each_address_reaches_its_service_and_port_even_during_main_service_update() {
-    let Some(bed) = bed(2) else { return };
+    let Some(env) = new_env(2) else { return };
     let urls = "--url http://app.test --url http://api.test#service=api --url http://v2.test#service=api#port=8000";
-    add_shop(&bed, urls);
+    add_shop(&env, urls);
     let all_answer = || {
         for host in 0..2 {
-            let pages = || ["app.test", "api.test", "v2.test"].map(|name| get(&bed, host, name, "/"));
-            bed.eventually("each address has its page", || pages() == ["app", "api", "api v2"]);
+            let pages = || ["app.test", "api.test", "v2.test"].map(|name| get(&env, host, name, "/"));
+            env.eventually("each address has its page", || pages() == ["app", "api", "api v2"]);
         }
     };
     all_answer();
-    assert!(bed.hosts.say(0, "address list").done().to_string().contains(r#""service":"api""#));
-    let refusal = bed.hosts.say(0, "workload set shop --url http://db.test#service=db");
+    assert!(env.hosts.cli(0, "address list").done().to_string().contains(r#""service":"api""#));
+    let refusal = env.hosts.cli(0, "workload set shop --url http://db.test#service=db");
     assert!(refusal.exit != 0 && refusal.text.contains("service db, which does not exist"), "{}", refusal.text);
 
-    let before = pid(&bed, "app");
-    let update = format!("workload set shop --compose {}", write(&bed, &SHOP.replace("sleep 5", "sleep 6")));
+    let before = pid(&env, "app");
+    let update = format!("workload set shop --compose {}", write(&env, &SHOP.replace("sleep 5", "sleep 6")));
     let is_over = AtomicBool::new(false);
     let updated = thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
-                assert_eq!(get(&bed, 1, "api.test", "/"), "api");
+                assert_eq!(get(&env, 1, "api.test", "/"), "api");
             }
         });
-        let updated = bed.hosts.say(0, &update);
+        let updated = env.hosts.cli(0, &update);
         is_over.store(true, Ordering::Relaxed);
         updated
     });
     updated.done();
-    assert_ne!(pid(&bed, "app"), before);
+    assert_ne!(pid(&env, "app"), before);
     for host in 0..2 {
-        bed.hosts.say(host, "node reload").done();
+        env.hosts.cli(host, "node reload").done();
         all_answer();
     }
 }
 
 #[test]
 fn secret_reaches_and_recreates_only_its_target_service() {
-    let Some(bed) = bed(1) else { return };
-    let engine = bed.engine(0);
+    let Some(env) = new_env(1) else { return };
+    let engine = env.engine(0);
     engine.run("printf all | postroad secret set shared; printf one | postroad secret set key");
-    add_shop(&bed, "--secret-file shared");
+    add_shop(&env, "--secret-file shared");
     let secrets = |service: &str| {
         let script = "echo ${KEY:-none}; cd $CREDENTIALS_DIRECTORY; cat *";
         engine.try_run(&format!("docker exec shop-{service}-1 sh -c '{script}'")).unwrap_or_default()
     };
-    let api = pid(&bed, "api");
-    workload(&bed, "set shop --secret-env app:KEY=key --secret-file app:key");
+    let api = pid(&env, "api");
+    workload(&env, "set shop --secret-env app:KEY=key --secret-file app:key");
     assert_eq!([secrets("app"), secrets("api")], ["one\noneall", "none\nall"]);
     engine.run("printf two | postroad secret set key");
-    bed.eventually("the new value has arrived", || secrets("app") == "two\ntwoall");
-    assert_eq!(pid(&bed, "api"), api);
+    env.eventually("the new value has arrived", || secrets("app") == "two\ntwoall");
+    assert_eq!(pid(&env, "api"), api);
 
-    bed.hosts.until(0, "workload show shop", |shop| shop["status"]["rollout"]["state"] == "done");
-    workload(&bed, "stop shop");
+    env.hosts.until(0, "workload show shop", |shop| shop["status"]["rollout"]["state"] == "done");
+    workload(&env, "stop shop");
     assert!(engine.try_run("docker start shop-app-1").is_err(), "the files of its secrets are its gate");
-    workload(&bed, "start shop");
-    bed.eventually("its files are back", || secrets("app") == "two\ntwoall");
+    workload(&env, "start shop");
+    env.eventually("its files are back", || secrets("app") == "two\ntwoall");
 }
 
 #[test]
 fn loopback_only_page_is_denied_to_clients_unless_operator_opts_in() {
-    let Some(bed) = programs::find(&["mmdebstrap"]).and_then(|_| bed(1)) else { return };
+    let Some(env) = programs::find(&["mmdebstrap"]).and_then(|_| new_env(1)) else { return };
     let files = [("/site.conf", NGINX), ("/www/index.html", "site"), ("/www/admin", "admin")];
     let nginx = Image::of_root("nginx:1", fs::read(debian_root("nginx")).unwrap());
-    bed.load(&nginx.layer(&files).script("exec nginx -c /site.conf"));
-    let project = format!("--compose {}", write(&bed, "services: { web: { image: 'nginx:1' } }"));
+    env.load(&nginx.layer(&files).script("exec nginx -c /site.conf"));
+    let project = format!("--compose {}", write(&env, "services: { web: { image: 'nginx:1' } }"));
     for (name, source) in [("project", project.as_str()), ("single", "--image nginx:1")] {
         let host = format!("{name}.test");
-        workload(&bed, &format!("add {name} {source} {SERVED} --url http://{host}"));
-        bed.eventually("the site answers", || get(&bed, 0, &host, "/") == "site");
-        assert!(get(&bed, 0, &host, "/admin").contains("403"), "{name}");
-        let checked = bed.hosts.say(0, &format!("workload check {name}"));
+        workload(&env, &format!("add {name} {source} {SERVED} --url http://{host}"));
+        env.eventually("the site answers", || get(&env, 0, &host, "/") == "site");
+        assert!(get(&env, 0, &host, "/admin").contains("403"), "{name}");
+        let checked = env.hosts.cli(0, &format!("workload check {name}"));
         assert!(checked.text.contains("FORWARDED_ALLOW_IPS"), "{}", checked.text);
 
-        workload(&bed, &format!("set {name} --loopback on"));
-        assert_eq!(get(&bed, 0, &host, "/admin"), "admin", "{name}");
-        workload(&bed, &format!("set {name} --loopback off"));
-        assert!(get(&bed, 0, &host, "/admin").contains("403"), "{name}");
+        workload(&env, &format!("set {name} --loopback on"));
+        assert_eq!(get(&env, 0, &host, "/admin"), "admin", "{name}");
+        workload(&env, &format!("set {name} --loopback off"));
+        assert!(get(&env, 0, &host, "/admin").contains("403"), "{name}");
     }
 }

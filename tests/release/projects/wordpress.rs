@@ -14,7 +14,7 @@ use std::{
 
 use postroad_test_support::{
     debian::debian_root,
-    engines::{EngineBed, engine::compose_tool, image::Image},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
     hosts::CommandOutput,
     programs,
 };
@@ -124,7 +124,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// The site, and how often its reader, its editor and its cron job have succeeded.
 struct Blog {
-    bed: EngineBed,
+    env: EngineEnv,
     pages: AtomicUsize,
     posts: AtomicUsize,
     dumps: AtomicUsize,
@@ -134,17 +134,17 @@ struct Blog {
 /// One round of the reader, the editor or the cron job.
 type Step = fn(&Blog) -> Result<(), String>;
 
-fn load_images(bed: &EngineBed) {
+fn load_images(env: &EngineEnv) {
     let debian = Image::of_root("debian:1", fs::read(debian_root(PACKAGES)).unwrap());
-    bed.load(&debian.renamed("mariadb:10").layer(&[("/accounts.sql", ACCOUNTS)]).script(MARIADB));
+    env.load(&debian.renamed("mariadb:10").layer(&[("/accounts.sql", ACCOUNTS)]).script(MARIADB));
     // The official nginx and php-fpm images use this stop signal.
     let server = debian.set("StopSignal", json!("SIGQUIT"));
-    bed.load(&server.renamed("nginx:1").script("exec nginx -g 'daemon off;'"));
+    env.load(&server.renamed("nginx:1").script("exec nginx -g 'daemon off;'"));
     for (version, pool) in [("1", POOL), ("2", POOL), ("bad", "[www]\n")] {
         let plugin = PLUGIN.replace("VERSION", version);
         let files =
             [("/fpm.conf", pool), ("/etc/wordpress/config-default.php", CONFIG), ("/srv/blog.php", plugin.as_str())];
-        bed.load(&server.renamed(&format!("wordpress:{version}")).layer(&files).script(PHP_FPM));
+        env.load(&server.renamed(&format!("wordpress:{version}")).layer(&files).script(PHP_FPM));
     }
 }
 
@@ -157,12 +157,12 @@ impl Blog {
     fn start_host() -> Option<Self> {
         programs::find(&["curl", "mmdebstrap"])?;
         compose_tool()?;
-        let mut bed = EngineBed::new(1)?;
-        bed.configure(0, "[http]\nlisten = \"0.0.0.0:80\"\n");
-        bed.start_fleet();
-        load_images(&bed);
+        let mut env = EngineEnv::new(1)?;
+        env.configure(0, "[http]\nlisten = \"0.0.0.0:80\"\n");
+        env.start_fleet();
+        load_images(&env);
         Some(Self {
-            bed,
+            env,
             pages: AtomicUsize::new(0),
             posts: AtomicUsize::new(0),
             dumps: AtomicUsize::new(0),
@@ -172,36 +172,36 @@ impl Blog {
 
     /// Runs `workload VERB` with the project's files, in which `php` has this version.
     fn deploy(&self, verb: &str, version: &str, flags: &str) -> CommandOutput {
-        let directory = self.bed.hosts.path("blog");
+        let directory = self.env.hosts.path("blog");
         let file = directory.join("compose.yaml");
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join("nginx.conf"), NGINX).unwrap();
         fs::write(&file, PROJECT.replace("VERSION", version)).unwrap();
-        let mut said = self.bed.hosts.say(0, &format!("workload {verb} blog --compose {} {flags}", file.display()));
-        if said.exit != 0 {
-            said.text += &self.bed.logs();
+        let mut output = self.env.hosts.cli(0, &format!("workload {verb} blog --compose {} {flags}", file.display()));
+        if output.exit != 0 {
+            output.text += &self.env.logs();
         }
-        said
+        output
     }
 
     /// Sends a request through the ingress, as a POST if it has a body. The response must contain `expected`.
     fn request(&self, path: &str, body: Option<&str>, expected: &str) -> Result<(), String> {
-        let mut curl = self.bed.engine(0).command("curl");
+        let mut curl = self.env.engine(0).command("curl");
         curl.args(["-sS", "--fail-with-body", "--max-time", "60", "--noproxy", "*", "-H", "Host: blog.test"]);
         if let Some(body) = body {
             curl.args(["--data-raw", body]);
         }
         let output = curl.arg(format!("http://127.0.0.1{path}")).output().unwrap();
-        let answer = String::from_utf8_lossy(&output.stdout);
-        if output.status.success() && answer.contains(expected) {
+        let response = String::from_utf8_lossy(&output.stdout);
+        if output.status.success() && response.contains(expected) {
             return Ok(());
         }
-        Err(format!("{path} lacks {expected:?}: {} {answer:.2000}", String::from_utf8_lossy(&output.stderr)))
+        Err(format!("{path} lacks {expected:?}: {} {response:.2000}", String::from_utf8_lossy(&output.stderr)))
     }
 
     fn install(&self) {
         let installer = "/wp-admin/install.php";
-        self.bed.eventually("the installer answers", || self.request(installer, None, "weblog_title").is_ok());
+        self.env.eventually("the installer answers", || self.request(installer, None, "weblog_title").is_ok());
         self.request(&format!("{installer}?step=2"), Some(INSTALLATION), "Success!").unwrap();
     }
 
@@ -217,7 +217,7 @@ impl Blog {
 
     /// The dump must contain every post that WordPress acknowledged before the dump started.
     fn run_cron_line(&self) -> Result<(), String> {
-        let engine = self.bed.engine(0);
+        let engine = self.env.engine(0);
         let published = self.posts.load(Ordering::Relaxed);
         let output = engine.command("sh").args(["-c", CRON_COMMAND]).output().unwrap();
         if !output.status.success() {
@@ -253,16 +253,16 @@ impl Blog {
     #[track_caller]
     fn assert_no_failure(&self) {
         let failures = self.failures.lock().unwrap().clone();
-        assert!(failures.is_empty(), "{failures:#?}\n{}", self.bed.logs());
+        assert!(failures.is_empty(), "{failures:#?}\n{}", self.env.logs());
     }
 
     /// Waits until only this version is running, under Compose's names, and each step has succeeded with it.
     #[track_caller]
     fn settle(&self, version: &str) {
         let names = ["blog-db-1", "blog-nginx-1", "blog-php-1"];
-        self.bed.eventually("each service has one container", || self.bed.engine(0).running() == names);
+        self.env.eventually("each service has one container", || self.env.engine(0).running() == names);
         let before = self.counts();
-        self.bed.eventually("pages, posts and dumps go on", || {
+        self.env.eventually("pages, posts and dumps go on", || {
             self.assert_no_failure();
             self.has_worked_since(before)
         });
@@ -270,7 +270,7 @@ impl Blog {
     }
 
     fn pid(&self, service: &str) -> u64 {
-        self.bed.engine(0).inspect(&format!("blog-{service}-1"))["State"]["Pid"].as_u64().unwrap()
+        self.env.engine(0).inspect(&format!("blog-{service}-1"))["State"]["Pid"].as_u64().unwrap()
     }
 }
 
@@ -278,7 +278,7 @@ impl Blog {
 fn wordpress_is_deployed_without_a_failed_request_while_cron_dumps_its_database() {
     let Some(blog) = Blog::start_host() else { return };
     blog.deploy("add", "1", "--on ams-1 --service nginx --port 80 --url http://blog.test --prove-after 10").done();
-    blog.bed.hosts.say(0, "workload wait blog --timeout 300").done();
+    blog.env.hosts.cli(0, "workload wait blog --timeout 300").done();
     blog.install();
     // Publish one post first, so that every dump contains at least one.
     blog.publish_post().unwrap();

@@ -52,7 +52,7 @@ fn reenrol(hosts: &mut Hosts, host: usize, line: &str) {
 
 /// New voters wait out the longest promise of the old voters, which exceeds the usual test timeout.
 fn await_replica(hosts: &Hosts) {
-    let runs = || hosts.say(0, "workload show api").json["data"]["status"]["state"] == "running";
+    let runs = || hosts.cli(0, "workload show api").json["data"]["status"]["state"] == "running";
     for _ in 0..3 * PATIENCE.as_secs() {
         if runs() {
             return;
@@ -73,17 +73,17 @@ fn hints_recover_workload_after_host_reinstall_and_quorum_loss() {
     }
     let listen = free_address();
     let target = echo_server();
-    hosts.say(0, &format!("link add db --from ams-1={listen} --to ams-2={target}")).done();
+    hosts.cli(0, &format!("link add db --from ams-1={listen} --to ams-2={target}")).done();
     let mut add = hosts.command(0, &["workload", "add", "api", "--run", "/bin/sleep 600", "--prove-after", "1"]);
     let added = add.args(["--on", "ams-1", "--on", "ams-2"]).output().unwrap();
     assert!(added.status.success(), "{added:?}");
 
-    hosts.say(0, "node re-enroll ams-2 --force").failed(3, "REENROLL_CONTROL");
+    hosts.cli(0, "node re-enroll ams-2 --force").failed(3, "REENROLL_CONTROL");
     lose(&mut hosts, 1);
     let line = advice(&hint(&hosts, "CONTROL_SILENT"), "node re-enroll");
     for (name, code) in [("ams-2", "NAME_TAKEN"), ("other", "ADDRESS_TAKEN")] {
         let join = format!("{} --advertise {}", Hosts::join(&hosts.token("control"), name), hosts.address(1));
-        assert_eq!(advice(&hosts.say(1, &join).failed(3, code), "node re-enroll"), line);
+        assert_eq!(advice(&hosts.cli(1, &join).failed(3, code), "node re-enroll"), line);
     }
     reenrol(&mut hosts, 1, &line);
     hosts.until(0, "control list", |list| list["members"].as_array().unwrap().len() == 3);
@@ -109,5 +109,5 @@ fn hints_recover_workload_after_host_reinstall_and_quorum_loss() {
     }
     await_replica(&hosts);
     Flow::open(listen);
-    hosts.say(0, "workload stop api").done();
+    hosts.cli(0, "workload stop api").done();
 }

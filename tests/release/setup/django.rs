@@ -106,12 +106,12 @@ fn recover_after_many_deploys(restic: &str) {
     let server = datacenter.server_of("shop");
     lose(&datacenter, &[server]);
     let ended = datacenter.attempt(LAPTOP, &format!("postroad recover harbour --off {server}=root@lon-1 {UNATTENDED}"));
-    let said = ended.said();
-    println!("{said}");
+    let printed = ended.printed();
+    println!("{printed}");
     assert_eq!(ended.exit, Some(0), "{}", datacenter.logs());
     until_served(&datacenter, Some("lon-1"), "version 1: ['tea', 'rope']");
     // The plan may wrap anywhere, and it ends where the first step starts.
-    let plan = said.split("marking as powered off").next().unwrap();
+    let plan = printed.split("marking as powered off").next().unwrap();
     let words: Vec<&str> = plan.split_whitespace().map(|word| word.trim_end_matches([',', '.', ':', ')'])).collect();
     assert!(words.windows(2).any(|pair| pair == ["revision", "1"]), "the plan does not name the revision");
 }

@@ -74,7 +74,7 @@ fn add_shop(datacenter: &Datacenter, flags: &str) {
          generate_series(1, {ROWS}) number"
     );
     let psql = "postroad workload exec shop --service db -- psql -Atc";
-    datacenter.until(LAPTOP, &format!("{psql} 'select 1'"), |answer| answer == "1");
+    datacenter.until(LAPTOP, &format!("{psql} 'select 1'"), |response| response == "1");
     datacenter.run(LAPTOP, &format!("{psql} '{fill}'"));
     until_served(datacenter, None, ROWS);
 }
@@ -122,11 +122,11 @@ fn recover(datacenter: &Datacenter, flags: &str, server: &str) {
             until_served(datacenter, Some(server), ROWS);
             began.elapsed()
         });
-        let said = datacenter.run(LAPTOP, &format!("postroad recover harbour {flags} {UNATTENDED} 2>&1"));
+        let output = datacenter.run(LAPTOP, &format!("postroad recover harbour {flags} {UNATTENDED} 2>&1"));
         let ended = began.elapsed();
         let answered = visitor.join().unwrap();
         println!(
-            "{said}\n{flags}: the site has answered after {answered:.0?}, and the command has ended after {ended:.0?}"
+            "{output}\n{flags}: the site has answered after {answered:.0?}, and the command has ended after {ended:.0?}"
         );
     });
 }
@@ -169,10 +169,10 @@ fn a_lost_owner_is_replaced_with_its_settings_and_deploy_keys() {
     // A host that responds is not declared off, and neither is a running host that is unreachable only over SSH.
     let command = format!("postroad recover harbour --off ams-1=root@lon-1 {UNATTENDED}");
     let refused = datacenter.attempt(LAPTOP, &command);
-    assert!(refused.exit == Some(3) && refused.said().contains("responds over SSH"), "{}", refused.said());
+    assert!(refused.exit == Some(3) && refused.printed().contains("responds over SSH"), "{}", refused.printed());
     datacenter.run("ams-1", "systemctl stop ssh");
     let refused = datacenter.attempt(LAPTOP, &command);
-    assert!(refused.exit == Some(3) && refused.said().contains("responding to the leader"), "{}", refused.said());
+    assert!(refused.exit == Some(3) && refused.printed().contains("responding to the leader"), "{}", refused.printed());
     until_served(&datacenter, Some("ams-1"), ROWS);
 
     lose(&datacenter, &["ams-1"]);

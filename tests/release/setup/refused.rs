@@ -9,48 +9,48 @@ use postroad_test_support::datacenter::{
 struct Case {
     /// The script that root runs on par-1 to cause the fault. `mend` undoes it.
     fault: &'static str,
-    mend: &'static str,
+    fix: &'static str,
     user: &'static str,
     code: &'static str,
     /// The text that the error must contain in addition to the server's name.
-    says: &'static str,
+    mentions: &'static str,
 }
 
-const FIT: Case = Case { fault: "", mend: "", user: "root", code: "", says: "" };
+const FIT: Case = Case { fault: "", fix: "", user: "root", code: "", mentions: "" };
 
 const CASES: [Case; 6] = [
     Case {
         fault: "mkdir /etc/systemd/system/ssh.service.d
             printf '[Service]\\nExecStart=\\nExecStart=setarch linux32 /usr/sbin/sshd -D\\n' >/etc/systemd/system/ssh.service.d/32.conf
             systemctl daemon-reload; systemctl restart ssh",
-        mend: "rm -r /etc/systemd/system/ssh.service.d; systemctl daemon-reload; systemctl restart ssh",
+        fix: "rm -r /etc/systemd/system/ssh.service.d; systemctl daemon-reload; systemctl restart ssh",
         code: "HOST_UNFIT",
-        says: std::env::consts::ARCH,
+        mentions: std::env::consts::ARCH,
         ..FIT
     },
     Case {
         fault: "mv /usr/bin/getconf /srv; printf '#!/bin/sh\\necho glibc 2.17\\n' >/usr/bin/getconf; chmod +x /usr/bin/getconf",
-        mend: "mv /srv/getconf /usr/bin",
+        fix: "mv /srv/getconf /usr/bin",
         code: "HOST_UNFIT",
-        says: "2.17",
+        mentions: "2.17",
         ..FIT
     },
     Case {
         fault: "systemd-run --unit other busybox httpd -f -p 9443; until ss -ltn | grep -q :9443; do sleep 0.1; done",
-        mend: "systemctl stop other",
+        fix: "systemctl stop other",
         code: "HOST_PORT_BUSY",
-        says: "9443",
+        mentions: "9443",
         ..FIT
     },
-    Case { user: "careful", code: "HOST_NEEDS_ROOT", says: "no terminal", ..FIT },
+    Case { user: "careful", code: "HOST_NEEDS_ROOT", mentions: "no terminal", ..FIT },
     Case {
         fault: "mv /usr/bin/sudo /srv",
-        mend: "mv /srv/sudo /usr/bin",
+        fix: "mv /srv/sudo /usr/bin",
         user: "admin",
         code: "HOST_NEEDS_ROOT",
-        says: "sudo",
+        mentions: "sudo",
     },
-    Case { user: "guest", code: "HOST_NEEDS_ROOT", says: "sudo", ..FIT },
+    Case { user: "guest", code: "HOST_NEEDS_ROOT", mentions: "sudo", ..FIT },
 ];
 
 #[track_caller]
@@ -60,9 +60,9 @@ fn assert_refused(datacenter: &Datacenter, command: &str, untouched: &[&str], wo
     datacenter.attempt(LAPTOP, "kill $(ps -C ssh -o pid=)");
     let before = written();
     let refused = datacenter.attempt(LAPTOP, command);
-    let said = refused.said();
-    println!("$ {command}\n{said}");
-    assert!(refused.exit == Some(3) && words.iter().all(|word| said.contains(word)), "{:?}: {words:?}", refused.exit);
+    let output = refused.printed();
+    println!("$ {command}\n{output}");
+    assert!(refused.exit == Some(3) && words.iter().all(|word| output.contains(word)), "{:?}: {words:?}", refused.exit);
     let after = written();
     let changed: Vec<&String> =
         after.iter().chain(&before).filter(|entry| before.contains(entry) != after.contains(entry)).collect();
@@ -73,11 +73,11 @@ fn assert_refused(datacenter: &Datacenter, command: &str, untouched: &[&str], wo
 fn unsuitable_server_is_rejected_before_any_server_is_changed() {
     let Some(datacenter) = Datacenter::start(3) else { return };
     let all = datacenter.servers();
-    for Case { fault, mend, user, code, says } in CASES {
+    for Case { fault, fix, user, code, mentions } in CASES {
         datacenter.run("par-1", fault);
         let command = format!("postroad setup harbour root@ams-1 root@fra-1 {user}@par-1 {UNATTENDED}");
-        assert_refused(&datacenter, &command, all, &[code, "par-1", says]);
-        datacenter.run("par-1", mend);
+        assert_refused(&datacenter, &command, all, &[code, "par-1", mentions]);
+        datacenter.run("par-1", fix);
     }
     let again = datacenter.control(&["address", "ams-1"]);
     let twice = format!("postroad setup harbour root@ams-1 root@{again} --name {again}=other {UNATTENDED}");

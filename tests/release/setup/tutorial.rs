@@ -12,7 +12,7 @@ use std::{
 use postroad_test_support::datacenter::{Datacenter, LAPTOP, shop::until_served};
 
 /// Whether a line matches the line on the page, ignoring indentation and column widths.
-fn fits(shown: &str, line: &str) -> bool {
+fn matches_page(shown: &str, line: &str) -> bool {
     let [shown, line] = [shown, line].map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "));
     let mut parts = shown.split('…');
     let Some(rest) = line.strip_prefix(parts.next().unwrap_or_default()) else { return false };
@@ -23,7 +23,10 @@ fn fits(shown: &str, line: &str) -> bool {
 /// Whether the output contains the page's lines in order.
 fn shows(output: &str, shown: &str) -> bool {
     let mut lines = output.lines();
-    shown.lines().filter(|shown| !matches!(shown.trim(), "" | "…")).all(|shown| lines.any(|line| fits(shown, line)))
+    shown
+        .lines()
+        .filter(|shown| !matches!(shown.trim(), "" | "…"))
+        .all(|shown| lines.any(|line| matches_page(shown, line)))
 }
 
 /// Runs the commands. Like a reader, it repeats a read-only command until the output matches the page.
@@ -93,5 +96,5 @@ fn detects_output_that_differs_from_tutorial() {
     assert!(shows("harbour · ok · can lose 1\n\nshop     running on 1 of 3\nmore", shown));
     assert!(!shows("harbour · ok · can lose 1\nshop running on 1 of 2", shown));
     assert!(!shows("shop running on 1 of 3\nharbour · ok · can lose 1", shown));
-    assert!(!fits("1", "12"));
+    assert!(!matches_page("1", "12"));
 }

@@ -33,9 +33,9 @@ fn lose_and_ask(datacenter: &Datacenter, node: &str) -> String {
         (skip.as_str(), 3),
     ] {
         let ended = datacenter.attempt(LAPTOP, &format!("postroad {command}"));
-        let said = ended.said();
-        println!("$ postroad {command}\n{said}");
-        assert!(ended.exit == Some(exit) && said.contains(&advice), "{command}: exit {:?}", ended.exit);
+        let output = ended.printed();
+        println!("$ postroad {command}\n{output}");
+        assert!(ended.exit == Some(exit) && output.contains(&advice), "{command}: exit {:?}", ended.exit);
     }
     advice
 }
@@ -55,9 +55,9 @@ fn lost_hosts_are_replaced_at_format_levels_3_and_4_and_the_update_is_confirmed(
     assert!(list.contains("postroad update confirm") && !list.contains("one day"), "{list}");
 
     let advice = lose_and_ask(&datacenter, "fra-1");
-    let said = datacenter.run(LAPTOP, &format!("{} {UNATTENDED} 2>&1", advice.replace("TARGET", "root@lon-1")));
-    println!("{said}");
-    assert!(said.contains("no longer be able to roll back"), "the plan warns about the new level");
+    let output = datacenter.run(LAPTOP, &format!("{} {UNATTENDED} 2>&1", advice.replace("TARGET", "root@lon-1")));
+    println!("{output}");
+    assert!(output.contains("no longer be able to roll back"), "the plan warns about the new level");
     datacenter.until_complete(LAPTOP, &["ams-1", "fra-1", "par-1"]);
     until_served(&datacenter, Some("lon-1"), "version 1");
     assert_level(&datacenter, 4);

@@ -44,7 +44,11 @@ fn uninstall_leaves_project_running_under_compose_only_on_its_owner() {
 
     datacenter.control(&["off", "par-1"]);
     let refused = datacenter.attempt(LAPTOP, "postroad uninstall harbour --yes");
-    assert!(refused.exit == Some(4) && refused.said().contains("could end up running twice"), "{}", refused.said());
+    assert!(
+        refused.exit == Some(4) && refused.printed().contains("could end up running twice"),
+        "{}",
+        refused.printed()
+    );
     datacenter.control(&["boot", "par-1"]);
     datacenter.until_complete(LAPTOP, datacenter.servers());
     assert_eq!(datacenter.server_of("shop"), "ams-1");
@@ -64,12 +68,12 @@ fn uninstall_leaves_project_running_under_compose_only_on_its_owner() {
     datacenter.control(&["off", "ams-1"]);
     datacenter.control(&["boot", "ams-1"]);
     let request = "curl --silent --max-time 5 ams-1:8080";
-    datacenter.until(LAPTOP, request, |answer| answer == page);
+    datacenter.until(LAPTOP, request, |response| response == page);
     let compose = "cd /var/lib/postroad/exported/shop; docker compose";
     assert_eq!(datacenter.run("ams-1", &format!("{compose} exec -T web cat /run/postroad/secrets/token")), "hush");
     assert_eq!(datacenter.run("ams-1", &format!("{compose} stop; docker compose ps --quiet; docker ps --quiet")), "");
     datacenter.run("ams-1", &format!("{compose} up --detach web"));
-    datacenter.until(LAPTOP, request, |answer| answer == page);
+    datacenter.until(LAPTOP, request, |response| response == page);
 
     for server in datacenter.servers() {
         let left = "find /etc/systemd/system /usr/local/bin -name '*postroad*'; ls /etc/postroad";

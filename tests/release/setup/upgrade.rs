@@ -52,10 +52,10 @@ fn upgrade_from_previous_release_survives_interruptions_and_both_binaries_roll_b
     // This puts par-1 in the state that a signed update leaves.
     datacenter.run("par-1", "mv /usr/local/lib/postroad/before-* /usr/local/bin/postroad");
     let status = "postroad --json --node par-1 status || true";
-    datacenter.until(LAPTOP, status, |said| said.contains("UPDATE_NODE_BEHIND"));
+    datacenter.until(LAPTOP, status, |output| output.contains("UPDATE_NODE_BEHIND"));
     println!("{}", datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED} --no-restic 2>&1")));
     assert_all_run(&datacenter, RELEASE);
-    datacenter.until(LAPTOP, status, |said| said.contains("harbour") && !said.contains("UPDATE_NODE_BEHIND"));
+    datacenter.until(LAPTOP, status, |output| output.contains("harbour") && !output.contains("UPDATE_NODE_BEHIND"));
 
     // From here on, fra-1 runs its host's binary, while the others still run the binary from the update.
     datacenter.run("fra-1", "postroad node reload");

@@ -26,9 +26,12 @@ fn a_release_whose_worker_crashes_fails_at_the_first_node() {
     let start = hosts.begin(CONTROL, &format!("update start {archive} --observe 30s --wait 2min"));
     hosts.until(CONTROL, "update status", |status| status["run"]["nodes"][0]["phase"] == "observing");
     crash(&hosts, WEB);
-    let said = start.end().failed(1, "UPDATE_FAILED");
-    assert!(said.contains("failed on web-1") && said.contains("restarted") && said.contains("SIGKILL"), "{said}");
-    let nodes = &hosts.say(CONTROL, "update status").done()["run"]["nodes"];
+    let output = start.end().failed(1, "UPDATE_FAILED");
+    assert!(
+        output.contains("failed on web-1") && output.contains("restarted") && output.contains("SIGKILL"),
+        "{output}"
+    );
+    let nodes = &hosts.cli(CONTROL, "update status").done()["run"]["nodes"];
     assert_eq!([&nodes[0]["runs"], &nodes[1]["runs"]], [NEXT, RELEASE]);
 }
 
@@ -38,7 +41,7 @@ fn status_of_finished_update_lists_node_that_reverted() {
     let start = format!("update start {} --observe 0s --wait 2min", key.release(&hosts.path(""), NEXT).display());
     hosts.start(WEB);
     until_releases(&hosts, [RELEASE; 2]);
-    hosts.say(CONTROL, &start).done();
+    hosts.cli(CONTROL, &start).done();
     hosts.signal(WEB, Signal::TERM);
     fs::remove_dir_all(hosts.path("data-1/releases")).unwrap();
     hosts.start(WEB);
@@ -46,9 +49,9 @@ fn status_of_finished_update_lists_node_that_reverted() {
         let web = &status["run"]["nodes"][0];
         web["phase"] == "failed" && web["runs"] == RELEASE
     });
-    let said = String::from_utf8(hosts.command(WEB, &["update", "status"]).output().unwrap().stdout).unwrap();
-    assert!(said.contains("1 of 2 nodes done") && said.contains("postroad update start ARCHIVE"), "{said}");
-    assert_eq!(hosts.say(CONTROL, &start).done()["run"]["nodes"][0]["phase"], "done");
+    let output = String::from_utf8(hosts.command(WEB, &["update", "status"]).output().unwrap().stdout).unwrap();
+    assert!(output.contains("1 of 2 nodes done") && output.contains("postroad update start ARCHIVE"), "{output}");
+    assert_eq!(hosts.cli(CONTROL, &start).done()["run"]["nodes"][0]["phase"], "done");
 }
 
 // The control node is the leader, so its own alert has to fire between two crashes.
@@ -69,7 +72,7 @@ fn crash_looping_worker_is_reported_by_problem_alert_and_diagnose() {
         let words = format!("the worker on node {name} restarted 3 times");
         let is_named = |found: &Value| found.to_string().contains(&words);
         for asked in [host, CONTROL] {
-            until("the problem", || is_named(&hosts.say(asked, "status").json).then_some(()));
+            until("the problem", || is_named(&hosts.cli(asked, "status").json).then_some(()));
         }
         hosts.until(CONTROL, "diagnose", |found| is_named(&found["diagnosis"]["steps"]));
         hosts.until(CONTROL, "alert list", is_named);

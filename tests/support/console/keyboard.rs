@@ -40,7 +40,7 @@ impl Operator {
         let mut operator = Self { browser: Browser::start(), mode };
         operator.browser.mode(mode);
         operator.browser.open(operator_url);
-        operator.sees("header .operator", USER);
+        operator.await_text("header .operator", USER);
         assert_eq!(operator.browser.text("return location.hash"), "", "the key has left the address");
         operator
     }
@@ -50,14 +50,14 @@ impl Operator {
     pub fn until(&mut self, expression: &str) {
         let deadline = Instant::now() + PATIENCE;
         while self.browser.run(&format!("return Boolean({expression})")) != true {
-            assert!(Instant::now() < deadline, "never true: {expression}\n{}", self.whole_page());
+            assert!(Instant::now() < deadline, "never true: {expression}\n{}", self.page_text());
             sleep(Duration::from_millis(100));
         }
     }
 
     /// Waits until an element that matches `selector` contains `text`.
     #[track_caller]
-    pub fn sees(&mut self, selector: &str, text: &str) {
+    pub fn await_text(&mut self, selector: &str, text: &str) {
         self.until(&format!("{}.some(element => element.textContent.includes({}))", all(selector), json!(text)));
     }
 
@@ -65,7 +65,7 @@ impl Operator {
         self.browser.text(&format!("return {}.map(element => element.textContent).join('')", all(selector)))
     }
 
-    fn whole_page(&mut self) -> String {
+    fn page_text(&mut self) -> String {
         self.browser.text("return location.href + '\\n' + document.body.innerText")
     }
 
@@ -85,7 +85,7 @@ impl Operator {
                 _ => self.browser.keys("\t"),
             }
         }
-        panic!("Tab does not reach {selector}\n{}", self.whole_page());
+        panic!("Tab does not reach {selector}\n{}", self.page_text());
     }
 
     /// Focuses an element and presses these keys.
@@ -97,7 +97,7 @@ impl Operator {
 
     /// Follows a link to the page at this path.
     #[track_caller]
-    pub fn go(&mut self, path: &str) {
+    pub fn navigate(&mut self, path: &str) {
         self.keys_at(&format!("a[href='{path}']"), "\n");
         self.until(&format!("document.body.dataset.path === {}", json!(path)));
         self.assert_fits();
@@ -137,7 +137,7 @@ impl Operator {
     pub fn question(&mut self) -> String {
         self.until("document.querySelector('dialog[open] :is(.question:not([hidden]), .outcome.good, .outcome.bad)')");
         let is_asked = self.browser.run("return !document.querySelector('dialog[open] .question').hidden") == true;
-        assert!(is_asked, "the command has not asked\n{}", self.whole_page());
+        assert!(is_asked, "the command has not asked\n{}", self.page_text());
         self.assert_fits();
         self.text_of("dialog[open] .question")
     }
@@ -147,7 +147,7 @@ impl Operator {
     pub fn succeeded(&mut self) -> String {
         self.until("document.querySelector('dialog[open] :is(.outcome.good, .outcome.bad)')");
         let is_good = self.browser.run("return document.querySelector('dialog[open] .outcome.good') !== null") == true;
-        assert!(is_good, "the command has failed\n{}", self.whole_page());
+        assert!(is_good, "the command has failed\n{}", self.page_text());
         self.assert_fits();
         self.text_of("dialog[open] .output")
     }
@@ -163,9 +163,9 @@ impl Operator {
     /// Searches the log on a workload's page, and returns the highlighted line.
     #[track_caller]
     pub fn find_in_log(&mut self, text: &str) -> String {
-        self.sees(".log pre", text);
+        self.await_text(".log pre", text);
         self.keys_at(".log input", text);
-        self.sees(".log .here", text);
+        self.await_text(".log .here", text);
         self.assert_fits();
         self.text_of(".log .here")
     }
@@ -174,7 +174,7 @@ impl Operator {
     #[track_caller]
     pub fn roll_back(&mut self, workload: &str) {
         self.open_form("workload/rollback", workload);
-        self.sees("dialog[open] .same", &format!("postroad workload rollback {workload}"));
+        self.await_text("dialog[open] .same", &format!("postroad workload rollback {workload}"));
         self.press("run");
         self.finish();
     }
@@ -186,15 +186,15 @@ impl Operator {
         self.fill("name", name);
         self.fill("advertise", &hosts.address(host));
         self.press("run");
-        self.sees("dialog[open] .outcome", &format!("Waiting for you to run the command on the host of {name}"));
+        self.await_text("dialog[open] .outcome", &format!("Waiting for you to run the command on the host of {name}"));
         self.assert_fits();
         let output = self.text_of("dialog[open] .output");
         let command = output.lines().find(|line| line.contains(" postroad join ")).expect("the dialog has a command");
         // The test environment starts the node itself, so that it can stop it later.
-        hosts.say(host, &command.replace(" postroad ", " ").replace(" --run", "")).done();
+        hosts.cli(host, &command.replace(" postroad ", " ").replace(" --run", "")).done();
         hosts.start(host);
-        self.sees("dialog[open] .outcome", &format!("The relay {name} is ready"));
-        assert!(hosts.say(0, &format!("relay show {name}")).done().to_string().contains("\"state\":\"ready\""));
+        self.await_text("dialog[open] .outcome", &format!("The relay {name} is ready"));
+        assert!(hosts.cli(0, &format!("relay show {name}")).done().to_string().contains("\"state\":\"ready\""));
         self.finish();
     }
 
@@ -202,12 +202,12 @@ impl Operator {
     #[track_caller]
     pub fn assert_fits(&mut self) {
         let over = self.browser.number(OVERFLOW);
-        assert!(over <= 0.0, "this is {over} pixels too wide\n{}", self.whole_page());
+        assert!(over <= 0.0, "this is {over} pixels too wide\n{}", self.page_text());
     }
 
     /// Checks for overflow and saves a screenshot in both themes, at desktop and phone size.
     #[track_caller]
-    pub fn take_pictures(&mut self, name: &str) {
+    pub fn take_screenshots(&mut self, name: &str) {
         const HEIGHT: &str = "return document.querySelector('dialog[open]') ? 0 : document.body.scrollHeight";
         for size in [WIDE, PHONE] {
             for dark in [false, true] {
@@ -216,7 +216,7 @@ impl Operator {
                 let height = size.height.max(self.browser.number(HEIGHT) as u32);
                 let whole = Mode { dark, height, ..size };
                 self.browser.mode(whole);
-                save_picture(&mut self.browser, name, whole);
+                save_screenshot(&mut self.browser, name, whole);
             }
         }
         self.browser.mode(self.mode);
@@ -229,9 +229,9 @@ fn all(selector: &str) -> String {
 }
 
 /// Saves a screenshot for manual inspection to `tmp/console` in the build directory.
-pub fn save_picture(browser: &mut Browser, name: &str, mode: Mode) {
-    let pictures = paths::cache().join("console");
-    fs::create_dir_all(&pictures).unwrap();
+pub fn save_screenshot(browser: &mut Browser, name: &str, mode: Mode) {
+    let screenshots = paths::cache().join("console");
+    fs::create_dir_all(&screenshots).unwrap();
     let theme = if mode.dark { "dark" } else { "light" };
-    browser.picture(&pictures.join(format!("{name}-{theme}-{}.png", mode.width)));
+    browser.write_screenshot(&screenshots.join(format!("{name}-{theme}-{}.png", mode.width)));
 }

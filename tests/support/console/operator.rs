@@ -16,8 +16,8 @@ pub const USER: &str = "ann";
 #[track_caller]
 pub fn operator_url(hosts: &Hosts, host: usize) -> String {
     let output = hosts.command(host, &["--json", "console", "--web"]).env("USER", USER).output().unwrap();
-    let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    answer["data"]["operator_url"].as_str().unwrap_or_else(|| panic!("{output:?}")).to_owned()
+    let response: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    response["data"]["operator_url"].as_str().unwrap_or_else(|| panic!("{output:?}")).to_owned()
 }
 
 /// A client of the console. An empty key or origin is omitted from its requests.
@@ -47,19 +47,19 @@ impl Caller {
         Self { origin: origin.to_owned(), ..self.clone() }
     }
 
-    pub fn get(&self, address: &str) -> Answer {
+    pub fn get(&self, address: &str) -> PendingResponse {
         self.send("GET", address, "")
     }
 
-    pub fn post(&self, address: &str, form: &str) -> Answer {
+    pub fn post(&self, address: &str, form: &str) -> PendingResponse {
         self.send("POST", address, form)
     }
 
     /// The operator name that the console associates with the key, or null for a read-only client.
     #[track_caller]
     pub fn name(&self) -> Value {
-        let answer: Value = serde_json::from_str(&self.post("/operator", "").text()).unwrap();
-        answer["data"]["operator"].clone()
+        let response: Value = serde_json::from_str(&self.post("/operator", "").text()).unwrap();
+        response["data"]["operator"].clone()
     }
 
     /// Opens the form at `address`, and returns the fields that its main button submits in addition to the inputs.
@@ -73,11 +73,11 @@ impl Caller {
 
     /// Opens the form at `address`, and submits it with these inputs.
     #[track_caller]
-    pub fn submit(&self, address: &str, inputs: &str) -> Answer {
+    pub fn submit(&self, address: &str, inputs: &str) -> PendingResponse {
         self.post(address, &format!("{}&{inputs}", self.open_form(address)))
     }
 
-    fn send(&self, method: &str, address: &str, form: &str) -> Answer {
+    fn send(&self, method: &str, address: &str, form: &str) -> PendingResponse {
         let host = self.console.trim_start_matches("http://");
         // With HTTP/1.0, a streamed response is not chunked and ends when the connection closes.
         let mut lines = vec![
@@ -100,12 +100,12 @@ impl Caller {
             assert_ne!(body.read_line(&mut head).unwrap(), 0, "{method} {address} has no answer");
         }
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Answer { request: format!("{method} {address}"), status, body, events: String::new() }
+        PendingResponse { request: format!("{method} {address}"), status, body, events: String::new() }
     }
 }
 
 /// A response whose body has not been read yet.
-pub struct Answer {
+pub struct PendingResponse {
     request: String,
     status: u16,
     body: BufReader<TcpStream>,
@@ -113,7 +113,7 @@ pub struct Answer {
     events: String,
 }
 
-impl Answer {
+impl PendingResponse {
     /// Returns the complete body, and asserts that the status is 200.
     #[track_caller]
     pub fn text(mut self) -> String {
@@ -127,8 +127,8 @@ impl Answer {
     pub fn refused(self, status: u16, code: &str) {
         // Check the status first, because a stream that was opened by mistake would never end.
         assert_eq!(self.status, status, "{}", self.request);
-        let answer: Value = serde_json::from_reader(self.body).unwrap();
-        assert_eq!(answer["error"]["code"], code, "{}: {answer}", self.request);
+        let response: Value = serde_json::from_reader(self.body).unwrap();
+        assert_eq!(response["error"]["code"], code, "{}: {response}", self.request);
     }
 
     /// The next event of this kind: `line`, `question`, `waiting` or `ended`.

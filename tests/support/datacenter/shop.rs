@@ -15,5 +15,5 @@ pub const UNATTENDED: &str = "--yes --passphrase-file ~/passphrase";
 pub fn until_served(datacenter: &Datacenter, server: Option<&str>, page: &str) {
     let through = server.map(|server| format!("--connect-to ::{server}:")).unwrap_or_default();
     let request = format!("curl --silent --show-error --max-time 20 {through} https://shop.example.org");
-    datacenter.until(LAPTOP, &request, |answer| answer == page);
+    datacenter.until(LAPTOP, &request, |response| response == page);
 }

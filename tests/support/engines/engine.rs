@@ -196,16 +196,16 @@ impl Engine {
         let limit = (2 * PATIENCE).as_secs().to_string();
         let output = self.command("timeout").args([&limit, "bash", "-ec", script]).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let said = text(&output.stdout);
+        let printed = text(&output.stdout);
         let errors = text(&output.stderr);
-        if output.status.success() { Ok(said) } else { Err(format!("{}\n{said}\n{errors}", output.status)) }
+        if output.status.success() { Ok(printed) } else { Err(format!("{}\n{printed}\n{errors}", output.status)) }
     }
 
     /// Like [`Self::try_run`], but panics if the script fails.
     #[track_caller]
     pub fn run(&self, script: &str) -> String {
         match self.try_run(script) {
-            Ok(said) => said,
+            Ok(output) => output,
             Err(error) => panic!("on host {}: {script}\n{error}", self.host),
         }
     }

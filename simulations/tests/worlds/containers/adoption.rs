@@ -25,7 +25,7 @@ fn state(world: &World) -> AdoptionState {
     record(world).adoption.unwrap().state
 }
 
-pub(super) async fn give_back(world: &World) {
+pub(super) async fn release_original(world: &World) {
     change(world, WorkloadAction::GiveBack { name: api() }).await;
     let control = world.control().unwrap().control().consensus.clone().unwrap();
     expect(world, "the workload is removed", 60, || control.state().workloads.workloads.is_empty()).await;
@@ -43,10 +43,10 @@ fn original_is_adopted_and_released_without_restart() {
             let disarmed =
                 before.iter().map(|container| Container { restart_policy: "no".to_owned(), ..container.clone() });
             assert_eq!(containers(&world, B), disarmed.collect::<Vec<_>>(), "{kind:?}");
-            give_back(&world).await;
+            release_original(&world).await;
             sleep(seconds(20)).await;
             assert_eq!((containers(&world, B), containers(&world, A)), (before, vec![]), "{kind:?}");
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -63,7 +63,7 @@ fn av13_an_original_keeps_serving_on_a_backup_until_its_failback() {
         let pids: Vec<_> = containers(&world, B).iter().map(Container::pid).collect();
         assert_eq!((pids, containers(&world, A)), (vec![before[0].pid()], vec![]));
         runs_only(&world, A, "v1", 60).await;
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -99,7 +99,7 @@ fn original_without_lease_never_runs_concurrently_with_clone() {
         sleep(seconds(30)).await;
         assert_eq!((state(&world), replicas(&world).len()), (AdoptionState::Closing, 1));
         world.fabric.heal();
-        give_back(&world).await;
+        release_original(&world).await;
         runs_only(&world, B, "v1", 1).await;
     });
 }
@@ -119,7 +119,7 @@ fn nothing_starts_while_original_has_no_keeper() {
         world.engines.fail(host(B), None);
         expect(&world, "the queued stop is proven", 90, || record(&world).stopped.is_some()).await;
         assert_eq!((replicas(&world), containers(&world, B).len()), (vec![], 1));
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -142,14 +142,14 @@ fn av60_stopped_original_stays_stopped_across_reboot_until_released() {
         runs_only(&world, B, "v1", 30).await;
         assert!(containers(&world, B)[..2].iter().all(|original| original.pid().is_none()), "a clone runs");
 
-        give_back(&world).await;
+        release_original(&world).await;
         let seen =
             |container: &Container| (container.id.clone(), container.restart_policy.clone(), container.pid().is_some());
         assert_eq!(
             containers(&world, B).iter().map(seen).collect::<Vec<_>>(),
             before.iter().map(seen).collect::<Vec<_>>()
         );
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -173,7 +173,7 @@ fn clones_replace_originals_stopped_or_removed_before_adoption() {
             let kept: Vec<_> =
                 kept.iter().map(|container| (container.pid(), container.restart_policy.as_str())).collect();
             assert_eq!(kept, [(before[0].pid(), "no"), (None, "no")][..2 - removed], "what ran still runs");
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }

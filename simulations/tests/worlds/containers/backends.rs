@@ -129,7 +129,7 @@ fn each_address_reaches_its_service_even_while_the_other_is_down() {
             // The service listens on that port, but no address refers to this combination of service and port.
             let backend = Backend { service: "worker".to_owned(), port: Some(PORT) }.id();
             assert!(!ingress.answers(&HttpRoute { backend, ..ingress.route("worker.test") }).await);
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -162,7 +162,7 @@ fn service_stays_reachable_during_main_service_replacement_and_after_reload() {
             world.reload(A).await.unwrap();
             sleep(seconds(3)).await;
             assert_eq!(ingress.both_answer().await, [true, true], "{hosts}");
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }

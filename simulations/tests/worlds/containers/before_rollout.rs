@@ -48,7 +48,7 @@ fn command_runs_after_pull_and_its_container_is_removed_even_after_node_crash() 
             assert!(runs(&world, "v1") && !runs(&world, "v3"), "{:?}", replicas(&world));
             settles(&world, RolloutState::Done, 3).await;
             expect(&world, "only the replica is left", 30, || containers(&world, A).len() == before.len()).await;
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -67,7 +67,7 @@ fn new_container_and_new_projects_main_service_start_after_the_command() {
             assert!(record(&world).history.awaits_proof());
             settles(&world, RolloutState::Done, 1).await;
             assert_eq!(replicas(&world), [(host(A), "v1".to_owned())], "{kind:?}");
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }

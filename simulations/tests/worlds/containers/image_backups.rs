@@ -10,7 +10,7 @@ use postroad_cluster::workload::{
 };
 use postroad_simulations::world::{World, host};
 
-use super::{A, B, add, assert_sound, containers, expect, runs_only, settles, spec, world};
+use super::{A, B, add, assert_invariants, containers, expect, runs_only, settles, spec, world};
 use crate::{
     data::backups::{LATE, set_backups},
     support::run,
@@ -49,6 +49,6 @@ fn one_host_backs_up_images_and_another_takes_over_when_it_dies() {
         change(&world, WorkloadAction::Backup(BackupAction::Request { workload: Some(api()) })).await;
         expect(&world, "a second backup", 180, || uploaders(&world).len() == 2).await;
         assert_eq!(uploaders(&world), [A, B]);
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }

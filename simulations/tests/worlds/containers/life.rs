@@ -79,7 +79,7 @@ fn av64_without_lease_containers_are_kept_and_seed_service_runs_once() {
             returns(&world, &before, "a stop").await;
 
             assert_eq!(world.engines.seedings(), usize::from(!is_adopted));
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -106,7 +106,7 @@ fn manually_stopped_service_is_neither_started_nor_moved() {
 
             assert!(world.engines.start(host(A), &id(&world, service)), "{row}");
             returns(&world, &before, &row).await;
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -127,7 +127,7 @@ fn delayed_start_runs_nothing_after_stop_and_nothing_twice_after_restart() {
             sleep(seconds(40)).await;
             returns(&world, &before, "a restart").await;
             stop(&world).await;
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -156,7 +156,7 @@ fn one_off_started_before_lease_keeps_running_until_lease_ends() {
         assert!(timeout(seconds(70), command.control.ended()).await.is_err(), "it was stopped");
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
         runs_only(&world, B, "v1", 15).await;
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -176,6 +176,6 @@ fn persistent_containers_never_restart_under_a_lease() {
         order(&world, ReplicaOrder::MoveTo(world.hosts[A].id.unwrap())).await;
         runs_only(&world, A, "v1", 60).await;
         assert!(ids(&world).iter().all(|id| !before.contains(id)), "a replica under a lease has new containers");
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }

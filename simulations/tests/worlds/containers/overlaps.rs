@@ -107,8 +107,8 @@ fn client(world: &World) -> SimNetwork {
 
 /// Sends a request, and returns the version that responded if it succeeded.
 async fn visit(network: SimNetwork) -> Option<String> {
-    let answer = timeout(seconds(10), ask(network)).await.ok()??;
-    let (_, body) = answer.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?;
+    let response = timeout(seconds(10), ask(network)).await.ok()??;
+    let (_, body) = response.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?;
     Some(body.split(' ').next()?.to_owned())
 }
 
@@ -180,7 +180,7 @@ fn service_is_replaced_without_downtime_and_has_its_name_after_rollout() {
                 "{left:?}"
             );
             assert_eq!(pid(&world, shape.services()[1]), untouched, "{shape:?}");
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -201,7 +201,7 @@ fn version_that_never_becomes_ready_does_not_affect_clients() {
             };
             assert_eq!(served_during(client(&world), updates).await, ["v1"], "{shape:?}");
             assert_eq!(shape.running(&world), before, "{shape:?}");
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -222,7 +222,7 @@ fn failed_trial_reverts_to_old_container_immediately_without_leader() {
                 world.start(AMS).await.unwrap();
                 settles(&world, RolloutState::RolledBack, 2).await;
                 assert_eq!(shape.running(&world), before, "{shape:?} {defect:?}");
-                assert_sound(&world);
+                assert_invariants(&world);
             });
         }
     }
@@ -253,7 +253,7 @@ fn a_rollback_or_a_second_update_during_the_trial_returns_to_the_old_container()
                 expect(&world, "the second update is proven", 120, has_ended).await;
             };
             assert_eq!(served_during(client(&world), changes).await, ["v1", "v2", "v1", "v2", "v1", "v3"], "{shape:?}");
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -283,7 +283,7 @@ fn overlap_survives_node_reload_and_crash() {
                 let left: Vec<_> = shape.running(&world).iter().map(Container::pid).collect();
                 assert_eq!(left, [both[1].pid()], "{shape:?} {serving} {is_reload}");
                 answers(&world, "v2").await;
-                assert_sound(&world);
+                assert_invariants(&world);
             });
         }
     }
@@ -315,7 +315,7 @@ fn docker_stop_of_old_container_stops_service_but_of_new_one_does_not() {
         answers(&world, "v1").await;
         settles(&world, RolloutState::Done, 2).await;
         assert_eq!(shape.running(&world)[0].id, new.id);
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -330,7 +330,7 @@ fn both_versions_stop_before_another_host_starts() {
         })
         .await;
         assert!(containers(&world, A).iter().all(|container| container.pid().is_none()));
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 

@@ -51,7 +51,7 @@ fn a_worker_restarts_and_is_updated_while_the_site_loses_no_request() {
             assert_eq!(pid(&world, "web"), web, "{policy:?} {is_adopted}");
             order(&world, ReplicaOrder::Restart).await;
             expect(&world, "a restart is for all services", 30, || pid(&world, "web") > web).await;
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -70,7 +70,7 @@ fn service_update_resumes_after_node_is_killed_at_any_point() {
             world.start(A).await.unwrap();
             settles(&world, RolloutState::Done, 2).await;
             assert_eq!((pid(&world, "web"), containers(&world, A).len()), (web, 3), "{moment}");
-            assert_sound(&world);
+            assert_invariants(&world);
         });
     }
 }
@@ -88,7 +88,7 @@ fn originals_and_clones_all_stop_before_another_host_starts() {
         runs_only(&world, B, "v1", 12).await;
         sleep(seconds(15)).await;
         assert_eq!(replicas(&world), [(host(B), "v1".to_owned())], "the late restart has run nothing");
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -100,7 +100,7 @@ fn a_project_moves_when_its_main_service_has_exited_and_its_engine_hangs() {
         let web = containers(&world, A).into_iter().find(|container| container.service == "web").unwrap();
         world.engines.crash_container(host(A), &web.id);
         runs_only(&world, B, "v1", 45).await;
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -127,12 +127,12 @@ fn release_keeps_originals_that_are_still_running() {
         let web = pid(&world, "web");
         set(&world, with_worker("v2")).await;
         settles(&world, RolloutState::Done, 2).await;
-        adoption::give_back(&world).await;
+        adoption::release_original(&world).await;
         let left: Vec<_> = containers(&world, A)
             .into_iter()
             .map(|container| (container.pid().is_some(), container.restart_policy))
             .collect();
         assert_eq!((pid(&world, "web"), left), (web, vec![(true, "always".to_owned()); 2]));
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }

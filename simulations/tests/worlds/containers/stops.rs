@@ -51,7 +51,7 @@ fn lease_holder_with_hung_engine_yields_without_failing_the_revision() {
         world.engines.fail(host(A), None);
         expect(&world, "the late containers are removed", 60, || containers(&world, A).is_empty()).await;
         assert_eq!((replicas(&world), record(&world).history.current), (vec![(host(B), "v1".to_owned())], 1));
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }
 
@@ -96,6 +96,6 @@ fn no_replica_starts_while_a_container_is_outside_its_keepers_control() {
         let is_reported =
             || failure().is_some_and(|failure| failure.reason.starts_with("the keeper cannot hold its container"));
         expect(&world, "the leader hears why", 10, is_reported).await;
-        assert_sound(&world);
+        assert_invariants(&world);
     });
 }

@@ -69,7 +69,7 @@ enum Side {
 
 /// The fault that is injected into one copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mishap {
+enum CopyFault {
     None,
     /// The power fails before this call of the copier.
     PowerCut(Side, u64),
@@ -188,7 +188,7 @@ impl Pair {
     }
 
     async fn copy(&mut self) {
-        self.attempt(false, Mishap::None).await.unwrap();
+        self.attempt(false, CopyFault::None).await.unwrap();
     }
 
     async fn kept(&mut self, side: Side) -> Kept {
@@ -204,13 +204,13 @@ impl Pair {
     }
 
     /// Sends one copy. Returns the sender's result, if the sender survived, and whether either host lost power.
-    async fn transfer(&mut self, ending: Ending, mishap: Mishap) -> (Option<Result<Record, Error>>, bool) {
+    async fn transfer(&mut self, ending: Ending, copy_fault: CopyFault) -> (Option<Result<Record, Error>>, bool) {
         let data = self.data.clone();
-        let cut = match mishap {
-            Mishap::PowerCut(side, call) => Some(data.cut_power_at(host(self.index(side)), call)),
+        let cut = match copy_fault {
+            CopyFault::PowerCut(side, call) => Some(data.cut_power_at(host(self.index(side)), call)),
             _ => None,
         };
-        if let Mishap::Failure { call, kind, lasts } = mishap {
+        if let CopyFault::Failure { call, kind, lasts } = copy_fault {
             data.fail_at(host(self.standby.index), call, kind, lasts);
         }
         self.standby.site.set_keeping(Keeping {
@@ -219,11 +219,11 @@ impl Pair {
             tells_counter: false,
         });
         let indices = [self.owner.index, self.standby.index];
-        let ends = async |own: Side| match (mishap, &cut) {
-            (Mishap::PowerCut(side, _), Some(cut)) if side == own => cut.notified().await,
-            (Mishap::Dropped(side, after), _) if side == own => sleep(after).await,
-            (Mishap::Silence(after), _) if own == Side::Standby => sleep(after).await,
-            (Mishap::FullDisk(side, after, bytes), _) if side == own => {
+        let ends = async |own: Side| match (copy_fault, &cut) {
+            (CopyFault::PowerCut(side, _), Some(cut)) if side == own => cut.notified().await,
+            (CopyFault::Dropped(side, after), _) if side == own => sleep(after).await,
+            (CopyFault::Silence(after), _) if own == Side::Standby => sleep(after).await,
+            (CopyFault::FullDisk(side, after, bytes), _) if side == own => {
                 sleep(after).await;
                 data.leave_free(host(indices[side as usize]), Some(bytes));
                 pending::<()>().await;
@@ -263,11 +263,11 @@ impl Pair {
                 () = ends(Side::Standby) => false,
                 _ = standby.site.receive(&files, &mut far, PLATFORM) => true,
             };
-            (has_lived, matches!(mishap, Mishap::Silence(_)).then_some(far))
+            (has_lived, matches!(copy_fault, CopyFault::Silence(_)).then_some(far))
         };
         let both = timeout(seconds(600), async { tokio::join!(biased; sends, receives) });
         let (sent, (has_lived, _)) = both.await.expect("a copy ends");
-        let Mishap::PowerCut(side, _) = mishap else { return (sent, false) };
+        let CopyFault::PowerCut(side, _) = copy_fault else { return (sent, false) };
         let was_cut = sent.is_none() || !has_lived;
         if !was_cut {
             data.cut_power(host(self.index(side)));
@@ -278,7 +278,7 @@ impl Pair {
     }
 
     /// Runs one copy or move, the checks, and the cluster's next action. Returns whether power or a call failed.
-    async fn attempt(&mut self, is_move: bool, mishap: Mishap) -> Result<bool, Finding> {
+    async fn attempt(&mut self, is_move: bool, copy_fault: CopyFault) -> Result<bool, Finding> {
         let data = self.data.clone();
         let from = host(self.owner.index);
         let began = Instant::now();
@@ -289,17 +289,17 @@ impl Pair {
             own.stop(from, &name());
             Ok(())
         });
-        data.thaw_early(if mishap == Mishap::EarlyThaws { 0.7 } else { 0.0 });
+        data.thaw_early(if copy_fault == CopyFault::EarlyThaws { 0.7 } else { 0.0 });
         let ending = if is_move { Ending::Move { id: self.term, stopped } } else { Ending::Freeze };
-        let (sent, was_cut) = self.transfer(ending, mishap).await;
+        let (sent, was_cut) = self.transfer(ending, copy_fault).await;
         let has_struck = was_cut || data.has_failed(host(self.standby.index));
         data.mend(host(self.standby.index));
         (0..2).for_each(|index| data.leave_free(host(index), None));
-        if let (Mishap::None, Some(Err(error))) = (mishap, &sent) {
+        if let (CopyFault::None, Some(Err(error))) = (copy_fault, &sent) {
             return Err(("progress", format!("a copy fails without a fault: {error:?}")));
         }
-        let is_owner_cut = matches!(mishap, Mishap::PowerCut(Side::Owner, _));
-        let is_owner_gone = is_owner_cut || matches!(mishap, Mishap::Dropped(Side::Owner, _));
+        let is_owner_cut = matches!(copy_fault, CopyFault::PowerCut(Side::Owner, _));
+        let is_owner_gone = is_owner_cut || matches!(copy_fault, CopyFault::Dropped(Side::Owner, _));
         if data.freezes().iter().any(|at_most| *at_most > MAX_PAUSE)
             || !is_owner_gone && (data.is_frozen(from) || data.expired_freezes() > expired)
         {
@@ -375,7 +375,7 @@ impl Pair {
             must("fencing", standby.site.stand_by(&standby.port.files(), WORKLOAD, self.term + 1, None).await)?;
         self.data.cut_power(host(standby.index));
         self.standby = Node::start(&self.data, &self.clocks, self.standby.index);
-        let (sent, _) = self.transfer(Ending::Freeze, Mishap::None).await;
+        let (sent, _) = self.transfer(Ending::Freeze, CopyFault::None).await;
         let now = must("record", self.standby.site.record(&self.standby.port.files()).await)?;
         if sent != Some(Err(Error::Superseded(self.term + 1))) || now.as_ref() != Some(&fenced) {
             return Err(("data-term", format!("the sender gets {sent:?}, and the standby has {now:?}")));
@@ -384,16 +384,16 @@ impl Pair {
     }
 }
 
-fn draw_mishap(rng: &mut StdRng) -> Mishap {
+fn random_fault(rng: &mut StdRng) -> CopyFault {
     let side = if rng.random_bool(0.5) { Side::Owner } else { Side::Standby };
     match rng.random_range(0..13) {
-        0 | 1 => Mishap::PowerCut(side, rng.random_range(1..300)),
-        2 => Mishap::Dropped(side, ms(rng.random_range(0..120))),
-        3 => Mishap::Silence(ms(rng.random_range(0..120))),
-        4 => Mishap::FullDisk(side, ms(rng.random_range(0..100)), 0),
-        6 => Mishap::FullDisk(side, Duration::ZERO, RESERVE + rng.random_range(0..100_000)),
-        5 => Mishap::EarlyThaws,
-        _ => Mishap::None,
+        0 | 1 => CopyFault::PowerCut(side, rng.random_range(1..300)),
+        2 => CopyFault::Dropped(side, ms(rng.random_range(0..120))),
+        3 => CopyFault::Silence(ms(rng.random_range(0..120))),
+        4 => CopyFault::FullDisk(side, ms(rng.random_range(0..100)), 0),
+        6 => CopyFault::FullDisk(side, Duration::ZERO, RESERVE + rng.random_range(0..100_000)),
+        5 => CopyFault::EarlyThaws,
+        _ => CopyFault::None,
     }
 }
 
@@ -406,11 +406,11 @@ async fn random_world(seed: u64, keeps_earlier: bool) -> Result<(), Finding> {
     for round in 0..10 {
         sleep(ms(rng.random_range(0..6_000))).await;
         let is_move = rng.random_ratio(1, 6);
-        let mishap = draw_mishap(&mut rng);
-        let place = |(check, what): Finding| (check, format!("round {round}, {mishap:?}, move: {is_move}: {what}"));
-        pair.attempt(is_move, mishap).await.map_err(place)?;
+        let copy_fault = random_fault(&mut rng);
+        let place = |(check, what): Finding| (check, format!("round {round}, {copy_fault:?}, move: {is_move}: {what}"));
+        pair.attempt(is_move, copy_fault).await.map_err(place)?;
     }
-    pair.attempt(false, Mishap::None).await?;
+    pair.attempt(false, CopyFault::None).await?;
     pair.send_in_old_term().await
 }
 
@@ -457,11 +457,11 @@ fn cut_at_each_call(side: Side, is_move: bool, earlier_copies: u64) {
             let was_cut = run(move || async move {
                 let mut pair = Pair::new(seed).await?;
                 for _ in 0..earlier_copies {
-                    pair.attempt(false, Mishap::None).await?;
+                    pair.attempt(false, CopyFault::None).await?;
                 }
                 sleep(seconds(3)).await;
-                let was_cut = pair.attempt(is_move, Mishap::PowerCut(side, call)).await?;
-                pair.attempt(false, Mishap::None).await.map(|_| was_cut)
+                let was_cut = pair.attempt(is_move, CopyFault::PowerCut(side, call)).await?;
+                pair.attempt(false, CopyFault::None).await.map(|_| was_cut)
             });
             if !was_cut.unwrap_or_else(|finding| panic!("seed {seed}, call {call}: {finding:?}")) {
                 break;
@@ -501,7 +501,7 @@ fn standby_with_modified_copy_does_not_take_over() {
     run(|| async {
         for harm in [Harm::RootRemoved, Harm::RootReplaced, Harm::RootEmptied, Harm::FileEdited, Harm::DiskReplaced] {
             let mut pair = Pair::new(2).await.unwrap();
-            pair.attempt(false, Mishap::None).await.unwrap();
+            pair.attempt(false, CopyFault::None).await.unwrap();
             sleep(seconds(1)).await;
             pair.data.harm(host(1), harm);
             let taken = pair.standby.site.take_over(&pair.standby.port.files(), pair.acknowledged.unwrap(), 2).await;
@@ -516,10 +516,10 @@ fn the_spool_does_not_fill_the_owners_disk() {
     run(|| async {
         let mut pair = Pair::new(2).await.unwrap();
         pair.busy_bytes = 20 << 20;
-        pair.attempt(false, Mishap::None).await.unwrap();
+        pair.attempt(false, CopyFault::None).await.unwrap();
         let before = pair.acknowledged;
-        pair.attempt(false, Mishap::FullDisk(Side::Owner, Duration::ZERO, 1 << 20)).await.unwrap();
+        pair.attempt(false, CopyFault::FullDisk(Side::Owner, Duration::ZERO, 1 << 20)).await.unwrap();
         assert_eq!(pair.acknowledged, before, "the spool has needed no disk");
-        pair.attempt(false, Mishap::None).await.unwrap();
+        pair.attempt(false, CopyFault::None).await.unwrap();
     });
 }

@@ -27,7 +27,7 @@ use crate::{
 
 /// The points during a move at which a fault is injected.
 #[derive(Clone, Copy, Debug)]
-enum Moment {
+enum FaultPoint {
     Ordered,
     Sending,
     Closed,
@@ -53,13 +53,13 @@ impl Shop {
         assert_eq!((self.failure().await, self.losses()), (None, 0));
     }
 
-    async fn reach(&mut self, moment: Moment) {
+    async fn reach(&mut self, moment: FaultPoint) {
         let has_come = |shop: &Self| match moment {
-            Moment::Ordered => true,
-            Moment::Sending => shop.world.data.is_frozen(host(A)) || shop.step() != Some(ChangeStep::Copying),
-            Moment::Closed => shop.step() == Some(ChangeStep::Stopping),
-            Moment::Stopped => !shop.runs_on(A),
-            Moment::Committed => shop.ownership().owner == shop.id(B),
+            FaultPoint::Ordered => true,
+            FaultPoint::Sending => shop.world.data.is_frozen(host(A)) || shop.step() != Some(ChangeStep::Copying),
+            FaultPoint::Closed => shop.step() == Some(ChangeStep::Stopping),
+            FaultPoint::Stopped => !shop.runs_on(A),
+            FaultPoint::Committed => shop.ownership().owner == shop.id(B),
         };
         self.catch(&format!("the move is {moment:?}"), 30, has_come).await;
     }
@@ -107,7 +107,7 @@ fn a_stopped_workload_moves_and_stays_stopped() {
 fn cancelled_move_leaves_workload_on_its_owner() {
     run(|| async {
         let mut shop = Shop::new(5_104).await;
-        for moment in [Moment::Ordered, Moment::Sending, Moment::Closed] {
+        for moment in [FaultPoint::Ordered, FaultPoint::Sending, FaultPoint::Closed] {
             shop.begin_move(B).await;
             shop.reach(moment).await;
             shop.order(DataOrder::Cancel).await;
@@ -141,7 +141,8 @@ fn move_to_host_with_full_disk_is_aborted() {
 }
 
 fn survives(victim: Victim) {
-    let moments = [Moment::Ordered, Moment::Sending, Moment::Closed, Moment::Stopped, Moment::Committed];
+    let moments =
+        [FaultPoint::Ordered, FaultPoint::Sending, FaultPoint::Closed, FaultPoint::Stopped, FaultPoint::Committed];
     for (number, moment) in moments.into_iter().enumerate() {
         let mut outages = [Outage::Crash, Outage::Cut];
         outages.rotate_left((number + victim as usize) % 2);
@@ -191,7 +192,7 @@ fn false_reports_from_third_node_do_not_change_owner() {
         // All of its claims are false.
         shop.check.excuse(C);
         shop.begin_move(B).await;
-        shop.reach(Moment::Closed).await;
+        shop.reach(FaultPoint::Closed).await;
         shop.cut_off(B, true);
         let ownership = shop.ownership();
         let added = shop.report(A).added;
@@ -214,8 +215,8 @@ fn false_reports_from_third_node_do_not_change_owner() {
                     report,
                 };
                 let connection = liar.connections().into_values().next().unwrap();
-                let answer = connection.call_at(liar.level(), &request, CALL_TIMEOUT).await.unwrap();
-                assert!(matches!(answer, ControlResponse::Done), "{answer:?}");
+                let response = connection.call_at(liar.level(), &request, CALL_TIMEOUT).await.unwrap();
+                assert!(matches!(response, ControlResponse::Done), "{response:?}");
                 sleep(ms(250)).await;
             }
         }

@@ -101,7 +101,7 @@ impl History {
 
 /// What really happened, which the recovery is judged against.
 #[derive(Default)]
-struct Truth {
+struct GroundTruth {
     deleted: Option<WallTime>,
     /// The images that were running during each backup.
     images: BTreeMap<WallTime, Vec<String>>,
@@ -168,13 +168,13 @@ impl Shop {
     }
 
     /// Waits for the requested backup to succeed or fail.
-    async fn await_backup_attempt(&mut self, truth: &mut Truth) {
+    async fn await_backup_attempt(&mut self, truth: &mut GroundTruth) {
         self.until("the backup ends", 240, |shop| shop.backup_log().requested.is_none()).await;
         let newest = self.world.data.backups(Some(&name())).pop().expect("a backup was uploaded");
         truth.images.insert(newest.taken, images_of(&self.record().spec.program));
     }
 
-    async fn live_through(&mut self, event: Event, truth: &mut Truth) {
+    async fn apply_event(&mut self, event: Event, truth: &mut GroundTruth) {
         match event {
             Event::Deploys(count) => {
                 for _ in 0..count {
@@ -223,7 +223,11 @@ impl Shop {
     }
 
     /// Checks that all offered restore points are restorable, and returns the one that the recovery should use.
-    fn expected_point(&self, listed: &[ListedBackup], truth: &Truth) -> Result<Option<(Moment, Image)>, Violation> {
+    fn expected_point(
+        &self,
+        listed: &[ListedBackup],
+        truth: &GroundTruth,
+    ) -> Result<Option<(Moment, Image)>, Violation> {
         let status = self.status();
         let mut points = RestorePoints::of_copies(&status);
         points.add_listed_backups(listed, self.now());
@@ -288,11 +292,11 @@ impl Shop {
 
 async fn recover_after(history: &History) -> Result<(), Violation> {
     let mut shop = Shop::with_own_images(history.seed, if history.has_standby { &[A, B] } else { &[A] }).await;
-    let mut truth = Truth::default();
+    let mut truth = GroundTruth::default();
     shop.set_backups(LATE).await;
     shop.await_backup_attempt(&mut truth).await;
     for event in &history.events {
-        shop.live_through(*event, &mut truth).await;
+        shop.apply_event(*event, &mut truth).await;
     }
     shop.set_secret().await;
     shop.await_rollout().await;

@@ -28,7 +28,7 @@ use postroad_transport::{
 
 use super::expect_end;
 use crate::{
-    hostile::with_mole,
+    hostile::with_attacker,
     support::{End, FAR_PORT, Flow, NEAR_PORT, listen, run, seconds, within},
 };
 
@@ -76,11 +76,11 @@ async fn open(circuit: &Connection, frame: &impl Message) -> (Sender, Receiver) 
 #[test]
 fn node_cannot_attach_another_nodes_flow() {
     run(|| async {
-        let (mut fleet, mole) = with_mole(361, 1).await;
+        let (mut fleet, attacker) = with_attacker(361, 1).await;
         let mut flow = fleet.open().await;
         let view = fleet.node(fleet.web).relays().flows.views().remove(0);
         fleet.world.hand_over(&[fleet.web], Stragglers::Defer).await.remove(0).unwrap();
-        let (_, circuit) = fleet.node(mole).relays().circuit(fleet.id(fleet.db)).unwrap();
+        let (_, circuit) = fleet.node(attacker).relays().circuit(fleet.id(fleet.db)).unwrap();
         for position in [Some(view.counters.position()), Some(Position { sent: 0, received: 0 }), None] {
             let (_send, mut receive) = open(&circuit, &AttachFrame { tunnel: view.tunnel.unwrap(), position }).await;
             let code = within("the refusal", seconds(1), receive.received_reset()).await.unwrap();
@@ -94,9 +94,9 @@ fn node_cannot_attach_another_nodes_flow() {
 #[test]
 fn peer_that_aborts_handover_loses_only_its_own_circuit() {
     run(|| async {
-        let (mut fleet, mole) = with_mole(362, 1).await;
+        let (mut fleet, attacker) = with_attacker(362, 1).await;
         let mut flow = fleet.open().await;
-        let (_, circuit) = fleet.node(mole).relays().circuit(fleet.id(fleet.db)).unwrap();
+        let (_, circuit) = fleet.node(attacker).relays().circuit(fleet.id(fleet.db)).unwrap();
 
         let (mut send, mut receive) = open(&circuit, &DetachFrame).await;
         send.write_all(&(DETACH_MESSAGE_BYTES_MAX as u32 + 1).to_be_bytes()).await.unwrap();

@@ -118,8 +118,8 @@ fn in_process_request_survives_peer_reload_and_is_reset_by_own_reload() {
         sleep(ms(100)).await;
         world.reload(WEB).await.unwrap();
         send(&mut *far.write, 5, 0, 1).await.unwrap();
-        let (answer, _stream) = within("the answer", ms(500), waiting).await.unwrap();
-        answer.unwrap();
+        let (response, _stream) = within("the answer", ms(500), waiting).await.unwrap();
+        response.unwrap();
 
         assert_eq!(world.hand_over(&[DB], Stragglers::Defer).await, [Ok(Detached { kept: 0, reset: 1 })]);
         world.take_over(DB).await.unwrap();

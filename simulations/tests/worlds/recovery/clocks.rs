@@ -38,7 +38,7 @@ fn is_in_time(world: &World, index: usize) -> bool {
     host.clock.wall().since(node.wall().min(issued)) < TIME_JUMP_MAX
 }
 
-async fn set_right(world: &World, behind: &[usize], within: Duration) {
+async fn correct_clocks(world: &World, behind: &[usize], within: Duration) {
     for index in behind {
         world.hosts[*index].clock.set_wall_ahead(0);
     }
@@ -54,7 +54,7 @@ fn node_recovers_when_its_clock_is_corrected() {
             let mut fleet = Fleet::new(67, PathCondition::default(), 0).await;
             start_behind(&mut fleet.world, behind).await;
             sleep(seconds(20)).await;
-            set_right(&fleet.world, behind, seconds(within)).await;
+            correct_clocks(&fleet.world, behind, seconds(within)).await;
         });
     }
 }
@@ -96,7 +96,7 @@ fn control_node_needed_for_quorum_recovers_when_its_clock_is_corrected() {
         start_behind(&mut world, &[0]).await;
         sleep(seconds(10)).await;
         world.crash(2);
-        set_right(&world, &[0], seconds(90)).await;
+        correct_clocks(&world, &[0], seconds(90)).await;
         world.propose(Action::PolicyLeaseRenew).await.unwrap();
     });
 }

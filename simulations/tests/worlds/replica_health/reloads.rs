@@ -127,7 +127,8 @@ fn reload_sends_no_requests_to_unready_replica() {
     run(|| async {
         let program = good("v1").with(Defect::Hang, Duration::ZERO).only_on(host(WEB));
         let mut world = world(943, &[WEB, DB], &program, |spec| spec.policy = TWO).await;
-        until("both run", seconds(20), || world.replicas.started() == 2 && heard(&world, DB).is_healthy()).await;
+        until("both run", seconds(20), || world.replicas.started() == 2 && reported_condition(&world, DB).is_healthy())
+            .await;
         let client = world.hosts[WEB].applications.clone();
         let reloading = async {
             world.reload(WEB).await.unwrap();
@@ -141,22 +142,22 @@ fn reload_sends_no_requests_to_unready_replica() {
 fn trial_progress_and_failure_record_survive_reloads() {
     run(|| async {
         let mut world = world(944, &[DB, PAR], &good("v1"), |spec| spec.prove_after_seconds = Some(20)).await;
-        until("it is healthy", seconds(20), || heard(&world, DB).is_healthy()).await;
-        let since = heard(&world, DB).running.unwrap().healthy_since;
+        until("it is healthy", seconds(20), || reported_condition(&world, DB).is_healthy()).await;
+        let since = reported_condition(&world, DB).running.unwrap().healthy_since;
         for _ in 0..5 {
             world.reload(DB).await.unwrap();
             sleep(seconds(5)).await;
         }
         assert_eq!(record(&world).history().last_proven(), Some(1), "although no worker has seen it for 20 s");
-        assert_eq!(heard(&world, DB).running.unwrap().healthy_since, since);
+        assert_eq!(reported_condition(&world, DB).running.unwrap().healthy_since, since);
 
         world.replicas.exit(&api());
-        until("the leader hears of it", seconds(5), || heard(&world, DB).failure.is_some()).await;
-        let failure = heard(&world, DB).failure;
+        until("the leader hears of it", seconds(5), || reported_condition(&world, DB).failure.is_some()).await;
+        let failure = reported_condition(&world, DB).failure;
         sleep(seconds(2)).await;
         world.reload(DB).await.unwrap();
         sleep(seconds(10)).await;
-        assert_eq!(heard(&world, DB).failure, failure);
+        assert_eq!(reported_condition(&world, DB).failure, failure);
 
         // Health checks also continue.
         world.replicas.afflict(&api(), host(DB), Some(Defect::Unhealthy));
@@ -191,7 +192,7 @@ fn stopping_replica_gets_no_requests_after_reload() {
         .await;
         proven(&world).await;
         world.replicas.afflict(&api(), host(WEB), Some(Defect::Hang));
-        until("it has failed", seconds(20), || heard(&world, WEB).failure.is_some()).await;
+        until("it has failed", seconds(20), || reported_condition(&world, WEB).failure.is_some()).await;
         let client = world.hosts[WEB].applications.clone();
         let reloading = async {
             world.reload(WEB).await.unwrap();
@@ -223,7 +224,7 @@ fn stopping_node_waits_for_in_flight_requests_until_timeout() {
 }
 
 /// Injects a random event, such as a worker handover, a worker crash or a partition.
-async fn trouble(world: &mut World, rng: &mut StdRng) {
+async fn inject_fault(world: &mut World, rng: &mut StdRng) {
     let index = [DB, DB, PAR, PAR, AMS, FRA][rng.random_range(0..6)];
     let is_up = world.hosts[index].node.is_some();
     match rng.random_range(0..8) {
@@ -250,7 +251,7 @@ fn two_replicas_never_run_during_random_worker_restarts() {
             let mut world = strict(seed).await;
             let mut rng = StdRng::seed_from_u64(seed);
             for step in (0..40).rev() {
-                trouble(&mut world, &mut rng).await;
+                inject_fault(&mut world, &mut rng).await;
                 for index in [AMS, FRA, PAR, DB] {
                     if world.hosts[index].node.is_none() && (step == 0 || rng.random_bool(0.5)) {
                         world.take_over(index).await.unwrap();

@@ -44,7 +44,7 @@ async fn expect(world: &World, what: &str, limit: u64, is: impl Fn() -> bool) {
     assert_eq!(world.replicas.doubles(), Vec::<String>::new());
 }
 
-async fn begins(world: &World, count: usize) {
+async fn await_start(world: &World, count: usize) {
     expect(world, "the command begins", 40, || runs(world).len() == count).await;
 }
 
@@ -68,7 +68,7 @@ fn command_runs_once_across_leader_changes_and_not_on_restart_or_rollback() {
             deploy(&world, &second(), command(20, 0)).await;
             // Kill the leader before the run is in the log, just after that, and just before the run finishes.
             for (count, wait) in [(0, 0), (1, 0), (1, 8)] {
-                begins(&world, count).await;
+                await_start(&world, count).await;
                 sleep(seconds(wait)).await;
                 expect(&world, "there is a leader", 20, || world.leader().is_some()).await;
                 assert_eq!(replicas(&world), before);
@@ -77,7 +77,7 @@ fn command_runs_once_across_leader_changes_and_not_on_restart_or_rollback() {
                 sleep(seconds(3)).await;
                 world.start(leader).await.unwrap();
                 if count == 0 {
-                    begins(&world, 1).await;
+                    await_start(&world, 1).await;
                 }
             }
             ends_as(&world, RolloutState::Done).await;
@@ -100,7 +100,7 @@ fn command_failure_rolls_back_without_stopping_replicas() {
         let world = running(461, Policy::STRICT, Level::NEWEST).await;
         let before = replicas(&world);
         deploy(&world, &second(), command(2, 3)).await;
-        begins(&world, 1).await;
+        await_start(&world, 1).await;
         ends_as(&world, RolloutState::RolledBack).await;
         assert_failed(&world, "exited with status 3");
         assert_eq!((rollout(&world).output.as_str(), replicas(&world)), ("v2 migrates", before));
@@ -114,7 +114,7 @@ fn running_command_defers_reload_and_node_restart_fails_rollout() {
             let mut world = running(462, policy, Level::NEWEST).await;
             let before = replicas(&world);
             deploy(&world, &second(), command(600, 0)).await;
-            begins(&world, 1).await;
+            await_start(&world, 1).await;
             let deferred = world.reload(A).await.expect_err("the command runs");
             assert!(deferred.contains("--before-rollout"), "{deferred}");
             world.kill(A);
@@ -131,7 +131,7 @@ fn command_stops_when_partitioned_node_loses_lease_and_is_not_rerun() {
     run(|| async {
         let world = running(463, Policy::STRICT, Level::NEWEST).await;
         deploy(&world, &second(), command(600, 0)).await;
-        begins(&world, 1).await;
+        await_start(&world, 1).await;
         sleep(seconds(20)).await;
         assert_eq!(runs(&world), [ran("v2", None)], "it outlasts its first deadline");
         cut(&world, A, &[0, 1, 2], true);
@@ -148,14 +148,14 @@ fn command_survives_replica_crash_but_is_aborted_by_move() {
     run(|| async {
         let world = running(464, Policy::STRICT, Level::NEWEST).await;
         deploy(&world, &second(), command(20, 0)).await;
-        begins(&world, 1).await;
+        await_start(&world, 1).await;
         world.replicas.exit(&api());
         sleep(seconds(15)).await;
         assert_eq!((runs(&world), replicas(&world)), (vec![ran("v2", None)], vec![]));
         ends_as(&world, RolloutState::Done).await;
 
         deploy(&world, &SimProgram::good("v3", Some(PORT)), command(600, 0)).await;
-        begins(&world, 2).await;
+        await_start(&world, 2).await;
         let other = HOSTS.into_iter().find(|index| host(*index) != replicas(&world)[0].host).unwrap();
         order(&world, ReplicaOrder::MoveTo(world.hosts[other].id.unwrap())).await;
         ends_as(&world, RolloutState::RolledBack).await;
@@ -170,16 +170,16 @@ fn newer_update_stops_running_command_first_and_workload_stop_waits_for_it() {
     run(|| async {
         let world = running(465, THREE, Level::NEWEST).await;
         deploy(&world, &second(), command(600, 0)).await;
-        begins(&world, 1).await;
+        await_start(&world, 1).await;
         deploy(&world, &SimProgram::good("v3", Some(PORT)), command(15, 0)).await;
-        begins(&world, 2).await;
+        await_start(&world, 2).await;
         assert_eq!(versions(&world), ["v1"; 3]);
         order(&world, ReplicaOrder::Stop).await;
         expect(&world, "it has stopped", 30, || record(&world).stopped.is_some()).await;
         assert!(runs(&world).iter().all(|(_, status)| status.is_some()));
 
         order(&world, ReplicaOrder::Start).await;
-        begins(&world, 3).await;
+        await_start(&world, 3).await;
         sleep(seconds(10)).await;
         assert_eq!(replicas(&world), []);
         ends_as(&world, RolloutState::Done).await;
@@ -204,7 +204,7 @@ fn first_replica_waits_for_command_and_retry_reruns_it() {
             assert_eq!((runs(&world).len(), replicas(&world)), (1, vec![]));
 
             order(&world, ReplicaOrder::Retry).await;
-            begins(&world, 2).await;
+            await_start(&world, 2).await;
             ends_as(&world, RolloutState::Failed).await;
             deploy(&world, &second(), command(5, 0)).await;
             ends_as(&world, RolloutState::Done).await;

@@ -160,7 +160,7 @@ fn fleet_resumes_with_stored_state_links_and_workloads() {
         let vote = fleet.open(FRA).node.get(Table::Promise, b"voted/strict").unwrap();
         fleet.start(0..HOSTS.len()).await;
         for control in [0, 1] {
-            state::assert_whole(&*fleet.state(control).await, release);
+            state::assert_intact(&*fleet.state(control).await, release);
         }
         fleet.prove_link(SQL).await;
         fleet.world.link("new", &[WEB], 5005, DB, 6005).await.unwrap();
@@ -222,7 +222,7 @@ fn a_control_node_starts_from_the_snapshot_of_its_state() {
         fleet.restore("compacted", "ams-1", Role::Control);
         assert!(fleet.open(AMS).state.snapshot().unwrap().is_some(), "{release:?}");
         fleet.start([AMS]).await;
-        state::assert_whole(&*fleet.state(AMS).await, release);
+        state::assert_intact(&*fleet.state(AMS).await, release);
     });
 }
 

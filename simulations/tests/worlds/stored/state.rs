@@ -34,7 +34,7 @@ fn addresses(pairs: &[(NodeId, &str)]) -> BTreeMap<NodeId, String> {
     pairs.iter().map(|(node, address)| (*node, (*address).to_owned())).collect()
 }
 
-pub(super) fn assert_whole(state: &ClusterState, release: Release) {
+pub(super) fn assert_intact(state: &ClusterState, release: Release) {
     println!("the state of {release:?}");
     assert_eq!(state.cluster, Some(name("harbour")));
     assert_eq!(names(state.nodes.values().map(|node| &node.name)), ["ams-1", "ams-2", "fra-1", "web-1", "db-1"]);

@@ -43,12 +43,12 @@ pub(super) fn run(report: &mut Report, divisor: usize) {
     let hosts = pair.fleet.hosts();
     let storage = Storage::directory(hosts).expect("the benchmark of backups needs restic");
     // There is no workload yet, so this backs up only the cluster state.
-    hosts.say(0, &storage.set_line()).done();
+    hosts.cli(0, &storage.set_line()).done();
     install(&pair, SCALE / divisor);
     let _load = endless_load(&pair, "");
 
     let restic = format!("RESTIC_PASSWORD=alone restic --quiet --repo {}", hosts.path("alone").display());
-    let back_up = || hosts.say(0, "backups run app").done();
+    let back_up = || hosts.cli(0, "backups run app").done();
     let first = seconds(back_up);
     let first_alone = seconds(|| pair.shell(STANDBY, &format!("{restic} init; {restic} backup {DATA}")));
     sleep(CHANGING);
@@ -56,12 +56,12 @@ pub(super) fn run(report: &mut Report, divisor: usize) {
     let later_alone = seconds(|| pair.shell(STANDBY, &format!("{restic} backup {DATA}")));
     sleep(CHANGING);
 
-    let page = hosts.say(0, "backups list").done();
+    let page = hosts.cli(0, "backups list").done();
     let id = &page["workloads"]["app"]["last"]["snapshot"].as_str().unwrap()[..8];
     // restic goes first, because Postroad's restore ends the load.
     let restore_alone =
         seconds(|| pair.shell(OWNER, &format!("{restic} restore latest --target /srv/alone; sync -f /srv")));
-    let restore = seconds(|| hosts.say(0, &format!("workload restore app --at {id} --yes")).done());
+    let restore = seconds(|| hosts.cli(0, &format!("workload restore app --at {id} --yes")).done());
 
     let rows = [
         ("the first backup", first, first_alone),

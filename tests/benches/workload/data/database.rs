@@ -49,12 +49,12 @@ pub(super) fn install(pair: &Pair, scale: usize) {
     let program = pair.fleet.program("app", &format!("#!/bin/sh\nexec {AS_USER} {server}\n"));
     pair.shell(OWNER, &format!("chown 65534:65534 {DATA}; cd /; {AS_USER} {PROGRAMS}/initdb -U postgres -D {DATA}"));
     let port = "--port 5432 --from ams-1=127.0.0.1:5433 --stop-signal INT";
-    pair.say(&format!("add app --run {program} --data-in {DATA} --on fra-1 {port} {SETTINGS}"));
+    pair.cli(&format!("add app --run {program} --data-in {DATA} --on fra-1 {port} {SETTINGS}"));
     let create = format!("{PROGRAMS}/psql {CLIENT} -c 'create table probes ()'");
-    pair.fleet.bed.eventually("PostgreSQL answers", || pair.fleet.bed.engine(0).try_run(&create).is_ok());
+    pair.fleet.env.eventually("PostgreSQL answers", || pair.fleet.env.engine(0).try_run(&create).is_ok());
     pair.shell(0, &format!("{PROGRAMS}/pgbench {CLIENT} --initialize --init-steps dtGvp --scale {scale} postgres"));
     execute(pair, "checkpoint");
-    let size = pair.copy_after(|| pair.say("set app --on par-1 --detach"))["bytes"].as_f64().unwrap() / MB;
+    let size = pair.copy_after(|| pair.cli("set app --on par-1 --detach"))["bytes"].as_f64().unwrap() / MB;
     println!("\nPostgreSQL has {size:.0} MB with its write-ahead log.");
 }
 
@@ -65,7 +65,7 @@ pub(super) fn execute(pair: &Pair, statement: &str) {
 /// Runs `pgbench` until the returned process is dropped.
 pub(super) fn endless_load(pair: &Pair, more_flags: &str) -> Process {
     let flags = format!("{CLIENT} --no-vacuum --client {CLIENTS} --time 86400 {more_flags} postgres");
-    let mut command = pair.fleet.bed.engine(0).command(format!("{PROGRAMS}/pgbench"));
+    let mut command = pair.fleet.env.engine(0).command(format!("{PROGRAMS}/pgbench"));
     Process::start("pgbench", command.args(flags.split_whitespace()), &pair.fleet.hosts().path("pgbench.log")).unwrap()
 }
 
@@ -83,14 +83,14 @@ pub(super) fn run(report: &mut Report, divisor: usize, has_pause: bool, has_gap:
 /// Starts `pgbench` at full speed. It logs the latency of each transaction to a file with the prefix `log`.
 fn load(pair: &Pair, seconds: usize, log: &str) -> Child {
     let flags = format!("{CLIENT} --no-vacuum --client {CLIENTS} --time {seconds} --log --log-prefix {log} postgres");
-    let mut command = pair.fleet.bed.engine(0).command(format!("{PROGRAMS}/pgbench"));
+    let mut command = pair.fleet.env.engine(0).command(format!("{PROGRAMS}/pgbench"));
     command.args(flags.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
 fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
     let mut clients = load(pair, seconds, "latencies");
     sleep(Duration::from_secs(3));
-    pair.say(&format!("set app --copy-every {OFTEN} --detach"));
+    pair.cli(&format!("set app --copy-every {OFTEN} --detach"));
     let mut pauses = Vec::new();
     // Ignore the copy that finishes after the load, because it may have paused an idle database.
     loop {
@@ -101,15 +101,16 @@ fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
         }
         pauses.push(pause);
     }
-    pair.say("set app --copy-every 3600 --detach");
+    pair.cli("set app --copy-every 3600 --detach");
     let output = clients.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    let failed = number_after(&said, "number of failed transactions:") + said.matches("error: client").count() as f64;
-    assert!(output.status.success() || failed > 0.0, "{said}");
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let failed =
+        number_after(&printed, "number of failed transactions:") + printed.matches("error: client").count() as f64;
+    assert!(output.status.success() || failed > 0.0, "{printed}");
     let lines = pair.shell(0, "cat latencies.*");
     let latencies = lines.lines().filter_map(|line| line.split(' ').nth(2)?.parse::<f64>().ok());
     let slowest = latencies.fold(0.0, f64::max) / 1e6;
-    let rate = number_after(&said, "tps =");
+    let rate = number_after(&printed, "tps =");
     let longest = quantile(&pauses, 1.0);
     let mut table =
         Table::new(["copies", "median pause", "longest pause", "transactions a second", "slowest", "failed"]);
@@ -133,24 +134,24 @@ fn gap(report: &mut Report, pair: &Pair) {
     let mut clients = load(pair, 3600, "unread");
     pair.rsync();
     pair.rsync();
-    pair.say("stop app");
+    pair.cli("stop app");
     let rest = pair.rsync().synced;
     clients.wait().unwrap();
-    pair.say("start app");
+    pair.cli("start app");
 
-    let engine = pair.fleet.bed.engine(0);
+    let engine = pair.fleet.env.engine(0);
     let times = pair.fleet.hosts().path("probes");
     let mut command = engine.command("/usr/bin/python3");
     let mut probe = command.args(["-c", PROBE]).stdout(fs::File::create(&times).unwrap()).spawn().unwrap();
     let written = || -> Vec<f64> { fs::read_to_string(&times).unwrap().lines().flat_map(str::parse).collect() };
     let goes_on = || {
         let before = written().len();
-        pair.fleet.bed.eventually("writes succeed", || written().len() > before + 10);
+        pair.fleet.env.eventually("writes succeed", || written().len() > before + 10);
     };
     goes_on();
     let mut clients = load(pair, 3600, "unread");
     sleep(Duration::from_secs(5));
-    pair.say("move app par-1");
+    pair.cli("move app par-1");
     goes_on();
     for child in [&mut probe, &mut clients] {
         child.kill().unwrap();

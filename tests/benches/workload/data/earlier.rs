@@ -80,7 +80,7 @@ fn beyond(earlier: &BTreeMap<u64, u64>, newest: &BTreeMap<u64, u64>) -> f64 {
 }
 
 fn status(pair: &Pair) -> Value {
-    pair.fleet.hosts().say(0, "workload show app").done()["status"].take()
+    pair.fleet.hosts().cli(0, "workload show app").done()["status"].take()
 }
 
 fn earlier_ids(status: &Value) -> Vec<&str> {
@@ -91,7 +91,7 @@ fn earlier_ids(status: &Value) -> Vec<&str> {
 /// Runs load on the database until the standby has its full set of copies. Returns their peak size in MB.
 fn let_days_pass(pair: &Pair, hour: u64, is_busy: bool) -> f64 {
     let _load = endless_load(pair, if is_busy { "" } else { "--rate 5" });
-    pair.say(&format!("set app --keep-earlier {hour},{} --copy-every {} --detach", 3 * hour, hour / 3));
+    pair.cli(&format!("set app --keep-earlier {hour},{} --copy-every {} --detach", 3 * hour, hour / 3));
     let mut peak = 0.0_f64;
     for number in 0..HOURS_MAX {
         if is_busy {
@@ -115,7 +115,7 @@ fn measure(report: &mut Report, name: &str, scale: usize, hour: u64, is_busy: bo
     let pair = Pair::start();
     install(&pair, scale);
     let peak = let_days_pass(&pair, hour, is_busy);
-    pair.say("set app --copy-every 3600 --detach");
+    pair.cli("set app --copy-every 3600 --detach");
     // Wait for any copy in progress to finish, and for the standby to report its copies.
     sleep(Duration::from_secs(hour));
     let status = status(&pair);
@@ -126,7 +126,7 @@ fn measure(report: &mut Report, name: &str, scale: usize, hour: u64, is_busy: bo
     let ids = earlier_ids(&status);
     let mut earlier = Contents::default();
     for id in &ids {
-        pair.say(&format!("restore app --at {id} --to /srv/moment"));
+        pair.cli(&format!("restore app --at {id} --to /srv/moment"));
         let directory = pair.fleet.data(OWNER).with_file_name("moment");
         earlier.add_tree(&directory.join("srv/data"), Path::new(""));
         fs::remove_dir_all(directory).unwrap();

@@ -46,12 +46,12 @@ fn write(pair: &Pair, name: &str, (count, bytes): (usize, usize), random: &mut S
 /// Asserts that the standby's files are identical to the owner's.
 fn compare(pair: &Pair) {
     let [own, copy] = [OWNER, STANDBY].map(|host| pair.fleet.data(host).display().to_string());
-    pair.fleet.bed.eventually("the standby has the owner's files", || {
-        pair.fleet.bed.engine(0).try_run(&format!("diff --recursive --brief {own} {copy}")).is_ok()
+    pair.fleet.env.eventually("the standby has the owner's files", || {
+        pair.fleet.env.engine(0).try_run(&format!("diff --recursive --brief {own} {copy}")).is_ok()
     });
 }
 
-struct First {
+struct FirstCopy {
     seconds: f64,
     idle_memory: f64,
     memory: f64,
@@ -59,20 +59,26 @@ struct First {
     rsync: Rsync,
 }
 
-fn first(pair: &Pair) -> First {
+fn first(pair: &Pair) -> FirstCopy {
     let program = pair.fleet.program("app", "#!/bin/sh\nexec sleep infinity\n");
-    pair.say(&format!("add app --run {program} --data-in {DATA} --on fra-1 {SETTINGS}"));
+    pair.cli(&format!("add app --run {program} --data-in {DATA} --on fra-1 {SETTINGS}"));
     pair.shell(OWNER, "sync -f /srv");
     let rsync = pair.rsync();
     let idle_memory = pair.peak_memory();
     let began = Instant::now();
-    let copy = pair.copy_after(|| pair.say("set app --on par-1 --detach"));
+    let copy = pair.copy_after(|| pair.cli("set app --on par-1 --detach"));
     let seconds = began.elapsed().as_secs_f64();
     compare(pair);
-    First { seconds, idle_memory, memory: pair.peak_memory(), pause: copy["pause_ms"].as_f64().unwrap() / 1e3, rsync }
+    FirstCopy {
+        seconds,
+        idle_memory,
+        memory: pair.peak_memory(),
+        pause: copy["pause_ms"].as_f64().unwrap() / 1e3,
+        rsync,
+    }
 }
 
-impl First {
+impl FirstCopy {
     const HEADINGS: [&str; 7] =
         ["files", "Postroad", "pause", "peak memory", "before the copy", "rsync and sync", "rsync alone"];
 
@@ -100,7 +106,7 @@ pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
     let files =
         [("small", small), ("large", large)].map(|(name, kind)| (write(&pair, name, kind, &mut random), kind.1));
     let found = first(&pair);
-    let mut table = Table::new(First::HEADINGS);
+    let mut table = Table::new(FirstCopy::HEADINGS);
     table.row(found.row(small.0 + large.0));
     let size = (small.0 * small.1 + large.0 * large.1) as f64 / MB;
     report.part("first", &format!("The first copy of {size:.0} MB"), &table, found.json());
@@ -125,7 +131,7 @@ pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
     let before = pair.received();
     pair.rsync();
     let between = pair.received();
-    pair.copy_after(|| pair.say(&format!("set app --copy-every {OFTEN} --detach")));
+    pair.copy_after(|| pair.cli(&format!("set app --copy-every {OFTEN} --detach")));
     let by_rsync = (between - before) / MB;
     let by_postroad = (pair.received() - between) / MB;
     compare(&pair);
@@ -138,7 +144,7 @@ pub(super) fn copies(report: &mut Report, divisor: usize, has_later: bool) {
 
 /// Measures the first copy of a set of files, and of ten times as many files.
 pub(super) fn growth(report: &mut Report, divisor: usize) {
-    let mut table = Table::new(First::HEADINGS);
+    let mut table = Table::new(FirstCopy::HEADINGS);
     let [few, many] = [FEW_FILES / divisor, 10 * FEW_FILES / divisor].map(|count| {
         let pair = Pair::start();
         write(&pair, "tiny", (count, TINY_BYTES), &mut StdRng::seed_from_u64(1));

@@ -51,10 +51,10 @@ fn visit_steadily(site: &str, end: &Receiver<()>) -> Vec<Visit> {
 
 /// One request on a new connection. The calling thread must be in the host's network.
 pub(super) fn fetch(site: &str, method: &str) -> Result<String, String> {
-    let answer = exchange(site, method).map_err(|error| error.to_string())?;
-    match answer.split_once("\r\n\r\n") {
+    let response = exchange(site, method).map_err(|error| error.to_string())?;
+    match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.to_owned()),
-        _ => Err(answer.lines().next().unwrap_or("no answer").to_owned()),
+        _ => Err(response.lines().next().unwrap_or("no answer").to_owned()),
     }
 }
 
@@ -64,7 +64,7 @@ fn exchange(site: &str, method: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", 80))?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(format!("{method} / HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }

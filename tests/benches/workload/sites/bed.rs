@@ -23,12 +23,12 @@ const PLAN_ROUNDS: usize = 5;
 const SETTLE: Duration = Duration::from_secs(10);
 
 /// The hosts. Their nodes and replicas are stopped on drop.
-pub(super) struct SiteBed {
+pub(super) struct SiteEnv {
     hosts: Hosts,
     busybox: PathBuf,
 }
 
-impl SiteBed {
+impl SiteEnv {
     pub(super) fn start() -> Self {
         let busybox = programs::find(&["busybox"]).expect("the sites need busybox").remove(0);
         let mut hosts = Hosts::new(NAMES.len());
@@ -82,7 +82,7 @@ impl SiteBed {
     /// The duration in seconds of an `apply`, which returns when all its workloads are running.
     pub(super) fn apply(&self, files: &str) -> f64 {
         let began = Instant::now();
-        self.hosts.say(0, &format!("apply {files} --yes")).done();
+        self.hosts.cli(0, &format!("apply {files} --yes")).done();
         began.elapsed().as_secs_f64()
     }
 
@@ -91,9 +91,9 @@ impl SiteBed {
         let mut seconds = Vec::new();
         for _ in 0..PLAN_ROUNDS {
             let began = Instant::now();
-            let said = self.hosts.say(0, &format!("plan {files}"));
+            let output = self.hosts.cli(0, &format!("plan {files}"));
             seconds.push(began.elapsed().as_secs_f64());
-            assert_eq!(said.json["data"]["changes"].as_array().map(Vec::len), Some(changes), "{}", said.text);
+            assert_eq!(output.json["data"]["changes"].as_array().map(Vec::len), Some(changes), "{}", output.text);
         }
         median(&seconds)
     }
@@ -146,7 +146,7 @@ impl SiteBed {
     }
 }
 
-impl Drop for SiteBed {
+impl Drop for SiteEnv {
     fn drop(&mut self) {
         for host in 0..NAMES.len() {
             if self.hosts.nodes[host].is_some() {

@@ -102,7 +102,7 @@ impl Files for Watched {
     }
     fn open(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
         let file = self.before("open", place)?.open(place)?;
-        Ok(if self.is_rotten.load(Relaxed) && place.root != Root::Own { Box::new(Rotten(file)) } else { file })
+        Ok(if self.is_rotten.load(Relaxed) && place.root != Root::Own { Box::new(CorruptingFile(file)) } else { file })
     }
     fn open_to_write(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
         self.before("write", place)?.open_to_write(place)
@@ -136,9 +136,9 @@ impl Files for Watched {
     }
 }
 
-struct Rotten(Box<dyn File>);
+struct CorruptingFile(Box<dyn File>);
 
-impl File for Rotten {
+impl File for CorruptingFile {
     fn about(&self) -> io::Result<About> {
         self.0.about()
     }
@@ -196,8 +196,8 @@ impl Host {
         fs::write(self.path(path), bytes).unwrap();
     }
 
-    pub(super) fn picture(&self) -> Picture {
-        picture(self.directory.path(), self.files.roots())
+    pub(super) fn file_tree(&self) -> FileTree {
+        file_tree(self.directory.path(), self.files.roots())
     }
 
     pub(super) async fn stand_by(&mut self, term: u64) -> Result<Record, Error> {
@@ -224,11 +224,11 @@ fn watched(own: PathBuf, directory: &Path, roots: &[&str]) -> Arc<Watched> {
 }
 
 /// Everything that a copy preserves, by path. It is read directly, not through the copier's port.
-pub(super) type Picture = BTreeMap<PathBuf, String>;
+pub(super) type FileTree = BTreeMap<PathBuf, String>;
 
-pub(super) fn picture(directory: &Path, roots: &[String]) -> Picture {
+pub(super) fn file_tree(directory: &Path, roots: &[String]) -> FileTree {
     let mut left: Vec<_> = roots.iter().map(PathBuf::from).collect();
-    let mut picture = Picture::new();
+    let mut file_tree = FileTree::new();
     let mut first_names = BTreeMap::new();
     while let Some(name) = left.pop() {
         let path = directory.join(&name);
@@ -259,9 +259,9 @@ pub(super) fn picture(directory: &Path, roots: &[String]) -> Picture {
         }
         let owner = (about.uid(), about.gid());
         let time = (about.mtime(), about.mtime_nsec());
-        picture.insert(name, format!("{:o} {owner:?} {time:?} {attributes:?} {content}", about.mode()));
+        file_tree.insert(name, format!("{:o} {owner:?} {time:?} {attributes:?} {content}", about.mode()));
     }
-    picture
+    file_tree
 }
 
 /// Waits for the kernel's clock to tick. The copier's clock is ahead, so it trusts stamps that it normally would not.
@@ -304,14 +304,14 @@ impl Freezer for Pauses {
 
 pub(super) type Outcomes = (Result<Record, Error>, Result<Record, Error>);
 
-pub(super) struct CopierBed {
+pub(super) struct CopierEnv {
     pub(super) owner: Host,
     pub(super) standby: Host,
     pub(super) term: u64,
     pub(super) pauses: Arc<Pauses>,
 }
 
-impl CopierBed {
+impl CopierEnv {
     /// The owner has a directory `data` with these files.
     pub(super) async fn new(files: &[(&str, &[u8])]) -> Self {
         let mut owner = Host::new(&["data"]);
@@ -397,7 +397,7 @@ impl CopierBed {
         let sent = sent.unwrap().copy.unwrap();
         let received = received.unwrap().copy.unwrap();
         assert_eq!(sent.generation, received.generation);
-        assert_eq!(self.owner.picture(), self.standby.picture());
+        assert_eq!(self.owner.file_tree(), self.standby.file_tree());
         received
     }
 

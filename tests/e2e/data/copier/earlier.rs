@@ -20,7 +20,7 @@ use tokio::{io::duplex, time::Instant};
 
 use super::{
     BLOCK,
-    bed::{CopierBed, Host, Picture, TestClock, WORKLOAD, picture, tick},
+    bed::{CopierEnv, FileTree, Host, TestClock, WORKLOAD, file_tree, tick},
     moving, noise, overwrite,
     random::change,
 };
@@ -28,12 +28,18 @@ use super::{
 const DAY: Duration = Duration::from_hours(24);
 
 #[derive(Clone, Copy, Debug)]
-struct Moment {
+struct ListedRestorePoint {
     taken: WallTime,
     is_on_standby: bool,
 }
 
-async fn fetch(restore: &mut Restore, files: &Arc<dyn Files>, standby: &mut Host, term: u64, moment: Moment) {
+async fn fetch(
+    restore: &mut Restore,
+    files: &Arc<dyn Files>,
+    standby: &mut Host,
+    term: u64,
+    moment: ListedRestorePoint,
+) {
     let taken = moment.taken;
     let fetched = if moment.is_on_standby {
         let (mut near, mut far) = duplex(1 << 16);
@@ -49,11 +55,11 @@ async fn fetch(restore: &mut Restore, files: &Arc<dyn Files>, standby: &mut Host
 }
 
 /// Overwrites the owner's files with a restore point. Only the writing step may fail.
-async fn restore(bed: &mut CopierBed, moment: Moment) -> Result<(), Error> {
-    let files = bed.owner.files.clone();
-    let mut restore = Restore::begin(&mut bed.owner.site, &files).await.unwrap();
+async fn restore(env: &mut CopierEnv, moment: ListedRestorePoint) -> Result<(), Error> {
+    let files = env.owner.files.clone();
+    let mut restore = Restore::begin(&mut env.owner.site, &files).await.unwrap();
     restore.save_present(&files).await.unwrap();
-    fetch(&mut restore, &files, &mut bed.standby, bed.term, moment).await;
+    fetch(&mut restore, &files, &mut env.standby, env.term, moment).await;
     restore.check_room(&files).await.unwrap();
     let written = restore.write(&files, 1).await;
     tick();
@@ -61,13 +67,13 @@ async fn restore(bed: &mut CopierBed, moment: Moment) -> Result<(), Error> {
 }
 
 /// Makes the owner write a restore point to a new directory, and returns the directory's contents.
-async fn write_elsewhere(bed: &mut CopierBed, moment: Moment) -> Picture {
+async fn write_elsewhere(env: &mut CopierEnv, moment: ListedRestorePoint) -> FileTree {
     let directory = tempfile::tempdir().unwrap();
-    let files = bed.owner.elsewhere(directory.path());
-    let mut restore = Restore::begin(&mut bed.owner.site, &files).await.unwrap();
-    fetch(&mut restore, &files, &mut bed.standby, bed.term, moment).await;
+    let files = env.owner.elsewhere(directory.path());
+    let mut restore = Restore::begin(&mut env.owner.site, &files).await.unwrap();
+    fetch(&mut restore, &files, &mut env.standby, env.term, moment).await;
     restore.write_elsewhere(&files).await.unwrap();
-    picture(directory.path(), files.roots())
+    file_tree(directory.path(), files.roots())
 }
 
 fn make_odd_entries(owner: &Host) {
@@ -106,53 +112,57 @@ fn change_odd_entries(owner: &Host) {
 
 /// Returns an environment whose standby keeps an earlier copy of unusual entries, and that copy's restore point and
 /// contents.
-async fn bed_with_earlier_copy() -> (CopierBed, Moment, Picture) {
-    let mut bed = CopierBed::new(&[]).await;
-    bed.keep(&[DAY]);
-    bed.owner.set_roots(&["data", "single"]);
-    bed.standby.set_roots(&["data", "single"]);
-    make_odd_entries(&bed.owner);
-    let taken = bed.copy().await.taken;
-    let earlier = bed.owner.picture();
-    change_odd_entries(&bed.owner);
-    bed.copy().await;
-    bed.owner.write("data/uncopied", "only the owner has this");
-    (bed, Moment { taken, is_on_standby: true }, earlier)
+async fn bed_with_earlier_copy() -> (CopierEnv, ListedRestorePoint, FileTree) {
+    let mut env = CopierEnv::new(&[]).await;
+    env.keep(&[DAY]);
+    env.owner.set_roots(&["data", "single"]);
+    env.standby.set_roots(&["data", "single"]);
+    make_odd_entries(&env.owner);
+    let taken = env.copy().await.taken;
+    let earlier = env.owner.file_tree();
+    change_odd_entries(&env.owner);
+    env.copy().await;
+    env.owner.write("data/uncopied", "only the owner has this");
+    (env, ListedRestorePoint { taken, is_on_standby: true }, earlier)
 }
 
 #[tokio::test]
 async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
-    let (mut bed, moment, earlier) = bed_with_earlier_copy().await;
-    let kept = bed.standby.kept().await;
+    let (mut env, moment, earlier) = bed_with_earlier_copy().await;
+    let kept = env.standby.kept().await;
     assert!(matches!(&kept.earlier[..], [copy] if copy.taken == moment.taken && copy.hold.is_none()), "{kept:?}");
     assert!((BLOCK..2 * BLOCK).contains(&kept.bytes), "only what was overwritten takes room: {kept:?}");
 
-    let replaced = bed.owner.picture();
-    assert_eq!(write_elsewhere(&mut bed, moment).await, earlier);
-    assert_eq!(bed.owner.picture(), replaced);
+    let replaced = env.owner.file_tree();
+    assert_eq!(write_elsewhere(&mut env, moment).await, earlier);
+    assert_eq!(env.owner.file_tree(), replaced);
 
-    let outside = |owner: &Host| picture(owner.directory.path(), &["outside".into()]);
-    let about = |owner: &Host, name: &str| fs::metadata(owner.path(name)).unwrap();
-    let outside_before = outside(&bed.owner);
-    let same_before = about(&bed.owner, "data/same");
-    restore(&mut bed, moment).await.unwrap();
-    assert_eq!(bed.owner.picture(), earlier);
-    assert_eq!(outside(&bed.owner), outside_before);
-    assert!(about(&bed.owner, "data/sparse").blocks() * 512 < 2 * BLOCK, "the holes are back");
-    assert_eq!(about(&bed.owner, "data/same").ctime_nsec(), same_before.ctime_nsec(), "an equal file is not written");
-    bed.copy().await;
+    let outside = |owner: &Host| file_tree(owner.directory.path(), &["outside".into()]);
+    let metadata = |owner: &Host, name: &str| fs::metadata(owner.path(name)).unwrap();
+    let outside_before = outside(&env.owner);
+    let same_before = metadata(&env.owner, "data/same");
+    restore(&mut env, moment).await.unwrap();
+    assert_eq!(env.owner.file_tree(), earlier);
+    assert_eq!(outside(&env.owner), outside_before);
+    assert!(metadata(&env.owner, "data/sparse").blocks() * 512 < 2 * BLOCK, "the holes are back");
+    assert_eq!(
+        metadata(&env.owner, "data/same").ctime_nsec(),
+        same_before.ctime_nsec(),
+        "an equal file is not written"
+    );
+    env.copy().await;
 
-    let held = bed.owner.kept().await.earlier[0];
+    let held = env.owner.kept().await.earlier[0];
     assert_eq!(held.hold, Some(Hold::Restore));
-    restore(&mut bed, Moment { taken: held.taken, is_on_standby: false }).await.unwrap();
-    assert_eq!(bed.owner.picture(), replaced);
-    bed.copy().await;
+    restore(&mut env, ListedRestorePoint { taken: held.taken, is_on_standby: false }).await.unwrap();
+    assert_eq!(env.owner.file_tree(), replaced);
+    env.copy().await;
 
-    let released = bed.owner.kept().await.earlier.iter().map(|copy| copy.taken).collect();
-    bed.owner.site.tidy(&bed.owner.files, released).await.unwrap();
-    let kept = bed.owner.kept().await;
+    let released = env.owner.kept().await.earlier.iter().map(|copy| copy.taken).collect();
+    env.owner.site.tidy(&env.owner.files, released).await.unwrap();
+    let kept = env.owner.kept().await;
     assert_eq!((kept.earlier.len(), kept.bytes), (0, 0), "{kept:?}");
-    for entry in fs::read_dir(bed.owner.path("own")).unwrap() {
+    for entry in fs::read_dir(env.owner.path("own")).unwrap() {
         let name = entry.unwrap().file_name();
         assert!(!name.to_string_lossy().starts_with("earlier-"), "{} is left", name.display());
     }
@@ -160,108 +170,108 @@ async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
 
 #[tokio::test]
 async fn partially_written_restore_is_never_copied_and_can_be_undone() {
-    let (mut bed, moment, earlier) = bed_with_earlier_copy().await;
-    let replaced = bed.owner.picture();
+    let (mut env, moment, earlier) = bed_with_earlier_copy().await;
+    let replaced = env.owner.file_tree();
     for allowed in 0..200_u32 {
         let mut left = allowed;
-        bed.owner.watched.hook(move |call, place| {
+        env.owner.watched.hook(move |call, place| {
             if call == "write" && place.root != Root::Own {
                 left = left.checked_sub(1).ok_or_else(|| io::Error::other("it has failed"))?;
             }
             Ok(())
         });
-        let restored = restore(&mut bed, moment).await;
-        bed.owner.watched.unhook();
+        let restored = restore(&mut env, moment).await;
+        env.owner.watched.unhook();
         if restored.is_ok() {
             assert!(allowed > 10, "the restore has made only {allowed} writes");
             break;
         }
-        assert!(bed.owner.kept().await.is_half_restored, "after {allowed} writes");
-        assert!(bed.try_copy(bed.sending()).await.0.is_err(), "after {allowed} writes");
-        undo_restore(&mut bed.owner.site, &bed.owner.files).await.unwrap();
-        assert_eq!(bed.owner.picture(), replaced, "after {allowed} writes");
-        let kept = bed.owner.kept().await;
+        assert!(env.owner.kept().await.is_half_restored, "after {allowed} writes");
+        assert!(env.try_copy(env.sending()).await.0.is_err(), "after {allowed} writes");
+        undo_restore(&mut env.owner.site, &env.owner.files).await.unwrap();
+        assert_eq!(env.owner.file_tree(), replaced, "after {allowed} writes");
+        let kept = env.owner.kept().await;
         assert!(!kept.is_half_restored && kept.earlier.is_empty(), "after {allowed} writes: {kept:?}");
     }
-    assert_eq!(bed.owner.picture(), earlier);
+    assert_eq!(env.owner.file_tree(), earlier);
 }
 
 #[tokio::test]
 async fn copy_that_deletes_data_waits_for_space_to_hold_previous_copy() {
-    let mut bed = CopierBed::new(&[("data/large", &noise(1, 20))]).await;
-    bed.keep(&[DAY]);
-    let first = bed.copy().await;
-    let whole = bed.owner.picture();
-    fs::remove_file(bed.owner.path("data/large")).unwrap();
+    let mut env = CopierEnv::new(&[("data/large", &noise(1, 20))]).await;
+    env.keep(&[DAY]);
+    let first = env.copy().await;
+    let whole = env.owner.file_tree();
+    fs::remove_file(env.owner.path("data/large")).unwrap();
 
     // After the 5 MB reserve, not even one block fits.
-    bed.standby.watched.free.store(5_030_000, Relaxed);
-    assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::NoRoom(_))));
-    assert_eq!(bed.standby.stand_by(1).await.unwrap().copy, Some(first));
+    env.standby.watched.free.store(5_030_000, Relaxed);
+    assert!(matches!(env.try_copy(env.sending()).await.0, Err(Error::NoRoom(_))));
+    assert_eq!(env.standby.stand_by(1).await.unwrap().copy, Some(first));
 
-    bed.standby.watched.free.store(100_000_000, Relaxed);
-    bed.copy().await;
-    assert_eq!(bed.standby.kept().await.earlier[0].hold, Some(Hold::Deletion));
-    assert_eq!(write_elsewhere(&mut bed, Moment { taken: first.taken, is_on_standby: true }).await, whole);
+    env.standby.watched.free.store(100_000_000, Relaxed);
+    env.copy().await;
+    assert_eq!(env.standby.kept().await.earlier[0].hold, Some(Hold::Deletion));
+    assert_eq!(write_elsewhere(&mut env, ListedRestorePoint { taken: first.taken, is_on_standby: true }).await, whole);
 }
 
 #[tokio::test]
 async fn empty_first_copy_is_not_kept_as_earlier_copy() {
-    let mut bed = CopierBed::new(&[]).await;
-    bed.keep(&[DAY]);
+    let mut env = CopierEnv::new(&[]).await;
+    env.keep(&[DAY]);
     for name in ["data/first", "data/second"] {
-        bed.copy().await;
-        bed.owner.write(name, "1");
+        env.copy().await;
+        env.owner.write(name, "1");
     }
-    bed.copy().await;
-    let earlier = bed.standby.kept().await.earlier;
+    env.copy().await;
+    let earlier = env.standby.kept().await.earlier;
     assert!(matches!(&earlier[..], [copy] if copy.files == 1), "{earlier:?}");
 }
 
 /// The owner's files as of each of these times. It requires a paused clock.
 struct History {
     clock: TestClock,
-    pictures: BTreeMap<WallTime, Picture>,
+    file_trees: BTreeMap<WallTime, FileTree>,
 }
 
 impl History {
     async fn note_next_moment(&mut self, owner: &Host) {
         tokio::time::advance(Duration::from_mins(50)).await;
-        self.pictures.insert(self.clock.wall(), owner.picture());
+        self.file_trees.insert(self.clock.wall(), owner.file_tree());
     }
 
-    fn at(&self, moment: Moment) -> &Picture {
-        self.pictures.range(..=moment.taken).next_back().unwrap().1
+    fn at(&self, moment: ListedRestorePoint) -> &FileTree {
+        self.file_trees.range(..=moment.taken).next_back().unwrap().1
     }
 }
 
 /// Returns all restore points that the two hosts list.
-async fn moments(bed: &mut CopierBed) -> Vec<Moment> {
+async fn moments(env: &mut CopierEnv) -> Vec<ListedRestorePoint> {
     let mut moments = Vec::new();
-    for (host, is_on_standby) in [(&mut bed.owner, false), (&mut bed.standby, true)] {
+    for (host, is_on_standby) in [(&mut env.owner, false), (&mut env.standby, true)] {
         let kept = host.kept().await;
         let copies = kept.earlier.iter().chain(&kept.newest);
-        moments.extend(copies.map(|copy| Moment { taken: copy.taken, is_on_standby }));
+        moments.extend(copies.map(|copy| ListedRestorePoint { taken: copy.taken, is_on_standby }));
     }
     moments
 }
 
 /// Runs a copy or a move to a standby that may fail at any write.
-async fn copy_or_move(bed: &mut CopierBed, random: &mut StdRng) {
+async fn copy_or_move(env: &mut CopierEnv, random: &mut StdRng) {
     let mut writes = if random.random_ratio(1, 4) { random.random_range(0..40) } else { u32::MAX };
-    bed.standby.watched.hook(move |call, _| {
+    env.standby.watched.hook(move |call, _| {
         writes = writes.checked_sub((call == "write").into()).ok_or_else(|| io::Error::other("it has failed"))?;
         Ok(())
     });
     let is_move = random.random_ratio(1, 5);
-    let sending = if is_move { moving(bed) } else { bed.sending() };
-    let (sent, received) = bed.try_copy(sending).await;
-    bed.standby.watched.unhook();
-    bed.standby.stand_by(bed.term).await.unwrap();
+    let sending = if is_move { moving(env) } else { env.sending() };
+    let (sent, received) = env.try_copy(sending).await;
+    env.standby.watched.unhook();
+    env.standby.stand_by(env.term).await.unwrap();
     if let Err(error) = received {
         assert!(error.to_string().ends_with("it has failed"), "{error}; the owner says {sent:?}");
     } else if is_move {
-        bed.swap(sent.unwrap().copy.unwrap().generation).await;
+        env.swap(sent.unwrap().copy.unwrap().generation).await;
     }
 }
 
@@ -270,27 +280,27 @@ async fn every_restore_point_restores_its_original_tree() {
     let mut most_listed = 0;
     for seed in 0..3 {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut bed = CopierBed::new(&[]).await;
-        bed.keep(&[Duration::from_hours(1), Duration::from_hours(3)]);
-        let mut history = History { clock: TestClock(Instant::now()), pictures: BTreeMap::new() };
+        let mut env = CopierEnv::new(&[]).await;
+        env.keep(&[Duration::from_hours(1), Duration::from_hours(3)]);
+        let mut history = History { clock: TestClock(Instant::now()), file_trees: BTreeMap::new() };
         for round in 0..8 {
             println!("seed {seed}, round {round}");
             for _ in 0..random.random_range(1..25) {
-                drop(change(&mut random, &bed.owner.path("data")));
+                drop(change(&mut random, &env.owner.path("data")));
             }
-            history.note_next_moment(&bed.owner).await;
-            copy_or_move(&mut bed, &mut random).await;
+            history.note_next_moment(&env.owner).await;
+            copy_or_move(&mut env, &mut random).await;
 
-            let listed = moments(&mut bed).await;
+            let listed = moments(&mut env).await;
             most_listed = listed.len().max(most_listed);
             for moment in &listed {
-                assert_eq!(&write_elsewhere(&mut bed, *moment).await, history.at(*moment), "{moment:?}");
+                assert_eq!(&write_elsewhere(&mut env, *moment).await, history.at(*moment), "{moment:?}");
             }
             if !listed.is_empty() && random.random_ratio(1, 3) {
                 let moment = listed[random.random_range(0..listed.len())];
-                history.note_next_moment(&bed.owner).await;
-                restore(&mut bed, moment).await.unwrap();
-                assert_eq!(&bed.owner.picture(), history.at(moment), "{moment:?}");
+                history.note_next_moment(&env.owner).await;
+                restore(&mut env, moment).await.unwrap();
+                assert_eq!(&env.owner.file_tree(), history.at(moment), "{moment:?}");
             }
         }
     }

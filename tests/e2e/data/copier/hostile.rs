@@ -11,7 +11,7 @@ use postroad_host::system::files::SystemFiles;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::io::{AsyncWriteExt as _, duplex};
 
-use super::bed::{CopierBed, Host, picture};
+use super::bed::{CopierEnv, Host, file_tree};
 
 #[test]
 fn file_operations_stay_inside_root_and_open_only_regular_files() {
@@ -25,7 +25,7 @@ fn file_operations_stay_inside_root_and_open_only_regular_files() {
     let files = SystemFiles::new(None, roots.to_vec()).unwrap();
     let at = |path: &'static str| Place { root: Root::Data(0), path: path.as_bytes() };
     files.make(at("fifo"), New::Fifo).unwrap();
-    let outside = || picture(host.directory.path(), &["outside".into()]);
+    let outside = || file_tree(host.directory.path(), &["outside".into()]);
     let before = outside();
     let file = files.about(at("file")).unwrap().unwrap();
     let attributes = vec![(b"user.mark".to_vec(), vec![1])];
@@ -57,30 +57,30 @@ fn file_operations_stay_inside_root_and_open_only_regular_files() {
 #[tokio::test]
 async fn rejects_path_outside_data_directory() {
     for (honest, hostile) in [("zz/victim", "../victim"), ("zz/victim", "ln/victim"), ("zz/victim", "zz/../../")] {
-        let mut bed = CopierBed::new(&[("data/zz/victim", b"evil")]).await;
-        symlink("..", bed.owner.path("data/ln")).unwrap();
-        bed.standby.write("victim", "good");
+        let mut env = CopierEnv::new(&[("data/zz/victim", b"evil")]).await;
+        symlink("..", env.owner.path("data/ln")).unwrap();
+        env.standby.write("victim", "good");
         let rewrite = |_, frame: &mut Vec<u8>| {
             while let Some(at) = frame.windows(honest.len()).position(|part| part == honest.as_bytes()) {
                 frame[at..at + honest.len()].copy_from_slice(hostile.as_bytes());
             }
             true
         };
-        let (sent, received) = Box::pin(bed.through(bed.sending(), rewrite)).await;
+        let (sent, received) = Box::pin(env.through(env.sending(), rewrite)).await;
         assert!(sent.is_err() && received.unwrap_err().to_string().starts_with("the other host sent"), "{hostile}");
-        assert_eq!(fs::read(bed.standby.path("victim")).unwrap(), b"good");
+        assert_eq!(fs::read(env.standby.path("victim")).unwrap(), b"good");
     }
 }
 
 #[tokio::test]
 async fn corrupted_frame_leaves_generation_intact() {
-    let mut bed = CopierBed::new(&[("data/directory/file", b"0")]).await;
-    bed.copy().await;
+    let mut env = CopierEnv::new(&[("data/directory/file", b"0")]).await;
+    env.copy().await;
     let mut random = StdRng::seed_from_u64(1);
     for round in 0..60_u8 {
-        let before = bed.standby.picture();
-        bed.owner.write("data/directory/file", vec![round; usize::from(round % 7)]);
-        bed.owner.write(&format!("data/{}", round % 3), [round]);
+        let before = env.standby.file_tree();
+        env.owner.write("data/directory/file", vec![round; usize::from(round % 7)]);
+        env.owner.write(&format!("data/{}", round % 3), [round]);
         let left = Cell::new(random.random_range(0..7));
         let at = random.random_range(0..300);
         let byte = random.random();
@@ -93,46 +93,46 @@ async fn corrupted_frame_leaves_generation_intact() {
             }
             true
         };
-        let owners = bed.owner.picture();
-        let (_, received) = Box::pin(bed.through(bed.sending(), spoil)).await;
-        assert_eq!(&bed.standby.picture(), if received.is_ok() { &owners } else { &before }, "{round}: {received:?}");
-        assert_eq!(bed.owner.picture(), owners);
+        let owners = env.owner.file_tree();
+        let (_, received) = Box::pin(env.through(env.sending(), spoil)).await;
+        assert_eq!(&env.standby.file_tree(), if received.is_ok() { &owners } else { &before }, "{round}: {received:?}");
+        assert_eq!(env.owner.file_tree(), owners);
     }
-    bed.copy().await;
+    env.copy().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn unresponsive_peer_or_invalid_frame_aborts_copy_without_freeze() {
-    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
+    let mut env = CopierEnv::new(&[("data/file", b"1")]).await;
     for (bytes, why) in
         [(&[][..], "did not respond for 30 s"), (&[255; 8], "too long"), (&[1, 0, 0, 0, 0, 0, 0, 0, 9], "format 9")]
     {
         let (mut near, mut far) = duplex(1 << 16);
         far.write_all(bytes).await.unwrap();
-        let sending = bed.sending();
-        let error = bed.owner.site.send(&bed.owner.files, &mut near, sending).await.unwrap_err();
+        let sending = env.sending();
+        let error = env.owner.site.send(&env.owner.files, &mut near, sending).await.unwrap_err();
         assert!(error.to_string().contains(why), "{error}");
     }
-    assert_eq!(bed.pauses.count.load(Relaxed), 0);
+    assert_eq!(env.pauses.count.load(Relaxed), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn busy_peer_does_not_time_out() {
-    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
+    let mut env = CopierEnv::new(&[("data/file", b"1")]).await;
     let stopped = Box::pin(async {
         tokio::time::sleep(Duration::from_mins(5)).await;
         Ok(())
     });
-    let sending = Sending { ending: postroad_copier::Ending::Move { id: 1, stopped }, ..bed.sending() };
-    bed.copy_as(sending).await;
+    let sending = Sending { ending: postroad_copier::Ending::Move { id: 1, stopped }, ..env.sending() };
+    env.copy_as(sending).await;
 }
 
 #[tokio::test]
 async fn peer_error_is_sanitized_and_not_treated_as_local_data_loss() {
-    let mut bed = CopierBed::new(&[]).await;
+    let mut env = CopierEnv::new(&[]).await;
     let (mut near, mut far) = duplex(1 << 16);
     refuse(&mut far, &Error::Lost(format!("gone\n\x1b[2J{}", "!".repeat(1000)))).await;
-    let sending = bed.sending();
-    let error = bed.owner.site.send(&bed.owner.files, &mut near, sending).await.unwrap_err();
+    let sending = env.sending();
+    let error = env.owner.site.send(&env.owner.files, &mut near, sending).await.unwrap_err();
     assert_eq!(error, Error::Failed(format!("gone  [2J{}", "!".repeat(491))));
 }

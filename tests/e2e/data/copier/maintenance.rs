@@ -8,7 +8,7 @@ use postroad_test_support::{
     mariadb::Mariadb, postgres::PostgresCluster, process::Process, programs, wait::eventually,
 };
 
-use super::bed::{CopierBed, tick};
+use super::bed::{CopierEnv, tick};
 
 #[track_caller]
 fn output(command: &mut Command) -> String {
@@ -18,16 +18,16 @@ fn output(command: &mut Command) -> String {
 }
 
 /// An owner and a standby. The databases run as other users, so the owner gets a mirror of their directory.
-struct Mirror(CopierBed);
+struct Mirror(CopierEnv);
 
 impl Mirror {
     async fn new() -> Self {
-        let mut bed = CopierBed::new(&[]).await;
-        bed.keep(&[Duration::from_hours(24)]);
-        for host in [&bed.owner, &bed.standby] {
+        let mut env = CopierEnv::new(&[]).await;
+        env.keep(&[Duration::from_hours(24)]);
+        for host in [&env.owner, &env.standby] {
             host.watched.free.store(10 << 30, Relaxed);
         }
-        Self(bed)
+        Self(env)
     }
 
     /// Copies the directory, and returns the size of that copy.

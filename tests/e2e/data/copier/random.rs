@@ -10,7 +10,7 @@ use std::{
 use postroad_copier::{Ending, Sending, files::Root};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use super::bed::{CopierBed, Picture, picture, tick};
+use super::bed::{CopierEnv, FileTree, file_tree, tick};
 
 /// Makes one random change, using few names so that they collide. Most changes fail, which is fine.
 pub(super) fn change(random: &mut StdRng, data: &Path) -> io::Result<()> {
@@ -36,19 +36,19 @@ pub(super) fn change(random: &mut StdRng, data: &Path) -> io::Result<()> {
 
 async fn world(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut bed = CopierBed::new(&[]).await;
+    let mut env = CopierEnv::new(&[]).await;
     let mut last = None;
-    let mut last_picture = Picture::new();
+    let mut last_tree = FileTree::new();
     for round in 0..8 {
-        let directory = bed.owner.directory.path().to_owned();
-        let data = bed.owner.path("data");
+        let directory = env.owner.directory.path().to_owned();
+        let data = env.owner.path("data");
         for _ in 0..random.random_range(1..25) {
             drop(change(&mut random, &data));
         }
         let mut writer = StdRng::seed_from_u64(random.random());
-        let pauses = bed.pauses.clone();
+        let pauses = env.pauses.clone();
         let mut left = 12;
-        bed.owner.watched.hook(move |call, place| {
+        env.owner.watched.hook(move |call, place| {
             assert!(call != "write" || place.root == Root::Own, "the owner's data is only read");
             if left > 0 && !pauses.is_frozen.load(Relaxed) && writer.random_ratio(1, 4) {
                 left -= 1;
@@ -57,40 +57,40 @@ async fn world(seed: u64) {
             }
             Ok(())
         });
-        let moment = Arc::new(Mutex::new(bed.owner.picture()));
+        let moment = Arc::new(Mutex::new(env.owner.file_tree()));
         let at_freeze = moment.clone();
-        let take_picture = move || *at_freeze.lock().unwrap() = picture(&directory, &["data".into()]);
-        *bed.pauses.on_freeze.lock().unwrap() = Some(Box::new(take_picture.clone()));
+        let take_picture = move || *at_freeze.lock().unwrap() = file_tree(&directory, &["data".into()]);
+        *env.pauses.on_freeze.lock().unwrap() = Some(Box::new(take_picture.clone()));
         let mut writes = if random.random_ratio(1, 3) { random.random_range(0..25) } else { u32::MAX };
-        bed.standby.watched.hook(move |call, _| {
+        env.standby.watched.hook(move |call, _| {
             writes = writes.checked_sub((call == "write").into()).ok_or_else(|| io::Error::other("it has failed"))?;
             Ok(())
         });
         let is_move = random.random_ratio(1, 4);
-        let pauses = bed.pauses.clone();
+        let pauses = env.pauses.clone();
         let stopped = Box::pin(async move {
             pauses.is_frozen.store(true, Relaxed);
             take_picture();
             Ok(())
         });
         let ending = if is_move { Ending::Move { id: round, stopped } } else { Ending::Freeze };
-        let (sent, received) = bed.try_copy(Sending { ending, ..bed.sending() }).await;
-        bed.pauses.is_frozen.store(false, Relaxed);
-        bed.owner.watched.unhook();
-        bed.standby.watched.unhook();
+        let (sent, received) = env.try_copy(Sending { ending, ..env.sending() }).await;
+        env.pauses.is_frozen.store(false, Relaxed);
+        env.owner.watched.unhook();
+        env.standby.watched.unhook();
 
         let context = format!("seed {seed}, round {round}: {sent:?}, {received:?}");
         assert!(received.as_ref().err().is_none_or(|error| error.to_string().ends_with("it has failed")), "{context}");
-        let copy = bed.standby.stand_by(bed.term).await.unwrap().copy.map(|copy| copy.generation);
+        let copy = env.standby.stand_by(env.term).await.unwrap().copy.map(|copy| copy.generation);
         assert!(copy >= last && (sent.is_err() || copy > last), "{context}");
         if copy > last {
             last = copy;
-            last_picture = moment.lock().unwrap().clone();
+            last_tree = moment.lock().unwrap().clone();
         }
         if let Some(generation) = copy {
-            assert_eq!(bed.standby.picture(), last_picture, "{context}");
+            assert_eq!(env.standby.file_tree(), last_tree, "{context}");
             if is_move && sent.is_ok() {
-                bed.swap(generation).await;
+                env.swap(generation).await;
             }
         }
     }

@@ -10,7 +10,7 @@ use postroad_test_support::{again, namespace::run, skip::skip};
 
 use super::{
     BLOCK,
-    bed::{CopierBed, Host},
+    bed::{CopierEnv, Host},
     noise, overwrite,
 };
 
@@ -40,23 +40,23 @@ async fn overfill_standby(change: fn(&Host)) {
     if !has_own_mounts() {
         return;
     }
-    let mut bed = CopierBed::new(&[("data/sparse", b"")]).await;
+    let mut env = CopierEnv::new(&[("data/sparse", b"")]).await;
     for number in 0..100 {
-        overwrite(&bed.owner.path("data/sparse"), number * BLOCK, b"1");
+        overwrite(&env.owner.path("data/sparse"), number * BLOCK, b"1");
     }
-    let data = bed.standby.path("data");
+    let data = env.standby.path("data");
     fs::create_dir(&data).unwrap();
     run(&format!("mount -t tmpfs -o size=2m,nr_inodes=50 small {}", data.display()));
-    let first = bed.copy().await;
-    let picture = bed.standby.picture();
+    let first = env.copy().await;
+    let file_tree = env.standby.file_tree();
     let free = free_blocks_and_inodes(&data);
 
-    change(&bed.owner);
-    let (sent, _) = bed.try_copy(bed.sending()).await;
+    change(&env.owner);
+    let (sent, _) = env.try_copy(env.sending()).await;
     assert!(matches!(sent, Err(Error::NoRoom(_))), "{sent:?}");
-    assert_eq!(bed.standby.picture(), picture);
+    assert_eq!(env.standby.file_tree(), file_tree);
     assert_eq!(free_blocks_and_inodes(&data), free);
-    bed.standby.site.take_over(&bed.standby.files, first.generation, 2).await.unwrap();
+    env.standby.site.take_over(&env.standby.files, first.generation, 2).await.unwrap();
     run(&format!("umount {}", data.display()));
 }
 
@@ -77,44 +77,44 @@ async fn a_standby_that_runs_out_of_inodes_keeps_its_generation() {
 
 #[tokio::test]
 async fn overwritten_blocks_need_space_only_on_copy_on_write_disks() {
-    let mut bed = CopierBed::new(&[("data/large", &noise(1, 30))]).await;
-    bed.copy().await;
-    overwrite(&bed.owner.path("data/large"), 0, &noise(2, 29));
+    let mut env = CopierEnv::new(&[("data/large", &noise(1, 30))]).await;
+    env.copy().await;
+    overwrite(&env.owner.path("data/large"), 0, &noise(2, 29));
     // The reserve is 5 MB, and the journal takes 2 MB.
-    bed.standby.watched.free.store(8_000_000, Relaxed);
+    env.standby.watched.free.store(8_000_000, Relaxed);
 
-    bed.standby.watched.copies_on_write.store(true, Relaxed);
-    assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::NoRoom(_))));
-    bed.standby.watched.copies_on_write.store(false, Relaxed);
-    bed.copy().await;
+    env.standby.watched.copies_on_write.store(true, Relaxed);
+    assert!(matches!(env.try_copy(env.sending()).await.0, Err(Error::NoRoom(_))));
+    env.standby.watched.copies_on_write.store(false, Relaxed);
+    env.copy().await;
 }
 
 #[tokio::test]
 async fn renamed_directory_keeps_inodes_and_needs_no_disk_space() {
-    let mut bed = CopierBed::new(&[("data/old/large", &noise(1, 60)), ("data/old/inner/small", b"1")]).await;
-    bed.keep(&[Duration::from_hours(24)]);
-    bed.copy().await;
+    let mut env = CopierEnv::new(&[("data/old/large", &noise(1, 60)), ("data/old/inner/small", b"1")]).await;
+    env.keep(&[Duration::from_hours(24)]);
+    env.copy().await;
     let inodes = |folder: &Path| ["large", "inner/small"].map(|name| fs::metadata(folder.join(name)).unwrap().ino());
-    let before = inodes(&bed.standby.path("data/old"));
+    let before = inodes(&env.standby.path("data/old"));
 
     // The reserve is 5 MB, so a quarter of the folder would fit.
-    bed.standby.watched.free.store(6_000_000, Relaxed);
-    fs::rename(bed.owner.path("data/old"), bed.owner.path("data/new")).unwrap();
-    bed.copy().await;
-    assert_eq!(inodes(&bed.standby.path("data/new")), before);
-    let kept = bed.standby.kept().await;
+    env.standby.watched.free.store(6_000_000, Relaxed);
+    fs::rename(env.owner.path("data/old"), env.owner.path("data/new")).unwrap();
+    env.copy().await;
+    assert_eq!(inodes(&env.standby.path("data/new")), before);
+    let kept = env.standby.kept().await;
     assert_eq!((kept.earlier.len(), kept.bytes), (1, 0), "{kept:?}");
 }
 
 #[tokio::test]
 async fn standby_keeps_generation_if_releasing_reservation_also_fails() {
-    let mut bed = CopierBed::new(&[("data/folder/old", b"1")]).await;
-    let first = bed.copy().await;
-    let picture = bed.standby.picture();
-    bed.owner.write("data/folder/new", "2");
+    let mut env = CopierEnv::new(&[("data/folder/old", b"1")]).await;
+    let first = env.copy().await;
+    let file_tree = env.standby.file_tree();
+    env.owner.write("data/folder/new", "2");
     for allowed in 0..3_u32 {
         let mut left = None::<u32>;
-        bed.standby.watched.hook(move |call, place| {
+        env.standby.watched.hook(move |call, place| {
             if call != "write" {
                 return Ok(());
             }
@@ -129,9 +129,9 @@ async fn standby_keeps_generation_if_releasing_reservation_also_fails() {
             }
             Ok(())
         });
-        assert!(bed.try_copy(bed.sending()).await.0.is_err());
-        bed.standby.watched.unhook();
-        assert_eq!(bed.standby.stand_by(1).await.unwrap().copy, Some(first), "after {allowed} writes");
-        assert_eq!(bed.standby.picture(), picture, "after {allowed} writes");
+        assert!(env.try_copy(env.sending()).await.0.is_err());
+        env.standby.watched.unhook();
+        assert_eq!(env.standby.stand_by(1).await.unwrap().copy, Some(first), "after {allowed} writes");
+        assert_eq!(env.standby.file_tree(), file_tree, "after {allowed} writes");
     }
 }

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_test_support::engines::{EngineBed, engine::compose_tool, image::Image};
+use postroad_test_support::engines::{EngineEnv, engine::compose_tool, image::Image};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
 
@@ -85,7 +85,7 @@ fn draw_day(seed: u64) -> Vec<Step> {
 }
 
 struct Pair {
-    bed: EngineBed,
+    env: EngineEnv,
     /// The differences that `check` reported.
     named: Vec<Value>,
     version: u32,
@@ -96,7 +96,7 @@ struct Pair {
 impl Pair {
     /// Writes a project's file, and returns its path.
     fn write(&self, project: &str) -> String {
-        let directory = self.bed.hosts.path(project);
+        let directory = self.env.hosts.path(project);
         fs::create_dir_all(directory.join("journal")).unwrap();
         let journal = directory.join("journal").display().to_string();
         let text = PROJECT.replace("VERSION", &self.version.to_string()).replace("JOURNAL", &journal);
@@ -105,34 +105,34 @@ impl Pair {
     }
 
     fn compose_up(&self, words: &str) {
-        self.bed
+        self.env
             .engine(0)
             .run(&format!("docker-compose --file {} up --detach --pull never {words}", self.write(ALONE)));
     }
 
     #[track_caller]
     fn workload(&self, verb: &str, flags: &str) -> Value {
-        let mut said =
-            self.bed.hosts.say(0, &format!("workload {verb} {MANAGED} --compose {} {flags}", self.write(MANAGED)));
-        said.text += &self.story;
-        said.done()
+        let mut output =
+            self.env.hosts.cli(0, &format!("workload {verb} {MANAGED} --compose {} {flags}", self.write(MANAGED)));
+        output.text += &self.story;
+        output.done()
     }
 
     /// Runs a command on both containers of a service, like a script that relies on Compose's container names.
     fn for_both(&self, service: &str, verb: &str, rest: &str) {
         for project in [ALONE, MANAGED] {
-            self.bed.engine(0).run(&format!("docker {verb} {project}-{service}-1 {rest}"));
+            self.env.engine(0).run(&format!("docker {verb} {project}-{service}-1 {rest}"));
         }
     }
 
     fn take(&mut self, step: Step) {
         match step {
-            Step::Reboot => self.bed.reboot(0),
-            Step::RestartEngine => self.bed.engine(0).restart(),
+            Step::Reboot => self.env.reboot(0),
+            Step::RestartEngine => self.env.engine(0).restart(),
             Step::Stop(service) => self.for_both(service, "stop", ""),
             Step::Start(service) => self.for_both(service, "start", ""),
             Step::Exec(service) => self.for_both(service, "exec", "sh -c 'echo written >>/outside; sync'"),
-            Step::Prune => drop(self.bed.engine(0).run("docker system prune --force")),
+            Step::Prune => drop(self.env.engine(0).run("docker system prune --force")),
             Step::Update => {
                 self.version += 1;
                 self.compose_up("--no-deps web");
@@ -143,24 +143,24 @@ impl Pair {
 
     /// The names of a project's running containers, without the project prefix.
     fn running(&self, project: &str) -> BTreeSet<String> {
-        let names = self.bed.engine(0).running();
+        let names = self.env.engine(0).running();
         names.iter().filter_map(|name| name.strip_prefix(project)).map(str::to_owned).collect()
     }
 
     /// A line for each start of a service since the last comparison.
     fn starts(&self, project: &str) -> String {
-        fs::read_to_string(self.bed.hosts.path(project).join("journal/starts")).unwrap_or_default()
+        fs::read_to_string(self.env.hosts.path(project).join("journal/starts")).unwrap_or_default()
     }
 
     /// Waits until Postroad runs at least what Compose runs, and nothing changes any more.
     fn settle(&self) {
-        self.bed.hosts.until(0, &format!("workload show {MANAGED}"), |shown| {
+        self.env.hosts.until(0, &format!("workload show {MANAGED}"), |shown| {
             shown["status"]["state"].as_str().is_some_and(|state| state != "unknown")
         });
         let look = || [ALONE, MANAGED].map(|project| (self.running(project), self.starts(project)));
         let mut seen = look();
         let mut since = Instant::now();
-        self.bed.eventually(&format!("both have settled, in {}", self.story), || {
+        self.env.eventually(&format!("both have settled, in {}", self.story), || {
             sleep(Duration::from_millis(200));
             let now = look();
             if now != seen {
@@ -203,25 +203,25 @@ impl Pair {
                 is_shutdown && (under_compose, under_postroad) == (0, 1) && self.is_named(kind, service),
                 "{service} has started {under_postroad} times, not {under_compose}, in {}\n{}",
                 self.story,
-                self.bed.logs()
+                self.env.logs()
             );
             if is_only_here {
                 behind.push(service);
             }
         }
         for service in behind {
-            self.bed.engine(0).run(&format!("docker start {ALONE}-{service}-1"));
-            self.bed.eventually("it has started", || self.starts(ALONE).lines().any(|line| line == service));
+            self.env.engine(0).run(&format!("docker start {ALONE}-{service}-1"));
+            self.env.eventually("it has started", || self.starts(ALONE).lines().any(|line| line == service));
         }
         assert_eq!(self.running(MANAGED), self.running(ALONE), "the names differ in {}", self.story);
         for project in [ALONE, MANAGED] {
-            fs::write(self.bed.hosts.path(project).join("journal/starts"), "").unwrap();
+            fs::write(self.env.hosts.path(project).join("journal/starts"), "").unwrap();
         }
     }
 
     /// Compares the labels of two running containers, and their files outside volumes.
     fn compare_containers(&self, service: &str, is_shutdown: bool) {
-        let engine = self.bed.engine(0);
+        let engine = self.env.engine(0);
         let [expected, found] = [ALONE, MANAGED].map(|project| engine.inspect(&format!("{project}-{service}-1")));
         for label in LABELS {
             let value = |container: &Value| container["Config"]["Labels"][label].to_string().replace(MANAGED, ALONE);
@@ -245,10 +245,10 @@ impl Pair {
 }
 
 fn live_a_day(seed: u64, mounts: &str) {
-    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
-    bed.start_fleet();
-    bed.load(&Image::busybox("app:1").script(SERVICE));
-    let mut pair = Pair { bed, named: Vec::new(), version: 1, story: format!("the day of seed {seed}:") };
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::new(1)) else { return };
+    env.start_fleet();
+    env.load(&Image::busybox("app:1").script(SERVICE));
+    let mut pair = Pair { env, named: Vec::new(), version: 1, story: format!("the day of seed {seed}:") };
     let flags = format!("--on ams-1 --service web {mounts}");
     let checked = pair.workload("check", &flags);
     pair.named.clone_from(checked["differences"].as_array().unwrap());

@@ -4,7 +4,7 @@
 use std::{fs, path::PathBuf, thread::sleep, time::Duration};
 
 use postroad_test_support::engines::{
-    EngineBed,
+    EngineEnv,
     engine::{Engine, compose_tool},
     image::Image,
 };
@@ -42,7 +42,7 @@ pub(super) enum Kind {
 }
 
 pub(super) struct Shop {
-    pub(super) bed: EngineBed,
+    pub(super) env: EngineEnv,
     kind: Kind,
     /// The host that runs the project.
     host: usize,
@@ -53,12 +53,12 @@ pub(super) struct Shop {
 impl Shop {
     pub(super) fn new(kind: Kind) -> Option<Self> {
         let has_one_host = !matches!(kind, Kind::Leased | Kind::WithStandby);
-        let mut bed = compose_tool().and_then(|_| EngineBed::new(if has_one_host { 1 } else { 3 }))?;
-        bed.start_fleet();
-        bed.load(&Image::web("web:1", "one"));
-        bed.load(&Image::busybox("db:1").script(DATABASE));
-        fs::create_dir_all(bed.hosts.path("shop/shared")).unwrap();
-        let shop = Self { bed, kind, host: usize::from(!has_one_host), story: format!("{kind:?}:") };
+        let mut env = compose_tool().and_then(|_| EngineEnv::new(if has_one_host { 1 } else { 3 }))?;
+        env.start_fleet();
+        env.load(&Image::web("web:1", "one"));
+        env.load(&Image::busybox("db:1").script(DATABASE));
+        fs::create_dir_all(env.hosts.path("shop/shared")).unwrap();
+        let shop = Self { env, kind, host: usize::from(!has_one_host), story: format!("{kind:?}:") };
         shop.write(0);
         let add = format!("add shop --compose {}", shop.file());
         let line = match kind {
@@ -76,16 +76,16 @@ impl Shop {
     }
 
     pub(super) fn file(&self) -> String {
-        self.bed.hosts.path("shop/compose.yaml").display().to_string()
+        self.env.hosts.path("shop/compose.yaml").display().to_string()
     }
 
     pub(super) fn engine(&self) -> &Engine {
-        self.bed.engine(self.host)
+        self.env.engine(self.host)
     }
 
     fn data(&self) -> PathBuf {
         if self.kind == Kind::Leased {
-            self.bed.hosts.path("shop/shared")
+            self.env.hosts.path("shop/shared")
         } else {
             self.engine().path("data/volumes/shop_data/_data")
         }
@@ -105,18 +105,18 @@ impl Shop {
 
     #[track_caller]
     pub(super) fn workload(&self, line: &str) {
-        let mut said = self.bed.hosts.say(0, &format!("workload {line}"));
-        if said.exit != 0 {
-            said.text = format!("{}\n{}\n{}", said.text, self.story, self.bed.logs());
+        let mut output = self.env.hosts.cli(0, &format!("workload {line}"));
+        if output.exit != 0 {
+            output.text = format!("{}\n{}\n{}", output.text, self.story, self.env.logs());
         }
-        said.done();
+        output.done();
     }
 
     #[track_caller]
     fn reports(&self, words: &str) {
         let mut status = String::new();
-        self.bed.eventually(&format!("the status has {words:?}, in {}", self.story), || {
-            let now = self.bed.hosts.say(0, "status").json["data"]["problems"].to_string();
+        self.env.eventually(&format!("the status has {words:?}, in {}", self.story), || {
+            let now = self.env.hosts.cli(0, "status").json["data"]["problems"].to_string();
             if now != status {
                 eprintln!("{now}");
             }
@@ -138,10 +138,10 @@ impl Shop {
     /// Waits until the workload runs under Compose's names, and checks that the data never had two writers.
     #[track_caller]
     pub(super) fn recovers(&self) {
-        self.bed.eventually(&format!("the shop runs, in {}", self.story), || {
+        self.env.eventually(&format!("the shop runs, in {}", self.story), || {
             sleep(Duration::from_millis(300));
             self.had_one_writer();
-            let status = self.bed.hosts.say(0, "workload show shop").json["data"]["status"].take();
+            let status = self.env.hosts.cli(0, "workload show shop").json["data"]["status"].take();
             let is_stopped = status.to_string().contains("was stopped by hand");
             status["state"] == "running"
                 && !is_stopped
@@ -152,13 +152,13 @@ impl Shop {
     #[track_caller]
     pub(super) fn had_one_writer(&self) {
         let conflicts = fs::read_to_string(self.data().join("conflicts")).unwrap_or_default();
-        assert!(conflicts.is_empty(), "two containers ran on the data, in {}\n{}", self.story, self.bed.logs());
+        assert!(conflicts.is_empty(), "two containers ran on the data, in {}\n{}", self.story, self.env.logs());
     }
 
     /// Waits until Postroad's own container of `db` has replaced the one from Compose.
     #[track_caller]
-    fn takes_back(&self) {
-        self.bed.eventually(&format!("Postroad runs its own database, in {}", self.story), || {
+    fn await_replacement(&self) {
+        self.env.eventually(&format!("Postroad runs its own database, in {}", self.story), || {
             self.had_one_writer();
             let db = self.engine().inspect("shop-db-1");
             db["State"]["Running"] == true && db["Config"]["Labels"]["postroad.workload"] == "shop"
@@ -176,12 +176,12 @@ fn survives_up_restart_and_down(kind: Kind) {
     let Some(mut shop) = Shop::new(kind) else { return };
     shop.write(1);
     shop.run("up --detach");
-    shop.takes_back();
+    shop.await_replacement();
     shop.reports("a container that Postroad did not create");
     for words in ["restart", "start", "up --detach"] {
         shop.run(words);
         sleep(Duration::from_secs(3));
-        shop.takes_back();
+        shop.await_replacement();
     }
 
     shop.compose("down").unwrap();
@@ -190,15 +190,15 @@ fn survives_up_restart_and_down(kind: Kind) {
     sleep(Duration::from_secs(18));
     assert_eq!(shop.engine().run("docker ps --all --quiet --filter label=com.docker.compose.project=shop"), "");
     shop.workload("restart shop");
-    shop.takes_back();
+    shop.await_replacement();
 
     shop.compose("down").unwrap();
     shop.run("up --detach");
-    shop.takes_back();
+    shop.await_replacement();
 
     // The checks above are only worth something if the database notices a second writer.
     shop.engine().run(&format!("docker run --detach --pull never --volume {}:/data db:1", shop.data().display()));
-    shop.bed.eventually("the conflict is recorded", || shop.data().join("conflicts").exists());
+    shop.env.eventually("the conflict is recorded", || shop.data().join("conflicts").exists());
 }
 
 #[test]
@@ -224,24 +224,24 @@ fn a_leftover_keeps_its_files_and_cannot_start_until_the_workload_is_removed() {
     shop.compose("up --detach db").unwrap();
     shop.engine().run("docker exec shop-db-1 sh -c 'echo kept >/note; sync'");
     shop.workload("start shop");
-    shop.takes_back();
+    shop.await_replacement();
     let [leftover] = &shop.foreign()[..] else { panic!("{:?}", shop.foreign()) };
     shop.reports(&format!("docker rm {leftover}"));
 
     shop.engine().run("sync");
-    shop.bed.power_off(0);
-    shop.bed.power_on(0);
+    shop.env.power_off(0);
+    shop.env.power_on(0);
     for _ in 0..2 {
         let error = shop.engine().try_run(&format!("docker start {leftover}")).unwrap_err();
         assert!(error.contains("blocked-by-postroad-workload.shop"), "{error}");
     }
-    shop.bed.hosts.start(0);
-    shop.takes_back();
+    shop.env.hosts.start(0);
+    shop.await_replacement();
     assert_eq!(shop.engine().run(&format!("docker cp {leftover}:/note - | tar -xO")), "kept");
 
     shop.workload("stop shop");
     shop.workload("remove shop --yes");
-    shop.bed.eventually("the leftover is unblocked", || {
+    shop.env.eventually("the leftover is unblocked", || {
         !shop.engine().inspect(leftover)["NetworkSettings"]["Networks"].to_string().contains("blocked-by")
     });
     shop.compose("up --detach").unwrap();
@@ -254,7 +254,7 @@ fn a_leftover_that_cannot_be_blocked_is_saved_in_an_image() {
     shop.write(1);
     shop.run("up --detach --no-deps db");
     shop.reports("was saved as postroad-saved:");
-    shop.takes_back();
+    shop.await_replacement();
     assert_eq!(shop.foreign(), [""; 0]);
     assert_ne!(shop.engine().run("docker images --quiet postroad-saved"), "");
 }
@@ -262,13 +262,13 @@ fn a_leftover_that_cannot_be_blocked_is_saved_in_an_image() {
 #[test]
 fn a_leftover_on_a_standby_does_not_block_a_move() {
     let Some(mut shop) = Shop::new(Kind::WithStandby) else { return };
-    shop.bed.hosts.until(0, "workload data shop", |data| data["copy"].is_object());
+    shop.env.hosts.until(0, "workload data shop", |data| data["copy"].is_object());
     shop.host = 2;
     shop.compose("create").unwrap();
     shop.workload("move shop par-1");
-    shop.takes_back();
+    shop.await_replacement();
     shop.run("restart");
-    shop.takes_back();
+    shop.await_replacement();
 }
 
 #[test]
@@ -278,8 +278,8 @@ fn a_deploy_starts_a_project_that_was_taken_down() {
     shop.reports("to start it: postroad workload restart shop");
     let text = fs::read_to_string(shop.file()).unwrap();
     fs::write(shop.file(), text.replace("stop_grace_period: 3s", "stop_grace_period: 2s")).unwrap();
-    let said = shop.bed.hosts.say(0, &format!("workload set shop --compose {}", shop.file()));
-    assert!(said.exit == 0 && said.text.contains("all of its services start again"), "{}", said.text);
+    let output = shop.env.hosts.cli(0, &format!("workload set shop --compose {}", shop.file()));
+    assert!(output.exit == 0 && output.text.contains("all of its services start again"), "{}", output.text);
     assert_eq!(shop.engine().running(), ["shop-db-1", "shop-vpn-1", "shop-web-1"]);
 }
 
@@ -288,14 +288,14 @@ fn restart_recovers_from_compose_down_during_rollout() {
     let Some(shop) = Shop::new(Kind::Added) else { return };
     shop.write(1);
     shop.workload(&format!("set shop --compose {} --prove-after 600 --detach", shop.file()));
-    shop.bed.eventually("the new version runs", || {
+    shop.env.eventually("the new version runs", || {
         shop.engine().try_run("docker exec shop-web-1 sh -c 'echo $VERSION'").as_deref() == Ok("1")
     });
     shop.recovers();
     shop.compose("down").unwrap();
     shop.reports("to start it: postroad workload restart shop");
     shop.workload("restart shop");
-    shop.takes_back();
+    shop.await_replacement();
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn disable_keeps_a_project_running_if_compose_removed_one_of_its_originals() {
     fs::write(shop.file(), text.replacen("VERSION: '0'", "VERSION: '1'", 1)).unwrap();
     shop.workload(&format!("set shop --compose {}", shop.file()));
     shop.compose("rm --force").unwrap();
-    shop.bed.hosts.until(0, "workload show shop", |shown| shown["status"]["original"]["found"] == "lost");
+    shop.env.hosts.until(0, "workload show shop", |shown| shown["status"]["original"]["found"] == "lost");
     shop.workload("disable shop --on ams-1 --yes");
     shop.recovers();
 }

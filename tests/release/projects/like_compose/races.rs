@@ -37,8 +37,8 @@ fn race(kind: Kind, seed: u64) {
                     let _ = shop.compose(words);
                 }
             });
-            let said = shop.bed.hosts.say(0, &work);
-            assert_ne!(said.exit, 2, "the command was not understood: {}", said.text);
+            let output = shop.env.hosts.cli(0, &work);
+            assert_ne!(output.exit, 2, "the command was not understood: {}", output.text);
         });
         shop.had_one_writer();
         // After `down`, the project stays down until someone starts it.

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs};
 use postroad_test_support::{
     debian::debian_root,
     deploys::{Client, get},
-    engines::{EngineBed, engine::compose_tool, image::Image, node_name},
+    engines::{EngineEnv, engine::compose_tool, image::Image, node_name},
     hosts::CommandOutput,
     programs,
 };
@@ -80,7 +80,7 @@ def application(request, respond):
 
 /// A project with the service `app`, and usually a proxy in front of it.
 struct Site {
-    bed: EngineBed,
+    env: EngineEnv,
     hosts: usize,
     services: Value,
 }
@@ -106,15 +106,15 @@ impl Site {
             images.push(image?.layer(&[("/proxy.yaml", configuration)]).script(&format!("exec {program} {arguments}")));
             services["proxy"] = json!({ "image": "proxy:1", "depends_on": ["app"] });
         }
-        let mut bed = EngineBed::new(hosts)?;
+        let mut env = EngineEnv::new(hosts)?;
         for host in 0..hosts {
-            bed.configure(host, &format!("[http]\nlisten = \"0.0.0.0:{INGRESS}\"\n"));
+            env.configure(host, &format!("[http]\nlisten = \"0.0.0.0:{INGRESS}\"\n"));
         }
-        bed.start_fleet();
+        env.start_fleet();
         for image in &images {
-            bed.engine(0).load(image);
+            env.engine(0).load(image);
         }
-        Some(Self { bed, hosts, services })
+        Some(Self { env, hosts, services })
     }
 
     /// Runs `workload add` or `workload set` with this version of `app`.
@@ -122,12 +122,12 @@ impl Site {
         let environment = &mut self.services["app"]["environment"];
         environment["VERSION"] = json!(version);
         environment["STATUS"] = json!(if version == BAD { "500" } else { "200" });
-        let path = self.bed.hosts.path("shop/compose.yaml");
-        fs::create_dir_all(self.bed.hosts.path("shop")).unwrap();
+        let path = self.env.hosts.path("shop/compose.yaml");
+        fs::create_dir_all(self.env.hosts.path("shop")).unwrap();
         fs::write(&path, json!({ "services": self.services, "volumes": { "sockets": {} } }).to_string()).unwrap();
-        let mut said = self.bed.hosts.say(0, &format!("workload {verb} shop --compose {} {flags}", path.display()));
-        said.text += &self.bed.logs();
-        said
+        let mut output = self.env.hosts.cli(0, &format!("workload {verb} shop --compose {} {flags}", path.display()));
+        output.text += &self.env.logs();
+        output
     }
 
     fn add(&mut self, flags: &str) {
@@ -137,17 +137,17 @@ impl Site {
             served = format!("{served} --from {}=http://example.org", node_name(host));
         }
         self.deploy("add", "1", &served).done();
-        self.bed.hosts.say(0, "workload wait shop").done();
-        self.bed.eventually("the first version responds", || self.get(0, "/").as_deref() == Ok("1"));
+        self.env.hosts.cli(0, "workload wait shop").done();
+        self.env.eventually("the first version responds", || self.get(0, "/").as_deref() == Ok("1"));
     }
 
     fn get(&self, host: usize, path: &'static str) -> Result<String, String> {
-        self.bed.hosts.networks().on(host, move || get(INGRESS, path))
+        self.env.hosts.networks().on(host, move || get(INGRESS, path))
     }
 
     /// Runs `work` under load, and returns the requests that failed.
     fn under_load(&mut self, work: impl FnOnce(&mut Self)) -> Vec<String> {
-        let client = Client::start(self.bed.hosts.networks(), 0, INGRESS);
+        let client = Client::start(self.env.hosts.networks(), 0, INGRESS);
         work(self);
         client.stop().into_iter().filter_map(|(_, page)| page.err()).collect()
     }
@@ -155,15 +155,15 @@ impl Site {
     #[track_caller]
     fn deploy_good(&mut self, version: &str) {
         self.deploy("set", version, "").done();
-        assert_eq!(self.get(0, "/").as_deref(), Ok(version), "{}", self.bed.logs());
+        assert_eq!(self.get(0, "/").as_deref(), Ok(version), "{}", self.env.logs());
     }
 
     #[track_caller]
     fn deploy_bad(&mut self, previous: &str) {
-        let said = self.deploy("set", BAD, "");
-        let state = said.json["data"]["rollout"]["state"].as_str();
-        assert_eq!((said.exit, state), (1, Some("rolled-back")), "{}", said.text);
-        assert_eq!(self.get(0, "/").as_deref(), Ok(previous), "{}", said.text);
+        let output = self.deploy("set", BAD, "");
+        let state = output.json["data"]["rollout"]["state"].as_str();
+        assert_eq!((output.exit, state), (1, Some("rolled-back")), "{}", output.text);
+        assert_eq!(self.get(0, "/").as_deref(), Ok(previous), "{}", output.text);
     }
 
     /// Sends requests one after another, and returns how many each container got.
@@ -180,7 +180,7 @@ impl Site {
 fn deploys_behind(proxy: Proxy) {
     let Some(mut site) = Site::new(1, Some(proxy)) else { return };
     site.add("");
-    let pid = |site: &Site| site.bed.engine(0).inspect("shop-proxy-1")["State"]["Pid"].clone();
+    let pid = |site: &Site| site.env.engine(0).inspect("shop-proxy-1")["State"]["Pid"].clone();
     let before = pid(&site);
     assert_eq!(site.under_load(|site| site.deploy_good("2")), [""; 0]);
     site.under_load(|site| site.deploy_bad("2"));
@@ -239,7 +239,7 @@ fn a_unix_socket_that_the_other_version_deletes_works_again_when_the_command_exi
         return;
     };
     let gunicorn = Image::of_root("gunicorn:1", fs::read(debian_root("gunicorn")).unwrap());
-    site.bed.load(&gunicorn.layer(&[("/shop.py", WSGI)]).script("exec gunicorn --bind unix:/sockets/app.sock shop"));
+    site.env.load(&gunicorn.layer(&[("/shop.py", WSGI)]).script("exec gunicorn --bind unix:/sockets/app.sock shop"));
     site.services["app"]["image"] = json!("gunicorn:1");
     for service in ["app", "proxy"] {
         site.services[service]["volumes"] = json!(["sockets:/sockets"]);
@@ -269,7 +269,7 @@ fn the_requests_of_a_scaled_service_are_spread_over_its_healthy_containers() {
     site.add("--health /up --health-interval 1");
     let are_spread = |site: &Site, containers: usize| {
         for host in 0..2 {
-            site.bed.eventually(&format!("{containers} containers share the requests of host {host}"), || {
+            site.env.eventually(&format!("{containers} containers share the requests of host {host}"), || {
                 let shares = site.shares(host);
                 shares.len() == containers && shares.iter().all(|share| *share >= 15)
             });
@@ -278,6 +278,6 @@ fn the_requests_of_a_scaled_service_are_spread_over_its_healthy_containers() {
     are_spread(&site, 3);
     assert_eq!(site.under_load(|site| site.deploy_good("2")), [""; 0]);
     are_spread(&site, 3);
-    site.bed.engine(0).run("docker exec shop-app-2 touch /tmp/down");
+    site.env.engine(0).run("docker exec shop-app-2 touch /tmp/down");
     are_spread(&site, 2);
 }

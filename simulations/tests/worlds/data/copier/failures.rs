@@ -3,22 +3,22 @@
 use postroad_copier::{Ending, Error};
 use postroad_simulations::{data::SimData, owners::name, world::host};
 
-use super::{CHANGES, FILES, Mishap, Pair, Side};
+use super::{CHANGES, CopyFault, FILES, Pair, Side};
 use crate::support::{cases, run};
 
 /// Injects a fault into one call of a copy, in another run into a later call, and so on until the copy finishes first.
 /// Without `POSTROAD_ALL_CASES`, it tries only some of the calls.
-fn strike_each_call(first_call: usize, mishap_at: impl Fn(u64) -> Mishap) {
+fn strike_each_call(first_call: usize, mishap_at: impl Fn(u64) -> CopyFault) {
     let mut call = cases(first_call, 1) as u64;
     loop {
-        let mishap = mishap_at(call);
+        let copy_fault = mishap_at(call);
         let has_struck = run(move || async move {
             let mut pair = Pair::with_copy(&FILES).await;
             pair.edit(&CHANGES);
-            let has_struck = pair.attempt(false, mishap).await?;
-            pair.attempt(false, Mishap::None).await.map(|_| has_struck)
+            let has_struck = pair.attempt(false, copy_fault).await?;
+            pair.attempt(false, CopyFault::None).await.map(|_| has_struck)
         });
-        if !has_struck.unwrap_or_else(|finding| panic!("{mishap:?}: {finding:?}")) {
+        if !has_struck.unwrap_or_else(|finding| panic!("{copy_fault:?}: {finding:?}")) {
             break;
         }
         call += cases(17, 1) as u64;
@@ -29,20 +29,20 @@ fn strike_each_call(first_call: usize, mishap_at: impl Fn(u64) -> Mishap) {
 #[test]
 fn survives_transient_standby_error_at_each_call() {
     for (number, kind) in SimData::ERRORS.into_iter().enumerate() {
-        strike_each_call(1 + 6 * number, |call| Mishap::Failure { call, kind, lasts: false });
+        strike_each_call(1 + 6 * number, |call| CopyFault::Failure { call, kind, lasts: false });
     }
 }
 
 #[test]
 fn survives_persistent_standby_error_from_each_call() {
     for (number, kind) in SimData::ERRORS.into_iter().enumerate() {
-        strike_each_call(4 + 6 * number, |call| Mishap::Failure { call, kind, lasts: true });
+        strike_each_call(4 + 6 * number, |call| CopyFault::Failure { call, kind, lasts: true });
     }
 }
 
 #[test]
 fn survives_standby_power_loss_at_each_call_with_every_kind_of_change() {
-    strike_each_call(1, |call| Mishap::PowerCut(Side::Standby, call));
+    strike_each_call(1, |call| CopyFault::PowerCut(Side::Standby, call));
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn a_standby_that_runs_out_of_inodes_keeps_its_files_as_they_were() {
         let mut inodes = 0;
         loop {
             pair.data.leave_inodes(host(1), inodes);
-            let (sent, _) = pair.transfer(Ending::Freeze, Mishap::None).await;
+            let (sent, _) = pair.transfer(Ending::Freeze, CopyFault::None).await;
             if matches!(sent, Some(Ok(_))) {
                 break;
             }

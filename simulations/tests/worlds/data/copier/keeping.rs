@@ -5,7 +5,7 @@ use postroad_core::time::WallTime;
 use postroad_simulations::{data::Edit, owners::name, world::host};
 use tokio::time::sleep;
 
-use super::{CHANGES, FILES, Mishap, Node, Pair, RESERVE, Side, WORKLOAD};
+use super::{CHANGES, CopyFault, FILES, Node, Pair, RESERVE, Side, WORKLOAD};
 use crate::support::{run, seconds};
 
 const BULK: Edit = Edit::Write { path: "bulk", offset: 0, length: 1_000_000 };
@@ -27,7 +27,7 @@ impl Pair {
     /// Sends a copy that the standby must reject without changing its files, and returns the error.
     async fn refusal(&mut self) -> Error {
         let before = self.data.image(host(self.standby.index));
-        let (sent, _) = self.transfer(Ending::Freeze, Mishap::None).await;
+        let (sent, _) = self.transfer(Ending::Freeze, CopyFault::None).await;
         assert_eq!(self.data.image(host(self.standby.index)).difference(&before), "");
         sent.expect("the owner lives").expect_err("the copy is refused")
     }
@@ -189,7 +189,7 @@ fn earlier_copies_survive_move_and_writes_by_new_owner() {
         let first = pair.newest().await;
         let first_files = pair.data.image(host(1));
         pair.copy().await;
-        pair.attempt(true, Mishap::None).await.unwrap();
+        pair.attempt(true, CopyFault::None).await.unwrap();
         assert_eq!(pair.owner.index, 1);
 
         pair.edit(&CHANGES);

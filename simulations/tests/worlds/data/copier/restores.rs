@@ -16,7 +16,7 @@ use crate::support::{cases, run, seconds};
 
 /// The fault that is injected into a call on the owner.
 #[derive(Clone, Copy, Debug)]
-enum Strike {
+enum CallFault {
     PowerCut,
     Failure { kind: ErrorKind, lasts: bool },
 }
@@ -84,14 +84,14 @@ fn restore_yields_the_restore_point_and_undo_yields_the_replaced_files() {
 }
 
 /// Injects the fault into this call of a restore. Returns whether the restore reached that call.
-async fn restore_with(strike: Strike, call: u64) -> bool {
-    println!("{strike:?} at call {call}");
+async fn restore_with(call_fault: CallFault, call: u64) -> bool {
+    println!("{call_fault:?} at call {call}");
     let (mut pair, taken, moment) = pair_with_earlier_copy().await;
     let data = pair.data.clone();
     let struck_call = data.calls(host(0)) + call;
-    match strike {
-        Strike::PowerCut => _ = data.cut_power_at(host(0), call),
-        Strike::Failure { kind, lasts } => data.fail_at(host(0), call, kind, lasts),
+    match call_fault {
+        CallFault::PowerCut => _ = data.cut_power_at(host(0), call),
+        CallFault::Failure { kind, lasts } => data.fail_at(host(0), call, kind, lasts),
     }
     data.allow_restore(host(0), moment.clone());
     let restored = pair.restore(Side::Standby, taken).await;
@@ -99,7 +99,7 @@ async fn restore_with(strike: Strike, call: u64) -> bool {
     assert!(has_struck || restored.is_ok(), "{restored:?}");
 
     data.mend(host(0));
-    if matches!(strike, Strike::PowerCut) {
+    if matches!(call_fault, CallFault::PowerCut) {
         data.cut_power(host(0));
         pair.owner = Node::start(&data, &pair.clocks, 0);
     }
@@ -113,9 +113,9 @@ async fn restore_with(strike: Strike, call: u64) -> bool {
 }
 
 /// Without `POSTROAD_ALL_CASES`, it tries only some of the calls.
-fn strike_each_call(strike: Strike, first_call: usize) {
+fn strike_each_call(call_fault: CallFault, first_call: usize) {
     let mut call = cases(first_call, 1) as u64;
-    while run(move || restore_with(strike, call)) {
+    while run(move || restore_with(call_fault, call)) {
         call += cases(23, 1) as u64;
     }
     assert!(call > 100, "it has ended after {call} calls");
@@ -123,14 +123,14 @@ fn strike_each_call(strike: Strike, first_call: usize) {
 
 #[test]
 fn restore_is_atomic_under_power_loss_at_any_call() {
-    strike_each_call(Strike::PowerCut, 1);
+    strike_each_call(CallFault::PowerCut, 1);
 }
 
 #[test]
 fn restore_is_atomic_under_failure_of_any_call() {
     for (number, kind) in SimData::ERRORS.into_iter().enumerate() {
         // A restore stops at its first error, so it hardly matters whether the failure lasts.
-        strike_each_call(Strike::Failure { kind, lasts: number == 0 }, 1 + 8 * number);
+        strike_each_call(CallFault::Failure { kind, lasts: number == 0 }, 1 + 8 * number);
     }
 }
 
