@@ -1,12 +1,13 @@
-//! Bans two terse forms in product code: several bindings in one statement, and variables named `it`.
+//! Bans two terse forms in product and test code: several bindings in one statement, and variables named `it`.
 
 use postroad_test_support::source::Source;
 
-use super::{Breach, begins, breach, stands};
+use super::{Violation, contains_word, has_prefix, violation};
 
 /// The code of earlier formats is exempt, because it stays as it was released.
 fn is_covered(source: &Source) -> bool {
-    begins(&source.path, &["actors/", "cluster/", "src/"]) && !source.path.contains("/compat")
+    has_prefix(&source.path, &["actors/", "cluster/", "simulations/", "src/", "tests/"])
+        && !source.path.contains("/compat")
 }
 
 /// The rest of `code` after its leading tuple, or `None` if it does not start with a tuple.
@@ -38,16 +39,14 @@ fn after_assigned_tuple(code: &str) -> Option<&str> {
 
 /// Finds statements that assign a tuple to a tuple. `if let` and `let … else` are allowed, because they test several
 /// values together.
-pub(super) fn assigned_tuples(source: &Source) -> Vec<Breach> {
+pub(super) fn assigned_tuples(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
     if !is_covered(source) {
         return found;
     }
     let mut code = String::new();
     for line in &source.lines {
-        if !line.test {
-            code.push_str(&line.code);
-        }
+        code.push_str(&line.code);
         code.push('\n');
     }
     for (at, _) in code.match_indices(" (") {
@@ -59,28 +58,28 @@ pub(super) fn assigned_tuples(source: &Source) -> Vec<Breach> {
         if rest.trim_start().starts_with([';', ',', ')', '}']) {
             let line = code[..at].matches('\n').count() + 1;
             let why = "the reader must count to find a name's value";
-            found.push(breach(source, line, "a tuple assigned to a tuple", why, "write one binding a line"));
+            found.push(violation(source, line, "a tuple assigned to a tuple", why, "write one binding per line"));
         }
     }
     found
 }
 
 /// Finds variables named `it`.
-pub(super) fn vague_names(source: &Source) -> Vec<Breach> {
+pub(super) fn vague_names(source: &Source) -> Vec<Violation> {
     let mut found = Vec::new();
     if !is_covered(source) {
         return found;
     }
-    for line in source.lines.iter().filter(|line| !line.test && stands(&line.code, "it")) {
+    for line in source.lines.iter().filter(|line| contains_word(&line.code, "it")) {
         let why = "the name says nothing about the value";
-        found.push(breach(source, line.number, "a variable named `it`", why, "name it after what it holds"));
+        found.push(violation(source, line.number, "a variable named `it`", why, "name it after what it holds"));
     }
     found
 }
 
 #[test]
 fn detects_tuple_assignments_and_vague_names() {
-    for (path, text, breaches) in [
+    for (path, text, violations) in [
         ("src/a.rs", "let (a, mut b) = (x, f(y, z));", 1),
         ("src/a.rs", "let (a, b): (u8, _) =\n    (x, \"y\");", 1),
         ("src/a.rs", "    (self.a, self.b) = (x, y);", 1),
@@ -93,12 +92,14 @@ fn detects_tuple_assignments_and_vague_names() {
         ("src/a.rs", "if let (Some(a), Some(b)) = (x, y) {}", 0),
         ("src/a.rs", "let (Some(a), Some(b)) = (x, y) else { return };", 0),
         ("src/a.rs", "let item = \"it\"; // it", 0),
-        ("src/a.rs", "#[cfg(test)]\nfn a() {\n    let (it, b) = (x, y);\n}", 0),
+        ("src/a.rs", "#[cfg(test)]\nfn a() {\n    let (it, b) = (x, y);\n}", 2),
         ("cluster/src/compat/a.rs", "let (it, b) = (x, y);", 0),
-        ("tests/a.rs", "let (it, b) = (x, y);", 0),
+        ("tests/a.rs", "let (it, b) = (x, y);", 2),
+        ("simulations/src/a.rs", "let (it, b) = (x, y);", 2),
+        ("cluster/tests/compat/a.rs", "let (it, b) = (x, y);", 0),
     ] {
         let source = Source::new(path, text, &[]);
         let found = assigned_tuples(&source).len() + vague_names(&source).len();
-        assert_eq!(found, breaches, "{path} {text:?}");
+        assert_eq!(found, violations, "{path} {text:?}");
     }
 }
