@@ -85,7 +85,7 @@ async fn world(seed: u64) {
         assert!(copy >= last && (sent.is_err() || copy > last), "{context}");
         if copy > last {
             last = copy;
-            last_tree = moment.lock().unwrap().clone();
+            last_tree.clone_from(&moment.lock().unwrap());
         }
         if let Some(generation) = copy {
             assert_eq!(env.standby.file_tree(), last_tree, "{context}");
