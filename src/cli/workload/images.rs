@@ -39,9 +39,6 @@ use crate::cli::{Context, confirm, passphrase};
 /// The error code for an image that no host can pull.
 pub(super) const NOT_PINNED: &str = "IMAGE_NOT_PINNED";
 
-/// The start of the warning about a `start-first` that has not been confirmed.
-pub(super) const START_FIRST_IGNORED: &str = "the workload has ignored deploy.update_config.order: start-first so far";
-
 /// Fills in a draft's definition, pinned images and nodes from the flags, and returns the changes to its project.
 /// `before` is the current workload, and `yes` confirms the `start-first` prompt.
 ///
@@ -160,7 +157,8 @@ pub(super) fn confirm_start_first(
         return Ok(());
     };
     let what = format!(
-        "{START_FIRST_IGNORED}. Once it applies, each update runs the old and new containers of {} side by side",
+        "the workload has ignored deploy.update_config.order: start-first so far. Once it applies, each update runs \
+         the old and new containers of {} side by side",
         printable(&some(&services))
     );
     if !draft.is_declared && (yes || passphrase::is_interactive()) {
@@ -169,7 +167,9 @@ pub(super) fn confirm_start_first(
     description.definition = Some(without);
     let files: Vec<String> = flags.compose().iter().map(|file| format!("--compose {}", quoted_path(file))).collect();
     let command = format!("postroad workload set {} {} --yes", draft.name, files.join(" "));
-    draft.warnings.push(format!("{what}. It is ignored until you confirm it once: {}", printable(&command)));
+    let warning = format!("{what}. It is ignored until you confirm it once: {}", printable(&command));
+    draft.warnings.push(warning.clone());
+    draft.start_first_warning = Some(warning);
     Ok(())
 }
 

@@ -45,6 +45,10 @@ pub struct Draft {
     /// Whether this is a dry run that is never sent. Hosts may pull its images, but create nothing else for it.
     #[doc(hidden)]
     pub is_preview: bool,
+    /// The warning that `start-first` is ignored until the user confirms it. It is also in `warnings`, but applies
+    /// even if the workload is unchanged.
+    #[doc(hidden)]
+    pub start_first_warning: Option<String>,
     /// Preparatory work that was done, as JSON fields and text lines for the command's output.
     #[doc(hidden)]
     pub done: Done,
@@ -81,6 +85,7 @@ impl Draft {
             kept_images: BTreeSet::new(),
             is_declared: false,
             is_preview: false,
+            start_first_warning: None,
             done: Done::default(),
         }
     }

@@ -101,7 +101,7 @@ pub(in crate::cli) fn prepare(
     }
     let differs = compared != before.spec || draft.definition_base64.is_some();
     if !differs {
-        notes.extend(draft.warnings.iter().filter(|warning| warning.starts_with(images::START_FIRST_IGNORED)).cloned());
+        notes.extend(draft.start_first_warning.take());
     }
     Ok(differs.then(|| Prepared { draft, before: Some(before.clone()), update, flags }))
 }
