@@ -106,7 +106,7 @@ struct LeaveRecord {
 /// Fails if the directory is locked, readable by others or corrupt, if its node has left, or on a system error.
 pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
     let directory = Arc::new(DataDirectory::open(&config.node.data)?);
-    let databases = Databases::open(&*directory, WriteMode::Thread).map_err(stored)?;
+    let databases = Databases::open(&*directory, WriteMode::Thread).map_err(store_failure)?;
     reject_if_left(&databases, config)?;
     // The clock's task runs on the runtime of the flows, because they have more timers than actors do.
     let there = carriage.enter();
@@ -235,12 +235,12 @@ pub(crate) fn setup_failure(error: &SetupError) -> Failure {
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
-pub(crate) fn stored(error: StoreError) -> Failure {
+pub(crate) fn store_failure(error: StoreError) -> Failure {
     Failure::failed(error.code(), error.to_string())
 }
 
 fn reject_if_left(databases: &Databases, config: &Config) -> Result<(), Failure> {
-    let Some(bytes) = databases.node.get(Table::Setting, LEAVE_RECORD_KEY).map_err(stored)? else {
+    let Some(bytes) = databases.node.get(Table::Setting, LEAVE_RECORD_KEY).map_err(store_failure)? else {
         return Ok(());
     };
     let whose = serde_json::from_slice::<LeaveRecord>(&bytes)
@@ -262,7 +262,7 @@ pub fn mark_left(databases: &Databases) -> Result<(), Failure> {
     let left = LeaveRecord { cluster: kept.cluster, name: kept.name };
     let value = serde_json::to_vec(&left).map_err(|error| Failure::failed("LEFT_UNWRITABLE", error.to_string()))?;
     let marker = KeyWrite { table: Table::Setting, key: LEAVE_RECORD_KEY.to_vec(), value: Some(value) };
-    databases.node.write(vec![NodeIdentity::forget(), marker]).map_err(stored)
+    databases.node.write(vec![NodeIdentity::forget(), marker]).map_err(store_failure)
 }
 
 /// Runs the node in the foreground until it receives a signal or stops on its own.

@@ -64,5 +64,5 @@ fn check_candidate(loaded: &Loaded, launch: &Launch) -> Result<(), Failure> {
     config::start::check(loaded)?;
     // The old worker holds the directory lock, so read only the file headers.
     let directory = DataDirectory::open_unlocked(data)?;
-    Databases::check_headers(&directory).map_err(boot::stored)
+    Databases::check_headers(&directory).map_err(boot::store_failure)
 }
