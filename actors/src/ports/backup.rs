@@ -19,7 +19,7 @@ use postroad_copier::files::Files;
 use postroad_core::time::WallTime;
 use postroad_trust::SecretValue;
 
-use super::data::{Pending, WantedData};
+use super::data::{DataRequest, Pending};
 
 pub type BackupFuture<T> = Pending<Result<T, BackupError>>;
 
@@ -32,7 +32,7 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
 
     /// Uploads the live files in the data's own roots, so that the next backup has little left to upload. The files may
     /// change during the upload, so the result does not count as a backup.
-    fn warm_up(&self, repository: Repository, data: WantedData) -> BackupFuture<()>;
+    fn warm_up(&self, repository: Repository, data: DataRequest) -> BackupFuture<()>;
 
     /// Stores a snapshot of the files, which must not change during the call, and of the workload's images that are not
     /// in any registry.
@@ -79,7 +79,7 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
     ///
     /// The result has the roots of `data`, but a root that is not in the snapshot does not exist there. If `data` has
     /// no roots, this fails if an image cannot be loaded, or if the workload's own images are still missing.
-    fn fetch(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Arc<dyn Files>>;
+    fn fetch(&self, repository: Repository, snapshot: String, data: DataRequest) -> BackupFuture<Arc<dyn Files>>;
 
     /// Like [`Self::fetch`], but downloads and returns all roots in the snapshot, regardless of the workload's current
     /// roots. The download may use the disk of `target`, the directory that the files will be written to.
@@ -87,7 +87,7 @@ pub trait BackupStore: Send + Sync + fmt::Debug + 'static {
         &self,
         repository: Repository,
         snapshot: String,
-        data: WantedData,
+        data: DataRequest,
         target: String,
     ) -> BackupFuture<Download>;
 }
@@ -113,7 +113,7 @@ pub struct Repository {
 
 #[derive(Clone, Debug)]
 pub struct BackupContent {
-    pub data: WantedData,
+    pub data: DataRequest,
     /// Whether to read the staging copy from [`DataHost::open_stage`](super::data::DataHost::open_stage) instead of the
     /// data's own roots.
     pub is_staged: bool,

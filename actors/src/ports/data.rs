@@ -22,28 +22,28 @@ pub trait DataHost: Send + Sync + fmt::Debug + 'static {
 
     /// Opens the data within a bounded time. A missing root is reported by its `about`. The engine is not needed if
     /// there are no roots. Each root is named by the `Display` text of its [`DataRoot`].
-    fn open(&self, wanted: WantedData) -> Pending<Result<OpenData, Error>>;
+    fn open(&self, wanted: DataRequest) -> Pending<Result<OpenData, Error>>;
 
     /// Opens the data for a copy into the workload's scratch directory, which it empties first.
-    fn open_stage(&self, wanted: WantedData) -> Pending<Result<Stage, Error>>;
+    fn open_stage(&self, wanted: DataRequest) -> Pending<Result<Stage, Error>>;
 
     /// Opens a directory on this host instead of the data, using the workload's own copier directory. Each root is a
     /// path below it that does not exist yet. Rejects a directory that contains files, or that belongs to the system or
     /// the node.
-    fn open_directory(&self, wanted: WantedData, directory: String) -> Pending<Result<Arc<dyn Files>, Error>>;
+    fn open_directory(&self, wanted: DataRequest, directory: String) -> Pending<Result<Arc<dyn Files>, Error>>;
 
     /// Deletes what a backup or restore left in the workload's scratch directory.
     fn clear_scratch(&self, workload: Name) -> Pending<Result<(), Error>>;
 
     /// The free space in which a restore can be staged. `None` if it cannot be measured now.
     #[doc(hidden)]
-    fn restore_space(&self, _wanted: WantedData) -> Pending<Option<RestoreSpace>> {
+    fn restore_space(&self, _wanted: DataRequest) -> Pending<Option<RestoreSpace>> {
         Box::pin(std::future::ready(None))
     }
 
     /// Whether one disk has space for two copies of the current files.
     #[doc(hidden)]
-    fn has_ample_space(&self, _wanted: WantedData) -> Pending<bool> {
+    fn has_ample_space(&self, _wanted: DataRequest) -> Pending<bool> {
         Box::pin(std::future::ready(true))
     }
 
@@ -57,7 +57,7 @@ pub trait DataHost: Send + Sync + fmt::Debug + 'static {
 }
 
 #[derive(Clone, Debug)]
-pub struct WantedData {
+pub struct DataRequest {
     pub workload: Name,
     pub roots: Vec<DataRoot>,
     pub program: ProgramSpec,
@@ -67,7 +67,7 @@ pub struct WantedData {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataPurpose {
     /// Opens the data for inspection. Nothing is created, and data that cannot be copied is not rejected.
-    Look,
+    Inspect,
     /// Opens the data to send a copy. Data that cannot be copied safely is rejected.
     Send,
     /// Like `Send`, but to receive a copy. Missing volumes, and the parent directories of missing paths, are created.

@@ -119,7 +119,7 @@ pub enum ExitCause {
     #[default]
     Own,
     /// Someone told the engine to stop or kill it.
-    Hand,
+    Manual,
     /// The engine or the host has shut down.
     Shutdown,
 }

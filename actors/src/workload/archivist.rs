@@ -24,7 +24,7 @@ use super::{
     data::{JobRunner, Writers},
     replicas::{Custody, describe_error},
 };
-use crate::ports::data::{DataHost, DataPurpose, WantedData};
+use crate::ports::data::{DataHost, DataPurpose, DataRequest};
 
 /// The key of the actor's only timer.
 const TIMER: u64 = 0;
@@ -49,7 +49,7 @@ struct TaskRunner {
 }
 
 impl TaskRunner {
-    fn wanted(&self, purpose: DataPurpose) -> WantedData {
+    fn wanted(&self, purpose: DataPurpose) -> DataRequest {
         desired_data(&self.runner.workload, &self.view, purpose)
     }
 
@@ -66,8 +66,8 @@ impl TaskRunner {
     }
 }
 
-fn desired_data(workload: &Name, view: &ArchivistView, purpose: DataPurpose) -> WantedData {
-    WantedData { workload: workload.clone(), roots: view.roots.clone(), program: view.program.clone(), purpose }
+fn desired_data(workload: &Name, view: &ArchivistView, purpose: DataPurpose) -> DataRequest {
+    DataRequest { workload: workload.clone(), roots: view.roots.clone(), program: view.program.clone(), purpose }
 }
 
 impl ArchivistHandler {

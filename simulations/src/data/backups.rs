@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
     backup::{BackupContent, BackupFuture, BackupStore, Download, Repository, Snapshot},
-    data::WantedData,
+    data::DataRequest,
 };
 use postroad_api::types::recovery::BackupDocument;
 use postroad_cluster::{
@@ -81,7 +81,7 @@ impl BackupStore for SimDataHost {
         })
     }
 
-    fn warm_up(&self, repository: Repository, _data: WantedData) -> BackupFuture<()> {
+    fn warm_up(&self, repository: Repository, _data: DataRequest) -> BackupFuture<()> {
         BackupStore::open(self, repository, false)
     }
 
@@ -196,7 +196,7 @@ impl BackupStore for SimDataHost {
         &self,
         repository: Repository,
         snapshot: String,
-        data: WantedData,
+        data: DataRequest,
         _: String,
     ) -> BackupFuture<Download> {
         let roots = data.roots.clone();
@@ -204,7 +204,7 @@ impl BackupStore for SimDataHost {
         Box::pin(async move { Ok(Download { files: fetching.await?, roots }) })
     }
 
-    fn fetch(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Arc<dyn Files>> {
+    fn fetch(&self, repository: Repository, snapshot: String, data: DataRequest) -> BackupFuture<Arc<dyn Files>> {
         self.remove_scratch(&data.workload);
         let host = self.host;
         let directory = scratch(&data.workload, "download");

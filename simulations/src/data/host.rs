@@ -4,7 +4,7 @@ use std::{fmt, future::ready, io, sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
     backup::BackupStore,
-    data::{DataHost, DataPurpose, OpenData, Stage, WantedData},
+    data::{DataHost, DataPurpose, DataRequest, OpenData, Stage},
 };
 use postroad_cluster::{
     id::Name,
@@ -51,7 +51,7 @@ pub(super) fn root_name(root: &DataRoot) -> String {
     root.to_string()
 }
 
-pub(super) fn root_names(wanted: &WantedData) -> Vec<String> {
+pub(super) fn root_names(wanted: &DataRequest) -> Vec<String> {
     wanted.roots.iter().map(root_name).collect()
 }
 
@@ -169,7 +169,7 @@ impl DataHost for SimDataHost {
         Box::pin(ready(Ok(used.filter_map(|root| root.strip_prefix(OWN)?.parse().ok()).collect())))
     }
 
-    fn open(&self, wanted: WantedData) -> Pending<Result<OpenData, Error>> {
+    fn open(&self, wanted: DataRequest) -> Pending<Result<OpenData, Error>> {
         let volumes = wanted.roots.iter().filter(|root| matches!(root, DataRoot::Volume(_)));
         for volume in volumes.filter(|_| wanted.purpose == DataPurpose::Receive) {
             self.make_directory(&root_name(volume));
@@ -178,7 +178,7 @@ impl DataHost for SimDataHost {
         Box::pin(ready(Ok(OpenData { files, platform: "simulated".to_owned(), is_confined: false })))
     }
 
-    fn open_stage(&self, wanted: WantedData) -> Pending<Result<Stage, Error>> {
+    fn open_stage(&self, wanted: DataRequest) -> Pending<Result<Stage, Error>> {
         let workload = &wanted.workload;
         self.remove_scratch(workload);
         let data = self.files_of(scratch(workload, "sender"), "", root_names(&wanted));
@@ -186,7 +186,7 @@ impl DataHost for SimDataHost {
         Box::pin(ready(Ok(Stage { data, stage })))
     }
 
-    fn open_directory(&self, wanted: WantedData, directory: String) -> Pending<Result<Arc<dyn Files>, Error>> {
+    fn open_directory(&self, wanted: DataRequest, directory: String) -> Pending<Result<Arc<dyn Files>, Error>> {
         let present = self.data.truth().machine(self.host).disk.roots();
         if present.iter().any(|root| root.starts_with(&directory)) {
             return Box::pin(ready(Err(Error::Occupied(format!("{directory} has files")))));

@@ -34,7 +34,7 @@ use std::{
 use nix::unistd::{Gid, Uid};
 use postroad_actors::ports::{
     backup::BackupStore,
-    data::{DataHost, DataPurpose, OpenData, Pending, Stage, WantedData},
+    data::{DataHost, DataPurpose, DataRequest, OpenData, Pending, Stage},
     engine::EngineError,
     original::{Measure, Measured},
 };
@@ -321,11 +321,14 @@ impl SystemData {
 
     /// Locates the data, rejects it if it is unsuitable for the purpose, and creates anything that the purpose
     /// requires.
-    async fn check(&self, WantedData { workload, roots, program, purpose }: WantedData) -> Result<CheckedData, Error> {
+    async fn check(
+        &self,
+        DataRequest { workload, roots, program, purpose }: DataRequest,
+    ) -> Result<CheckedData, Error> {
         let mut all = self.find_all(&workload, &roots).await?;
         let mut platform = String::new();
         let user = if all.is_empty() { None } else { self.user_for(&program).await? };
-        if purpose != DataPurpose::Look && !all.is_empty() {
+        if purpose != DataPurpose::Inspect && !all.is_empty() {
             let needs_engine = program.workload_kind().needs_engine();
             if purpose != DataPurpose::Send && program.workload_kind().has_services() {
                 self.engine()?.disable_leftover_restarts(&program).await.map_err(engine_failed)?;
@@ -364,7 +367,7 @@ impl SystemData {
         Ok(CheckedData { all, user, platform })
     }
 
-    async fn open_now(&self, request: WantedData) -> Result<OpenData, Error> {
+    async fn open_now(&self, request: DataRequest) -> Result<OpenData, Error> {
         let own = self.own_path(request.workload.as_str());
         let workload = request.workload.clone();
         let CheckedData { all, user, platform } = self.check(request).await?;
@@ -376,7 +379,7 @@ impl SystemData {
         Ok(OpenData { files: OverflowFiles::wrap(files, &own, disks, new_volumes), platform, is_confined })
     }
 
-    async fn open_stage_now(&self, request: WantedData) -> Result<Stage, Error> {
+    async fn open_stage_now(&self, request: DataRequest) -> Result<Stage, Error> {
         let scratch = self.scratches.take(&request.workload).await;
         let roots = request.roots.clone();
         let paths: Vec<PathBuf> = layout::places(&roots)?.iter().map(|place| scratch.files().join(place)).collect();
@@ -444,17 +447,17 @@ impl DataHost for SystemData {
         })
     }
 
-    fn open(&self, request: WantedData) -> Pending<Result<OpenData, Error>> {
+    fn open(&self, request: DataRequest) -> Pending<Result<OpenData, Error>> {
         let this = self.clone();
         Box::pin(async move { with_timeout(Box::pin(this.open_now(request))).await })
     }
 
-    fn open_stage(&self, request: WantedData) -> Pending<Result<Stage, Error>> {
+    fn open_stage(&self, request: DataRequest) -> Pending<Result<Stage, Error>> {
         let this = self.clone();
         Box::pin(async move { Box::pin(this.open_stage_now(request)).await })
     }
 
-    fn open_directory(&self, request: WantedData, directory: String) -> Pending<Result<Arc<dyn Files>, Error>> {
+    fn open_directory(&self, request: DataRequest, directory: String) -> Pending<Result<Arc<dyn Files>, Error>> {
         let this = self.clone();
         Box::pin(async move { with_timeout(this.open_directory_now(request, directory)).await })
     }
@@ -471,12 +474,12 @@ impl DataHost for SystemData {
         })
     }
 
-    fn restore_space(&self, request: WantedData) -> Pending<Option<RestoreSpace>> {
+    fn restore_space(&self, request: DataRequest) -> Pending<Option<RestoreSpace>> {
         let this = self.clone();
         Box::pin(async move { this.measure_restore_space(request).await })
     }
 
-    fn has_ample_space(&self, request: WantedData) -> Pending<bool> {
+    fn has_ample_space(&self, request: DataRequest) -> Pending<bool> {
         let this = self.clone();
         Box::pin(async move { this.fits_twice(request).await })
     }

@@ -65,7 +65,7 @@ impl TaskRunner {
     }
 
     fn content(&self, is_staged: bool, taken: WallTime) -> BackupContent {
-        BackupContent { data: self.wanted(DataPurpose::Look), is_staged, taken, run: self.id }
+        BackupContent { data: self.wanted(DataPurpose::Inspect), is_staged, taken, run: self.id }
     }
 
     /// Verifies the repository and applies the retention. This holds no lock on the files, so copies continue.
@@ -106,7 +106,8 @@ impl TaskRunner {
         }
         let data = runner.workloads.data_view(&runner.workload);
         if data.is_some() {
-            let open = runner.host.open(self.wanted(DataPurpose::Look)).await.map_err(|error| backup_source(&error))?;
+            let open =
+                runner.host.open(self.wanted(DataPurpose::Inspect)).await.map_err(|error| backup_source(&error))?;
             postroad_copier::check_roots(&open.files, &*runner.host.threads())
                 .await
                 .map_err(|error| backup_source(&error))?;
@@ -168,7 +169,7 @@ impl TaskRunner {
         let mut site = runner.lock_site().await;
         let is_standby = matches!(self.view.errand, Some(Errand { task: Task::BackUpCopy, .. }));
         let copy = if is_standby {
-            let open = runner.host.open(self.wanted(DataPurpose::Look)).await?;
+            let open = runner.host.open(self.wanted(DataPurpose::Inspect)).await?;
             Some(site.check_files(&open.files).await?.copy)
         } else {
             None
@@ -187,7 +188,7 @@ impl TaskRunner {
 
     async fn back_up_in_place(&self, opened: OpenRepository) -> BackupResult {
         let open =
-            self.runner.host.open(self.wanted(DataPurpose::Look)).await.map_err(|error| backup_source(&error))?;
+            self.runner.host.open(self.wanted(DataPurpose::Inspect)).await.map_err(|error| backup_source(&error))?;
         // restic runs with the node's privileges, so it must not follow paths that a restricted user can swap.
         if open.is_confined {
             return self.back_up_staged(opened).await;
@@ -214,7 +215,7 @@ impl TaskRunner {
             made = Box::pin(self.upload_copy(opened, files)) => return made,
             () = sleep(&*workloads.node.clock, copy_every) => {}
         }
-        opened.store.warm_up(opened.repository.clone(), self.wanted(DataPurpose::Look)).await?;
+        opened.store.warm_up(opened.repository.clone(), self.wanted(DataPurpose::Inspect)).await?;
         Box::pin(self.upload_copy(opened, files)).await
     }
 

@@ -19,7 +19,7 @@ use super::TaskRunner;
 use crate::{
     ports::{
         backup::Download,
-        data::{DataPurpose, WantedData},
+        data::{DataPurpose, DataRequest},
         sleep,
     },
     workload::replicas::describe_error,
@@ -72,7 +72,7 @@ impl TaskRunner {
         let downloaded = async {
             let (repository, _) = self.runner.workloads.repository(&self.runner.workload)?;
             let store = self.runner.workloads.backup_store()?;
-            store.fetch(repository, snapshot.clone(), self.wanted(DataPurpose::Look)).await
+            store.fetch(repository, snapshot.clone(), self.wanted(DataPurpose::Inspect)).await
         };
         downloaded.await.map(Some).map_err(|error| Error::Failed(error.reason))
     }
@@ -80,7 +80,7 @@ impl TaskRunner {
     async fn download_all(&self, snapshot: &str, target: &str) -> Result<Download, BackupError> {
         let (repository, _) = self.runner.workloads.repository(&self.runner.workload)?;
         let store = self.runner.workloads.backup_store()?;
-        store.fetch_all(repository, snapshot.to_owned(), self.wanted(DataPurpose::Look), target.to_owned()).await
+        store.fetch_all(repository, snapshot.to_owned(), self.wanted(DataPurpose::Inspect), target.to_owned()).await
     }
 
     /// Downloads a backup's images into this host's engine, from which the other hosts then fetch them.
@@ -125,14 +125,14 @@ impl TaskRunner {
     async fn write_to_directory(&self, order: &RestoreOrder, directory: &str) -> Result<Vec<String>, Error> {
         let runner = &self.runner;
         // This rejects an unsuitable directory before a download that may take hours.
-        let mut files = runner.host.open_directory(self.wanted(DataPurpose::Look), directory.to_owned()).await?;
+        let mut files = runner.host.open_directory(self.wanted(DataPurpose::Inspect), directory.to_owned()).await?;
         self.announce(ErrandState::Fetching);
         let mut download = None;
         let mut lacking = Vec::new();
         if let RestoreSource::Backup { snapshot } = &order.source {
             let all = self.download_all(snapshot, directory).await.map_err(|error| Error::Failed(error.reason))?;
             lacking.extend(self.view.roots.iter().filter(|root| !all.roots.contains(root)).map(ToString::to_string));
-            let wanted = WantedData { roots: all.roots, ..self.wanted(DataPurpose::Look) };
+            let wanted = DataRequest { roots: all.roots, ..self.wanted(DataPurpose::Inspect) };
             files = runner.host.open_directory(wanted, directory.to_owned()).await?;
             download = Some(all.files);
         }
@@ -162,7 +162,7 @@ impl TaskRunner {
             // A download may take hours, so allow copies to continue.
             drop(site);
             self.announce(ErrandState::Fetching);
-            if runner.host.has_ample_space(self.wanted(DataPurpose::Look)).await {
+            if runner.host.has_ample_space(self.wanted(DataPurpose::Inspect)).await {
                 (download, ()) = tokio::try_join!(biased; self.download(order), restore.save_present(&files))?;
             } else {
                 // Run the steps sequentially. Each must see the space that the other has used, to choose a disk and to

@@ -62,7 +62,7 @@ fn standby_copy(runner: &JobRunner) -> Option<Generation> {
 async fn find_copy(runner: &JobRunner) -> Result<(), Error> {
     let JobRunner { workloads, workload, host, .. } = runner;
     let Some(view) = workloads.data_view(workload) else { return Ok(()) };
-    let data = host.open(desired_data(workload, &view, DataPurpose::Look)).await?;
+    let data = host.open(desired_data(workload, &view, DataPurpose::Inspect)).await?;
     postroad_copier::check_copy(&data.files, &*host.threads()).await
 }
 

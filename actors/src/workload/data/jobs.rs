@@ -22,7 +22,7 @@ use tokio::sync::{MappedMutexGuard, MutexGuard, oneshot};
 use super::writers::Writers;
 use crate::{
     ports::{
-        data::{DataHost, DataPurpose, OpenData, WantedData},
+        data::{DataHost, DataPurpose, DataRequest, OpenData},
         sleep,
     },
     workload::{
@@ -181,11 +181,11 @@ impl JobRunner {
     async fn call_copier(&self, site: &mut Site, job: Job, view: Option<&DataView>) -> Result<Option<Record>, Error> {
         match (job, view) {
             (Job::CreateOwnerRecord { since }, Some(view)) => {
-                let data = self.open_data(view, DataPurpose::Look).await?;
+                let data = self.open_data(view, DataPurpose::Inspect).await?;
                 site.found(&data.files, view.added.0, since).await.map(Some)
             }
             (Job::TakeOver { copy, since }, Some(view)) => {
-                let data = self.open_data(view, DataPurpose::Look).await?;
+                let data = self.open_data(view, DataPurpose::Inspect).await?;
                 let generation = to_copier_generation(copy);
                 if view.ownership.origin == Origin::PromotedIncomplete(copy) {
                     return site.take_over_incomplete(&data.files, generation, since).await.map(Some);
@@ -193,7 +193,7 @@ impl JobRunner {
                 site.take_over(&data.files, generation, since).await.map(Some)
             }
             (Job::ConfirmOwner { term }, Some(view)) => {
-                let data = self.open_data(view, DataPurpose::Look).await?;
+                let data = self.open_data(view, DataPurpose::Inspect).await?;
                 site.confirm(&data.files, term).await.map(Some)
             }
             (Job::StandBy { term, sent_for_move }, Some(view)) => {
@@ -294,11 +294,11 @@ impl JobRunner {
 
     /// Opens the host's record without the roots. That works even while the container engine is down.
     pub(in crate::workload) async fn open_record(&self) -> Result<OpenData, Error> {
-        let wanted = WantedData {
+        let wanted = DataRequest {
             workload: self.workload.clone(),
             roots: Vec::new(),
             program: ProgramSpec::default(),
-            purpose: DataPurpose::Look,
+            purpose: DataPurpose::Inspect,
         };
         self.host.open(wanted).await
     }

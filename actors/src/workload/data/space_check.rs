@@ -6,7 +6,7 @@ use postroad_cluster::workload::data::DataRole;
 
 use super::jobs::JobRunner;
 use crate::ports::{
-    data::{DataPurpose, WantedData},
+    data::{DataPurpose, DataRequest},
     sleep,
 };
 
@@ -46,7 +46,7 @@ pub(super) async fn repeat_for_restore(runner: JobRunner) {
             continue;
         }
         let workload = runner.workload.clone();
-        let wanted = WantedData { workload, roots: view.roots, program: view.program, purpose: DataPurpose::Look };
+        let wanted = DataRequest { workload, roots: view.roots, program: view.program, purpose: DataPurpose::Inspect };
         if let Some(space) = runner.host.restore_space(wanted).await {
             runner.custody.state().restore_space = Some(space);
         }

@@ -17,7 +17,7 @@ use postroad_runtime::locks::lock;
 use tokio::sync::{Notify, oneshot};
 
 use crate::ports::{
-    data::{DataPurpose, WantedData},
+    data::{DataPurpose, DataRequest},
     links::PeerStream,
 };
 
@@ -111,8 +111,8 @@ impl CustodyState {
 }
 
 /// The request that opens a workload's data on this host.
-pub(crate) fn desired_data(workload: &Name, view: &DataView, purpose: DataPurpose) -> WantedData {
-    WantedData { workload: workload.clone(), roots: view.roots.clone(), program: view.program.clone(), purpose }
+pub(crate) fn desired_data(workload: &Name, view: &DataView, purpose: DataPurpose) -> DataRequest {
+    DataRequest { workload: workload.clone(), roots: view.roots.clone(), program: view.program.clone(), purpose }
 }
 
 /// Converts a copier error into the kind and reason that are reported. The reason is shortened, because its text may

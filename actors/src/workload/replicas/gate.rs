@@ -153,7 +153,7 @@ impl Replicas {
         if self.is_barred(workload) {
             return;
         }
-        let checked = match host.open(desired_data(workload, &view, DataPurpose::Look)).await {
+        let checked = match host.open(desired_data(workload, &view, DataPurpose::Inspect)).await {
             Ok(open) => postroad_copier::check_roots(&open.files, &*host.threads()).await,
             Err(error) => Err(error),
         };

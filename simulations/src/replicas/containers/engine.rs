@@ -342,7 +342,7 @@ impl Engine for Access {
     fn stop(&self, id: String) -> EngineFuture<()> {
         let host = self.host;
         self.call(Request::Change, move |_, truth| {
-            truth.stop(host, &id, 0, ExitCause::Hand);
+            truth.stop(host, &id, 0, ExitCause::Manual);
             Ok(())
         })
     }

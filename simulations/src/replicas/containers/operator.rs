@@ -67,7 +67,7 @@ impl SimEngines {
 
     /// Stops one container, as `docker stop` does.
     pub fn stop(&self, host: Host, id: &str) {
-        self.change(|truth| truth.stop(host, id, 0, ExitCause::Hand));
+        self.change(|truth| truth.stop(host, id, 0, ExitCause::Manual));
     }
 
     /// Starts one container, as `docker start` does. Returns false if its gate or its seal prevents that.

@@ -128,7 +128,7 @@ impl ProjectEngine for Access {
     fn stop(&self, id: String, _grace: Duration) -> EngineFuture<()> {
         let host = self.host;
         self.call(Request::Change, move |_, truth| {
-            truth.stop(host, &id, 0, ExitCause::Hand);
+            truth.stop(host, &id, 0, ExitCause::Manual);
             Ok(())
         })
     }

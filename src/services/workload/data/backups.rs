@@ -15,7 +15,7 @@ use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
     backup::{BackupContent, BackupFuture, BackupStore, Download, Repository, Snapshot},
-    data::WantedData,
+    data::DataRequest,
 };
 use postroad_api::types::recovery::BackupDocument;
 use postroad_cluster::{
@@ -174,7 +174,7 @@ impl BackupStore for SystemData {
         Box::pin(async move { this.open_repository(&repository, may_create).await })
     }
 
-    fn warm_up(&self, repository: Repository, data: WantedData) -> BackupFuture<()> {
+    fn warm_up(&self, repository: Repository, data: DataRequest) -> BackupFuture<()> {
         let this = self.clone();
         Box::pin(async move { this.upload_ahead(&repository, &data).await })
     }
@@ -238,7 +238,7 @@ impl BackupStore for SystemData {
         })
     }
 
-    fn fetch(&self, repository: Repository, snapshot: String, data: WantedData) -> BackupFuture<Arc<dyn Files>> {
+    fn fetch(&self, repository: Repository, snapshot: String, data: DataRequest) -> BackupFuture<Arc<dyn Files>> {
         let this = self.clone();
         Box::pin(async move { this.download(&repository, &snapshot, data).await })
     }
@@ -247,7 +247,7 @@ impl BackupStore for SystemData {
         &self,
         repository: Repository,
         snapshot: String,
-        data: WantedData,
+        data: DataRequest,
         target: String,
     ) -> BackupFuture<Download> {
         let this = self.clone();

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use postroad_actors::ports::data::WantedData;
+use postroad_actors::ports::data::DataRequest;
 use postroad_copier::{Error, files::Files};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
@@ -114,11 +114,11 @@ fn check_restore_target(directory: &str, node: &Path, data: &[LocatedRoot]) -> R
 impl SystemData {
     pub(super) async fn open_directory_now(
         &self,
-        request: WantedData,
+        request: DataRequest,
         directory: String,
     ) -> Result<Arc<dyn Files>, Error> {
         self.require_host()?;
-        let WantedData { workload, roots, program, .. } = request;
+        let DataRequest { workload, roots, program, .. } = request;
         let user = self.user_for(&program).await?;
         let places = layout::places(&roots)?;
         let mut data = Vec::new();

@@ -11,7 +11,7 @@ use std::{
 };
 
 use nix::unistd::Uid;
-use postroad_actors::ports::data::WantedData;
+use postroad_actors::ports::data::DataRequest;
 use postroad_cluster::{
     id::Name,
     workload::{archivist::view::RestoreSpace, data::DataRoot},
@@ -195,7 +195,7 @@ impl SystemData {
         paths
     }
 
-    pub(super) async fn measure_restore_space(&self, request: WantedData) -> Option<RestoreSpace> {
+    pub(super) async fn measure_restore_space(&self, request: DataRequest) -> Option<RestoreSpace> {
         let disks = self.disks(&request.workload, &request.roots).await;
         if disks.paths.len() < request.roots.len() {
             return None;
@@ -206,7 +206,7 @@ impl SystemData {
         with_timeout(measuring).await.ok()?
     }
 
-    pub(super) async fn fits_twice(&self, request: WantedData) -> bool {
+    pub(super) async fn fits_twice(&self, request: DataRequest) -> bool {
         let disks = self.disks(&request.workload, &request.roots).await;
         let measuring =
             on_disk(move || disks.space().map(|space| is_ample(space.node.max(space.other), disks.data_bytes())));

@@ -80,7 +80,7 @@ impl Services {
         causes: &BTreeMap<String, ExitCause>,
     ) {
         for Container { id, service, .. } in removed {
-            if causes.get(id) == Some(&ExitCause::Hand) {
+            if causes.get(id) == Some(&ExitCause::Manual) {
                 self.news.has_main_ended |= self.is_main(service) && !self.desired(service).any(may_run);
                 self.keep_stopped(service, true);
                 self.note_manual_stop(now, service);
@@ -149,7 +149,7 @@ impl Services {
     pub(super) fn note_exit_causes(&mut self, now: MonotonicTime, causes: &BTreeMap<String, ExitCause>) {
         for container in self.containers.clone() {
             let cause = causes.get(&container.id).copied().unwrap_or_default();
-            if cause == ExitCause::Hand && self.is_old_container(&container) {
+            if cause == ExitCause::Manual && self.is_old_container(&container) {
                 self.keep_old_stopped(&container);
                 self.note_manual_stop(now, &container.service);
             }
@@ -160,7 +160,7 @@ impl Services {
             if self.is_main(&container.service) && self.desired(&container.service).all(|other| other.pid().is_none()) {
                 self.news.has_main_ended = true;
             }
-            if cause == ExitCause::Hand {
+            if cause == ExitCause::Manual {
                 self.keep_stopped(&container.service, true);
                 self.note_manual_stop(now, &container.service);
             } else {

@@ -14,7 +14,7 @@ use std::{
 
 use postroad_actors::ports::{
     backup::{Download, Repository},
-    data::WantedData,
+    data::DataRequest,
 };
 use postroad_cluster::{
     id::Name,
@@ -200,7 +200,7 @@ impl SystemData {
         &self,
         repository: &Repository,
         snapshot: &str,
-        data: &WantedData,
+        data: &DataRequest,
         target: &str,
     ) -> Result<Download, BackupError> {
         let workload = &data.workload;
@@ -216,7 +216,7 @@ impl SystemData {
         &self,
         repository: &Repository,
         snapshot: &str,
-        data: WantedData,
+        data: DataRequest,
     ) -> Result<Arc<dyn Files>, BackupError> {
         let scratch = self.restore_to_scratch(repository, snapshot, &data.workload, &data.roots).await?;
         let top = scratch.files();
@@ -242,7 +242,7 @@ impl SystemData {
 
     /// Checks that the engine has the workload's own images. A backup from before the last deploy contains different
     /// images.
-    async fn check_own_images(&self, data: &WantedData) -> Result<(), BackupError> {
+    async fn check_own_images(&self, data: &DataRequest) -> Result<(), BackupError> {
         let Some(containers) = &data.program.containers else { return Ok(()) };
         let engine_failure = |reason: String| failure(BackupCause::Other, &reason, "Check the host's container engine");
         let engine = self.engine().map_err(|error| engine_failure(error.to_string()))?;

@@ -8,7 +8,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use postroad_actors::ports::data::WantedData;
+use postroad_actors::ports::data::DataRequest;
 use postroad_cluster::{
     id::Version,
     workload::{
@@ -63,7 +63,7 @@ impl Survey {
     /// Adds a root whose files restic reads from `top`. `original` is the path at which the workload uses them.
     pub(super) fn add_root(
         &mut self,
-        data: &WantedData,
+        data: &DataRequest,
         root: &DataRoot,
         top: &Path,
         original: &Path,
@@ -133,11 +133,11 @@ mod tests {
             symlink(target, top.join(name)).unwrap();
         }
         let root = DataRoot::of_path("/srv/db");
-        let data = WantedData {
+        let data = DataRequest {
             workload: "shop".parse().unwrap(),
             roots: vec![root.clone()],
             program: ProgramSpec::default(),
-            purpose: DataPurpose::Look,
+            purpose: DataPurpose::Inspect,
         };
         let mut survey = Survey::default();
         survey.add_root(&data, &root, top, top).unwrap();

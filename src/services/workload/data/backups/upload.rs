@@ -11,7 +11,7 @@ use std::{
 
 use postroad_actors::ports::{
     backup::{BackupContent, Repository},
-    data::WantedData,
+    data::DataRequest,
 };
 use postroad_cluster::{
     printable::shortened,
@@ -45,7 +45,7 @@ const LAST_RUNS: &str = "restic/last-runs";
 /// Measures the files to back up. `paths` holds the path of each root, followed by the directory of the manifest and
 /// the images.
 async fn survey(
-    data: WantedData,
+    data: DataRequest,
     paths: Vec<PathBuf>,
     originals: Vec<PathBuf>,
     last_run: PathBuf,
@@ -69,7 +69,7 @@ impl SystemData {
     async fn find_for_backup(
         &self,
         repository: &Repository,
-        data: &WantedData,
+        data: &DataRequest,
     ) -> Result<Vec<LocatedRoot>, BackupError> {
         let all = with_timeout(self.find_all(&data.workload, &data.roots)).await.map_err(data_error)?;
         if location::is_directory(repository) {
@@ -81,7 +81,7 @@ impl SystemData {
     }
 
     /// Returns the paths of the data's own roots, provided that restic may read them with the node's privileges.
-    async fn paths_in_place(&self, data: &WantedData, all: Vec<LocatedRoot>) -> Result<Vec<PathBuf>, Error> {
+    async fn paths_in_place(&self, data: &DataRequest, all: Vec<LocatedRoot>) -> Result<Vec<PathBuf>, Error> {
         reject_unsuitable(&all)?;
         if self.user_for(&data.program).await?.is_some() {
             return Err(Error::Unsound("workload.users prevents restic from reading the data in place".to_owned()));
@@ -89,7 +89,7 @@ impl SystemData {
         Ok(all.into_iter().map(|found| found.path).collect())
     }
 
-    pub(super) async fn upload_ahead(&self, repository: &Repository, data: &WantedData) -> Result<(), BackupError> {
+    pub(super) async fn upload_ahead(&self, repository: &Repository, data: &DataRequest) -> Result<(), BackupError> {
         let restic = self.restic(repository, Purpose::Write).await?;
         let all = self.find_for_backup(repository, data).await?;
         let paths = self.paths_in_place(data, all).await.map_err(data_error)?;
@@ -165,7 +165,7 @@ impl SystemData {
 
     /// Exports the images that are not in any registry, next to the manifest. Returns a warning if one could not be
     /// exported.
-    async fn export_images(&self, data: &WantedData, scratch: &Scratch, manifest: &mut Manifest) -> Option<String> {
+    async fn export_images(&self, data: &DataRequest, scratch: &Scratch, manifest: &mut Manifest) -> Option<String> {
         let containers = data.program.containers.as_ref()?;
         let mut warning = None;
         for image in containers.images.values() {

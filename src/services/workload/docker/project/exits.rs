@@ -42,7 +42,7 @@ pub(crate) async fn cause(client: &Client, container: &Container, is_podman: boo
         let started = OffsetDateTime::parse(&container.run, &Rfc3339).unwrap_or(now);
         let since = started.max(OffsetDateTime::UNIX_EPOCH).min(now);
         return match has_event(client, container, since, now, |event| event["Action"] == "stop").await {
-            Ok(true) => Ok(ExitCause::Hand),
+            Ok(true) => Ok(ExitCause::Manual),
             Err(error) if error.is_transient() => Err(error),
             Ok(false) | Err(_) => Ok(ExitCause::Own),
         };
@@ -50,7 +50,7 @@ pub(crate) async fn cause(client: &Client, container: &Container, is_podman: boo
     let state = &inspected["State"];
     if state["StartedAt"] != container.run.as_str() {
         // The container was restarted manually, for example with `docker restart`.
-        return Ok(ExitCause::Hand);
+        return Ok(ExitCause::Manual);
     }
     if !is_podman {
         // When Docker starts, it stops any running containers that it finds, and then recreates its default network.
@@ -63,7 +63,7 @@ pub(crate) async fn cause(client: &Client, container: &Container, is_podman: boo
     }
     let since = read_time(&state["StartedAt"]).unwrap_or(now).min(now);
     match has_event(client, container, since, now, |event| is_stop(event, container)).await {
-        Ok(true) => Ok(ExitCause::Hand),
+        Ok(true) => Ok(ExitCause::Manual),
         // Podman may not have an event log.
         Err(error) if error.is_transient() && !is_podman => Err(error),
         Ok(false) | Err(_) => Ok(if is_host_stopping().await { ExitCause::Shutdown } else { ExitCause::Own }),

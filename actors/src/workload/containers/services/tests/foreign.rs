@@ -68,8 +68,8 @@ fn service_restarts_after_compose_up_but_not_after_compose_stop_or_down() {
                 "fail" => bench.foreign_db(Some(ForeignState::Blocked), true),
                 "run" => bench.foreign_db(Some(ForeignState::Running), false),
                 "destroy" => bench.foreign_db(None, false),
-                "stop" => bench.interrupt("db", ExitCause::Hand),
-                "remove" => bench.remove("db", ExitCause::Hand),
+                "stop" => bench.interrupt("db", ExitCause::Manual),
+                "remove" => bench.remove("db", ExitCause::Manual),
                 _ => bench.wait(60),
             }
             .steps();
@@ -83,8 +83,8 @@ fn service_restarts_after_compose_up_but_not_after_compose_stop_or_down() {
 fn containers_are_not_recreated_after_compose_down() {
     let mut bench = Bench::running();
     bench.services.workload = "shop".to_owned();
-    assert_eq!(bench.remove("web", ExitCause::Hand).remove("worker", ExitCause::Hand).steps(), "");
-    assert_eq!(bench.wait(10).remove("db", ExitCause::Hand).steps(), "");
+    assert_eq!(bench.remove("web", ExitCause::Manual).remove("worker", ExitCause::Manual).steps(), "");
+    assert_eq!(bench.wait(10).remove("db", ExitCause::Manual).steps(), "");
     assert_eq!(bench.wait(3_600).after(life::End::Reload).steps(), "");
     bench.services.workload = "shop".to_owned();
     assert_eq!(bench.state("db"), "was stopped by hand; to start it: postroad workload restart shop");
@@ -95,7 +95,7 @@ fn a_deploy_starts_a_project_that_was_taken_down_and_a_rollback_does_not() {
     for is_deploying in [true, false] {
         let mut bench = Bench::running();
         for service in ["web", "worker", "db"] {
-            bench.remove(service, ExitCause::Hand).steps();
+            bench.remove(service, ExitCause::Manual).steps();
         }
         bench.services.timing.is_deploying = is_deploying;
         bench.wait(60).renew(changed(shop(), &["web"]));
@@ -107,7 +107,7 @@ fn a_deploy_starts_a_project_that_was_taken_down_and_a_rollback_does_not() {
 #[test]
 fn a_migration_waits_for_a_database_that_was_stopped_manually() {
     let mut bench = Bench::running();
-    bench.interrupt("db", ExitCause::Hand).steps();
+    bench.interrupt("db", ExitCause::Manual).steps();
     bench.services.timing.is_deploying = true;
     bench.renew(changed(shop(), &["migrate"]));
     assert_eq!(bench.steps(), "remove migrate, create migrate");

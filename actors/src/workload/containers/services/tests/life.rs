@@ -153,7 +153,7 @@ fn manually_stopped_service_stays_stopped_as_in_docker() {
     ] {
         let mut bench = Bench::lasting(blog("db", restart));
         bench.exit("seed", 0).steps();
-        assert_eq!(bench.interrupt("db", ExitCause::Hand).steps(), "");
+        assert_eq!(bench.interrupt("db", ExitCause::Manual).steps(), "");
         bench.services.recover(bench.now());
         assert_eq!([bench.wait(3_600).steps(), bench.failure()], ["", ""]);
         assert!(bench.state("db").starts_with(ServiceReport::WAS_STOPPED));
@@ -164,10 +164,10 @@ fn manually_stopped_service_stays_stopped_as_in_docker() {
 #[test]
 fn manual_start_or_service_change_clears_a_manual_stop() {
     let mut bench = Bench::lasting(blog("db", None));
-    bench.interrupt("db", ExitCause::Hand).steps();
+    bench.interrupt("db", ExitCause::Manual).steps();
     assert_eq!(bench.start_by_hand("db").steps(), "");
     assert_eq!(bench.wait(60).exit("db", 1).steps(), "start db");
-    bench.interrupt("db", ExitCause::Hand).steps();
+    bench.interrupt("db", ExitCause::Manual).steps();
     bench.renew(changed(blog("db", None), &["web"]));
     assert_eq!(bench.steps(), "stop web, remove web, create web, start web");
     bench.renew(changed(blog("db", None), &["web", "db"]));
@@ -196,7 +196,7 @@ fn exited_original_is_restarted_in_place_unless_it_has_a_lease() {
         bench.services.lasting_gate = "gate".to_owned();
         bench.services.timing.has_lease = has_lease;
         bench.steps();
-        assert_eq!(bench.interrupt("worker", ExitCause::Hand).steps(), "", "it waits for `docker start`");
+        assert_eq!(bench.interrupt("worker", ExitCause::Manual).steps(), "", "it waits for `docker start`");
         bench.start_by_hand("worker").steps();
         assert_eq!(bench.wait(60).exit("worker", 1).steps(), expected);
     }

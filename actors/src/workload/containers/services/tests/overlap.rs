@@ -239,13 +239,13 @@ fn overlap_resumes_after_a_node_reload() {
 fn stopping_the_old_container_pauses_the_overlap_and_a_crash_ends_it() {
     let exited = ContainerState::Exited { status: 0, is_out_of_memory: false };
     let mut bench = Bench::overlapping();
-    bench.causes.insert("app1".to_owned(), ExitCause::Hand);
+    bench.causes.insert("app1".to_owned(), ExitCause::Manual);
     assert_eq!(bench.set_old(&exited).steps(), "unpin, stop app");
     assert_eq!([bench.wait(3_600).steps(), bench.failure()], ["", ""]);
     assert!(bench.state("app").starts_with("was stopped by hand"));
     assert_eq!(bench.set_old(&ContainerState::Running { pid: 7 }).steps(), "pin app1, start app");
 
-    assert_eq!(bench.interrupt("app", ExitCause::Hand).steps(), "");
+    assert_eq!(bench.interrupt("app", ExitCause::Manual).steps(), "");
     assert_eq!(bench.chosen(Choice::Active, "app"), "app1");
 
     let mut bench = Bench::overlapping();
