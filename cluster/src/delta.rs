@@ -134,7 +134,8 @@ mod tests {
     #[test]
     fn delta_for_an_insertion_is_small_regardless_of_message_size() {
         for rows in [400, 40_000] {
-            let (mut encoder, before) = (DeltaEncoder::coarse(), table(rows));
+            let mut encoder = DeltaEncoder::coarse();
+            let before = table(rows);
             assert_eq!(new_bytes(&encoder.encode(&before)), before.len());
             let mut after = before.clone();
             after.insert(before.len() / 2, 200);
@@ -147,7 +148,8 @@ mod tests {
 
     #[test]
     fn apply_rejects_a_wrong_base_or_an_oversized_result() {
-        let (mut encoder, message) = (DeltaEncoder::fine(), table(100));
+        let mut encoder = DeltaEncoder::fine();
+        let message = table(100);
         encoder.encode(&message);
         let delta = encoder.encode(&message);
         assert_eq!(delta.apply(&message[1..], usize::MAX), None);
@@ -160,7 +162,8 @@ mod tests {
     proptest! {
         #[test]
         fn message_series_round_trips_through_deltas(messages in vec(vec(0_u8..3, 0..600), 1..5)) {
-            let (mut encoder, mut previous) = (DeltaEncoder::fine(), Vec::new());
+            let mut encoder = DeltaEncoder::fine();
+            let mut previous = Vec::new();
             for message in messages {
                 prop_assert_eq!(encoder.encode(&message).apply(&previous, usize::MAX), Some(message.clone()));
                 previous = message;

@@ -47,8 +47,11 @@ impl SimClock {
     /// Creates a clock for a run that started at `world`.
     #[must_use]
     pub fn new(world: Instant, skew: Skew) -> Self {
-        let (paused_until, suspended_ns, wall_set_ms) = (Mutex::new(None), AtomicU64::new(0), AtomicI64::new(0));
-        let (wake_ups, woken) = (AtomicU64::new(0), AtomicU64::new(0));
+        let paused_until = Mutex::new(None);
+        let suspended_ns = AtomicU64::new(0);
+        let wall_set_ms = AtomicI64::new(0);
+        let wake_ups = AtomicU64::new(0);
+        let woken = AtomicU64::new(0);
         Self(Arc::new(Shared { world, skew, paused_until, suspended_ns, wall_set_ms, wake_ups, woken }))
     }
 
@@ -162,7 +165,8 @@ mod tests {
         for rate_ppm in [-300, 0, 300] {
             let clock =
                 SimClock::new(world, Skew { boot_offset_ns: 5_000_000_000, wall_offset_ms: -180_000, rate_ppm });
-            let (moment, wall) = (clock.now(), clock.wall());
+            let moment = clock.now();
+            let wall = clock.wall();
             clock.sleep_until(moment.saturating_add(Duration::from_secs(100))).await;
             let spent = clock.now().duration_since(moment);
             assert!(spent >= Duration::from_secs(100) && spent < Duration::from_millis(100_010), "{spent:?}");
@@ -173,7 +177,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn suspend_advances_the_nodes_clock() {
         let clock = SimClock::new(Instant::now(), Skew { boot_offset_ns: 7, wall_offset_ms: 0, rate_ppm: 100 });
-        let (moment, wall, world) = (clock.now(), clock.wall(), Instant::now());
+        let moment = clock.now();
+        let wall = clock.wall();
+        let world = Instant::now();
         clock.suspend(Duration::from_hours(70));
         assert!(clock.now().duration_since(moment) >= Duration::from_hours(70));
         assert!(clock.wall().since(wall) >= Duration::from_hours(70));

@@ -96,11 +96,13 @@ impl SimData {
 
     /// Creates the initial files on a host. From now on, this workload's replicas write to them.
     pub fn install(&self, workload: &Name, roots: &[DataRoot], host: Host) {
-        let (mut truth, roots) = (self.truth(), roots.iter().map(host::root_name).collect::<Vec<_>>());
+        let mut truth = self.truth();
+        let roots = roots.iter().map(host::root_name).collect::<Vec<_>>();
         assert!(truth.history.is_empty(), "a world has one workload with data");
         let (machine, rng) = truth.parts(host);
         program::install(&mut machine.disk, &roots, rng).expect("the disk is empty");
-        (truth.workload, truth.roots) = (Some(workload.clone()), roots);
+        truth.workload = Some(workload.clone());
+        truth.roots = roots;
         truth.record_state(host);
         let image = truth.image(host);
         truth.kept.insert(host, image.clone());
@@ -129,7 +131,8 @@ impl SimData {
     /// Cuts the power just before the copier's `calls`-th call from now, and then notifies the returned handle.
     #[must_use]
     pub fn cut_power_at(&self, host: Host, calls: u64) -> Arc<Notify> {
-        let (mut truth, cut) = (self.truth(), Arc::new(Notify::new()));
+        let mut truth = self.truth();
+        let cut = Arc::new(Notify::new());
         let machine = truth.machine(host);
         machine.cut_at = Some((machine.calls + calls, Arc::clone(&cut)));
         cut
@@ -157,7 +160,8 @@ impl SimData {
             return;
         }
         self.truth().start(host);
-        let (data, starts) = (self.clone(), self.truth().starts.len());
+        let data = self.clone();
+        let starts = self.truth().starts.len();
         tokio::spawn(async move {
             loop {
                 sleep(WRITE_EVERY).await;
@@ -175,7 +179,8 @@ impl SimData {
         if self.is_written_by(workload) {
             let mut truth = self.truth();
             let machine = truth.machine(host);
-            (machine.freeze, machine.is_stopping) = (None, machine.program.is_some());
+            machine.freeze = None;
+            machine.is_stopping = machine.program.is_some();
         }
     }
 
@@ -230,7 +235,8 @@ impl SimData {
     /// Makes the program rewrite a file of this size.
     pub fn rewrite(&self, host: Host, bytes: usize) {
         let mut truth = self.truth();
-        let (root, first) = (truth.roots[0].clone(), truth.rng.random::<u64>());
+        let root = truth.roots[0].clone();
+        let first = truth.rng.random::<u64>();
         let disk = &mut truth.machine(host).disk;
         let file = disk.find(&root, b"bulk").or_else(|_| disk.create(&root, b"bulk", Kind::File, b""));
         let content = &mut disk.modify(file.expect("the root is there")).content;
@@ -276,7 +282,8 @@ impl SimData {
         let roots = truth.roots.clone();
         let machine = truth.machine(host);
         assert!(machine.program.is_none(), "only the workload writes while it runs");
-        let (disk, first) = (&mut machine.disk, &roots[0]);
+        let disk = &mut machine.disk;
+        let first = &roots[0];
         let harmed = match harm {
             Harm::DiskReplaced => disk.roots(),
             Harm::FileEdited => Vec::new(),

@@ -108,7 +108,8 @@ impl Kind {
 
     pub(crate) async fn add_with(self, consumers: BTreeMap<NodeId, String>, world: &World) -> Result<(), Refusal> {
         world.replicas.set_ends_after(STOP_DURATION);
-        let (name, spec) = (self.name(), self.spec(&SimProgram::good("first", Some(self.port()))));
+        let name = self.name();
+        let spec = self.spec(&SimProgram::good("first", Some(self.port())));
         let spec = WorkloadSpec { consumers, ..spec };
         let owner = world.hosts.last().and_then(|host| Some((host.host, host.id?))).filter(|_| self == Self::Adopted);
         let original = owner.map(|(host, node)| Original {
@@ -179,7 +180,8 @@ pub async fn defining(
 ) -> Result<Action, Refusal> {
     let control = world.control().expect("a control node runs").control();
     let definition = secrets::seal(control, &SecretValue::new(name.as_str().into())).await?;
-    let (spec, original) = (Box::new(spec), original.map(Box::new));
+    let spec = Box::new(spec);
+    let original = original.map(Box::new);
     Ok(Action::Capability(WorkloadAction::Define { name, spec, changed: None, definition, original }.into()))
 }
 

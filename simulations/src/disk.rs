@@ -196,7 +196,8 @@ impl Content {
         match change {
             Change::Length(len) => bytes.resize(*len as usize, 0),
             Change::Write { offset, data, .. } => {
-                let (start, end) = (*offset as usize, *offset as usize + data.len());
+                let start = *offset as usize;
+                let end = *offset as usize + data.len();
                 if bytes.len() < end {
                     bytes.resize(end, 0);
                 }

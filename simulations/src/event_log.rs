@@ -68,7 +68,9 @@ impl EventLog {
         let mut inner = self.lock();
         let at_us = at.duration_since(inner.began).as_micros();
         let end = |address: SocketAddr| Host::of(address.ip()).map_or(0, |host| host.0);
-        let (source, target, word) = (end(from), end(to), if lost { "lost" } else { "sent" });
+        let source = end(from);
+        let target = end(to);
+        let word = if lost { "lost" } else { "sent" };
         inner.line(format_args!(
             "{:>7}.{:03} h{source}:{} -> h{target}:{} {bytes} {word}",
             at_us / 1_000,
@@ -128,7 +130,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_hash_is_the_same_whether_lines_are_kept_or_not() {
-        let (kept, hashed) = (EventLog::new(true), EventLog::new(false));
+        let kept = EventLog::new(true);
+        let hashed = EventLog::new(false);
         for log in [&kept, &hashed] {
             log.note(format_args!("one"));
             log.note(format_args!("two"));

@@ -231,7 +231,8 @@ impl Fault {
     /// A random overload of some or all hosts. The smallest CPUs cannot keep up with a run's flows.
     #[must_use]
     pub(crate) fn draw_overload(rng: &mut StdRng) -> Self {
-        let (first, count) = (rng.random_range(0..HOSTS), rng.random_range(1..2 * HOSTS).min(HOSTS));
+        let first = rng.random_range(0..HOSTS);
+        let count = rng.random_range(1..2 * HOSTS).min(HOSTS);
         Self::Overload {
             hosts: (first..first + count).map(|host| host % HOSTS).collect(),
             millicores: 10 << rng.random_range(0..5),

@@ -85,16 +85,19 @@ impl LaneTap {
     /// Taps the connections that are accepted on `port` from now on.
     #[must_use]
     pub fn new(seed: u64, fabric: &VirtualNetwork, port: u16) -> Self {
-        let (rng, seen) = (StdRng::seed_from_u64(seed), Seen::default());
+        let rng = StdRng::seed_from_u64(seed);
+        let seen = Seen::default();
         let state = State { rng, tampering: BTreeMap::new(), key_streams: [0].into(), last: Vec::new(), seen };
         let tap = Self(Arc::new(Mutex::new(state)));
-        let (own, incarnation) = (tap.clone(), fabric.boot(ATTACKER).incarnation);
+        let own = tap.clone();
+        let incarnation = fabric.boot(ATTACKER).incarnation;
         fabric.lock().tap = Some(Box::new(move |fabric, relay, read| {
             if relay.port() != port {
                 return read;
             }
             let attacker = SimNetwork { fabric: fabric.clone(), host: ATTACKER, incarnation, worker: None };
-            let (greeting, unparsed) = (Vec::new(), Some(Vec::new()));
+            let greeting = Vec::new();
+            let unparsed = Some(Vec::new());
             Box::new(Tapped { read, tap: own.clone(), relay, attacker, greeting, unparsed, suffered: None })
         }));
         tap

@@ -112,7 +112,9 @@ pub struct Total {
 /// Executes runs on all CPUs until one violates a guarantee or `count` is reached.
 #[must_use]
 pub fn sweep(first: u64, count: u64, defect: Option<Defect>) -> Total {
-    let (next, is_broken, total) = (AtomicU64::new(first), AtomicBool::new(false), Mutex::new(Total::default()));
+    let next = AtomicU64::new(first);
+    let is_broken = AtomicBool::new(false);
+    let total = Mutex::new(Total::default());
     let work = || {
         while !is_broken.load(Ordering::Relaxed) {
             let seed = next.fetch_add(1, Ordering::Relaxed);

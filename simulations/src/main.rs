@@ -231,7 +231,10 @@ fn replay_and_compare(scenario: &Scenario) -> Result<bool, String> {
 
 fn run_seeds(first: u64, count: u64, options: Options) -> Result<bool, String> {
     scenario(first, options)?;
-    let (mut bad, mut seeds, mut lasted, mut took) = (None, 0_u64, 0.0, 0.0);
+    let mut bad = None;
+    let mut seeds = 0_u64;
+    let mut lasted = 0.0;
+    let mut took = 0.0;
     sweep(first, count, options.mutation, |report| {
         seeds += 1;
         lasted += report.lasted.as_secs_f64();
@@ -263,7 +266,8 @@ fn compare(seed: u64) -> Result<bool, String> {
         let text = String::from_utf8_lossy(&output.stdout);
         Ok::<_, String>(text.lines().map(str::to_owned).collect::<Vec<_>>())
     };
-    let (one, other) = (event_log()?, event_log()?);
+    let one = event_log()?;
+    let other = event_log()?;
     match difference(&one, &other) {
         None if one.is_empty() => Err(format!("seed {seed} left no event log")),
         None => {

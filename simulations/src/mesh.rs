@@ -146,7 +146,8 @@ pub fn run(plan: Plan) -> Outcome {
 /// Runs several plans on all CPUs, and returns the outcomes in the order of the plans.
 #[must_use]
 pub fn run_all(plans: &[Plan]) -> Vec<Outcome> {
-    let (next, outcomes) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let outcomes = Mutex::new(Vec::new());
     let work = || {
         while let Some(plan) = plans.get(next.fetch_add(1, Ordering::Relaxed)) {
             let outcome = run(*plan);

@@ -276,7 +276,8 @@ impl VirtualNetwork {
 
     /// Returns the arrival time of TCP bytes that are sent now.
     pub(crate) fn arrival(&self, from: Host, to: Host, bytes: usize) -> Instant {
-        let (condition, now) = (self.condition(from, to), Instant::now());
+        let condition = self.condition(from, to);
+        let now = Instant::now();
         let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(condition.bytes_per_second) else {
             return now + condition.delay;
         };
@@ -294,7 +295,9 @@ impl VirtualNetwork {
 
     fn deliver(&self) {
         let now = Instant::now();
-        let (mut wakers, mut arrived, mut done) = (Vec::new(), Vec::new(), Vec::new());
+        let mut wakers = Vec::new();
+        let mut arrived = Vec::new();
+        let mut done = Vec::new();
         let mut inner = self.lock();
         while let Some(entry) = inner.in_flight.first_entry() {
             if entry.key().0 > now {

@@ -29,8 +29,10 @@ impl SimServerProbes {
     /// Waits for one round trip to a host. Never completes if the path is cut in either direction.
     async fn travel(&self, to: IpAddr) {
         let Some(to) = Host::of(to) else { return };
-        let (own, fabric) = (self.0.host, &self.0.fabric);
-        let (there, back) = (fabric.condition(own, to), fabric.condition(to, own));
+        let own = self.0.host;
+        let fabric = &self.0.fabric;
+        let there = fabric.condition(own, to);
+        let back = fabric.condition(to, own);
         if own != to && (there.cut || back.cut) {
             pending::<()>().await;
         }

@@ -58,7 +58,8 @@ pub fn read(text: &str) -> Option<RecordingFile> {
 pub fn play(file: &RecordingFile) -> Result<ReplayReport, String> {
     const V0: u32 = v0::file::VERSION;
     if file.recording > RecordingFile::VERSION {
-        let (found, highest) = (file.recording, RecordingFile::VERSION);
+        let found = file.recording;
+        let highest = RecordingFile::VERSION;
         return Err(format!("the recording has version {found}, this program reads up to {highest}"));
     }
     let bytes = &file.to_bytes().ok_or("the recording's bytes are no hexadecimal digits")?;
@@ -111,14 +112,18 @@ fn turns<B: Behavior>(decoded: Result<Recording<B>, WireError>) -> Result<Replay
     let mut played = ReplayReport { lines: Vec::new(), turns: 0, difference: None };
     let compare = |recorded: &RecordedTurn<B>, _: &B, effects: &[B::Effect]| {
         played.turns += 1;
-        let (at_ms, kind) = (recorded.turn.now.0 / 1_000_000, recorded.event.kind());
-        let (number, sender, event) = (recorded.number, &recorded.sender, &recorded.event);
+        let at_ms = recorded.turn.now.0 / 1_000_000;
+        let kind = recorded.event.kind();
+        let number = recorded.number;
+        let sender = &recorded.sender;
+        let event = &recorded.event;
         played.lines.push(format!("{at_ms:>12} ms  #{number} {kind} from {sender}: {event:?}"));
         played.lines.extend(effects.iter().map(|effect| format!("{:>15}  -> {effect:?}", "")));
         if recorded.failure.is_some() {
             played.difference = Some(format!("event {number} failed then and does not fail now"));
         } else if effects != recorded.effects {
-            let (then, now) = (&recorded.effects, effects);
+            let then = &recorded.effects;
+            let now = effects;
             played.difference = Some(format!("event {number} had other effects\n  then {then:?}\n  now  {now:?}"));
         }
         played.difference.is_none()

@@ -468,7 +468,8 @@ impl SimReplicaRunner {
         truth.started += 1;
         let other = truth.running.iter().find(|((_, name), _)| has_lease && name == workload);
         if let Some(((host, _), other)) = other {
-            let (before, epoch) = (other.0.epoch, replica.0.epoch);
+            let before = other.0.epoch;
+            let epoch = replica.0.epoch;
             let double = format!("{workload} runs on {host:?} ({before:?}) and {:?} ({epoch:?})", self.host);
             truth.doubles.push(double);
         }

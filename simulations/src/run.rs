@@ -177,7 +177,8 @@ impl Simulation {
         let world = World::new(scenario.seed, condition, Some(raft.clone()));
         world.fabric.draw_mtus(scenario.seed);
         let datagrams = Arc::new(AtomicU64::new(0));
-        let (to, count) = (log.clone(), Arc::clone(&datagrams));
+        let to = log.clone();
+        let count = Arc::clone(&datagrams);
         world.fabric.observe(Box::new(move |at, from, target, bytes, lost| {
             count.fetch_add(1, Ordering::Relaxed);
             to.datagram(at, from, target, bytes, lost);

@@ -103,13 +103,16 @@ fn work_since(fleet: &Fleet, before: [u64; 3]) -> [u64; 3] {
 
 /// Measures the idle fleet for one lease renewal interval.
 async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), String> {
-    let (size, work, seconds) = (fleet.size, snapshot_work(fleet), POLICY_LEASE_RENEW_INTERVAL.as_secs());
+    let size = fleet.size;
+    let work = snapshot_work(fleet);
+    let seconds = POLICY_LEASE_RENEW_INTERVAL.as_secs();
     meter.take();
     for _ in 0..6 {
         sleep(POLICY_LEASE_RENEW_INTERVAL / 6).await;
         tracing::debug!(lengths = ?meter.take_lengths(), "datagrams at rest");
     }
-    let (traffic, [drafted, built, signatures]) = (meter.take(), work_since(fleet, work));
+    let traffic = meter.take();
+    let [drafted, built, signatures] = work_since(fleet, work);
     let of = |index: usize| traffic.get(&fleet.world.hosts[index].host).copied().unwrap_or_default();
     let nodes = || size.plain_nodes().map(of);
     let mean = |sum: u64| sum / size.plain_nodes().len() as u64;
@@ -125,13 +128,16 @@ async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), S
     let relay = (CONTROLS..size.relays).map(|relay| of(relay).sent.bytes).max().unwrap_or_default();
     column.add("the busiest relay sends, B/s", relay / seconds, Goal::Linear);
     let leader = fleet.world.leader().ok_or("nobody leads")?;
-    let (sent, received) = (of(leader).sent, of(leader).received);
+    let sent = of(leader).sent;
+    let received = of(leader).received;
     column.add("the leader sends and receives, B/s", (sent.bytes + received.bytes) / seconds, Goal::Linear);
     column.add("  packets a second", (sent.packets + received.packets) / seconds, Goal::Linear);
     column.add("snapshots drafted or built in a minute", drafted + built, Goal::AtMost(0));
     column.add("signatures in a minute", signatures, Goal::AtMost(size.nodes as u64));
 
-    let (node, seen, began) = (fleet.node(leader), ProblemAges::default(), cpu_time());
+    let node = fleet.node(leader);
+    let seen = ProblemAges::default();
+    let began = cpu_time();
     let found = status(node.components(), leader_facts(node.control(), &seen), &[], &seen);
     let took = cpu_time().saturating_sub(began);
     let reports = leader_facts(node.control(), &seen).ok_or("the leader knows no reports")?.reports;
@@ -159,8 +165,9 @@ async fn add_link(fleet: &Fleet, column: &mut Column) -> Result<(), String> {
             node.control().connections().values().map(|connection| connection.quinn().stats().udp_rx.bytes).sum();
         (node.context().snapshot().map(|snapshot| snapshot.header.version), received)
     };
-    let (before, work, began): (Vec<_>, _, _) =
-        ((0..size.nodes).map(sample).collect(), snapshot_work(fleet), Instant::now());
+    let before: Vec<_> = (0..size.nodes).map(sample).collect();
+    let work = snapshot_work(fleet);
+    let began = Instant::now();
     let link = size.links - 1;
     fleet.world.propose(fleet.link(link)?).await.map_err(|refusal| refusal.to_string())?;
     fleet.connect(link).await?;
@@ -175,7 +182,8 @@ async fn add_link(fleet: &Fleet, column: &mut Column) -> Result<(), String> {
     let of_ends = received(consumer).max(received(target));
     column.add("bytes from control nodes to an end", of_ends, Goal::AtMost(4_000));
     column.add("  to a relay", (0..size.relays).map(received).max().unwrap_or_default(), Goal::AtMost(2_500));
-    let ([drafted, built, signatures], concerned) = (work_since(fleet, work), size.relays as u64 + 2);
+    let [drafted, built, signatures] = work_since(fleet, work);
+    let concerned = size.relays as u64 + 2;
     column.add("snapshots drafted", drafted, Goal::AtMost(2 * concerned));
     column.add("snapshots built", built, Goal::AtMost(concerned));
     column.add("signatures", signatures, Goal::AtMost(concerned + 2));
@@ -190,11 +198,14 @@ fn handshakes(fleet: &Fleet, relay: usize) -> u64 {
 
 /// Silently kills a relay's host, and sends a message on every flow at the same instant.
 async fn lose_relay(fleet: &mut Fleet, column: &mut Column) -> Result<(), String> {
-    let (size, relay, died) = (fleet.size, CONTROLS, Instant::now());
+    let size = fleet.size;
+    let relay = CONTROLS;
+    let died = Instant::now();
     let at_others = |fleet: &Fleet| -> u64 {
         (0..size.relays).filter(|other| *other != relay).map(|other| handshakes(fleet, other)).sum()
     };
-    let (before, id) = (at_others(fleet), fleet.id(relay)?);
+    let before = at_others(fleet);
+    let id = fleet.id(relay)?;
     fleet.world.crash(relay);
     let mut waits = fleet.echo_all().await?;
     waits.sort_unstable();
@@ -204,7 +215,8 @@ async fn lose_relay(fleet: &mut Fleet, column: &mut Column) -> Result<(), String
     sleep_until(died + DEAD_FOR).await;
     fleet.world.start(relay).await?;
     // `until` polls ten times per second.
-    let (mut counts, mut peak) = (VecDeque::from([0; 10]), 0);
+    let mut counts = VecDeque::from([0; 10]);
+    let mut peak = 0;
     let is_back = || {
         let count = handshakes(fleet, relay);
         peak = peak.max(count - counts.pop_front().unwrap_or_default());
@@ -224,14 +236,16 @@ async fn lose_relay(fleet: &mut Fleet, column: &mut Column) -> Result<(), String
 /// Kills and removes a relay. Any node that still dials it would do so within a session's longest retry interval.
 async fn remove_relay(fleet: &mut Fleet, meter: &Meter, column: &mut Column) -> Result<(), String> {
     let relay = CONTROLS + 1;
-    let (node, host) = (fleet.id(relay)?, fleet.world.hosts[relay].host);
+    let node = fleet.id(relay)?;
+    let host = fleet.world.hosts[relay].host;
     fleet.world.crash(relay);
     fleet.world.propose(Action::NodeRemove { node }).await.map_err(|refusal| refusal.to_string())?;
     sleep(CLOSING).await;
     let listener = fleet.world.fabric.boot(host).tcp_listen(SocketAddr::new(host.ip(), PORT));
     let listener = listener.map_err(|error| error.to_string())?;
     meter.take();
-    let (end, mut connections) = (Instant::now() + SESSION_RETRY_MAX, 0);
+    let end = Instant::now() + SESSION_RETRY_MAX;
+    let mut connections = 0;
     while let Ok(Ok(_)) = tokio::time::timeout_at(end, listener.accept()).await {
         connections += 1;
     }

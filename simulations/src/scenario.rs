@@ -106,7 +106,8 @@ fn draw_reload(rng: &mut StdRng) -> Vec<ScheduledFault> {
 /// Two of the three control nodes lose power while the last rollouts may still be in progress, and one more fault
 /// follows. The replicas on their hosts are lost, and there is no leader to replace them.
 fn draw_outage(rng: &mut StdRng) -> Vec<ScheduledFault> {
-    let (at_ms, left) = (rng.random_range(SECONDS * 1_000 - 5_000..SECONDS * 1_000), rng.random_range(0..CONTROLS));
+    let at_ms = rng.random_range(SECONDS * 1_000 - 5_000..SECONDS * 1_000);
+    let left = rng.random_range(0..CONTROLS);
     let for_ms = 2 * OUTAGE.as_millis() as u64;
     let crash = |host| ScheduledFault { at_ms, fault: Fault::Crash { host, for_ms } };
     let other = ScheduledFault { at_ms: at_ms + rng.random_range(0..10_000), fault: Fault::draw(rng) };
@@ -172,7 +173,8 @@ impl Scenario {
             let first = upgrades.random_range(0..HOSTS);
             for host in (first..first + upgrades.random_range(1..=HOSTS)).map(|host| host % HOSTS) {
                 // Upgrade in the first half, so that the level can rise while other faults are active.
-                let (at_ms, for_ms) = (upgrades.random_range(1_000..SECONDS * 500), upgrades.random_range(50..2_000));
+                let at_ms = upgrades.random_range(1_000..SECONDS * 500);
+                let for_ms = upgrades.random_range(50..2_000);
                 faults.push(ScheduledFault { at_ms, fault: Fault::Upgrade { host, for_ms } });
             }
         }

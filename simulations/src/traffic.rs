@@ -131,7 +131,8 @@ impl Traffic {
         }
         if is_first && self.shared.slots > 0 && self.shared.seed % LATE_READERS_EVERY == LATE_READERS_EVERY - 1 {
             for (number, route) in ROUTES.into_iter().enumerate().filter(|(_, route)| route.consumer == index) {
-                let (shared, network) = (Arc::clone(&self.shared), network.clone());
+                let shared = Arc::clone(&self.shared);
+                let network = network.clone();
                 let slot = shared.slots + number;
                 tasks.push(tokio::spawn(async move { run_flow(&shared, &network, slot, route).await }).abort_handle());
             }

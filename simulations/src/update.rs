@@ -155,7 +155,8 @@ impl ReleaseStore for SimReleases {
     }
 
     fn prepare(&self, archive: Archive) -> ReleaseFuture<()> {
-        let (releases, verified) = (self.clone(), self.verify(archive.clone()));
+        let releases = self.clone();
+        let verified = self.verify(archive.clone());
         Box::pin(async move {
             verified.await?;
             lock(&releases.0).prepared.insert(archive.id, archive.description.version);

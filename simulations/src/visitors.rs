@@ -84,8 +84,8 @@ fn host_name(workload: Kind) -> String {
 impl Clients {
     pub(crate) fn new(seed: u64, workloads: BTreeSet<Kind>, log: EventLog) -> Self {
         // Use a separate random stream, so that a seed's faults do not change.
-        let (mut rng, mut hosts) =
-            (StdRng::seed_from_u64(seed ^ 0x7669_7369_746F_7273), (0..HOSTS).collect::<Vec<_>>());
+        let mut rng = StdRng::seed_from_u64(seed ^ 0x7669_7369_746F_7273);
+        let mut hosts = (0..HOSTS).collect::<Vec<_>>();
         hosts.shuffle(&mut rng);
         hosts.truncate(if workloads.is_empty() { 0 } else { INGRESSES });
         Self { hosts, shared: Arc::new(Shared { workloads, log, rng: Mutex::new(rng), served: Mutex::default() }) }
@@ -104,7 +104,8 @@ impl Clients {
             let lacking =
                 host.node.as_ref().filter(|node| node.registry().find::<Listeners, ()>("node/ingress").is_none());
             let Some(node) = lacking else { continue };
-            let (routing, shared) = (&node.components().workload.routing, Arc::clone(&self.shared));
+            let routing = &node.components().workload.routing;
+            let shared = Arc::clone(&self.shared);
             let ingress = SimIngress { index, node: Arc::clone(node.context()), routing: Arc::clone(routing), shared };
             let port = Port { address: SocketAddr::new(host.host.ip(), 80), has_tls: false };
             routing.start_ingress(Listeners::new(&[port], None), Arc::new(ingress))?;
@@ -137,7 +138,8 @@ impl IngressHost for SimIngress {
         }
         let this = self.clone();
         Ok(Box::pin(async move {
-            let (forwarder, mut clients) = (Arc::new(Forwarder::new(&this.routing, true, false)), JoinSet::new());
+            let forwarder = Arc::new(Forwarder::new(&this.routing, true, false));
+            let mut clients = JoinSet::new();
             for workload in &this.shared.workloads {
                 clients.spawn(this.clone().send_requests(*workload, Arc::clone(&forwarder)));
             }
@@ -180,7 +182,8 @@ impl SimIngress {
                 Request { route: &route, method, is_http2: false, session: None, is_long_poll: false, has_page: false };
             let send = |connection, visit| self.send(connection, visit, &forwarder);
             let ended = forwarder.pass(&request, &mut visit, |_, _| (), send).await;
-            let (index, number) = (self.index, visit.number);
+            let index = self.index;
+            let number = visit.number;
             self.shared.log.note(format_args!("{method} {number} for {workload:?} at host {index}: {ended:?}"));
             if matches!(ended.answer, Ok(200)) {
                 lock(&self.shared.served).insert((index, workload), Instant::now());
@@ -216,7 +219,8 @@ impl SimIngress {
     ) -> Result<(u16, u16), Unanswered<SimRequest, Infallible>> {
         let (Connection::Stream(mut stream) | Connection::Http2(mut stream)) = connection;
         visit.admitted = (stream.node == self.node.me).then(|| self.node.now());
-        let (request, mut answer) = (visit.request(), Vec::new());
+        let request = visit.request();
+        let mut answer = Vec::new();
         let exchange = async {
             let written = stream.write(request.as_bytes()).await;
             let written = written.map_err(|error| Unanswered::Unsent(Box::new(visit), error.to_string()))?;

@@ -200,7 +200,8 @@ impl World {
         settings.retention = Retention { snapshot_entries: 50, keep_entries: 10 };
         settings.level_raise_wait = release::RAISE_WAIT;
         self.fabric.name(plan.name, host);
-        let (applications, clock) = (self.fabric.boot(host), SimClock::new(self.began, skew));
+        let applications = self.fabric.boot(host);
+        let clock = SimClock::new(self.began, skew);
         self.data.add(host, clock.clone());
         self.hosts.push(SimHost {
             host,

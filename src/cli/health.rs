@@ -289,7 +289,8 @@ mod tests {
 
     #[test]
     fn overview_shows_failing_servers_and_cause() {
-        let (missed, reached) = (Some(Opinion::Missed), Some(Opinion::Reached));
+        let missed = Some(Opinion::Missed);
+        let reached = Some(Opinion::Reached);
         let page = page(vec![
             server("b", ServerState::Unreachable, &[missed, missed, reached, None]),
             server("a", ServerState::Ok, &[reached; 3]),
@@ -343,7 +344,8 @@ To see each node's probe results: postroad health explain b";
     #[test]
     fn explanation_lists_every_prober_including_unresponsive_ones() {
         let mut bad = server("b", ServerState::Unreachable, &[None, Some(Opinion::Reached), Some(Opinion::Missed)]);
-        (bad.node, bad.no_data) = (Some("b".to_owned()), true);
+        bad.node = Some("b".to_owned());
+        bad.no_data = true;
         let figures = HostFigures { load_percent: 340, memory_free_bytes: 100, memory_bytes: 900 };
         bad.host = Some(HostReport { figures, age_ms: 240_000, stale: true });
         let prober = bad.probers.get_mut("n2").unwrap();

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn every_command_is_in_one_group() {
-        let (root, listed) = (Cli::command(), || GROUPS.iter().flat_map(|(_, names)| *names));
+        let root = Cli::command();
+        let listed = || GROUPS.iter().flat_map(|(_, names)| *names);
         for name in visible(&root).map(clap::Command::get_name) {
             assert_eq!(listed().filter(|listed| **listed == name).count(), 1, "add {name} to one of GROUPS");
         }

@@ -152,7 +152,8 @@ mod tests {
             "registered_at": [], "flows": 142, "sent_bytes": 0, "received_bytes": 0, "flows_by_circuit": {},
             "flows_by_relay": { "": 90, "fra": 2, "par": 50 },
         }]);
-        let (links, circuits) = (from_value::<Vec<Link>>(links).unwrap(), [circuit(true, &[])]);
+        let links = from_value::<Vec<Link>>(links).unwrap();
+        let circuits = [circuit(true, &[])];
         assert_eq!((in_use(&links, &circuits), flows_of(&links, "par"), flows_of(&links, "ams")), (Some("par"), 50, 0));
         assert_eq!(in_use(&[], &circuits), Some("fra"));
         assert_eq!(in_use(&[], &[]), None);

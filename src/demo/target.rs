@@ -147,7 +147,8 @@ mod tests {
                 let (mut outer_read, mut outer_write) = outer.into_split();
                 let back = tokio::spawn(async move { tokio::io::copy(&mut outer_read, &mut inner_write).await });
                 tokio::spawn(async move {
-                    let (mut seen, mut piece) = (0, [0; 64]);
+                    let mut seen = 0;
+                    let mut piece = [0; 64];
                     while let Ok(length @ 1..) = inner_read.read(&mut piece).await {
                         if (seen..seen + length).contains(&at) {
                             if reset {

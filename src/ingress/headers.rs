@@ -275,7 +275,8 @@ mod tests {
     }
 
     fn passed(peer: &str, headers: &[(&str, &str)]) -> (Origin, HeaderMap) {
-        let (mut head, client) = (head(headers), client(peer));
+        let mut head = head(headers);
+        let client = client(peer);
         let origin = Origin::from_request(&client, &head.headers, Host::from_request(&head).unwrap());
         rewrite_request(&mut head, &client, &origin);
         (origin, head.headers)

@@ -167,7 +167,8 @@ mod tests {
 
     /// What the client and the replica get if streams are closed between these two parts of the replica's bytes.
     async fn closed_between(before: &[u8], after: &[u8]) -> (Vec<u8>, Vec<u8>) {
-        let ((mut client, near), (mut replica, far)) = (duplex(1 << 20), duplex(1 << 20));
+        let (mut client, near) = duplex(1 << 20);
+        let (mut replica, far) = duplex(1 << 20);
         let cohort = watch::Sender::new(Stage::Serving);
         let member = Member::new(&cohort);
         tokio::spawn(async move { relay(near, far, true, &member).await });
@@ -177,7 +178,8 @@ mod tests {
         sleep(Duration::from_millis(1)).await;
         replica.write_all(after).await.unwrap();
         client.write_all(b"the client's Close").await.unwrap();
-        let (mut at_client, mut at_replica) = (Vec::new(), Vec::new());
+        let mut at_client = Vec::new();
+        let mut at_replica = Vec::new();
         client.read_to_end(&mut at_client).await.unwrap();
         replica.read_to_end(&mut at_replica).await.unwrap();
         (at_client, at_replica)
@@ -200,7 +202,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn client_writing_to_closed_replica_still_gets_its_last_frames() {
-        let ((mut client, near), (mut replica, far)) = (duplex(64), duplex(1 << 20));
+        let (mut client, near) = duplex(64);
+        let (mut replica, far) = duplex(1 << 20);
         let cohort = watch::Sender::new(Stage::Serving);
         let member = Member::new(&cohort);
         tokio::spawn(async move { relay(near, far, true, &member).await });

@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn parses_host_memory_cpus_and_load() {
-        let (meminfo, stat) = ("MemTotal: 100 kB\nMemAvailable: 30 kB\n", "cpu  1\ncpu0 1\ncpu1 1\nintr 7\n");
+        let meminfo = "MemTotal: 100 kB\nMemAvailable: 30 kB\n";
+        let stat = "cpu  1\ncpu0 1\ncpu1 1\nintr 7\n";
         let load = "9.00 0.50 0.10 1/80 7\n";
         let [total, taken] =
             [(100 << 10, 200), (70 << 10, 50)].map(|(memory_bytes, cpu_percent)| Amount { memory_bytes, cpu_percent });

@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn rejects_delta_after_a_lost_report_until_a_full_report_arrives() {
-        let (previous, mut encoder) = (PreviousReports::default(), DeltaEncoder::fine());
+        let previous = PreviousReports::default();
+        let mut encoder = DeltaEncoder::fine();
         let relays = (0..30).map(|relay| (NodeId(relay), Ok(relay * 977))).collect();
         let report = FleetReport { relays, ..FleetReport::default() };
         let bytes = codec::encode(&report);

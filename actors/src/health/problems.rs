@@ -220,7 +220,8 @@ mod tests {
             (Unavailable, Connect, "connection refused", "Start its service"),
         ] {
             let verdict = VerdictRecord { verdict, accusers: vec![None], since: WallTime(0), evidence: String::new() };
-            let (spec, verdict) = (ServerSpec::default(), Some(verdict));
+            let spec = ServerSpec::default();
+            let verdict = Some(verdict);
             let record =
                 ServerRecord { spec, made: WallTime(0), changed: Version(1), verdict, mark: None, hidden: Vec::new() };
             let error = ProbeError { step, detail: detail.to_owned() };
@@ -234,7 +235,8 @@ mod tests {
         let evidence = "2 of 2 independent probers do not reach it".to_owned();
         let verdict =
             VerdictRecord { verdict: Verdict::Unreachable, accusers: vec![None], since: WallTime(0), evidence };
-        let (spec, verdict) = (ServerSpec::default(), Some(verdict));
+        let spec = ServerSpec::default();
+        let verdict = Some(verdict);
         let record =
             ServerRecord { spec, made: WallTime(0), changed: Version(1), verdict, mark: None, hidden: Vec::new() };
         let message = |errors: &[&str]| {

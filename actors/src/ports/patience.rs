@@ -145,7 +145,8 @@ mod tests {
     async fn timeout_is_extended_by_the_grace_period_at_its_deadline() {
         // The ping delay before and during the wait, and the expected duration of the wait.
         for (before, meanwhile, lasts) in [(0, 0, 1_000), (100, 100, 2_600), (0, 100, 2_600), (100, 0, 1_000)] {
-            let (patience, start) = (new_patience(), Instant::now());
+            let patience = new_patience();
+            let start = Instant::now();
             note_pings(&patience, ms(before));
             let timeout = tokio::spawn(patience.timeout(ms(1_000)));
             sleep(ms(500)).await;

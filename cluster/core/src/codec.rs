@@ -330,7 +330,8 @@ mod tests {
     #[test]
     fn fields_that_were_added_at_the_end_may_be_missing() {
         for number in [0, 7] {
-            let (old, new) = (Answer(number), LongerAnswer(number, vec![], None));
+            let old = Answer(number);
+            let new = LongerAnswer(number, vec![], None);
             assert_eq!(decode::<LongerAnswer>(&encode(&old)), Ok(new.clone()));
             assert_eq!(decode::<Answer>(&encode(&new)), Ok(old));
         }
@@ -361,7 +362,8 @@ mod tests {
 
     #[test]
     fn part_is_omitted_when_empty_and_can_be_extended_independently() {
-        let (old, new) = (Answer(7), AnswerWithPart(7, Part::default()));
+        let old = Answer(7);
+        let new = AnswerWithPart(7, Part::default());
         assert_eq!(decode::<AnswerWithPart>(&encode(&old)), Ok(new.clone()));
         assert_eq!(decode::<Answer>(&encode(&new)), Ok(old));
         for part in [Part(vec![3], None), Part(vec![], Some(0))] {

@@ -20,7 +20,8 @@ mod tests {
 
     #[test]
     fn delays_double_within_bounds() {
-        let (min, max) = (Duration::from_millis(200), Duration::from_secs(15));
+        let min = Duration::from_millis(200);
+        let max = Duration::from_secs(15);
         for random in 0..200 {
             let turn = Turn { random, ..Turn::default() };
             for failures in 0..40_u32 {

@@ -254,7 +254,8 @@ mod tests {
             let (woken, order) = mpsc::channel();
             let tasks: Vec<_> = (0..20)
                 .map(|number| {
-                    let (mut subscription, woken) = (sender.subscription(), woken.clone());
+                    let mut subscription = sender.subscription();
+                    let woken = woken.clone();
                     tokio::spawn(async move {
                         assert!(subscription.changed().await);
                         woken.send(number).unwrap();

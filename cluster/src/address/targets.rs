@@ -102,7 +102,8 @@ mod tests {
             assert!(AllowedTargets::default().allows(target));
             assert!(!"None".parse::<AllowedTargets>().unwrap().allows(target));
         }
-        let (good, bad) = ("127.0.0.1:5432".parse().unwrap(), "192.0.2.1:5432".parse().unwrap());
+        let good = "127.0.0.1:5432".parse().unwrap();
+        let bad = "192.0.2.1:5432".parse().unwrap();
         assert_eq!(allowed.select(vec![bad, good]), Ok(vec![good]));
         assert!(allowed.select(vec![bad]).unwrap_err().contains("192.0.2.1:5432"));
     }

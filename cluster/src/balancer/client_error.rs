@@ -209,7 +209,8 @@ mod tests {
     #[test]
     fn postgres_client_gets_the_error_after_encryption_is_declined() {
         let error = b"E\0\0\0\x40SFATAL\0VFATAL\0C57P03\0Mno node available for RW connections\0\0".to_vec();
-        let (no, end) = (Step::Reply(b"N".to_vec()), Step::End(error));
+        let no = Step::Reply(b"N".to_vec());
+        let end = Step::End(error);
         for size in [1, 7, usize::MAX] {
             assert_eq!(give(&mut postgres(), &startup(), size), std::slice::from_ref(&end));
             let all = [request(GSS_ENCRYPTION), request(SSL), startup()].concat();

@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn wildcard_names_and_many_addresses_need_a_higher_format_level() {
-        let (eight, nine) = ("http://a ".repeat(8), "http://a ".repeat(9));
+        let eight = "http://a ".repeat(8);
+        let nine = "http://a ".repeat(9);
         for (addresses, level) in [
             ("http://* https://a.org/b://*.c", Level::FIRST),
             ("http://a.org https://*.a.org/b", Level(2)),

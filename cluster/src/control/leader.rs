@@ -331,7 +331,9 @@ mod tests {
         };
         let drains = BTreeMap::from([(NodeId(2), drain)]);
         let nodes = vec![NodeId(1), NodeId(3)];
-        let (version, relays, strangers) = (Version(0), BTreeMap::new(), BTreeMap::new());
+        let version = Version(0);
+        let relays = BTreeMap::new();
+        let strangers = BTreeMap::new();
         let agreed = Event::StateChanged { version, nodes, relays, strangers, drains };
         let mut leader = Leader::default();
         let waits = [Effect::DrainTimerAfter { relay: NodeId(2), after_ms: 600_000 }];
@@ -365,7 +367,8 @@ mod tests {
         assert_eq!(at(&mut leader, ends, timer()), propose(unseen));
         let drains = BTreeMap::from([(NodeId(2), Drain { audited: true, ..drain })]);
         let nodes = vec![NodeId(1), NodeId(3)];
-        let (relays, strangers) = (BTreeMap::new(), BTreeMap::new());
+        let relays = BTreeMap::new();
+        let strangers = BTreeMap::new();
         let settled = Event::StateChanged { version, nodes, relays, strangers, drains };
         assert_eq!(at(&mut leader, ends, settled), []);
         assert_eq!(at(&mut leader, ends, timer()), [], "it is recorded");
@@ -409,8 +412,11 @@ mod tests {
     #[test]
     fn moved_relay_becomes_ready_only_from_reports_about_its_new_address() {
         let at = |version, ready| {
-            let (nodes, relays) = (vec![NodeId(1), NodeId(2)], BTreeMap::from([(NodeId(2), ready)]));
-            let (version, strangers, drains) = (Version(version), BTreeMap::new(), BTreeMap::new());
+            let nodes = vec![NodeId(1), NodeId(2)];
+            let relays = BTreeMap::from([(NodeId(2), ready)]);
+            let version = Version(version);
+            let strangers = BTreeMap::new();
+            let drains = BTreeMap::new();
             Event::StateChanged { version, nodes, relays, strangers, drains }
         };
         let by = |version| FleetReport { snapshot: Version(version), ..report(2, Ok(900)) };

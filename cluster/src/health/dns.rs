@@ -203,10 +203,12 @@ mod tests {
 
     #[test]
     fn records_follow_the_routes_and_the_resolver() {
-        let (name, host) = (|text: &str| text.parse::<Name>().unwrap(), || "web.test:443".to_owned());
+        let name = |text: &str| text.parse::<Name>().unwrap();
+        let host = || "web.test:443".to_owned();
         let ips = |ends: &[u8]| ends.iter().map(|end| IpAddr::from([192, 0, 2, *end])).collect::<Vec<_>>();
         let routes = |bad: &[u8]| {
-            let (address, bad_addresses) = (host(), ips(bad));
+            let address = host();
+            let bad_addresses = ips(bad);
             let server = RouteServer {
                 name: name("one"),
                 address,
@@ -222,10 +224,12 @@ mod tests {
             servers: [(name("one"), Records { addresses: ips(ends), port: 443, marked: false, unreached: false })]
                 .into(),
         };
-        let (resolve, later) = (|| Effect::Resolve { host: host() }, || Effect::RefreshAfter { after_ms: 30_000 });
+        let resolve = || Effect::Resolve { host: host() };
+        let later = || Effect::RefreshAfter { after_ms: 30_000 };
         let found = |ends: &[u8]| Event::Resolved { host: host(), found: Ok(ips(ends)) };
         let failed = Event::Resolved { host: host(), found: Err("down".into()) };
-        let (own, started) = (|| Effect::FindOwnAddresses, || Event::Started { routes: routes(&[]) });
+        let own = || Effect::FindOwnAddresses;
+        let started = || Event::Started { routes: routes(&[]) };
         let nothing = Effect::Publish { routes: BTreeMap::new(), servers: BTreeMap::new() };
         let mut responder = Responder::default();
         for (what, event, expected) in [

@@ -126,7 +126,8 @@ mod tests {
         let mut load = BTreeMap::new();
         for server in 0..200 {
             let server = format!("server-{server}");
-            let (before, after) = (probers(200, 4, &server), probers(201, 4, &server));
+            let before = probers(200, 4, &server);
+            let after = probers(201, 4, &server);
             let gone = before.iter().filter(|node| !after.contains(node)).count();
             assert!(gone <= 1, "{gone} probers of {server} have changed");
             changed += gone;

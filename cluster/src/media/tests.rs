@@ -114,7 +114,8 @@ impl Cluster {
 
     fn apply(&mut self, action: MediaAction) -> Result<Applied, Refusal> {
         self.state.version.0 += 1;
-        let (before, entry) = (self.records.clone(), Entry { version: self.state.version, at: WallTime(0) });
+        let before = self.records.clone();
+        let entry = Entry { version: self.state.version, at: WallTime(0) };
         let applied = Media::apply(&mut self.records, entry, action, &self.state);
         if matches!(applied, Err(_) | Ok(Applied::Unchanged)) {
             assert_eq!(self.records, before);

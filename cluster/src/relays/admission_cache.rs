@@ -236,7 +236,9 @@ mod tests {
     #[test]
     fn few_prefetched_tunnels_go_unused() {
         for pause_ms in [1, 3, 10, 30, 100, 200, 400, 600, 900] {
-            let (mut cache, mut ordered, mut used) = (AdmissionCache::default(), 0, 0);
+            let mut cache = AdmissionCache::default();
+            let mut ordered = 0;
+            let mut used = 0;
             for flow in 0..2_000 {
                 let now = at(flow * pause_ms);
                 let taken = cache.take(now, VIA);

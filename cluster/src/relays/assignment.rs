@@ -429,7 +429,8 @@ mod tests {
 
     #[test]
     fn flapping_relay_does_not_change_the_assignment() {
-        let (one, both) = (paths(&[(1, 10)]), paths(&[(1, 10), (2, 11)]));
+        let one = paths(&[(1, 10)]);
+        let both = paths(&[(1, 10), (2, 11)]);
         let mut assignment = RelayAssignment::default();
         let mut check = |paths: &BTreeMap<NodeId, PairRelay>| {
             assignment.update(paths, 2);

@@ -157,7 +157,8 @@ mod tests {
     }
 
     fn relays(address: &str, draining: bool) -> BTreeMap<NodeId, RelayView> {
-        let (address, domain) = (address.to_owned(), FailureDomain::default());
+        let address = address.to_owned();
+        let domain = FailureDomain::default();
         let view = RelayView {
             name: name("fra"),
             address,
@@ -193,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_starts_changes_and_stops_sessions_and_links() {
-        let (relays_1, links_1) = (relays("fra:9443", false), links(1));
+        let relays_1 = relays("fra:9443", false);
+        let links_1 = links(1);
         let first = Wanted { relays: &relays_1, links: &links_1 };
         let begun = changes(ME, None, first);
         assert!(begun.contains(&Change::SessionStart { relay: NodeId(2), address: "fra:9443".into() }));
@@ -202,7 +204,8 @@ mod tests {
         assert!(begun.iter().any(|change| matches!(change, Change::Endpoints { wanted } if wanted.len() == 1)));
         assert_eq!(changes(ME, Some(first), first), [], "equal content changes nothing");
 
-        let (relays_2, links_2) = (relays("fra:1", false), links(2));
+        let relays_2 = relays("fra:1", false);
+        let links_2 = links(2);
         let second = Wanted { relays: &relays_2, links: &links_2 };
         let changed = changes(ME, Some(first), second);
         assert!(changed.contains(&Change::SessionTarget { relay: NodeId(2), address: "fra:1".into() }));
@@ -222,7 +225,8 @@ mod tests {
 
     #[test]
     fn a_relay_that_joins_a_large_pool_is_dialled_and_slows_the_pings() {
-        let (view, none) = (relays("fra:9443", false).remove(&NodeId(2)).unwrap(), BTreeMap::new());
+        let view = relays("fra:9443", false).remove(&NodeId(2)).unwrap();
+        let none = BTreeMap::new();
         let before: BTreeMap<_, _> = (1..=30).map(|relay| (NodeId(relay), view.clone())).collect();
         let mut after = before.clone();
         after.insert(NodeId(31), RelayView { ready: false, ..view });
@@ -233,7 +237,9 @@ mod tests {
 
     #[test]
     fn a_drain_is_reported_when_it_begins_and_when_it_ends() {
-        let (calm, drained, none) = (relays("fra:9443", false), relays("fra:9443", true), BTreeMap::new());
+        let calm = relays("fra:9443", false);
+        let drained = relays("fra:9443", true);
+        let none = BTreeMap::new();
         let of = |relays| Wanted { relays, links: &none };
         let reports_drain =
             |before, after| changes(ME, before, of(after)).contains(&Change::Drain { relay: NodeId(2) });

@@ -207,7 +207,8 @@ mod tests {
     #[test]
     fn grant_is_valid_only_for_its_exact_scope_and_lifetime() {
         let name = |text: &str| text.parse::<Name>().unwrap();
-        let (harbour, other) = (name("harbour"), name("other"));
+        let harbour = name("harbour");
+        let other = name("other");
         let hour = WallTime(3_600_000);
         let grant = Grant {
             cluster: harbour.clone(),

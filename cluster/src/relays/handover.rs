@@ -121,9 +121,13 @@ mod tests {
 
     #[test]
     fn largest_record_round_trips_and_truncated_records_are_rejected() {
-        let (link, generation, peer) = (LinkId(u64::MAX), Generation(u64::MAX), NodeId(u64::MAX));
+        let link = LinkId(u64::MAX);
+        let generation = Generation(u64::MAX);
+        let peer = NodeId(u64::MAX);
         let flow = FlowIdentity { link, generation, peer, consumer: true, tunnel: Some(TunnelId(u64::MAX)) };
-        let (age_ms, sent, delivered) = (u64::MAX, u64::MAX, u64::MAX);
+        let age_ms = u64::MAX;
+        let sent = u64::MAX;
+        let delivered = u64::MAX;
         let record =
             FlowRecord { flow, stage: Stage::Delivering, age_ms, sent, delivered, received: delivered, is_shut: true };
         let packed = record.pack(b"rest");

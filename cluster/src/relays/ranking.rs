@@ -165,9 +165,11 @@ mod tests {
     #[test]
     fn spare_relay_is_in_another_failure_domain_even_if_distant() {
         let domain = |power: &str| FailureDomain { power: power.parse().ok(), ..FailureDomain::default() };
-        let (here, there) = (domain("here"), domain("there"));
+        let here = domain("here");
+        let there = domain("there");
         let mut relays = pool(&[1, 1, 1, 1, 1, 1, 80, 30], &here);
-        (relays[6].domain, relays[7].domain) = (&there, &there);
+        relays[6].domain = &there;
+        relays[7].domain = &there;
         let order = rank(PAIR, &relays, 4, &[]);
         assert_eq!((order[3], order[7]), (NodeId(8), NodeId(7)));
     }

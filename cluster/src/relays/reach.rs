@@ -151,7 +151,9 @@ mod tests {
 
     #[test]
     fn unreachable_verdict_is_debounced_cleared_by_vote_and_survives_elections() {
-        let (most, all, few): (&[&str], &[&str], &[&str]) = (&["-", "-", "+"], &["-", "-", "-"], &["-", "+", "+"]);
+        let most: &[&str] = &["-", "-", "+"];
+        let all: &[&str] = &["-", "-", "-"];
+        let few: &[&str] = &["-", "+", "+"];
         let mut verdicts = Verdicts::new(MonotonicTime::ZERO);
         for (what, second, is_unreachable, marks, change) in [
             ("a new leader has no reports", 0, true, &[][..], None),
@@ -176,8 +178,8 @@ mod tests {
                 is_unreachable,
                 awaits_promotion: false,
             };
-            let (now, measured) =
-                (MonotonicTime::ZERO.saturating_add(Duration::from_secs(second)), measurements(marks));
+            let now = MonotonicTime::ZERO.saturating_add(Duration::from_secs(second));
+            let measured = measurements(marks);
             let found =
                 verdicts.changes(now, &[(NodeId(1), view)].into(), &(11..).map(NodeId).zip(&measured).collect());
             assert_eq!(found, Vec::from_iter(change.map(|change| (NodeId(1), change))), "{what}");

@@ -157,7 +157,8 @@ mod tests {
 
     /// Returns whether an ordinary tunnel, a reserved tunnel and a lane are rejected.
     fn refused(resources: Resources, is_alone: bool, age: Duration) -> [bool; 3] {
-        let (shortage, now) = (Shortage::detect(NOW, resources, is_alone), NOW.saturating_add(age));
+        let shortage = Shortage::detect(NOW, resources, is_alone);
+        let now = NOW.saturating_add(age);
         [Demand::Tunnel, Demand::ReservedTunnel, Demand::Lane]
             .map(|demand| shortage.is_some_and(|shortage| shortage.refusal(now, demand).is_some()))
     }
@@ -171,7 +172,9 @@ mod tests {
             ..plenty
         };
         let descriptors = |left, total| Resources { descriptors: Supply { left, total }, ..plenty };
-        let (none, ordinary, all) = ([false; 3], [true, false, true], [true; 3]);
+        let none = [false; 3];
+        let ordinary = [true, false, true];
+        let all = [true; 3];
         for (resources, expected) in [
             (plenty, none),
             (cpu(89), none),

@@ -103,7 +103,9 @@ mod tests {
     /// Returns the failure count after a history of one event per second. `+` is a successful connection, `-` is a
     /// failed one, `.` is a long pause, and `>` retargets the link.
     fn failed(history: &str) -> Option<u64> {
-        let (mut health, mut now, mut generation) = (TargetHealth::default(), MonotonicTime::ZERO, Generation(1));
+        let mut health = TargetHealth::default();
+        let mut now = MonotonicTime::ZERO;
+        let mut generation = Generation(1);
         for step in history.chars() {
             now = now.saturating_add(if step == '.' { TARGET_RECENT } else { Duration::from_secs(1) });
             match step {

@@ -913,7 +913,8 @@ fn the_largest_state_fits_one_message() {
         made: far,
         is_reserved: true,
     };
-    let (roles, holder) = (record.roles.clone(), TokenHolder::Named(long(0)));
+    let roles = record.roles.clone();
+    let holder = TokenHolder::Named(long(0));
     let token = TokenRecord { verifier: VerifierBytes([1; 32]), roles, expires: far, holder, revoked: Some(far) };
     let line = AuditEntry { version: Version(1 << 40), at: far, by: NodeId(9_999), what: "x".repeat(500) };
     let mut state =
@@ -1016,7 +1017,9 @@ fn any_action() -> impl Strategy<Value = Action> {
         1 => (link(), 0_u8..3).prop_map(|(link, host)| Action::LinkRetarget { link, target_address: format!("db-{host}:1") }),
         1 => link().prop_map(|link| Action::LinkRemove { link }),
         2 => (link(), any_link(), any_node(), any::<bool>()).prop_map(|(link, spec, removed, moves)| {
-            let (add, remove, target) = (spec.consumers, [removed].into(), moves.then_some(spec.target));
+            let add = spec.consumers;
+            let remove = [removed].into();
+            let target = moves.then_some(spec.target);
             Action::LinkSet { link, change: LinkChange { add, remove, target, ..LinkChange::default() } }
         }),
         1 => (link(), 0_u8..10).prop_map(|(link, spread)| Action::LinkSpread { link, spread }),
@@ -1054,7 +1057,8 @@ proptest! {
             let command = Command { at: WallTime(START + minutes * 60_000), proposer: by, expected: None, action };
             let before = codec::encode(&fleet.state);
             let version = fleet.state.version;
-            let (time, granted) = (fleet.state.time, fleet.state.grants_issued);
+            let time = fleet.state.time;
+            let granted = fleet.state.grants_issued;
             let outcome = fleet.state.apply(fleet.index, command.clone());
             prop_assert_eq!(twin.apply(fleet.index, command), outcome.clone());
             if outcome.refusal().is_some() || fleet.state.version == version {
@@ -1185,7 +1189,8 @@ fn the_links_of_a_workload_follow_its_consumers() {
         assert_eq!(route.target, NodeId(4));
         (route.generation, route.consumers.len())
     };
-    let (both, alone) = (set(&consumers), set(&consumers[1..]));
+    let both = set(&consumers);
+    let alone = set(&consumers[1..]);
     assert_eq!((both.1, alone.1), (2, 1));
     assert!(alone.0 > both.0, "{alone:?} after {both:?}");
     assert_eq!(set(&consumers), (alone.0, 2));

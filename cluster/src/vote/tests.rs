@@ -116,12 +116,14 @@ fn prober_cannot_cancel_another_vote_by_claiming_its_failure_domain() {
         let mut mesh = Mesh::new(&[0; 5]);
         mesh.set_opinion(&[0, 1, 2], &[4], Opinion::Missed);
         mesh.silence(&[4]);
-        (mesh.probers[3].domain, mesh.probers[3].links_domains) = (Some(domain), links_domains);
+        mesh.probers[3].domain = Some(domain);
+        mesh.probers[3].links_domains = links_domains;
         assert_eq!(mesh.hidden(), [4], "it claims to reach the dead server");
 
         let mut mesh = Mesh::new(&[0; 5]);
         mesh.set_opinion(&[2, 3], &[4], Opinion::Missed);
-        (mesh.probers[3].domain, mesh.probers[3].links_domains) = (Some(domain), links_domains);
+        mesh.probers[3].domain = Some(domain);
+        mesh.probers[3].links_domains = links_domains;
         assert_eq!(mesh.hidden(), [] as [usize; 0], "it accuses a server while another path is broken");
     }
 }
@@ -170,7 +172,8 @@ fn all_servers_of_a_dead_site_are_hidden() {
 fn probers_behind_a_dead_uplink_cannot_hide_other_servers() {
     let mut mesh = Mesh::new(&[0, 0, 1, 1, 2, 2]);
     for at in 0..3 {
-        (mesh.probers[at].domain, mesh.subjects[at].related) = (Some(0), [0].into());
+        mesh.probers[at].domain = Some(0);
+        mesh.subjects[at].related = [0].into();
     }
     mesh.set_opinion(&[0, 1, 2], &[3, 4, 5], Opinion::Missed);
     mesh.set_opinion(&[3, 4, 5], &[0, 1, 2], Opinion::Missed);
@@ -267,7 +270,8 @@ fn block_is_lifted_if_the_checker_is_suspended_but_not_if_it_is_unresponsive() {
     ];
     for (what, change, stays) in cases {
         let mut mesh = Mesh::new(&[0; 6]);
-        (mesh.probers[0].is_checker, mesh.subjects[5].verdict) = (true, Some(Verdict::Blocked));
+        mesh.probers[0].is_checker = true;
+        mesh.subjects[5].verdict = Some(Verdict::Blocked);
         mesh.set_opinion(&[0], &[5], Opinion::Missed);
         change(&mut mesh);
         assert_eq!(mesh.hidden() == [5], stays, "{what}");

@@ -93,7 +93,8 @@ impl DiskFile for MemoryFile {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut bytes = lock(&self.bytes);
-        let (from, end) = (offset as usize, offset as usize + data.len());
+        let from = offset as usize;
+        let end = offset as usize + data.len();
         if bytes.len() < end {
             bytes.resize(end, 0);
         }

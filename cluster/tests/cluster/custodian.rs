@@ -63,14 +63,12 @@ fn at_step(step: ChangeStep) -> DataView {
 /// B has become the owner in term 20.
 fn passed(origin: Origin, more: impl FnOnce(&mut Ownership)) -> DataView {
     view(|ownership| {
-        (
-            ownership.owner,
-            ownership.standby,
-            ownership.term,
-            ownership.since,
-            ownership.origin,
-            ownership.is_recorded,
-        ) = (B, Some(A), 20, 20, origin, false);
+        ownership.owner = B;
+        ownership.standby = Some(A);
+        ownership.term = 20;
+        ownership.since = 20;
+        ownership.origin = origin;
+        ownership.is_recorded = false;
         ownership.outcome = Some(ChangeOutcome { change: change(ChangeStep::Closing), ended: START, failure: None });
         more(ownership);
     })
@@ -159,7 +157,8 @@ impl Host {
     fn wait(&mut self) -> Duration {
         let at = self.timer.take().expect("a timer is set");
         let waited = at.duration_since(self.turn.now);
-        (self.turn.now, self.turn.wall) = (at, self.turn.wall.after(waited));
+        self.turn.now = at;
+        self.turn.wall = self.turn.wall.after(waited);
         self.on(Event::Timer);
         waited
     }
@@ -243,11 +242,17 @@ fn each_transition_reaches_the_expected_state_and_encodes_at_level_3() {
 #[test]
 fn host_reconciles_its_record_with_the_view_or_reports_why_it_cannot() {
     use TroubleKind::{Lost, Occupied, Superseded};
-    let (moved, promoted) = (Origin::Moved(LAST), Origin::Promoted(LAST));
-    let (plain, first) = (view(|_| {}), view(|ownership| ownership.is_recorded = false));
-    let replaced = passed(promoted, |ownership| (ownership.standby, ownership.replaced) = (None, [(A, START)].into()));
+    let moved = Origin::Moved(LAST);
+    let promoted = Origin::Promoted(LAST);
+    let plain = view(|_| {});
+    let first = view(|ownership| ownership.is_recorded = false);
+    let replaced = passed(promoted, |ownership| {
+        ownership.standby = None;
+        ownership.replaced = [(A, START)].into();
+    });
     let discarding = passed(promoted, |ownership| ownership.discarding = [A].into());
-    let (former, later) = (record(10, DataRole::Replaced), record(20, DataRole::Owner { since: 20 }));
+    let former = record(10, DataRole::Replaced);
+    let later = record(20, DataRole::Owner { since: 20 });
     let earlier = Recorded { added: Version(1), ..OWNER };
     let stand_by = |term, sent_for_move| Ok(Some(Job::StandBy { term, sent_for_move }));
     let take_over = Ok(Some(Job::TakeOver { copy: LAST, since: 20 }));
@@ -308,7 +313,8 @@ fn host_reconciles_its_record_with_the_view_or_reports_why_it_cannot() {
 
 #[test]
 fn new_root_is_copied_immediately_and_cancels_a_copy_without_it() {
-    let (mut host, mut more) = (Host::owner(), view(|_| {}));
+    let mut host = Host::owner();
+    let mut more = view(|_| {});
     more.roots.push(DataRoot::Volume("uploads".to_owned()));
     host.see(more.clone());
     assert_eq!(host.job, Some(Job::ConfirmOwner { term: 10 }));
@@ -356,7 +362,13 @@ fn only_a_confirmed_owner_with_all_its_roots_may_start() {
         (at_step(ChangeStep::Fencing), false),
         (view(|ownership| ownership.is_doubted = true), false),
         (view(|ownership| ownership.owner = B), false),
-        (view(|ownership| (ownership.term, ownership.since) = (20, 20)), false),
+        (
+            view(|ownership| {
+                ownership.term = 20;
+                ownership.since = 20;
+            }),
+            false,
+        ),
         (more_roots, false),
     ];
     let standing = Host::owner().custodian.standing;
@@ -381,7 +393,8 @@ fn without_a_view_only_a_non_owner_record_of_this_workload_blocks_a_start() {
 #[test]
 fn unreadable_record_is_reported_unless_ownership_is_uncertain() {
     for is_doubted in [false, true] {
-        let (mut custodian, view) = (Custodian::new(A), view(|ownership| ownership.is_doubted = is_doubted));
+        let mut custodian = Custodian::new(A);
+        let view = view(|ownership| ownership.is_doubted = is_doubted);
         let outcome = Outcome::Failed { kind: TroubleKind::Lost, reason: "why".to_owned() };
         for event in [Event::ViewChanged { view: Some(Box::new(view.clone())) }, Event::JobEnded { outcome }] {
             custodian.on(Turn::default(), event, &mut Vec::new());
@@ -441,7 +454,8 @@ fn after_restart_a_standby_added_since_the_last_copy_gets_a_copy_immediately() {
 
 #[test]
 fn one_copy_a_day_is_thorough() {
-    let (mut host, mut thorough) = (Host::owner(), 0);
+    let mut host = Host::owner();
+    let mut thorough = 0;
     for _ in 0..3 * 288 {
         host.wait();
         thorough += usize::from(matches!(host.job, Some(Job::Send(transfer)) if transfer.is_thorough));
@@ -543,7 +557,10 @@ fn standby_accepts_copies_only_from_the_owner_and_fencing_aborts_a_copy() {
 
 #[test]
 fn discard_runs_once_and_is_reported_while_requested() {
-    let discarding = view(|ownership| (ownership.standby, ownership.discarding) = (None, [B].into()));
+    let discarding = view(|ownership| {
+        ownership.standby = None;
+        ownership.discarding = [B].into();
+    });
     let mut host = Host::new(B, Some(discarding.clone()), Some(STANDBY));
     for _ in 0..2 {
         assert_eq!((host.job, host.report().unwrap().is_discarded), (Some(Job::Discard), false));

@@ -275,7 +275,8 @@ fn server_spec() -> ServerSpec {
 }
 
 fn health(golden: &mut Golden) {
-    let (at, zone) = (WallTime(1_700_000_000_000), Some(name("cn")));
+    let at = WallTime(1_700_000_000_000);
+    let zone = Some(name("cn"));
     let judged = Judged {
         changed: Version(9),
         verdict: Some((Verdict::Unreachable, vec![zone.clone(), None])),
@@ -293,7 +294,8 @@ fn health(golden: &mut Golden) {
     for (text, action) in actions {
         golden.check(&format!("command.health.{text}"), &command(Action::Capability(action.into())));
     }
-    let (verdict, evidence) = (Verdict::Unreachable, "2 of 2".to_owned());
+    let verdict = Verdict::Unreachable;
+    let evidence = "2 of 2".to_owned();
     let record = ServerRecord {
         spec: server_spec(),
         made: at,
@@ -446,7 +448,8 @@ fn workloads(golden: &mut Golden) {
     let running = RunningReport { epoch: Epoch(7 << 32), since: at, gap: Some("no limits".to_owned()) };
     let replica = ReplicaReport { running: Some(running), failure: Some((at, "exit status 1".to_owned())) };
     let vote = VoteReport { revision: 9, holder: Some(NodeId(3)), left: Duration::from_millis(7_500) };
-    let (replicas, votes) = (BTreeMap::from([(name("api"), replica)]), BTreeMap::from([(name("api"), vote)]));
+    let replicas = BTreeMap::from([(name("api"), replica)]);
+    let votes = BTreeMap::from([(name("api"), vote)]);
     golden.check("workload.report", &WorkloadReport { is_host: true, replicas, votes, ..WorkloadReport::default() });
     leases(golden);
 }
@@ -535,7 +538,9 @@ fn several_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
 
 /// Checks an adopted project as it appears in the log, in a snapshot and in a report.
 fn containers(golden: &mut Golden, mut record: WorkloadRecord) {
-    let (node, added, text) = (NodeId(3), record.added, str::to_owned);
+    let node = NodeId(3);
+    let added = record.added;
+    let text = str::to_owned;
     let image = PinnedImage {
         reference: text("web:1"),
         digest: text("sha256:0a"),
@@ -599,15 +604,20 @@ fn containers(golden: &mut Golden, mut record: WorkloadRecord) {
     };
     golden.check_since(Level(2), "workload.report.containers", &report);
     record.adoption = Some(Adoption { original, state: AdoptionState::GivingBack, is_stop_queued: false });
-    (record.standbys, record.moves_to, record.history.held) = (vec![node], Some(node), Some(1));
-    let (workloads, definitions) = ([(name("api"), record)].into(), [(added, definition)].into());
+    record.standbys = vec![node];
+    record.moves_to = Some(node);
+    record.history.held = Some(1);
+    let workloads = [(name("api"), record)].into();
+    let definitions = [(added, definition)].into();
     let records = WorkloadRecords { workloads, definitions, ..WorkloadRecords::default() };
     golden.check_since(Level(2), "workload.records.containers", &records);
 }
 
 /// Checks a workload that was rolled back, derived from a record without history.
 fn rollouts(golden: &mut Golden, mut record: WorkloadRecord) {
-    let (node, at, reason) = (NodeId(3), record.made, "exit status 1".to_owned());
+    let node = NodeId(3);
+    let at = record.made;
+    let reason = "exit status 1".to_owned();
     let output = vec!["panic".to_owned()];
     let failure = Box::new(ReplicaFailure { version: Version(8), at, reason: reason.clone(), output, count: 1 });
     let steps = [
@@ -646,7 +656,8 @@ fn rollouts(golden: &mut Golden, mut record: WorkloadRecord) {
 }
 
 fn secrets(golden: &mut Golden) {
-    let (id, key) = (SecretKeyId(7), SecretKeyBytes([9; 32]));
+    let id = SecretKeyId(7);
+    let key = SecretKeyBytes([9; 32]);
     let sealed = Sealed { key: id, ciphertext: Ciphertext(vec![1, 2]) };
     for (text, action) in [
         ("set", SecretAction::Set { name: name("token"), sealed, is_text: true }),
@@ -685,7 +696,8 @@ fn checked_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
 
 fn leases(golden: &mut Golden) {
     let mark = lease::Mark { start: 5, at: MonotonicTime(1_000_000_007) };
-    let (node, epoch) = (NodeId(3), Epoch(7 << 32));
+    let node = NodeId(3);
+    let epoch = Epoch(7 << 32);
     let ask = Ask {
         revision: 9,
         node,
@@ -735,8 +747,10 @@ fn alerts(golden: &mut Golden) {
         hint: "Start it".to_owned(),
         consequences: Consequences::default(),
     };
-    let (key, version) = (problem.key(), Version(9));
-    let (code, subject) = ("LINK_DOWN".to_owned(), "link sql".to_owned());
+    let key = problem.key();
+    let version = Version(9);
+    let code = "LINK_DOWN".to_owned();
+    let subject = "link sql".to_owned();
     let worst = vec![Consequence { code, subject, severity: Severity::Failing, message: "it is down".to_owned() }];
     let problems = vec![Problem { consequences: Consequences { count: 2, worst }, ..problem.clone() }];
     let begin = command(Action::Capability(AlertAction::Begin { problems }.into()));
@@ -793,12 +807,15 @@ fn media_health() -> BTreeMap<Name, RelayHealth> {
 }
 
 fn media_records(golden: &mut Golden) {
-    let (version, table, reason) = (Version(9), media_table(Mode::Proxy), "a typo".to_owned());
+    let version = Version(9);
+    let table = media_table(Mode::Proxy);
+    let reason = "a typo".to_owned();
     let lost_by = [(name("a"), [name("fra-1")].into())].into();
     let findings = Findings { health: media_health(), lost_by, overflow: [(namespace(), name("b"))].into() };
     let confirmed = BTreeMap::from([(name("fra-1"), REPORT_MADE)]);
     let slowest = Arrival { balancer: name("fra-1"), after_ms: 120 };
-    let (reports, arrived) = (confirmed.clone(), [(version, slowest.clone())].into());
+    let reports = confirmed.clone();
+    let arrived = [(version, slowest.clone())].into();
     let confirmation = Confirmation { based_on: version, findings: findings.clone(), reports, arrived };
     for (text, action) in [
         ("publish", MediaAction::Publish { table: Box::new(media_table(Mode::Redirect)), reason: reason.clone() }),
@@ -820,7 +837,9 @@ fn media_records(golden: &mut Golden) {
 }
 
 fn media_report(golden: &mut Golden) {
-    let (namespace, relay, reason) = (namespace(), name("a"), "by its pin".to_owned());
+    let namespace = namespace();
+    let relay = name("a");
+    let reason = "by its pin".to_owned();
     let load = NamespaceLoad { namespace, relay, reason, viewers: 2, subscriptions: 4, publishers: 1, bytes: 300 };
     let report = media::view::BalancerReport {
         made: REPORT_MADE,
@@ -1099,8 +1118,13 @@ fn joining(golden: &mut Golden) {
 }
 
 fn sessions_and_flows(golden: &mut Golden) {
-    let (link, generation, grant, peer) = (LinkId(1), Generation(2), signed_grant(), NodeId(300));
-    let (circuit, tunnel, session) = (CircuitId(5), TunnelId(u64::MAX), Generation((3 << 32) + 1));
+    let link = LinkId(1);
+    let generation = Generation(2);
+    let grant = signed_grant();
+    let peer = NodeId(300);
+    let circuit = CircuitId(5);
+    let tunnel = TunnelId(u64::MAX);
+    let session = Generation((3 << 32) + 1);
     let requests = [
         ("hello", NodeRequest::Hello { session }),
         ("ping", NodeRequest::Ping { sequence: 251 }),
@@ -1127,7 +1151,8 @@ fn sessions_and_flows(golden: &mut Golden) {
     for (text, request) in requests {
         golden.check(&format!("session.node.request.{text}"), &request);
     }
-    let (token_out, token_in) = (ChannelToken(u64::MAX), ChannelToken(1));
+    let token_out = ChannelToken(u64::MAX);
+    let token_in = ChannelToken(1);
     let responses = [
         ("welcome", NodeResponse::Welcome { policy: Version(9) }),
         ("done", NodeResponse::Done),
@@ -1226,7 +1251,8 @@ fn level_2(golden: &mut Golden) {
     golden.check_since(level, "snapshot.content.level", &NodeSnapshot { level, ..NodeSnapshot::new(node_view()) });
     let report = FleetReport { unreadable: vec!["media".to_owned()], ..FleetReport::default() };
     golden.check_since(level, "report.unreadable", &report);
-    let (release, report) = (Release { version: "0.2.0".to_owned(), level }, FleetReport::default());
+    let release = Release { version: "0.2.0".to_owned(), level };
+    let report = FleetReport::default();
     let announced = [(NodeId(3), Announced { release: release.clone(), age_ms: 300 })].into();
     golden.check("control.request.releases", &ControlRequest::Releases);
     golden.check("control.response.releases", &ControlResponse::Releases(announced));
@@ -1237,8 +1263,11 @@ fn level_2(golden: &mut Golden) {
 }
 
 fn updates(golden: &mut Golden) {
-    let (level, digest, mut encoder) = (Level(2), ContentDigest([7; 32]), DeltaEncoder::fine());
-    let (new, kept) = (encoder.encode(&[1, 2]), encoder.encode(&[1, 2]));
+    let level = Level(2);
+    let digest = ContentDigest([7; 32]);
+    let mut encoder = DeltaEncoder::fine();
+    let new = encoder.encode(&[1, 2]);
+    let kept = encoder.encode(&[1, 2]);
     let release = Release { version: "0.2.0".to_owned(), level };
     let poll = SnapshotPoll { have: Version(9), content_hash: Some([6; 32]), digest: Some(digest), is_spare: true };
     let forwarded = ForwardedReport { from: NodeId(3), release: release.clone(), report: kept.clone() };

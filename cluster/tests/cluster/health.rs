@@ -55,7 +55,8 @@ impl Fleet {
             issuer,
             level: Level::NEWEST,
         });
-        let (token, verifier) = (TokenId(1), VerifierBytes([1; 32]));
+        let token = TokenId(1);
+        let verifier = VerifierBytes([1; 32]);
         fleet.done(Action::TokenCreate {
             token,
             verifier,

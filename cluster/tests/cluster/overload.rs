@@ -46,7 +46,8 @@ fn a_node_is_late_only_if_most_of_its_last_pings_are() {
 
 #[test]
 fn grace_period_expires_without_ping_responses() {
-    let (lateness, ends) = (after_pings(&[100; 7]), START.saturating_add(LATENESS_VALID_FOR));
+    let lateness = after_pings(&[100; 7]);
+    let ends = START.saturating_add(LATENESS_VALID_FOR);
     assert_eq!(lateness.grace(MonotonicTime(ends.0 - 1)), ms(400));
     assert_eq!(lateness.grace(ends), Duration::ZERO);
 }
@@ -96,7 +97,9 @@ fn retries_due_at_the_same_time_share_one_rate_limit() {
 
 #[test]
 fn retry_delay_is_capped_and_leaves_no_backlog() {
-    let (mut retries, wait, grace) = (Retries::default(), ms(200), ms(400));
+    let mut retries = Retries::default();
+    let wait = ms(200);
+    let grace = ms(400);
     let longest = (0..1_500).map(|_| retries.plan(START, wait, grace)).max();
     assert_eq!(longest, Some(wait + grace + RETRY_DELAY_MAX));
     assert_eq!(retries.plan(START.saturating_add(RETRY_DELAY_MAX + ms(1_000)), wait, Duration::ZERO), wait);

@@ -45,7 +45,9 @@ const DB: NodeId = NodeId(5);
 const MINUTE: u64 = 60;
 
 fn archive(version: &str, architecture: &str) -> Archive {
-    let (id, version, architecture) = (Digest([7; 32]), version.to_owned(), architecture.to_owned());
+    let id = Digest([7; 32]);
+    let version = version.to_owned();
+    let architecture = architecture.to_owned();
     let description = Description { version, level: Level::NEWEST, architecture, program_bytes: 9, program_sha256: id };
     Archive { id, bytes: 9, signature: String::new(), key: KEY.to_owned(), description }
 }
@@ -88,17 +90,20 @@ impl Fixture {
                 advertised,
                 domain: FailureDomain::default(),
             };
-            let (node, token) = (NodeId(number.into()), TokenId(number.into()));
+            let node = NodeId(number.into());
+            let token = TokenId(number.into());
             if node == AMS {
                 let issuer =
                     IssuerRecord { certificate: vec![1], snapshot_key: [0; 32], snapshot_key_signature: vec![2; 64] };
-                let (cluster, level) = ("harbour".parse().unwrap(), Level::NEWEST);
+                let cluster = "harbour".parse().unwrap();
+                let level = Level::NEWEST;
                 fixture
                     .apply(Action::ClusterInit { cluster, authority: vec![1], first: enrolment, issuer, level })
                     .unwrap();
             } else {
                 let roles = [if number <= 3 { Role::Relay } else { Role::Node }].into();
-                let (verifier, expires) = (VerifierBytes([number; 32]), WallTime(1_000_000));
+                let verifier = VerifierBytes([number; 32]);
+                let expires = WallTime(1_000_000);
                 fixture.apply(Action::TokenCreate { token, verifier, roles, expires }).unwrap();
                 fixture.apply(Action::Enrol { token, enrolment }).unwrap();
             }
@@ -107,7 +112,8 @@ impl Fixture {
             }
             let mut report =
                 FleetReport { relays: [AMS, FRA, PAR].map(|relay| (relay, Ok(1))).into(), ..FleetReport::default() };
-            let (version, architecture) = ("0.2.0".to_owned(), "x86_64".to_owned());
+            let version = "0.2.0".to_owned();
+            let architecture = "x86_64".to_owned();
             report.updates.program = Some(Program { version, architecture, keys: [KEY.to_owned()].into() });
             fixture.reports.insert(node, report);
         }
@@ -122,7 +128,8 @@ impl Fixture {
 
     /// A run that observes its first node for a minute.
     fn observing() -> Self {
-        let (mut fixture, options) = (Self::new(2), Options { batch: 1, observe_seconds: MINUTE, force: false });
+        let mut fixture = Self::new(2);
+        let options = Options { batch: 1, observe_seconds: MINUTE, force: false };
         fixture.act(UpdateAction::Start { archives: vec![archive(NEW, "x86_64")], options }).unwrap();
         fixture
     }
@@ -172,7 +179,8 @@ impl Fixture {
     }
 
     fn plan_of(&self, archive: Archive) -> Plan {
-        let (target, latest) = (Target::of(vec![archive]).unwrap(), self.state.updates.run.as_deref());
+        let target = Target::of(vec![archive]).unwrap();
+        let latest = self.state.updates.run.as_deref();
         Plan::of(&target, &self.fleet(), self.state.level, latest, None)
     }
 
@@ -206,8 +214,8 @@ impl Fixture {
         }
         let now = MonotonicTime::ZERO.saturating_add(Duration::from_secs(self.seconds));
         let mut coordinator = Coordinator { term: Some(1), ..Coordinator::default() };
-        let (event, mut effects) =
-            (Event::Surveyed { run: self.state.updates.run.clone(), fleet: Box::new(self.fleet()) }, Vec::new());
+        let event = Event::Surveyed { run: self.state.updates.run.clone(), fleet: Box::new(self.fleet()) };
+        let mut effects = Vec::new();
         coordinator.on(Turn { now, wall: self.wall(), random: 0 }, event, &mut effects);
         if let Some(Effect::Propose { action }) = effects.pop() {
             self.act(action).unwrap();
@@ -626,10 +634,8 @@ fn relay_without_update_support_is_skipped_and_receives_no_update_data() {
     let mut old = Fixture::new(2);
     old.state.level = Level::FIRST;
     assert_eq!(old.act(start(NEW, 1)), Err(code::LEVEL_TOO_LOW));
-    let (report, without) = (
-        old.reports[&WEB].clone(),
-        FleetReport { updates: fixture.report(FRA).updates.clone(), ..old.reports[&WEB].clone() },
-    );
+    let report = old.reports[&WEB].clone();
+    let without = FleetReport { updates: fixture.report(FRA).updates.clone(), ..old.reports[&WEB].clone() };
     assert_ne!(report, without);
     assert_eq!(codec::encode_at(Level::FIRST, &report), codec::encode_at(Level::FIRST, &without));
 }
@@ -637,7 +643,8 @@ fn relay_without_update_support_is_skipped_and_receives_no_update_data() {
 #[test]
 fn format_level_rises_only_after_confirmation_which_prevents_rollback() {
     let may_raise = |fixture: &Fixture| {
-        let (mut releases, now) = (Releases::default(), MonotonicTime::ZERO);
+        let mut releases = Releases::default();
+        let now = MonotonicTime::ZERO;
         for node in fixture.state.nodes.keys() {
             releases.heard(&fixture.state, *node, &Release::first_at(Level::NEWEST.next()), now);
         }
@@ -646,7 +653,8 @@ fn format_level_rises_only_after_confirmation_which_prevents_rollback() {
     assert!(may_raise(&Fixture::new(2)), "a manually upgraded fleet waits for no node");
     assert!(may_raise(&Fixture::started()), "nor does one whose last update brought no level");
     let started = || {
-        let (mut fixture, mut archive) = (Fixture::new(2), archive(NEW, "x86_64"));
+        let mut fixture = Fixture::new(2);
+        let mut archive = archive(NEW, "x86_64");
         archive.description.level = Level::NEWEST.next();
         let options = Options { batch: 1, observe_seconds: 0, force: false };
         fixture.act(UpdateAction::Start { archives: vec![archive], options }).unwrap();
@@ -669,7 +677,8 @@ fn format_level_rises_only_after_confirmation_which_prevents_rollback() {
 #[test]
 fn installer_tries_deferred_handover_three_times_and_does_not_retry_failures() {
     use installer::{Effect, Event};
-    let (attempt, archives) = (Version(9), Some(vec![archive(NEW, "x86_64")]));
+    let attempt = Version(9);
+    let archives = Some(vec![archive(NEW, "x86_64")]);
     let order = Order { attempt, version: NEW.to_owned(), archives, replaces: true, force: false };
     let on = |installer: &mut Installer, event| {
         let mut effects = Vec::new();

@@ -321,7 +321,8 @@ mod tests {
         // Only one of three more datagrams fits. Its packet number is two less than that of the last datagram.
         assert_eq!(entry.fill(&of(300), 10, 3).len(), 200);
         assert_eq!((entry.datagrams(), entry.number), (3, 8));
-        let (large, mut full) = (vec![5; 10 * 8_936], 0);
+        let large = vec![5; 10 * 8_936];
+        let mut full = 0;
         let all = transmit(&large, Some(8_936));
         let mut rest = all.clone();
         while !rest.contents.is_empty() {

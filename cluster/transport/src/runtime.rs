@@ -195,7 +195,8 @@ mod tests {
     #[tokio::test]
     async fn driver_with_pending_work_is_polled_again() {
         for last in 1..=4 * DRIVER_TURNS {
-            let (turns, (done, ended)) = (Arc::default(), oneshot::channel());
+            let turns = Arc::default();
+            let (done, ended) = oneshot::channel();
             DriverRuntime::current().spawn(restless(&turns, last, done));
             timeout(PATIENCE, ended).await.expect("no wake is lost").unwrap();
             assert_eq!(turns.load(Ordering::Relaxed), last);
@@ -204,7 +205,8 @@ mod tests {
 
     #[tokio::test]
     async fn ready_tasks_run_before_the_driver() {
-        let (turns, (done, ended)) = (Arc::new(AtomicUsize::new(0)), oneshot::channel());
+        let turns = Arc::new(AtomicUsize::new(0));
+        let (done, ended) = oneshot::channel();
         DriverRuntime::current().spawn(restless(&turns, 1, done));
         let seen: Vec<_> = (0..10)
             .map(|_| Arc::clone(&turns))

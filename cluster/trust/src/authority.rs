@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn same_entropy_produces_identical_certificates() {
-        let (one, two) = (authority(1), authority(1));
+        let one = authority(1);
+        let two = authority(1);
         assert_eq!(one.certificate(), two.certificate());
         assert_ne!(one.fingerprint(), authority(2).fingerprint());
         let public = SigningKey::generate(&Seeded::new(3)).public();

@@ -28,7 +28,8 @@ mod tests {
 
     #[test]
     fn a_proof_is_bound_to_key_node_and_connection() {
-        let (key, other) = (SigningKey::generate(&Seeded::new(1)), SigningKey::generate(&Seeded::new(2)));
+        let key = SigningKey::generate(&Seeded::new(1));
+        let other = SigningKey::generate(&Seeded::new(2));
         let proof = prove_key(&key, NodeId(7), &[5; 32]);
         assert_eq!(verify_key(key.public(), NodeId(7), &[5; 32], &proof), Ok(()));
         let refused = Err(TrustError::SignatureInvalid);

@@ -58,7 +58,8 @@ mod tests {
     // Revocations are signed so that a relay can forward them but cannot forge them.
     #[test]
     fn revocations_are_accepted_only_unaltered_and_from_a_certified_key() {
-        let (world, key) = (World::new(1), SigningKey::generate(&Seeded::new(5)));
+        let world = World::new(1);
+        let key = SigningKey::generate(&Seeded::new(5));
         let certified = world.authority.certify_snapshot_key(NodeId(1), &key.public());
         let anchors = world.anchors();
         let mut revocations = Revocations::default();

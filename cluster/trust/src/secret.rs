@@ -186,7 +186,8 @@ mod tests {
     #[test]
     fn value_decrypts_only_with_its_key_and_cluster() {
         let entropy = Seeded::new(1);
-        let (key, value) = (SecretKey::generate(&entropy), SecretValue::new(b"hunter2\0\xff".to_vec()));
+        let key = SecretKey::generate(&entropy);
+        let value = SecretValue::new(b"hunter2\0\xff".to_vec());
         let sealed = key.seal(&name("prod"), &value, &entropy);
         assert_eq!(sealed.ciphertext.0.len(), value.expose().len() + OVERHEAD_BYTES);
         assert!(!sealed.ciphertext.0.windows(7).any(|part| part == b"hunter2"));
@@ -198,7 +199,8 @@ mod tests {
             assert_eq!(other.open(&name("prod"), &sealed), None);
         }
         for at in 0..sealed.ciphertext.0.len() {
-            let (mut altered, mut cut) = (sealed.clone(), sealed.clone());
+            let mut altered = sealed.clone();
+            let mut cut = sealed.clone();
             altered.ciphertext.0[at] ^= 1;
             cut.ciphertext.0.truncate(at);
             assert_eq!(key.open(&name("prod"), &altered), None);
@@ -209,7 +211,8 @@ mod tests {
     #[test]
     fn wrapped_key_unwraps_only_on_its_node() {
         let entropy = Seeded::new(2);
-        let (key, node) = (SecretKey::generate(&entropy), SigningKey::generate(&entropy));
+        let key = SecretKey::generate(&entropy);
+        let node = SigningKey::generate(&entropy);
         let wrapped = key.wrap(&node, &entropy);
         assert!(!wrapped.windows(32).any(|part| part == key.expose().0));
         assert_eq!(SecretKey::from_wrapped(key.id(), &node, &wrapped), Some(key.clone()));

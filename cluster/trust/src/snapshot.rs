@@ -113,13 +113,15 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_accepted_only_complete_signed_and_certified() {
-        let (world, key) = (World::new(1), SigningKey::generate(&Seeded::new(5)));
+        let world = World::new(1);
+        let key = SigningKey::generate(&Seeded::new(5));
         let certified = world.authority.certify_snapshot_key(NodeId(1), &key.public());
         let content = content();
         let sign = |header: &SnapshotHeader, content: Option<Vec<u8>>| {
             sign_snapshot(&key, NodeId(1), certified.clone(), header, content)
         };
-        let (anchors, good) = (world.anchors(), header("prod", &content));
+        let anchors = world.anchors();
+        let good = header("prod", &content);
         let signed = sign(&good, Some(content.clone()));
         assert_eq!(verify_snapshot(&signed, &anchors, None).unwrap().get().active.header, good);
         let renewed = sign(&SnapshotHeader { version: Version(6), ..good.clone() }, None);

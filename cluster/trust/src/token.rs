@@ -173,7 +173,8 @@ mod tests {
 
     #[test]
     fn a_proof_is_bound_to_token_connection_and_key() {
-        let (exporter, public) = ([5; 32], PublicKey([6; 32]));
+        let exporter = [5; 32];
+        let public = PublicKey([6; 32]);
         let proof = secret(1).proof(&exporter, &public);
         // The server knows only the stored bytes.
         let verifier = TokenVerifier::from_bytes(secret(1).hash());
@@ -189,7 +190,8 @@ mod tests {
 
     #[test]
     fn debug_shows_only_the_token_id() {
-        let (secret, id) = (secret(1), secret(1).id());
+        let secret = secret(1);
+        let id = secret.id();
         assert_eq!(format!("{secret:?} {:?}", secret.verifier()), format!("JoinSecret({id}) TokenVerifier({id})"));
     }
 

@@ -66,7 +66,8 @@ impl BalancerCheck {
         let writes = bound.iter().filter(|bound| bound.port == Port::Rw);
         for old in writes.filter(|bound| bound.target.epoch < newest && !is_primary(&bound.target)) {
             let RoutedConnection { target, generation, .. } = old;
-            let (node, epoch) = (&target.node, target.epoch);
+            let node = &target.node;
+            let epoch = target.epoch;
             self.found(format!(
                 "balancer {balancer} holds a write connection to {node} of epoch {epoch}, \
                  generation {generation}, and has seen {newest}"

@@ -109,7 +109,8 @@ impl Observer for RaftCheck {
         self.log.note(format_args!("{node} applies {} of term {}: {:016x}", entry.index, entry.term, entry.state_hash));
         let known = *self.seen().entries.entry(entry.index).or_insert((entry.term, entry.entry_hash));
         if known != (entry.term, entry.entry_hash) {
-            let (index, term) = (entry.index, entry.term);
+            let index = entry.index;
+            let term = entry.term;
             self.wrong(format!(
                 "{node} applied another entry {index} (term {term}) than another member (term {})",
                 known.0

@@ -91,7 +91,8 @@ fn registered(world: &World) -> Result<(), String> {
 fn circuits(world: &World) -> Result<(), String> {
     for route in ROUTES {
         for (here, there) in [(route.consumer, route.target), (route.target, route.consumer)] {
-            let (host, peer) = (&world.hosts[here], &world.hosts[there]);
+            let host = &world.hosts[here];
+            let peer = &world.hosts[there];
             let relays = host.node.as_ref().ok_or("it does not run")?.relays();
             let circuits = peer.id.map(|peer| relays.circuits.of_peer(peer)).unwrap_or_default();
             if circuits.is_empty() {

@@ -212,9 +212,11 @@ impl DataCheck {
     }
 
     async fn check_host(&mut self, world: &World, index: usize) {
-        let (name, is_harmed) = (&world.hosts[index].name, self.harmed.contains(&index));
+        let name = &world.hosts[index].name;
+        let is_harmed = self.harmed.contains(&index);
         let seen = self.hosts.entry(index).or_default();
-        let ((term, reported), before) = (seen.reported, seen.copy.take());
+        let (term, reported) = seen.reported;
+        let before = seen.copy.take();
         let (record, image) = match world.data.after_power_cut(host(index)).await {
             Ok(Some(recovered)) => recovered,
             Ok(None) if term == 0 => return,
@@ -255,7 +257,8 @@ impl DataCheck {
             .any(|(_, (_, origin))| matches!(origin, Origin::Promoted(of) if self.copies.get(of) == Some(&image)));
         match world.data.moment_of(&image).map(|moment| if is_present { Instant::now() } else { moment }) {
             Ok(moment) => {
-                let (age, reported_age) = (moment.elapsed(), world.hosts[index].clock.wall().since(taken));
+                let age = moment.elapsed();
+                let reported_age = world.hosts[index].clock.wall().since(taken);
                 if age > reported_age + AGE_SLACK && !self.has_wrong_clocks {
                     self.found.push((
                         "data-moment",
@@ -316,11 +319,13 @@ impl DataCheck {
     pub fn has_settled(&self, world: &World, since: Instant) -> Result<(), String> {
         let ownership = owners::ownership(world).ok_or("the data has no owner")?;
         let copy = ownership.standby.and_then(|standby| self.copy_of(world.index_of(standby)?));
-        let (place, owner) = (world.data.place(), world.index_of(ownership.owner).map(host));
+        let place = world.data.place();
+        let owner = world.index_of(ownership.owner).map(host);
         if place == owner && ownership.change.is_none() && copy.is_some_and(|moment| moment >= since) {
             return self.check_reported_copies(world, &ownership);
         }
-        let (age, reports) = (copy.map(|moment| moment.elapsed()), owners::reports(world));
+        let age = copy.map(|moment| moment.elapsed());
+        let reports = owners::reports(world);
         Err(format!("the data is in use on {place:?} with a copy of age {age:?}: {ownership:?}, {reports:?}"))
     }
 }

@@ -84,7 +84,8 @@ impl Check for FlowCheck {
 
 impl FlowCheck {
     fn no_path_for_long(&self, flow: &Flow, at: Instant) -> bool {
-        let (one, other) = (flow.route.consumer, flow.route.target);
+        let one = flow.route.consumer;
+        let other = flow.route.target;
         let pair = (one.min(other), one.max(other));
         let still = self.absent.get(&pair).map(|since| (at.saturating_duration_since(*since), at));
         let before = self.absences.iter().filter(|(of, ..)| *of == pair).map(|(_, lasted, end)| (*lasted, *end));
@@ -115,7 +116,8 @@ impl FlowCheck {
         }
         if !flow.is_over() {
             let [up, down] = state.got;
-            let (client, server) = (state.client.is_some(), state.server.is_some());
+            let client = state.client.is_some();
+            let server = state.server.is_some();
             return Err(format!(
                 "{name} never ended: {up} of {} bytes up, {down} of {} down, its consumer is over: {client}, its target: {server}",
                 state.sent[0], state.sent[1]
@@ -155,7 +157,8 @@ impl Check for CircuitCheck {
                 let Ok(status) = socket.status(key) else { continue };
                 let overtaken = status.counters.overtaken;
                 if overtaken > 0 {
-                    let (name, peer) = (&host.name, key.peer);
+                    let name = &host.name;
+                    let peer = key.peer;
                     findings
                         .add(CIRCUITS, format!("{name} sent new packets to {peer} before those that wait in its ring"));
                 }

@@ -87,7 +87,8 @@ impl RolloutCheck {
 
     fn follow(&mut self, kind: Kind, record: WorkloadRecord, world: &World) -> Result<(), String> {
         let mut taken = Ok(());
-        let (now, mut healthy_since) = (Instant::now(), running(world, kind));
+        let now = Instant::now();
+        let mut healthy_since = running(world, kind);
         healthy_since.retain(|(_, replica)| replica.is_well);
         let mut seen = self.workloads.remove(&kind).unwrap_or_else(|| Observed {
             at: now,
@@ -106,7 +107,8 @@ impl RolloutCheck {
             if now.duration_since(seen.at) < CHECK_GAP {
                 taken = self.check_taken(&seen, &record, world);
             }
-            (seen.at, seen.record) = (now, record);
+            seen.at = now;
+            seen.record = record;
         }
         let steady = healthy_since.iter().map(|(node, replica)| {
             let known = seen.steady.get(node).filter(|(epoch, _)| *epoch == replica.epoch);
@@ -182,7 +184,8 @@ pub(super) fn unfinished(world: &World) -> impl Iterator<Item = Kind> {
 /// Describes the first workload that fails the check.
 pub fn have_settled(world: &World) -> Result<(), String> {
     for (kind, record) in records(world) {
-        let (replicas, rollout) = (running(world, kind), record.history.rollout());
+        let replicas = running(world, kind);
+        let rollout = record.history.rollout();
         let command = SimProgram::command_of(&record.spec.program);
         let is_right = |(_, replica): &(NodeId, SeenReplica)| replica.is_well && replica.command == command;
         if rollout.is_some_and(|rollout| rollout.state.is_under_way())

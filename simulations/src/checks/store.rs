@@ -68,7 +68,8 @@ impl Check for StoreCheck {
             findings.add(CHECK, format!("{} was {} and is {}", host.name, known.node, context.me));
         }
         if node.relays().boots <= known.boots {
-            let (now, before) = (node.relays().boots, known.boots);
+            let now = node.relays().boots;
+            let before = known.boots;
             findings.add(CHECK, format!("{} starts for the {now}. time after the {before}.", host.name));
         }
         let version = context.snapshot().map(|accepted| accepted.header.version);

@@ -29,7 +29,8 @@ pub(super) fn pieces(offset: u64, length: usize) -> impl Iterator<Item = (u64, u
     let mut done = 0;
     std::iter::from_fn(move || {
         let at = offset + done as u64;
-        let (inside, before) = ((at % PAGE) as usize, done);
+        let inside = (at % PAGE) as usize;
+        let before = done;
         let count = (PAGE as usize - inside).min(length - done);
         done += count;
         (count > 0).then_some((at / PAGE, inside, before, count))

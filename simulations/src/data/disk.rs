@@ -89,7 +89,8 @@ impl Inode {
         let mode = if kind == Kind::Directory { 0o700 } else { 0o600 };
         let body =
             Body { details: Details { mode, modified: now, changed: now, ..Details::default() }, ..Body::default() };
-        let (writable, opened) = (BTreeSet::new(), Arc::new(()));
+        let writable = BTreeSet::new();
+        let opened = Arc::new(());
         Self {
             kind,
             number,
@@ -304,7 +305,8 @@ impl Disk {
     }
 
     pub(super) fn link(&mut self, root: &str, existing: &[u8], path: &[u8]) -> io::Result<()> {
-        let (id, to) = (self.find(root, existing)?, Some(self.vacant(root, path)?));
+        let id = self.find(root, existing)?;
+        let to = Some(self.vacant(root, path)?);
         if self.inode(id).kind == Kind::Directory {
             return Err(ErrorKind::PermissionDenied.into());
         }
@@ -313,7 +315,8 @@ impl Disk {
     }
 
     pub(super) fn remove(&mut self, root: &str, path: &[u8]) -> io::Result<()> {
-        let (id, from) = (self.find(root, path)?, Some(self.slot(root, path)?));
+        let id = self.find(root, path)?;
+        let from = Some(self.slot(root, path)?);
         if !self.inode(id).body.entries.is_empty() {
             return Err(ErrorKind::DirectoryNotEmpty.into());
         }
@@ -329,7 +332,8 @@ impl Disk {
     }
 
     pub(super) fn rename(&mut self, root: &str, from: &[u8], to: &[u8]) -> io::Result<()> {
-        let (id, target) = (self.find(root, from)?, self.slot(root, to)?);
+        let id = self.find(root, from)?;
+        let target = self.slot(root, to)?;
         if from.is_empty() || to.strip_prefix(from).is_some_and(|rest| rest.starts_with(b"/")) {
             return Err(ErrorKind::InvalidInput.into());
         }
@@ -404,7 +408,8 @@ impl Disk {
             }
         }
         let mut before = std::mem::take(&mut self.inodes);
-        let (mut reached, mut numbers) = (vec![TOP], BTreeSet::new());
+        let mut reached = vec![TOP];
+        let mut numbers = BTreeSet::new();
         while let Some(id) = reached.pop() {
             if let Some(mut inode) = before.remove(&id) {
                 if inode.body.content != inode.saved.content {
@@ -418,7 +423,8 @@ impl Disk {
                     inode.number += 1_000;
                 }
                 reached.extend(inode.saved.entries.values());
-                let (body, writable) = (inode.saved.clone(), BTreeSet::new());
+                let body = inode.saved.clone();
+                let writable = BTreeSet::new();
                 self.inodes.insert(id, Inode { links: 0, body, writable, opened: Arc::new(()), ..inode });
             }
             self.edit(id).links += 1;

@@ -160,7 +160,9 @@ impl Files for SimFiles {
         self.write(place.root, |disk, root| {
             let id = disk.find(root, place.path)?;
             let details = disk.change(id);
-            (details.mode, details.user, details.group) = (about.mode, about.user, about.group);
+            details.mode = about.mode;
+            details.user = about.user;
+            details.group = about.group;
             details.modified = about.stamp.modified;
             details.attributes.clone_from(attributes);
             Ok(())

@@ -104,7 +104,8 @@ impl Image {
     #[must_use]
     pub fn difference(&self, expected: &Self) -> String {
         let line = |path: &Path| {
-            let (has, wanted) = (self.0.get(path), expected.0.get(path));
+            let has = self.0.get(path);
+            let wanted = expected.0.get(path);
             format!("{}:{} is {has:?}, not {wanted:?}", path.0, path.1.escape_ascii())
         };
         self.differing(expected).take(3).map(line).collect::<Vec<_>>().join("; ")

@@ -178,7 +178,8 @@ impl Program {
                 let id = disk.find(root, name)?;
                 let has_attribute = matches!(disk.inode(id).kind, Kind::File | Kind::Directory) && rng.random_bool(0.5);
                 let details = disk.change(id);
-                (details.mode, details.user) = (rng.random_range(0..0o1000), rng.random_range(0..3));
+                details.mode = rng.random_range(0..0o1000);
+                details.user = rng.random_range(0..3);
                 details.attributes = has_attribute.then(|| (b"user.a".to_vec(), bytes.to_vec())).into_iter().collect();
             }
             _ => {
@@ -191,7 +192,8 @@ impl Program {
 
     /// Occasionally starts a slow write. Returns whether it did.
     pub(super) fn begin_write(&mut self, disk: &mut Disk, rng: &mut StdRng) -> bool {
-        let (root, is_asynchronous) = (rng.random_range(0..self.roots.len()), rng.random_bool(0.5));
+        let root = rng.random_range(0..self.roots.len());
+        let is_asynchronous = rng.random_bool(0.5);
         let Ok(file) = disk.find(&self.roots[root], if is_asynchronous { b"direct" } else { b"long" }) else {
             return false;
         };

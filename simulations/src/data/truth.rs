@@ -274,7 +274,8 @@ impl Truth {
         self.starts.push(Start { host, at: Instant::now(), files, loss });
         let program = Program::new(&self.roots);
         let machine = self.machine(host);
-        (machine.program, machine.is_stopping) = (Some(program), false);
+        machine.program = Some(program);
+        machine.is_stopping = false;
         self.record_state(host);
     }
 
@@ -288,7 +289,8 @@ impl Truth {
 
     fn leave(&mut self, host: Host) {
         let machine = self.machine(host);
-        (machine.freeze, machine.is_stopping) = (None, false);
+        machine.freeze = None;
+        machine.is_stopping = false;
         if machine.program.take().is_some() {
             let image = self.image(host);
             self.kept.insert(host, image.clone());
@@ -301,7 +303,9 @@ impl Truth {
         self.check_kept();
         let before = self.image(host);
         let (machine, rng) = self.parts(host);
-        (machine.run, machine.boots, machine.cut_at) = (machine.run + 1, machine.boots + 1, None);
+        machine.run += 1;
+        machine.boots += 1;
+        machine.cut_at = None;
         machine.disk.cut_power(rng);
         let image = self.image(host);
         self.kept.entry(host).and_modify(|kept| kept.clone_from(&image));

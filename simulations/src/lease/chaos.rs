@@ -272,7 +272,8 @@ impl World {
             voter.crash();
         }
         for node in self.nodes.iter_mut().filter(|node| node.machine == machine) {
-            (node.agent, node.replica) = (None, None);
+            node.agent = None;
+            node.replica = None;
         }
     }
 
@@ -283,7 +284,8 @@ impl World {
 
     fn wake(&mut self, machine: usize) {
         let Some(since) = self.machines[machine].paused_since.take() else { return };
-        let (now, paused) = (self.now, self.now - since);
+        let now = self.now;
+        let paused = self.now - since;
         let of = &mut self.machines[machine];
         of.woke = now;
         if self.plan.defect == Some(Defect::ClockSleeps) {
@@ -306,8 +308,8 @@ impl World {
     }
 
     fn drift(&mut self) {
-        let (machine, error) =
-            (self.rng.random_range(0..self.machines.len()), self.rng.random_range(-CLOCK_ERROR..=CLOCK_ERROR));
+        let machine = self.rng.random_range(0..self.machines.len());
+        let error = self.rng.random_range(-CLOCK_ERROR..=CLOCK_ERROR);
         self.machines[machine].clock.adjust(self.now, error, 0);
     }
 
@@ -336,7 +338,9 @@ impl World {
         let within = if self.rng.random_bool(0.5) { 100 } else { 3_000 };
         for voter in 0..RELAYS {
             if self.voters[voter].policy.revision < policy.revision && self.rng.random_bool(0.7) {
-                let (machine, to, after) = (self.voters[voter].machine, self.voters[voter].id, self.below_ms(within));
+                let machine = self.voters[voter].machine;
+                let to = self.voters[voter].id;
+                let after = self.below_ms(within);
                 self.plan_on(machine, after, Work::Snapshot { to, policy: policy.clone() });
             }
         }
@@ -375,8 +379,8 @@ impl World {
         }
         let present: BTreeSet<VoterId> = self.voters.iter().map(|voter| voter.id).collect();
         let voters = self.chaos.policy.voters.clone();
-        let (others, lost): (Vec<_>, Vec<_>) =
-            (present.difference(&voters).copied().collect(), voters.difference(&present).copied().collect());
+        let others: Vec<_> = present.difference(&voters).copied().collect();
+        let lost: Vec<_> = voters.difference(&present).copied().collect();
         let mut next = voters.clone();
         let removes = next.len() > 3 && (!lost.is_empty() || others.is_empty() || self.rng.random_bool(0.5));
         if removes {
@@ -482,7 +486,8 @@ impl World {
         }
         if self.now > FAULT_PHASE + HELD_WITHIN && self.plan.defect.is_none() {
             let held = self.nodes.iter().find_map(|node| node.replica.as_ref().filter(|replica| replica.runs()));
-            let (held, known) = (held.map(|replica| replica.epoch), self.chaos.calm);
+            let held = held.map(|replica| replica.epoch);
+            let known = self.chaos.calm;
             if held.is_none() || known.is_some() && known != held {
                 let reason = format!("nobody holds the lease in quiet times: {held:?} after {known:?}");
                 self.outcome.broken.get_or_insert((Duration::from_nanos(self.now), reason));

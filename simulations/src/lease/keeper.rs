@@ -78,7 +78,8 @@ impl World {
                 }
                 keeper::Effect::WakeAt { at } => {
                     replica.timer += 1;
-                    let (timer, late) = (Some(replica.timer), self.below_ms(20));
+                    let timer = Some(replica.timer);
+                    let late = self.below_ms(20);
                     let at = MonotonicTime(at.0.saturating_add(self.wall_error()));
                     let after =
                         self.machines[machine].clock.when(at).saturating_sub(self.now).min(3_600_000 * MS) + late;

@@ -36,7 +36,8 @@ impl DriftingClock {
     /// Changes the clock's rate, and sets it back by `lost`, the time that it failed to count.
     pub(super) const fn adjust(&mut self, world: u64, error: i64, lost: u64) {
         self.shown = self.now(world).0.saturating_sub(lost);
-        (self.world, self.error) = (world, error);
+        self.world = world;
+        self.error = error;
     }
 
     /// Returns the simulated time at which the clock will read `shown`.
@@ -74,7 +75,8 @@ pub(super) struct VoterProcess {
 
 impl VoterProcess {
     pub(super) fn crash(&mut self) {
-        (self.is_up, self.running) = (false, None);
+        self.is_up = false;
+        self.running = None;
     }
 }
 

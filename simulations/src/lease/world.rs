@@ -203,13 +203,15 @@ impl World {
         if from.0 < self.nodes.len() {
             self.requests.insert(reply, from);
         }
-        let (mut effects, before) = (Vec::new(), voter.clone());
+        let mut effects = Vec::new();
+        let before = voter.clone();
         voter.on(turn, event.clone(), &mut effects);
         if self.plan.defect == Some(Defect::VoteNotedLate) && from != NO_NODE && before.record != voter.record {
             let responses = voter.waiting.drain(..).map(|(_, reply, answer)| voter::Effect::Answer { reply, answer });
             effects = responses.collect();
             *voter = before;
-            let (machine, after) = (self.voters[at].machine, self.delay(60));
+            let machine = self.voters[at].machine;
+            let after = self.delay(60);
             self.plan_on(machine, after, Work::Voter { to, from: NO_NODE, event });
         } else {
             self.check_promise(at, &before, &event);
@@ -218,7 +220,8 @@ impl World {
     }
 
     fn voter_effects(&mut self, at: usize, effects: Vec<voter::Effect>) {
-        let (machine, id) = (self.voters[at].machine, self.voters[at].id);
+        let machine = self.voters[at].machine;
+        let id = self.voters[at].id;
         for effect in effects {
             let (reply, response) = match effect {
                 voter::Effect::Store { number, record } => {
@@ -262,11 +265,14 @@ impl World {
 
     /// Starts, updates or stops a relay's voter to match its snapshot.
     fn reconcile(&mut self, at: usize) {
-        let (start, now) = (self.rng.random(), self.clock(self.voters[at].machine));
+        let start = self.rng.random();
+        let now = self.clock(self.voters[at].machine);
         let relay = &mut self.voters[at];
-        let (id, policy) = (relay.id, relay.policy.clone());
+        let id = relay.id;
+        let policy = relay.policy.clone();
         if !policy.voters.contains(&id) {
-            (relay.running, relay.disk) = (None, None);
+            relay.running = None;
+            relay.disk = None;
             return;
         }
         if relay.running.is_none() {
@@ -286,7 +292,8 @@ impl World {
         let node = &mut self.nodes[at];
         node.run += 1;
         node.agent = Some(Claimant::new(node.id, node.policy.clone(), node.asked, random));
-        let (machine, run) = (node.machine, node.run);
+        let machine = node.machine;
+        let run = node.run;
         let event = match &node.replica {
             Some(replica) => claimant::Event::Found { epoch: replica.epoch },
             None => claimant::Event::Timer { number: 0 },
@@ -294,7 +301,8 @@ impl World {
         if let (Some(Defect::RestartExtends), Some(epoch)) =
             (self.plan.defect, node.replica.as_ref().map(|replica| replica.epoch))
         {
-            let (terms, now) = (node.policy.terms, self.clock(machine));
+            let terms = node.policy.terms;
+            let now = self.clock(machine);
             let until = now.saturating_add(terms.usable());
             let event = keeper::Event::Extended { deadline: Deadline { until, grace: terms.grace, kill: terms.kill } };
             self.plan_on(machine, 0, Work::Keeper { node: at, epoch, timer: None, event });
@@ -304,7 +312,8 @@ impl World {
 
     /// Delivers a local event to an agent.
     pub(super) fn send_to_agent(&mut self, node: usize, event: claimant::Event) {
-        let (machine, run) = (self.nodes[node].machine, self.nodes[node].run);
+        let machine = self.nodes[node].machine;
+        let run = self.nodes[node].run;
         let after = self.delay(3);
         self.plan_on(machine, after, Work::Agent { node, run, event });
     }
@@ -342,7 +351,8 @@ impl World {
                 None
             }
             claimant::Effect::Start { epoch, deadline } => {
-                let (stops_gracefully, after) = (self.rng.random_bool(0.7), self.delay(50));
+                let stops_gracefully = self.rng.random_bool(0.7);
+                let after = self.delay(50);
                 self.nodes[at].replica = Some(ReplicaProcess::new(epoch, stops_gracefully));
                 self.plan_on(machine, after, Work::Launch { node: at, epoch, deadline });
                 None
@@ -370,7 +380,8 @@ impl World {
     }
 
     fn send_voter(&mut self, from: usize, to: VoterId, event: voter::Event) {
-        let (machine, run) = (self.nodes[from].machine, self.nodes[from].run);
+        let machine = self.nodes[from].machine;
+        let run = self.nodes[from].run;
         let Some(voter) = self.voters.iter().find(|voter| voter.id == to) else { return };
         self.send(machine, voter.machine, &Work::Voter { to, from: (from, run), event });
     }

@@ -98,7 +98,8 @@ impl Faults {
 
     /// The share of the probes from a node to a server that fail.
     pub(super) fn loss(&self, from: usize, to: usize, at: u64) -> f64 {
-        let (is_victim, began) = (|node| self.is_victim(node), at >= BEGIN);
+        let is_victim = |node| self.is_victim(node);
+        let began = at >= BEGIN;
         let fails = match self.plan.scenario {
             Scenario::Loss5 => return 0.05,
             Scenario::Loss10 => return 0.1,

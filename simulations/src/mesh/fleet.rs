@@ -61,12 +61,14 @@ impl Fleet {
         let mut fleet = Self { state: ClusterState::default(), index: 0 };
         let issuer =
             IssuerRecord { certificate: vec![1; 300], snapshot_key: [1; 32], snapshot_key_signature: vec![1; 64] };
-        let (cluster, authority) = (name("mesh"), vec![1; 300]);
+        let cluster = name("mesh");
+        let authority = vec![1; 300];
         let first = enrolment(0, zone(0));
         fleet.apply(wall, Action::ClusterInit { cluster, authority, first, issuer, level: Level::NEWEST });
         for server in 1..servers {
             let token = TokenId(server as u64);
-            let (verifier, roles) = (VerifierBytes([0; 32]), [Role::Node].into());
+            let verifier = VerifierBytes([0; 32]);
+            let roles = [Role::Node].into();
             let expires = wall.after(Duration::from_hours(1));
             fleet.apply(wall, Action::TokenCreate { token, verifier, roles, expires });
             fleet.apply(wall, Action::Enrol { token, enrolment: enrolment(server, zone(server)) });

@@ -113,11 +113,13 @@ impl Outcome {
             }
         };
         expect(self.found.len() == self.victims, format!("{} of {} were found", self.found.len(), self.victims));
-        let (longest, limit) = (self.found.last().copied().unwrap_or_default(), self.found_within());
+        let longest = self.found.last().copied().unwrap_or_default();
+        let limit = self.found_within();
         // With heavy loss, some probes still get through, and a claim needs an unbroken series of failures.
         let in_time = longest <= limit || self.plan.scenario == Scenario::HeavyLoss;
         expect(in_time, format!("a verdict took {longest:.1?}, {limit:.1?} are allowed"));
-        let (removals, max) = (self.removals, self.removals_max());
+        let removals = self.removals;
+        let max = self.removals_max();
         expect(removals <= max, format!("servers left the routes {removals} times, {max} are needed"));
         let entries = self.entries_per_hour();
         expect(

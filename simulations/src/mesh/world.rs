@@ -163,7 +163,8 @@ impl Mesh {
     }
 
     fn prober(&mut self, from: usize, event: prober::Event) {
-        let (turn, mut effects) = (self.turn(), Vec::new());
+        let turn = self.turn();
+        let mut effects = Vec::new();
         self.probers[from].on(turn, event, &mut effects);
         let late = self.faults.lateness(from, self.now);
         for effect in effects {
@@ -215,7 +216,8 @@ impl Mesh {
     }
 
     fn judge(&mut self, event: judge::Event) {
-        let (turn, mut effects) = (self.turn(), Vec::new());
+        let turn = self.turn();
+        let mut effects = Vec::new();
         self.judge.on(turn, event, &mut effects);
         for effect in effects {
             match effect {

@@ -84,7 +84,8 @@ impl Process {
         let mut left = time;
         while let Some((needed, _)) = self.queue.front_mut() {
             let spent = left.min(*needed);
-            (*needed, left) = (needed.saturating_sub(spent), left.saturating_sub(spent));
+            *needed = needed.saturating_sub(spent);
+            left = left.saturating_sub(spent);
             if !needed.is_zero() {
                 break;
             }
@@ -130,7 +131,8 @@ impl Inner {
 
     /// Distributes one tick of CPU time, and returns the completed work.
     pub(super) fn tick(&mut self, now: Instant) -> Vec<Work> {
-        let (Processes { all, rng, is_ticking }, mut done) = (&mut self.processes, Vec::new());
+        let Processes { all, rng, is_ticking } = &mut self.processes;
+        let mut done = Vec::new();
         let mut running = BTreeMap::<Processor, Vec<&mut Process>>::new();
         let is_paused = |host: &Host| self.paused_until.get(host).is_some_and(|end| *end > now);
         for (_, process) in all.iter_mut().filter(|(host, process)| !process.queue.is_empty() && !is_paused(host)) {
@@ -203,7 +205,8 @@ impl<C: Clock> Clock for NodeClock<C> {
         if deadline <= self.now() {
             return timer;
         }
-        let (fabric, host) = (self.fabric.clone(), self.host);
+        let fabric = self.fabric.clone();
+        let host = self.host;
         Box::pin(async move {
             timer.await;
             if fabric.lock().processes.all.contains_key(&host) {

@@ -209,9 +209,11 @@ impl TcpRead for ReadHalf {
 impl Drop for ReadHalf {
     fn drop(&mut self) {
         // As with a real socket, closing with bytes unread, or while more come, resets the connection.
-        let (incoming, is_shut) = (&self.0.incoming, self.0.outgoing.lock().is_shut);
+        let incoming = &self.0.incoming;
+        let is_shut = self.0.outgoing.lock().is_shut;
         let state = incoming.lock();
-        let (has_ended, is_empty) = (state.ended, state.bytes.is_empty() && state.in_flight.is_empty());
+        let has_ended = state.ended;
+        let is_empty = state.bytes.is_empty() && state.in_flight.is_empty();
         let has_unread = !state.bytes.is_empty();
         drop(state);
         if !has_ended && is_shut && is_empty {
@@ -395,7 +397,8 @@ impl TcpListener for SimTcpListener {
 /// Opens a connection. Within a host, this is immediate. Otherwise it waits until the path is not cut, and then takes
 /// one round trip.
 pub(crate) async fn connect(network: SimNetwork, address: SocketAddr) -> io::Result<TcpStream> {
-    let (fabric, from) = (&network.fabric, network.host);
+    let fabric = &network.fabric;
+    let from = network.host;
     let other = Host::of(address.ip()).filter(|to| *to != from);
     if let Some(to) = other {
         while fabric.condition(from, to).cut || fabric.condition(to, from).cut {

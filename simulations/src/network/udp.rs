@@ -121,7 +121,9 @@ impl UdpSocket for SimUdpSocket {
             buffers[count][..length].copy_from_slice(&bytes[..length]);
             let received = &mut meta[count];
             *received = RecvMeta::default();
-            (received.addr, received.len, received.stride) = (from, length, stride.min(length));
+            received.addr = from;
+            received.len = length;
+            received.stride = stride.min(length);
             received.dst_ip = Some(to.ip());
             count += 1;
         }
@@ -134,7 +136,8 @@ impl UdpSocket for SimUdpSocket {
     }
 
     fn watch_refused(&self, mut refused: OnRefused) -> Pending<Infallible> {
-        let (network, address) = (self.network.clone(), self.address);
+        let network = self.network.clone();
+        let address = self.address;
         Box::pin(poll_fn(move |context| {
             let mut inner = network.fabric.lock();
             let is_current = network.check(&inner).is_ok();

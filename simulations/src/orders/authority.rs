@@ -281,7 +281,8 @@ impl SimOrder {
 
     /// Processes a request at the CA. Returns `None` if the response is lost.
     fn arrive(&mut self, request: Request) -> Option<Result<(), Setback>> {
-        let (mut state, known) = (lock(&self.client.authority.0), &mut self.known);
+        let mut state = lock(&self.client.authority.0);
+        let known = &mut self.known;
         if known.number < state.newest.0 {
             let overlap = format!("an order for {} went on after one for {} had begun", known.host, state.newest.1);
             state.overlaps.insert(overlap);
@@ -370,7 +371,8 @@ impl AcmeOrder for SimOrder {
             if !matches!(known.proof, Some((Ok(()), _))) || known.certificate.is_some() {
                 return Err(refused("orderNotReady", 403));
             }
-            let (starts, expires) = (state.now(), state.now().after(state.lifetime));
+            let starts = state.now();
+            let expires = state.now().after(state.lifetime);
             known.certificate = Some((format!("{} {} {} {}", state.key(), known.host, starts.0, expires.0), expires));
             state.issued.push((known.host.clone(), starts));
             Ok(())

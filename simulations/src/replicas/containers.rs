@@ -165,7 +165,8 @@ impl std::fmt::Debug for Access {
 fn image(reference: &str) -> PinnedImage {
     let hash = reference.bytes().fold(0_u128, |hash, byte| hash.wrapping_mul(257).wrapping_add(byte.into()));
     let digest = format!("sha256:{hash:064x}");
-    let (upstream, platform) = (Some(format!("simulated@{digest}")), "linux/amd64".to_owned());
+    let upstream = Some(format!("simulated@{digest}"));
+    let platform = "linux/amd64".to_owned();
     PinnedImage { reference: reference.to_owned(), digest, upstream, platform, size: 1 }
 }
 
@@ -251,7 +252,8 @@ impl Truth {
     fn record_request(&mut self, host: Host, id: &str, visit: SimRequest, admitted: MonotonicTime) {
         let machine = self.machine(host);
         let Some(container) = machine.containers.get(id) else { return };
-        let (workload, lease_ends) = (container.workload.clone(), machine.lease_end(container));
+        let workload = container.workload.clone();
+        let lease_ends = machine.lease_end(container);
         self.arrivals.push(Arrival { visit, workload, host, admitted, lease_ends });
     }
 
@@ -266,7 +268,8 @@ impl Truth {
     ) -> String {
         let id = format!("{:064x}", self.next_number());
         let name = epoch.map_or_else(|| workload.to_string(), |epoch| format!("{workload}-{}", epoch.0));
-        let (service, restart_policy) = (service.to_owned(), NO_RESTART.to_owned());
+        let service = service.to_owned();
+        let restart_policy = NO_RESTART.to_owned();
         let image = program.containers.as_ref().map(|spec| spec.images[&service].digest.clone()).unwrap_or_default();
         let own = SimService::read(program, &service);
         let container = SimContainer {
@@ -338,13 +341,16 @@ impl SimEngines {
         let pid = truth.next_number();
         let machine = truth.machine(host);
         let Some(container) = machine.containers.get_mut(id).filter(|container| !container.runs()) else { return };
-        (container.seen.state, container.started) = (ContainerState::Running { pid }, Instant::now());
+        container.seen.state = ContainerState::Running { pid };
+        container.started = Instant::now();
         container.has_escaped = machine.has_escapes;
         container.seen.run = pid.to_string();
         container.seen.endpoints = service::endpoints(pid);
         container.cause = ExitCause::Own;
         let starts_first = container.service.starts_first;
-        let (workload, epoch, is_leased) = (container.workload.clone(), container.epoch, container.is_leased);
+        let workload = container.workload.clone();
+        let epoch = container.epoch;
+        let is_leased = container.is_leased;
         let service = container.seen.service.clone();
         let program = SimProgram::of(&container.command);
         machine.events += 1;

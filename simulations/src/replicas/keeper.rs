@@ -25,9 +25,13 @@ impl SimReplicaRunner {
         mut keeper: Keeper,
         mut heard: mpsc::UnboundedReceiver<Signal>,
     ) {
-        let (mut due, mut ends) = (self.clock.now(), replica.crashes_at());
-        let (mut effects, mut was_asked) = (Vec::new(), false);
-        let (mut kill_timer, mut stands_still, mut kill) = (keeper.killed_at(due), false, None);
+        let mut due = self.clock.now();
+        let mut ends = replica.crashes_at();
+        let mut effects = Vec::new();
+        let mut was_asked = false;
+        let mut kill_timer = keeper.killed_at(due);
+        let mut stands_still = false;
+        let mut kill = None;
         let mut is_old = false;
         while self.clock.now() < ends {
             let event = tokio::select! {
@@ -40,8 +44,10 @@ impl SimReplicaRunner {
                         continue;
                     }
                     Some(Signal::StopKeeper) => {
-                        (stands_still, was_asked) = (true, true);
-                        (due, ends) = (MonotonicTime::NEVER, ends.min(kill_timer));
+                        stands_still = true;
+                        was_asked = true;
+                        due = MonotonicTime::NEVER;
+                        ends = ends.min(kill_timer);
                         continue;
                     }
                     Some(Signal::Exit) | None => break,
@@ -49,12 +55,14 @@ impl SimReplicaRunner {
                 },
                 () = self.clock.sleep_until(due.min(ends)) => Event::Timer,
             };
-            let (before, now) = (keeper.phase, self.clock.now());
+            let before = keeper.phase;
+            let now = self.clock.now();
             if stands_still || now >= ends {
                 continue;
             }
             keeper.on(Turn { now, ..Turn::default() }, event, &mut effects);
-            (kill, kill_timer) = (StopKill::of(before, keeper.phase, now), keeper.killed_at(now));
+            kill = StopKill::of(before, keeper.phase, now);
+            kill_timer = keeper.killed_at(now);
             for effect in effects.drain(..) {
                 match effect {
                     Effect::Terminate if replica.defect() == Some(Defect::Hang) => {}

@@ -87,8 +87,11 @@ pub(super) fn started(version: &str, control: Arc<dyn CommandControl>) -> Starte
 pub(super) fn open(runner: &SimReplicaRunner, start: OneOffStart) -> Result<OneOff, String> {
     let OneOffStart { own, request, .. } = start;
     let keeper = Keeper::new(runner.clock.now(), own.deadline).ok_or("its lease ends too soon")?;
-    let ((orders, heard), version) = (mpsc::unbounded_channel(), SimProgram::of(&own.program.command).version);
-    let (host, workload, epoch) = (runner.host, own.workload, own.epoch);
+    let (orders, heard) = mpsc::unbounded_channel();
+    let version = SimProgram::of(&own.program.command).version;
+    let host = runner.host;
+    let workload = own.workload;
+    let epoch = own.epoch;
     let shared = Shared { host, workload, epoch, version, orders, state: Mutex::default(), changed: Notify::new() };
     let one_off = SimOneOff(Arc::new(shared));
     runner.replicas.truth().one_offs.push(one_off.clone());
@@ -158,7 +161,8 @@ impl SimOneOff {
     }
 
     pub(super) fn found(&self, host: Host) -> Option<FoundReplica> {
-        let (workload, epoch) = (self.0.workload.clone(), self.0.epoch);
+        let workload = self.0.workload.clone();
+        let epoch = self.0.epoch;
         let is_left = self.0.host == host && lock(&self.0.state).end.is_none();
         is_left.then(|| FoundReplica { workload, epoch, handle: Arc::new(self.clone()) })
     }
@@ -171,7 +175,9 @@ impl SimOneOff {
 
     /// The keeper's process.
     async fn keep(self, clock: SimClock, mut keeper: Keeper, mut heard: mpsc::UnboundedReceiver<Order>) {
-        let (mut due, mut effects, mut failure) = (clock.now(), Vec::new(), None);
+        let mut due = clock.now();
+        let mut effects = Vec::new();
+        let mut failure = None;
         while keeper.phase < Phase::Killing {
             let event = tokio::select! {
                 biased;

@@ -24,10 +24,13 @@ impl SimReplicaRunner {
                     && let Ok(tcp) = listener.accept().await
                 {
                     while connections.try_join_next().is_some() {}
-                    let (this, workload, own, replica) =
-                        (self.clone(), workload.clone(), replica.clone(), replica.clone());
+                    let this = self.clone();
+                    let workload = workload.clone();
+                    let own = replica.clone();
+                    let replica = replica.clone();
                     let note = move |visit, admitted| {
-                        let (workload, lease_ends) = (workload.clone(), *lock(&own.0.lease_ends));
+                        let workload = workload.clone();
+                        let lease_ends = *lock(&own.0.lease_ends);
                         this.replicas.truth().arrivals.push(Arrival {
                             visit,
                             workload,

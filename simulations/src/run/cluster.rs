@@ -24,7 +24,8 @@ impl Simulation {
     /// Creates the cluster on the first control node. The other hosts join through seed addresses, and the control
     /// nodes among them are promoted.
     pub(super) async fn create_cluster(&mut self) -> Result<(), String> {
-        let (workloads, data) = (self.scenario.workloads(), self.scenario.data_in_containers());
+        let workloads = self.scenario.workloads();
+        let data = self.scenario.data_in_containers();
         for (name, role) in [
             ("ams", Role::Control),
             ("fra", Role::Control),

@@ -20,7 +20,8 @@ const PROPOSE_WITHIN: Duration = Duration::from_millis(200);
 impl Simulation {
     /// Creates a token at a random control node.
     pub(super) fn command(&mut self) {
-        let (seed, start) = (self.world.rng.random::<u64>(), self.world.rng.random_range(0..self.world.hosts.len()));
+        let seed = self.world.rng.random::<u64>();
+        let start = self.world.rng.random_range(0..self.world.hosts.len());
         let count = self.world.hosts.len();
         let order = (0..count).map(|step| (start + step) % count);
         let node =

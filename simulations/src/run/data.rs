@@ -64,7 +64,8 @@ impl Simulation {
     }
 
     pub(super) fn begin_data_event(&mut self, number: usize, event: DataEvent) {
-        let (hosts, now) = (owners::hosts(self.scenario.seed), Instant::now());
+        let hosts = owners::hosts(self.scenario.seed);
+        let now = Instant::now();
         let owner = owners::ownership(&self.world).and_then(|ownership| self.world.index_of(ownership.owner));
         let (Some(owner), Some(data_run)) = (owner, &mut self.data_run) else { return };
         match event {
@@ -224,7 +225,8 @@ impl Simulation {
 
     pub(super) fn end_data_faults(&mut self) {
         let Some(data_run) = &mut self.data_run else { return };
-        (data_run.lost, data_run.is_quiet) = (None, true);
+        data_run.lost = None;
+        data_run.is_quiet = true;
         self.world.data.thaw_early(0.0);
         for machine in &self.world.hosts {
             self.world.data.leave_free(machine.host, None);

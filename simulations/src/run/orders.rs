@@ -56,7 +56,8 @@ impl Simulation {
 
     /// Starts the fault if its preconditions are met, and returns whether it did.
     fn begin_order_fault(&mut self, Trouble { for_ms, kind, .. }: Trouble, site: &Site) -> bool {
-        let (lasts, leader) = (Duration::from_millis(for_ms), self.world.leader());
+        let lasts = Duration::from_millis(for_ms);
+        let leader = self.world.leader();
         let end = Instant::now() + lasts;
         match (kind, leader.filter(|_| site.authority.is_validating())) {
             (TroubleKind::Authority(fault), _) => site.authority.fail(fault, lasts),

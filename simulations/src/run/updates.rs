@@ -80,7 +80,8 @@ impl Simulation {
         if since.elapsed() < lifetime {
             return;
         }
-        (*since, *crashes) = (Instant::now(), *crashes + 1);
+        *since = Instant::now();
+        *crashes += 1;
         if *crashes == CRASHES_MAX {
             let chosen = self.world.choose_previous(index);
             self.findings.expect("update", chosen);

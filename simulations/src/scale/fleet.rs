@@ -115,7 +115,8 @@ impl Fleet {
             };
             world.add(HostPlan { name: format!("host-{index}").leak(), role });
             let settings = &mut world.hosts[index].settings;
-            (settings.timeouts, settings.retention) = (Timeouts::default(), Retention::default());
+            settings.timeouts = Timeouts::default();
+            settings.retention = Retention::default();
         }
         world.init_cluster(0).await?;
         for control in 1..CONTROLS {
@@ -162,7 +163,8 @@ impl Fleet {
         for first in (0..self.size.links - 1).step_by(LINK_BATCH_SIZE) {
             let mut adding = JoinSet::new();
             for link in (first..self.size.links - 1).take(LINK_BATCH_SIZE) {
-                let (leader, action) = (Arc::clone(leader), self.link(link)?);
+                let leader = Arc::clone(leader);
+                let action = self.link(link)?;
                 adding.spawn(async move { leader.propose(action, None).await });
             }
             for added in adding.join_all().await {

@@ -106,7 +106,8 @@ async fn both(
     let writing = writing(shared, flow, mine, write, &ended);
     let reading = reading(flow, theirs, read);
     tokio::pin!(writing, reading);
-    let (mut writes, mut reads) = (true, true);
+    let mut writes = true;
+    let mut reads = true;
     while writes || reads {
         tokio::select! {
             biased;
@@ -209,7 +210,8 @@ async fn reading(flow: &Flow, theirs: Direction, read: &mut dyn TcpRead) -> io::
             Ok(0) => {
                 flow.with(|state| {
                     state.ended[place] = true;
-                    let (got, sent) = (state.got[place], state.sent[place]);
+                    let got = state.got[place];
+                    let sent = state.sent[place];
                     if !state.closed[place] {
                         let found = format!("an end of file came {theirs:?} after {got} bytes, though nobody closed");
                         state.wrong.get_or_insert(found);

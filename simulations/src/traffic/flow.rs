@@ -233,8 +233,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn content_is_independent_of_chunking_and_differs_by_offset_flow_and_direction() {
         let plan = Plan::draw(1, &mut StdRng::seed_from_u64(1));
-        let (one, two) =
-            (Flow::new(1, 0, super::super::ROUTES[0], plan), Flow::new(2, 0, super::super::ROUTES[0], plan));
+        let one = Flow::new(1, 0, super::super::ROUTES[0], plan);
+        let two = Flow::new(2, 0, super::super::ROUTES[0], plan);
         let mut in_one_piece = [0; 100];
         one.fill(Direction::Up, 0, &mut in_one_piece);
         for cut in 1..100 {

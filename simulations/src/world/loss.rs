@@ -39,8 +39,8 @@ impl World {
     pub async fn restore(&mut self, index: usize, backup: Backup) -> Result<(), String> {
         let (ports, settings) = self.boot(index);
         let databases = super::open(&ports, &settings)?;
-        let (authority, name) =
-            (self.authority.as_ref().ok_or("no cluster was created")?, self.hosts[index].name.clone());
+        let authority = self.authority.as_ref().ok_or("no cluster was created")?;
+        let name = self.hosts[index].name.clone();
         let restored = backup::restore(&ports, &settings, &databases, (backup, authority), name).await;
         let state = restored.map_err(|error| format!("{error} ({})", error.code()))?;
         self.hosts[index].id = state.restore.map(|restore| restore.node);
@@ -58,8 +58,10 @@ impl World {
     pub async fn reenrolment(&mut self, node: NodeId, host: Option<&str>) -> Result<Invitation, Refusal> {
         let secret = JoinSecret::generate(&SimEntropy::new(self.rng.random()));
         let state = self.control().and_then(|node| node.control().group()).expect("a control node runs").state();
-        let (token, verifier) = (secret.id(), VerifierBytes(secret.hash()));
-        let (expires, host) = (state.time.after(TOKEN_LIFETIME_MAX), host.map(str::to_owned));
+        let token = secret.id();
+        let verifier = VerifierBytes(secret.hash());
+        let expires = state.time.after(TOKEN_LIFETIME_MAX);
+        let host = host.map(str::to_owned);
         self.propose(Action::TokenCreateAgain { token, verifier, expires, node, host }).await?;
         Ok(Invitation {
             seeds: state.controls().into_values().collect(),

@@ -110,7 +110,10 @@ impl World {
     /// Starts a handover in the background. Returns `None` if the node is not running.
     pub fn begin_handover(&mut self, index: usize, stragglers: Stragglers) -> Option<Departure> {
         let host = &mut self.hosts[index];
-        let (node, fabric, disk, host) = (host.node.take()?, self.fabric.clone(), host.disk.clone(), host.host);
+        let node = host.node.take()?;
+        let fabric = self.fabric.clone();
+        let disk = host.disk.clone();
+        let host = host.host;
         let task = tokio::spawn(async move {
             node.prepare_handover().await;
             let detached = node.detach(stragglers).await;

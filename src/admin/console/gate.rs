@@ -70,7 +70,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn closing_gate_waits_for_clients_and_leaves_new_ones_in_backlog() {
-        let (gate, listener) = (Gate::default(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let gate = Gate::default();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let closing = async || {
             let began = Instant::now();
             gate.close().await;

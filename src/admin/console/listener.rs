@@ -226,7 +226,9 @@ mod tests {
         let actions = ActionFiles::within(directory.path());
         let token = actions.make_token(&"ann".parse().unwrap(), Role::Read).unwrap();
         let authenticator = Authenticator::new(actions);
-        let (here, v6, there) = ("127.0.0.1:1", "[::ffff:127.0.0.1]:1", "192.0.2.7:1");
+        let here = "127.0.0.1:1";
+        let v6 = "[::ffff:127.0.0.1]:1";
+        let there = "192.0.2.7:1";
         for local in [here, v6, "[::1]:1"] {
             assert_eq!(authenticator.identify(local.parse().unwrap(), "").await.unwrap(), Requester::Local);
         }

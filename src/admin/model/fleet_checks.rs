@@ -236,7 +236,10 @@ pub(crate) mod tests {
         assert_eq!(what, "the clock of web is 2 min behind this node's");
         assert_eq!(shows(900), [], "the round trip is no skew");
         assert_eq!(changed(|vitals| vitals.now.0 -= 5_000), [], "nor is the age of its report");
-        let (_, what) = one(changed(|stats| (stats.now.0, stats.clock) = (stats.now.0 + 5_000, None)));
+        let (_, what) = one(changed(|stats| {
+            stats.now.0 = stats.now.0 + 5_000;
+            stats.clock = None;
+        }));
         assert_eq!(what, "the clock of web is 5 s ahead of this node's", "as an older release reports it");
     }
 
@@ -283,7 +286,8 @@ pub(crate) mod tests {
         let relay = |id: u64, name: &str, host: &str| {
             let part = || host.parse().ok();
             let domain = FailureDomain { host: part(), power: part(), network: part(), zone: part() };
-            let (name, address) = (name.parse().unwrap(), String::new());
+            let name = name.parse().unwrap();
+            let address = String::new();
             Relay::agreed(
                 NodeId(id),
                 &RelayView {

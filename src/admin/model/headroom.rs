@@ -244,7 +244,8 @@ mod tests {
         let mut overview = fleet();
         for (admitted, is_often) in [(5_000, true), (50_000, false)] {
             let service = stats(&mut overview, "fra").relay.as_mut().unwrap();
-            (service.admitted, service.refused) = (admitted, [("TOO_MANY".to_owned(), 60)].into());
+            service.admitted = admitted;
+            service.refused = [("TOO_MANY".to_owned(), 60)].into();
             let advice = tested(&overview, &["web"], None).advice.concat();
             assert_eq!(advice.contains("Give it more CPU and memory, or add a relay"), is_often, "{advice}");
         }

@@ -98,7 +98,9 @@ mod tests {
         let mut stats = card("bad", 0).heard.stats.unwrap();
         let session =
             SessionStats { relay: NodeId(1), up: true, over_tcp: false, round_trip_us: None, last_error: None };
-        (stats.id, stats.ways, stats.turns) = (NodeId(1), vec![session; 80_000], vec![1; 80_000]);
+        stats.id = NodeId(1);
+        stats.ways = vec![session; 80_000];
+        stats.turns = vec![1; 80_000];
         let stats = stats.checked(NodeId(7));
         assert_eq!((stats.id, stats.ways.len(), stats.turns.len()), (NodeId(7), SHOWN_MAX, ROWS_SECONDS));
     }

@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn classic_and_post_quantum_keys_open_backups_and_cannot_be_mixed() {
-        let (classic, hybrid) = (x25519::Identity::generate(), pq::Identity::generate());
+        let classic = x25519::Identity::generate();
+        let hybrid = pq::Identity::generate();
         let public = [classic.to_public().to_string(), hybrid.to_public().to_string()];
         let backup = Backup { state: ClusterState::default(), keys: [].into() };
         let document = BackupDocument {
@@ -244,7 +245,8 @@ mod tests {
             content: SecretValue::new(backup.encode()).to_base64(),
         };
         let directory = tempfile::tempdir().unwrap();
-        let (file, key) = (directory.path().join("backup"), directory.path().join("key"));
+        let file = directory.path().join("backup");
+        let key = directory.path().join("key");
         for (written, recipient) in public.iter().enumerate() {
             let lock = Encryption::recipients(&[format!(" {recipient}\n")]).unwrap();
             std::fs::write(&file, encrypt(&document, lock).unwrap()).unwrap();

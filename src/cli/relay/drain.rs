@@ -287,9 +287,12 @@ mod tests {
     fn progress_is_unknown_until_nodes_have_reported() {
         let mut watched = DrainProgress::new("fra", &Relays::default());
         assert_eq!(watched.progress(), (0.0, String::new()));
-        (watched.flows, watched.left) = (50, 20);
+        watched.flows = 50;
+        watched.left = 20;
         assert_eq!(watched.progress(), (0.6, "20 of 50 flows left, ".to_owned()));
-        (watched.flows, watched.left, watched.is_finished) = (0, 0, true);
+        watched.flows = 0;
+        watched.left = 0;
+        watched.is_finished = true;
         assert_eq!(watched.progress(), (1.0, String::new()), "an idle relay is drained");
     }
 }

@@ -225,7 +225,8 @@ mod tests {
     fn every_option_round_trips_through_flags_export_file_and_undo() {
         let name: Name = "api".parse().unwrap();
         for field in &TABLE {
-            let (flag, example) = (field.flag, example(field));
+            let flag = field.flag;
+            let example = example(field);
             // These flags need the hosts, and do not change a workload on their own.
             let is_for_host = ["image", "compose", "host", "url"].contains(&flag);
             let (source, before) = [("run", "/srv/a"), ("image", "a:1"), ("compose", "a.yaml")]
@@ -243,8 +244,8 @@ mod tests {
             let mut exported = export(&after);
             exported.extend(source.into_iter().filter(|value| ![flag, "run", "on"].contains(&value.flag)));
             exported.extend(example.into_iter().filter(|_| is_for_host));
-            let (from_file, from_flags) =
-                (parse(Path::new("a.toml"), &file(&exported)).unwrap().1, flags(&written(&exported)));
+            let from_file = parse(Path::new("a.toml"), &file(&exported)).unwrap().1;
+            let from_flags = flags(&written(&exported));
             assert!(from_file.has(flag) && from_flags.has(flag), "{flag}");
             assert_eq!([added(&from_file), added(&from_flags)], [after.clone(), after.clone()], "{flag}");
 

@@ -207,7 +207,8 @@ pub(super) mod tests {
             for (line, from, to) in [(added, &plain, &odd), (back, &odd, &plain), (forth, &plain, &odd)] {
                 let script = line.replacen("postroad workload set api", r"printf '%s\0'", 1);
                 let words = std::process::Command::new("sh").args(["-c", &script]).output().unwrap().stdout;
-                let (words, mut changed) = (String::from_utf8(words).unwrap(), from.clone());
+                let words = String::from_utf8(words).unwrap();
+                let mut changed = from.clone();
                 assert_eq!(
                     apply(words.split_terminator('\0').map(str::to_owned), &name, &mut changed),
                     Some(()),
@@ -324,7 +325,8 @@ pub(super) mod tests {
 
     #[test]
     fn undo_removes_secret_with_two_targets() {
-        let (plain, changed) = (spec("--on any"), spec("--on any --secret-file db --secret-env A=db"));
+        let plain = spec("--on any");
+        let changed = spec("--on any --secret-file db --secret-env A=db");
         let undo = command(&"api".parse().unwrap(), &plain, &changed);
         assert_eq!(undo.unwrap(), "postroad workload set api --no-secret db");
     }

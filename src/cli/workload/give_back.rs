@@ -116,7 +116,8 @@ mod tests {
                 let images = json!({ "db": image(*tag), "web": image(1) });
                 json!({ "number": number, "made": 0, "spec": { "containers": { "images": images } } })
             };
-            let (revisions, current) = (versions.iter().map(revision).collect::<Vec<_>>(), versions.last().unwrap().0);
+            let revisions = versions.iter().map(revision).collect::<Vec<_>>();
+            let current = versions.last().unwrap().0;
             let history =
                 json!({ "name": "shop", "now": 0, "current": current, "revisions": revisions, "rollouts": [] });
             let warning = other_images(&serde_json::from_value(history).unwrap());

@@ -78,7 +78,8 @@ fn falls_back_to_old_endpoint_or_reports_node_too_old() {
 #[cfg(target_os = "linux")]
 fn connects_to_socket_whose_path_exceeds_the_address_limit() {
     let directory = tempfile::tempdir().unwrap();
-    let (short, long) = (directory.path().join("api.sock"), directory.path().join("long".repeat(40)).join("api.sock"));
+    let short = directory.path().join("api.sock");
+    let long = directory.path().join("long".repeat(40)).join("api.sock");
     std::fs::create_dir(long.parent().unwrap()).unwrap();
     let absent = client(&long).send(endpoint::STATUS_SHOW.request()).unwrap_err();
     assert_eq!(absent.message, format!("no node is running here: {} does not exist", long.display()));

@@ -273,7 +273,8 @@ mod tests {
         write_files(&files);
         let served = ServerCertificate::follow(files.clone()).unwrap();
         let shown = || read(&served.current).cert.clone();
-        let (first, mut failed) = (shown(), None);
+        let first = shown();
+        let mut failed = None;
         // An empty file simulates a write in progress.
         fs::write(&files.certificate, "").unwrap();
         served.reload_files(&mut failed);

@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn fills_the_whole_buffer_and_never_repeats() {
-        let (mut first, mut second) = ([0; 1_000], [0; 1_000]);
+        let mut first = [0; 1_000];
+        let mut second = [0; 1_000];
         SystemEntropy.fill(&mut first);
         SystemEntropy.fill(&mut second);
         assert_ne!(first, second);

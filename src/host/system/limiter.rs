@@ -83,7 +83,8 @@ mod tests {
     fn one_address_cannot_take_all_permits() {
         let limiter = Limiter::new(3, 2);
         let take = |address: &str, is_shared| limiter.acquire(address.parse().unwrap(), is_shared);
-        let (first, _second) = (take("2001:db8::1", false), take("2001:db8::2", false));
+        let first = take("2001:db8::1", false);
+        let _second = take("2001:db8::2", false);
         assert!(take("2001:db8::3", false).is_none() && first.is_some());
         let _third = take("::ffff:192.0.2.1", false).unwrap();
         assert!(take("192.0.2.2", true).is_none() && limiter.is_full(), "all are taken");

@@ -74,7 +74,8 @@ mod tests {
             let (begin, begun) = mpsc::channel();
             let turns: Vec<_> = (0..ACTORS_THREADS)
                 .map(|_| {
-                    let (begin, (end, ended)) = (begin.clone(), mpsc::channel::<()>());
+                    let begin = begin.clone();
+                    let (end, ended) = mpsc::channel::<()>();
                     tokio::spawn(async move {
                         begin.send(end).unwrap();
                         ended.recv_timeout(PATIENCE).is_ok()

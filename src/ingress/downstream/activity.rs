@@ -179,7 +179,8 @@ mod tests {
 
     /// Returns what a connection in this state reports within an hour, and after how many seconds.
     async fn outcome(reports_pause: bool, prepare: impl FnOnce(&Activity)) -> Option<(Inactivity, u64)> {
-        let (activity, started) = (Activity::default(), Instant::now());
+        let activity = Activity::default();
+        let started = Instant::now();
         prepare(&activity);
         let quiet =
             timeout(Duration::from_hours(1), activity.wait_for_inactivity(&LIMITS, |_| reports_pause)).await.ok()?;
@@ -208,7 +209,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn previously_slow_reader_delays_drain_only_briefly() {
-        let (activity, started) = (Activity::default(), Instant::now());
+        let activity = Activity::default();
+        let started = Instant::now();
         activity.record_write(true);
         activity.record_write(false);
         assert_eq!(activity.wait_for_inactivity(&LIMITS, |now| !now.was_recently_blocked()).await, Inactivity::Paused);

@@ -169,7 +169,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn drain_waits_for_the_slowest_connection() {
         for (ends_at, seconds) in [(Stage::Draining, 0), (Stage::ClosingStreams, 2), (Stage::Cut, 7)] {
-            let (open, started) = (OpenConnections::new(), Instant::now());
+            let open = OpenConnections::new();
+            let started = Instant::now();
             connection(&open, Stage::Draining).await;
             connection(&open, ends_at).await;
             open.renew(GRACE).await;

@@ -82,7 +82,9 @@ mod tests {
 
     #[test]
     fn buffers_documents_but_not_streams() {
-        let (held, measured, requested) = (64 << 10, 1 << 20, 5 << 20);
+        let held = 64 << 10;
+        let measured = 1 << 20;
+        let requested = 5 << 20;
         let limited = WaitPolicy::Limited { pause: PAUSE_MAX, in_all: WAIT_MAX };
         for (kind, has_length, configured_bytes, is_http2, bytes_max, wait_policy) in [
             ("image/png", true, None, false, held, WaitPolicy::Full),

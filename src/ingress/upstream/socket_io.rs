@@ -28,7 +28,8 @@ mod tests {
     #[test]
     fn detects_session_by_query_and_keys_it_by_client_address() {
         let head = |target| Request::get(target).header(REAL_IP, "192.0.2.1").body(()).unwrap().into_parts().0;
-        let (polling, other) = (head("/socket.io/?EIO=4&transport=polling"), head("/?NEIO=4"));
+        let polling = head("/socket.io/?EIO=4&transport=polling");
+        let other = head("/?NEIO=4");
         assert_eq!((session(&polling), is_long_poll(&polling)), (Some(&b"192.0.2.1"[..]), true));
         assert_eq!((session(&other), is_long_poll(&other)), (None, false));
     }

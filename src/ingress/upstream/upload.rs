@@ -228,7 +228,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn upload_times_out_on_stalled_replica_but_not_on_slow_client() {
-        let (state, limit) = (UploadState::new(), Duration::from_secs(10));
+        let state = UploadState::new();
+        let limit = Duration::from_secs(10);
         let mut resting = std::pin::pin!(state.wait_until_idle(limit));
         for (polled, seconds) in [(Poll::Ready(()), 9), (Poll::Ready(()), 9), (Poll::Pending, 95), (Poll::Ready(()), 9)]
         {

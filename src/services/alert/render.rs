@@ -129,14 +129,16 @@ pub(super) mod tests {
         };
         let items: Vec<AlertItem> = problems.iter().map(item).collect();
         let message = AlertMessage { kind, at: WallTime(1_700_000_060_000), count: items.len() as u32, items, lost: 0 };
-        let (cluster, node) = ("harbour".parse().unwrap(), "ams-1".parse().unwrap());
+        let cluster = "harbour".parse().unwrap();
+        let node = "ams-1".parse().unwrap();
         OutgoingAlert { id: "harbour-812".into(), cluster, node, message }
     }
 
     #[test]
     fn text_shows_problem_start_time_and_next_step() {
         let mut worse = outgoing(AlertKind::Begin, &[(Severity::Degraded, Some(Severity::AtRisk))]);
-        (worse.message.count, worse.message.lost) = (42, 2);
+        worse.message.count = 42;
+        worse.message.lost = 2;
         assert_eq!(
             text(&worse),
             "harbour: degraded: no node reaches relay fra-1, and 41 more\n\nno node reaches relay fra-1 (degraded, \
@@ -152,7 +154,9 @@ pub(super) mod tests {
     #[test]
     fn consequences_are_nested_under_their_cause() {
         let mut outgoing = outgoing(AlertKind::Begin, &[(Severity::Failing, None)]);
-        let (code, subject, message) = ("LINK_DOWN".into(), "link sql".into(), "link sql carries nothing".into());
+        let code = "LINK_DOWN".into();
+        let subject = "link sql".into();
+        let message = "link sql carries nothing".into();
         let worst = vec![Consequence { code, subject, severity: Severity::Failing, message }];
         outgoing.message.items[0].problem.consequences = Consequences { count: 3, worst };
         let expected = "on fra-1\n  As a result: link sql carries nothing (LINK_DOWN)\n  and 2 more;";

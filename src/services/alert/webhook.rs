@@ -218,7 +218,8 @@ mod tests {
             alerts.as_array().unwrap().iter().map(of).collect::<Vec<(String, bool)>>()
         };
         let alert = |severity: Severity, is_over| (format!("\"{}\"", severity.as_str()), is_over);
-        let (mild, bad) = (Severity::AtRisk, Severity::Failing);
+        let mild = Severity::AtRisk;
+        let bad = Severity::Failing;
         assert_eq!(ends(AlertKind::Begin, &[(mild, None)]), [alert(mild, false)]);
         assert_eq!(ends(AlertKind::Begin, &[(bad, Some(mild))]), [alert(mild, true), alert(bad, false)]);
         assert_eq!(ends(AlertKind::End, &[(bad, Some(bad))]), [alert(bad, true)]);

@@ -178,7 +178,8 @@ mod tests {
         let steps = async {
             // Use a dedicated address, so that no other test can hold the TCP port that matches the UDP port.
             let server = DnsServer::start(([127, 0, 77, 53], 0).into(), "test", Vec::new).await.unwrap();
-            let (address, client) = (server.address(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+            let address = server.address();
+            let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let responder = server.standalone.as_ref().unwrap().0.registry().find::<Responder, ()>("root/dns").unwrap();
             for _ in 0..2 {
                 let mut response = [0; 512];

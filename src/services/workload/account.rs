@@ -138,7 +138,8 @@ mod tests {
 
     /// Returns the user and group that a replica switches to, or the error.
     fn outcome(node: u32, user: Option<&str>, group: Option<&str>, allowed: Option<&str>) -> String {
-        let (user, group) = (user.map(str::to_owned), group.map(str::to_owned));
+        let user = user.map(str::to_owned);
+        let group = group.map(str::to_owned);
         let settings = ProcessSettings { user, group, ..ProcessSettings::default() };
         let allowed: Option<Vec<String>> = allowed.map(|list| list.split(',').map(str::to_owned).collect());
         match Account::find(&settings, allowed.as_deref(), (Uid::from_raw(node), Gid::from_raw(node))) {
@@ -152,7 +153,9 @@ mod tests {
 
     #[test]
     fn host_policy_restricts_users_and_groups() {
-        let (app, staff, own) = (Some(APP), Some(STAFF), 4_000_001);
+        let app = Some(APP);
+        let staff = Some(STAFF);
+        let own = 4_000_001;
         let changed = "4000001:4000002 [4000002]";
         for (node, user, group, allowed, expected) in [
             (0, None, None, None, "unchanged"),

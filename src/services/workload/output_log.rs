@@ -265,7 +265,8 @@ mod tests {
     #[test]
     fn reads_both_log_files_backwards_with_recorded_timestamps() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, mut current) = (directory.path().join("web.log"), None);
+        let path = directory.path().join("web.log");
+        let mut current = None;
         // Write every seventh line without a timestamp, as a keeper from an earlier release would.
         let line = |number: u64| (format!("{number:0999}"), (!number.is_multiple_of(7)).then_some(WallTime(number)));
         let written: Vec<_> = (0..3 * FILE_BYTES_MAX / 2_000).map(line).collect();
@@ -276,7 +277,8 @@ mod tests {
                 None => open(&path).unwrap().write_all(text.as_bytes()).unwrap(),
             }
         }
-        let (mut found, mut place) = (Vec::new(), Some(OutputPlace::Newest));
+        let mut found = Vec::new();
+        let mut place = Some(OutputPlace::Newest);
         while let Some(timed) = place.map(|place| read_timed(&path, &place).unwrap()) {
             found.extend(timed.part.lines.into_iter().zip(timed.times).rev());
             place = timed.earlier.map(OutputPlace::Before);
@@ -294,7 +296,8 @@ mod tests {
 
     #[test]
     fn reports_bytes_lost_to_a_full_disk_in_one_line() {
-        let (capacity, mut disk) = (Cell::new(6_usize), Vec::new());
+        let capacity = Cell::new(6_usize);
+        let mut disk = Vec::new();
         let mut log = Log::new(|text: &[u8], _| {
             let length = text.len().min(capacity.get());
             capacity.set(capacity.get() - length);

@@ -229,7 +229,8 @@ async fn published_state_records_its_turn_and_turns_record_their_duration() {
         probe.send(TestEvent::Add(number)).unwrap();
     }
     pass_ms(500).await;
-    let (registry, path) = (root.registry(), "node/p");
+    let registry = root.registry();
+    let path = "node/p";
     let published = registry.state(path).unwrap();
     // The first event is the actor's own start event.
     assert_eq!(published.after, Some(101));

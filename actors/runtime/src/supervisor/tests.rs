@@ -229,7 +229,8 @@ async fn a_child_that_does_not_stop_is_killed() {
     .stop_within(Duration::from_secs(2));
     let (mut root, _) = tree(context(1), vec![stubborn]).await;
     assert_eq!(Arc::strong_count(&life), 3);
-    let (handle, asked) = (find(&root, "node/stubborn"), tokio::time::Instant::now());
+    let handle = find(&root, "node/stubborn");
+    let asked = tokio::time::Instant::now();
     let exit = root.stop().await;
     assert_eq!(exit, Exit::Normal);
     assert!((Duration::from_secs(2)..SUPERVISOR_STOP_WITHIN).contains(&asked.elapsed()));
@@ -243,7 +244,8 @@ async fn a_child_that_does_not_stop_is_killed() {
 async fn crash_stops_all_actors_immediately() {
     let (mut root, failure) =
         tree(context(1), vec![probe("a", Restart::Permanent), probe("b", Restart::Permanent)]).await;
-    let (a, b) = (find(&root, "node/a"), find(&root, "node/b"));
+    let a = find(&root, "node/a");
+    let b = find(&root, "node/b");
     b.send(TestEvent::Do(vec![Effect::WorkForever, Effect::After { ms: 10, key: 1, value: 1 }])).unwrap();
     rest().await;
     // The crash happens between two effects of an actor, and the remaining effects are not performed.
@@ -273,7 +275,8 @@ async fn crash_stops_all_actors_immediately() {
 async fn stopped_or_crashed_tree_leaks_no_memory() {
     for crash in [false, true] {
         let life = Arc::new(());
-        let (held, context) = (life.clone(), context(1));
+        let held = life.clone();
+        let context = context(1);
         // A factory that owns the context could keep the registry alive through a reference cycle.
         let owned = context.clone();
         let child = ChildSpec::actor("a", Restart::Permanent, move |_| {

@@ -141,7 +141,9 @@ mod tests {
             let reports = reports.iter().map(|(node, report)| (NodeId(*node), report.clone())).collect();
             cause_by_reports(&StatusInput::from_reports(reports, &seen), NodeId(3), NodeId(4))
         };
-        let (carried, stranded, none) = (report_of(&[(4, Some(1))]), report_of(&[(4, None)]), report_of(&[]));
+        let carried = report_of(&[(4, Some(1))]);
+        let stranded = report_of(&[(4, None)]);
+        let none = report_of(&[]);
         assert_eq!(cause(&[(3, carried.clone()), (4, none.clone())]), None);
         assert_eq!(cause(&[(3, stranded.clone()), (4, none.clone())]), Some(Cause::NoPath(None)));
         assert_eq!(cause(&[(3, stranded)]), Some(Cause::Unreachable(NodeId(4))));

@@ -101,7 +101,9 @@ mod tests {
     const RELAY: NodeId = NodeId(9);
 
     fn relay(local: bool) -> Relay {
-        let (name, address, domain) = ("ber".parse().unwrap(), "ber:9443".to_owned(), FailureDomain::default());
+        let name = "ber".parse().unwrap();
+        let address = "ber:9443".to_owned();
+        let domain = FailureDomain::default();
         Relay::agreed(
             RELAY,
             &RelayView {
@@ -122,7 +124,8 @@ mod tests {
     #[test]
     fn relay_is_marked_only_if_it_rejects_control_nodes_and_accepts_none() {
         let failed = |error| Err(reported_reason(Some(error)).to_owned());
-        let (refused, unreachable) = (failed("lost: n1 was revoked (CERTIFICATE_REVOKED)"), failed("no answer"));
+        let refused = failed("lost: n1 was revoked (CERTIFICATE_REVOKED)");
+        let unreachable = failed("no answer");
         assert_eq!(refused, Err("the relay refuses this node as revoked".to_owned()));
         let seen = ProblemAges::default();
         for (first, second, plain, is_marked) in [

@@ -156,7 +156,8 @@ mod tests {
     fn relay(name: &str, state: RelayState, local: bool, place: &str) -> Relay {
         let part = |kind: &str| (!place.is_empty()).then(|| format!("{kind}-{place}").parse().unwrap());
         let domain = FailureDomain { host: part("h"), power: part("p"), network: part("n"), zone: None };
-        let (name, address) = (name.parse().unwrap(), "r:9443".to_owned());
+        let name = name.parse().unwrap();
+        let address = "r:9443".to_owned();
         let agreed = RelayView {
             name,
             address,

@@ -169,7 +169,8 @@ mod tests {
         let pinned = |name: &str, reference: &str, by: u64| {
             let image =
                 PinnedImage { reference: reference.to_owned(), digest: "d".to_owned(), ..PinnedImage::default() };
-            let (images, pinned_on) = ([(String::new(), image.clone())].into(), Some(NodeId(by)));
+            let images = [(String::new(), image.clone())].into();
+            let pinned_on = Some(NodeId(by));
             let containers = Some(ContainerSpec { images, pinned_on, ..ContainerSpec::default() });
             let revisions = [(1, ProgramSpec { containers, ..ProgramSpec::default() })].into();
             (name.parse().unwrap(), PreparationView { revisions, images: [image].into(), ..PreparationView::default() })

@@ -174,7 +174,8 @@ fn only_healthy_replicas_count() {
     let found = |healthy_since: Option<WallTime>| {
         let mut state = agreed(Wanted::Running);
         let spec = &mut state.workloads.workloads.get_mut(&api()).expect("it was added").spec;
-        (spec.port, spec.health) = (Some(80), Some("/up".to_owned()));
+        spec.port = Some(80);
+        spec.health = Some("/up".to_owned());
         let mut reports: BTreeMap<_, _> =
             (1..=3).map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
         let failed_check = Some("status\n500".to_owned());
@@ -306,7 +307,8 @@ fn status_lists_nodes_that_cannot_receive_changes() {
     state.level = Level(2);
     state.nodes = (1..=4).map(|node| (NodeId(node), member(node, false))).collect();
     let reports = [1, 2].map(|node| (NodeId(node), report(None, None))).into();
-    let (seen, releases) = (ProblemAges::default(), [(NodeId(1), Release::unannounced())].into());
+    let seen = ProblemAges::default();
+    let releases = [(NodeId(1), Release::unannounced())].into();
     let input = StatusInput { agreed: Some(Arc::new(state)), releases, ..StatusInput::from_reports(reports, &seen) };
     let found = workloads(&input).remove(0).unreached;
     assert_eq!(found.iter().map(|(node, _)| node).collect::<Vec<_>>(), ["n1", "n3"]);

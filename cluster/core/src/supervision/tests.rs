@@ -270,7 +270,8 @@ proptest! {
             prop_assert!(bench.supervision.busy.is_none());
         }
         for window in bench.restarts.windows(SUPERVISION_RESTARTS_MAX + 1) {
-            let (first, last) = (window[0].0, window[SUPERVISION_RESTARTS_MAX].0);
+            let first = window[0].0;
+            let last = window[SUPERVISION_RESTARTS_MAX].0;
             prop_assert!(last.duration_since(first) >= SUPERVISION_WINDOW);
         }
         for (_, backoff) in &bench.restarts {

@@ -78,7 +78,8 @@ impl DiskFile for MemoryFile {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.with(|content| {
-            let (from, end) = (offset as usize, offset as usize + data.len());
+            let from = offset as usize;
+            let end = offset as usize + data.len();
             if content.seen.len() < end {
                 content.seen.resize(end, 0);
             }

@@ -155,7 +155,8 @@ fn leader_transfers_leadership_before_its_removal() {
 fn rejoining_founder_does_not_become_leader_from_an_old_membership() {
     for restarts in [false, true] {
         world(8, move |world| async move {
-            let (mut world, founder) = (world.group(1).await, node(1));
+            let mut world = world.group(1).await;
+            let founder = node(1);
             world.propose_some(2 * RAFT_APPEND_ENTRIES_MAX as usize).await;
             world.start(node(2)).await;
             world.join(node(2)).await;
@@ -192,7 +193,8 @@ fn rejoining_founder_does_not_become_leader_from_an_old_membership() {
 #[test]
 fn rejoining_member_still_knows_it_is_behind_after_a_restart() {
     world(9, |world| async move {
-        let (mut world, returning) = (world.group(2).await, node(2));
+        let mut world = world.group(2).await;
+        let returning = node(2);
         for (leaving, next) in [(node(1), None), (returning, Some(node(3)))] {
             world.propose_some(2 * RAFT_APPEND_ENTRIES_MAX as usize).await;
             if let Some(next) = next {

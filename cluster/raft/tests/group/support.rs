@@ -119,7 +119,9 @@ impl Shared {
 
 impl RaftTransport for Sender {
     fn call(&self, to: NodeId, message: Vec<u8>, deadline: Duration) -> Reply {
-        let (shared, from, incarnation) = (Arc::clone(&self.shared), self.from, self.incarnation);
+        let shared = Arc::clone(&self.shared);
+        let from = self.from;
+        let incarnation = self.incarnation;
         let mut wire = lock(&shared.wire);
         wire.bytes_max = wire.bytes_max.max(message.len());
         drop(wire);

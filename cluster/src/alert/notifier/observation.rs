@@ -120,8 +120,11 @@ mod tests {
     fn observations_are_bounded_per_node() {
         let mut observations = Observations::default();
         let problem = |number: usize| {
-            let (code, subject) = (format!("X{number}"), "disk".to_owned());
-            let (message, hint, consequences) = (String::new(), String::new(), Consequences::default());
+            let code = format!("X{number}");
+            let subject = "disk".to_owned();
+            let message = String::new();
+            let hint = String::new();
+            let consequences = Consequences::default();
             Problem { code, subject, severity: Severity::Failing, since: WallTime(0), message, hint, consequences }
         };
         for round in 0..10 {

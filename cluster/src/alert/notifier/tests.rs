@@ -16,7 +16,9 @@ use crate::{
 const SECOND: u64 = 1_000_000_000;
 
 fn problem(code: &str, severity: Severity) -> Problem {
-    let (subject, message, hint) = (format!("relay {code}"), "it is down".into(), "Start it: postroad node".into());
+    let subject = format!("relay {code}");
+    let message = "it is down".into();
+    let hint = "Start it: postroad node".into();
     let consequences = Consequences::default();
     Problem { code: code.into(), subject, severity, since: WallTime(7), message, hint, consequences }
 }
@@ -38,8 +40,10 @@ struct Fixture {
 impl Fixture {
     fn new(integrations: &[Integration]) -> Self {
         let notifier = Notifier::new(NodeId(1), Policy::default(), integrations.iter().copied().collect());
-        let (records, sent) = (AlertRecords::default(), Vec::new());
-        let (reminders, causes) = (Vec::new(), Causes::new());
+        let records = AlertRecords::default();
+        let sent = Vec::new();
+        let reminders = Vec::new();
+        let causes = Causes::new();
         let mut leader = Self { notifier, records, version: 0, seconds: 0, sent, heartbeats: 0, reminders, causes };
         leader.on(Event::LeadershipChanged { term: Some(1) });
         leader
@@ -176,7 +180,8 @@ fn simultaneous_problems_are_grouped_into_one_alert_worst_first() {
 #[test]
 fn leader_change_neither_duplicates_nor_loses_alerts() {
     let mut first = Fixture::new(&[Integration::Webhook]);
-    let (old, new) = (problem("OLD", Severity::Degraded), problem("NEW", Severity::Degraded));
+    let old = problem("OLD", Severity::Degraded);
+    let new = problem("NEW", Severity::Degraded);
     first.observe(60, std::slice::from_ref(&old));
     assert_eq!(first.arrived().len(), 1);
     let both = [old.clone(), new];
@@ -362,7 +367,8 @@ fn cause_alerts_once_even_if_its_consequence_starts_earlier_and_ends_later() {
 
 #[test]
 fn alert_stays_open_while_a_consequence_replaces_it() {
-    let (few, node) = (problem("FEW", Severity::AtRisk), problem("NODE", Severity::Degraded));
+    let few = problem("FEW", Severity::AtRisk);
+    let node = problem("NODE", Severity::Degraded);
     let one = Problem { code: "ONE".into(), ..few.clone() };
     let mut leader = Fixture::new(&[Integration::Webhook]);
     leader.observe(60, std::slice::from_ref(&few));

@@ -298,7 +298,8 @@ fn epochs_from_other_balancers_count_only_while_the_node_is_unreachable() {
     }
     assert_eq!(write(&balancer), Err(&older(u64::MAX)));
     assert!(older(7).to_string().contains("than epoch 7, which was seen on b. If the newer node was lost or rebuilt"));
-    let (without, with) = (list(&["a", "c"]), list(&NODES));
+    let without = list(&["a", "c"]);
+    let with = list(&NODES);
     on(&mut balancer, 40, Event::Nodes { nodes: without });
     assert_eq!(write(&balancer), Ok("a"));
     // The cluster has forgotten them too by then.
@@ -314,7 +315,8 @@ fn epochs_from_other_balancers_count_only_while_the_node_is_unreachable() {
 fn writes_go_to_the_holder_of_the_leader_lock() {
     let settings = Settings { leader_lock: true, ..Settings::default() };
     let dead = || Some(LeaderLock::Unknown { why: "connection refused".into() });
-    let (held, not_held) = (|| Some(LeaderLock::Held), || Some(LeaderLock::NotHeld));
+    let held = || Some(LeaderLock::Held);
+    let not_held = || Some(LeaderLock::NotHeld);
     let leads = || {
         let mut balancer = with(settings.clone(), &NODES);
         probed_with(&mut balancer, 0, "a", primary("a", 1), not_held());
@@ -846,7 +848,8 @@ fn the_first_synced_node_of_galera_gets_the_writes() {
         probed(&mut balancer, 0, node, member(node, "x", size, None));
     }
     assert_eq!(write(&balancer), Err(&ambiguous), "one was bootstrapped separately");
-    let (donor, cut_off) = (Some("Donor/Desynced"), Some("non-Primary"));
+    let donor = Some("Donor/Desynced");
+    let cut_off = Some("non-Primary");
     for (case, members, expected) in [
         ("the others have an arbitrator", [(1, None), (3, None), (3, None)], None),
         ("one other has an arbitrator", [(1, None), (2, None), (1, cut_off)], None),

@@ -98,7 +98,8 @@ impl Fleet {
     /// its proposals are applied. Returns the servers whose verdict changed, with the seconds since the start.
     fn run(&mut self, seconds: u64, fails: Fails<'_>, silent: &[u64]) -> Vec<(u64, Vec<String>)> {
         let nodes = self.judge.agreed.nodes.len() as u64;
-        let (began, mut changes) = (self.now_s, Vec::new());
+        let began = self.now_s;
+        let mut changes = Vec::new();
         while self.now_s < began + seconds {
             for from in (1..=nodes).filter(|node| !silent.contains(node)) {
                 if (self.now_s + 2 * from) % 15 < 5 {
@@ -130,7 +131,8 @@ impl Fleet {
         for server in (1..=nodes).filter(|server| *server != from) {
             let (count, failed) = self.counts.entry((from, server)).or_default();
             let fails = fails(from, server);
-            (*count, *failed) = (*count + 1, (*failed << 1 | u16::from(fails)) & 0x3FF);
+            *count += 1;
+            *failed = (*failed << 1 | u16::from(fails)) & 0x3FF;
             let error = ProbeError { step: ProbeStep::Connect, detail: "timed out".into() };
             let last = if fails { Err(error) } else { Ok(ProbeFigures::default()) };
             let at = |address: u8| {
@@ -210,7 +212,8 @@ fn broken_path_between_two_nodes_causes_a_lasting_mark() {
 #[test]
 fn prober_that_loses_most_probes_marks_no_servers() {
     for (seed, percent) in (1..=8_u64).flat_map(|seed| [(seed, 80), (seed, 100)]) {
-        let (mut fleet, random) = (Fleet::new(5), core::cell::Cell::new(seed));
+        let mut fleet = Fleet::new(5);
+        let random = core::cell::Cell::new(seed);
         let is_lost = || {
             random.set(random.get().wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407));
             (random.get() >> 33) % 100 < percent
@@ -264,7 +267,8 @@ fn each_address_of_a_server_is_evaluated_separately() {
         let marks = fleet.records.servers.values().flat_map(|record| &record.mark);
         marks.flat_map(|mark| mark.bad_addresses.keys().map(ToString::to_string)).collect::<Vec<_>>().join(" ")
     };
-    let (zone, all) = (vec![(4, 2), (5, 2), (6, 2)], (2..=6).map(|node| (node, 1)).collect::<Vec<_>>());
+    let zone = vec![(4, 2), (5, 2), (6, 2)];
+    let all = (2..=6).map(|node| (node, 1)).collect::<Vec<_>>();
     for (what, addresses, blocked, expected) in [
         ("one prober is no quorum", 2, vec![(4, 2)], ""),
         ("a zone is one", 2, zone.clone(), "192.0.2.2"),
@@ -273,7 +277,8 @@ fn each_address_of_a_server_is_evaluated_separately() {
         ("the name has lost it", 0, vec![], ""),
         ("the zone again", 2, zone, "192.0.2.2"),
     ] {
-        (fleet.addresses, fleet.blocked) = (addresses, blocked);
+        fleet.addresses = addresses;
+        fleet.blocked = blocked;
         assert_eq!(fleet.run(120, &|_, _| false, &[]), [], "{what}");
         assert_eq!(bad(&fleet), expected, "{what}");
     }
@@ -290,7 +295,8 @@ fn each_address_of_a_server_is_evaluated_separately() {
 #[test]
 fn a_server_whose_addresses_are_blocked_in_different_zones_is_unreachable() {
     let mut fleet = Fleet::new(6);
-    (fleet.addresses, fleet.blocked) = (2, vec![(2, 1), (3, 1), (4, 2), (5, 2), (6, 2)]);
+    fleet.addresses = 2;
+    fleet.blocked = vec![(2, 1), (3, 1), (4, 2), (5, 2), (6, 2)];
     assert_eq!(fleet.run(120, &|_, _| false, &[]).len(), 1);
     let expected = "each of its addresses is bad; 2 of 2 independent probers in de do not reach it at one of them; ";
     assert!(fleet.records.events[0].evidence.starts_with(expected), "{:?}", fleet.records.events);

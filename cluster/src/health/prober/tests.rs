@@ -25,7 +25,8 @@ fn on(prober: &mut Prober, at_ms: u64, event: Event) -> Vec<Effect> {
 
 /// Runs until `end_ms`, and returns the start time of each probe. A probe takes 20 ms, or the full timeout if it fails.
 fn run(prober: &mut Prober, first: Vec<Effect>, end_ms: u64, answers: impl Fn(u64) -> bool) -> Vec<u64> {
-    let (mut began, mut queue) = (Vec::new(), first.into_iter().map(|effect| (0, effect)).collect::<Vec<_>>());
+    let mut began = Vec::new();
+    let mut queue = first.into_iter().map(|effect| (0, effect)).collect::<Vec<_>>();
     while let Some((at, effect)) = queue.pop() {
         let (next, event) = match effect {
             Effect::ProbeAfter { server, timer, after_ms } => (at + after_ms, Event::ProbeTimer { server, timer }),
@@ -136,7 +137,8 @@ fn front_is_down_only_after_a_success_and_only_for_its_own_failures() {
         (Some(Ok(())), None, true),
         (refused.clone(), refused, true),
     ] {
-        let (mut prober, own) = (Prober::new(1), Target { front: Some("fra:8443".into()), ..target(1, true) });
+        let mut prober = Prober::new(1);
+        let own = Target { front: Some("fra:8443".into()), ..target(1, true) };
         on(&mut prober, 0, Event::View { view: view(&[("fra", own)]) });
         for front in [&first, &then, &then, &then] {
             let outcome = Ok(ProbeSuccess { front: front.clone(), ..ProbeSuccess::default() });

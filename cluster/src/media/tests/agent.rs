@@ -38,7 +38,8 @@ impl Leader {
     }
 
     fn report(&self, states: &str) -> BalancerReport {
-        let (made, version) = (timestamp(self.now_ms), Some(self.cluster.version()));
+        let made = timestamp(self.now_ms);
+        let version = Some(self.cluster.version());
         BalancerReport { made, version, relays: health(states).collect(), ..BalancerReport::default() }
     }
 
@@ -68,7 +69,8 @@ impl Leader {
     /// The findings of the next confirmation that is due, with these subscriptions.
     fn carry(&mut self, loads: &[(Namespace, u32)]) -> Findings {
         let load = |(namespace, subscriptions)| {
-            let (relay, reason) = (name("a"), String::new());
+            let relay = name("a");
+            let reason = String::new();
             NamespaceLoad { namespace, relay, reason, viewers: 1, subscriptions, publishers: 0, bytes: 0 }
         };
         self.now_ms += 10_000;
@@ -225,7 +227,8 @@ proptest! {
     // A relay stays above its limit only if its namespaces fit nowhere else.
     #[test]
     fn loads_converge_within_their_bound(sizes in vec(prop_oneof![20 => 1..500_u32, 1 => Just(u32::MAX)], 1..16)) {
-        let (mut leader, loads) = (Leader::new(table(3)), crowded(&sizes));
+        let mut leader = Leader::new(table(3));
+        let loads = crowded(&sizes);
         let [_, rest, later] = [(); 3].map(|()| leader.carry(&loads));
         prop_assert_eq!(&rest, &later);
         let relay = |namespace: &Namespace| rest.place(&table(3), namespace).unwrap().relay;

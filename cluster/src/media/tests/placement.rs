@@ -24,7 +24,8 @@ fn hash_order_is_stable() {
 #[test]
 fn namespaces_spread_evenly() {
     for states in ["uu", "uuu", "uuuuuuuu", "uuxuu"] {
-        let (table, findings) = (table(states.len()), findings(states));
+        let table = table(states.len());
+        let findings = findings(states);
         let active = findings.active(&table);
         let all: Vec<_> =
             events().take(1_000 * active.len()).filter_map(|namespace| findings.place(&table, &namespace)).collect();
@@ -39,7 +40,9 @@ proptest! {
     // CA-10: they move to the same relays as when that relay is down.
     #[test]
     fn removing_a_relay_moves_only_its_own_namespaces(key in "[a-z]{1,8}/[0-9]{1,4}", states in "u{0,4}xu{1,4}") {
-        let (whole, down, key) = (table(states.len()), findings(&states), namespace(&key));
+        let whole = table(states.len());
+        let down = findings(&states);
+        let key = namespace(&key);
         let mut rest = whole.clone();
         rest.relays.retain(|relay, _| !down.health.contains_key(relay));
         let [before, after] = [&whole, &rest].map(|table| findings("").place(table, &key).unwrap().relay);

@@ -54,7 +54,8 @@ fn invalid_or_outdated_updates_change_nothing() {
 // `a` is the same server in both tables, `b` is a different server, and `d` is removed.
 #[test]
 fn rollback_creates_an_audited_version_and_keeps_dead_relays_down() {
-    let (mut cluster, mut second) = (Cluster::new(table(3)), table(4));
+    let mut cluster = Cluster::new(table(3));
+    let mut second = table(4);
     spec(&mut second, "b").address = "other.example:443".into();
     cluster.publish(second).unwrap();
     cluster.confirm(Version(2), Findings { overflow: [(namespace(FINAL), name("d"))].into(), ..findings("xxux") });

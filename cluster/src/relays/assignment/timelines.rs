@@ -142,7 +142,8 @@ fn flows_move_to_a_closer_relay_after_30_s_of_stability_and_a_probe() {
 fn update_pauses_rebalancing_after_a_spread_change_but_not_repair() {
     let mut pair = Pair::new(&[10, 10, 10], 2);
     pair.move_to(NodeId(2), MoveReason::Assigned);
-    (pair.spread, pair.is_paused) = (1, true);
+    pair.spread = 1;
+    pair.is_paused = true;
     pair.run(600);
     assert_eq!((pair.chosen(), pair.circuit.relay), (vec![1, 2], NodeId(2)));
     pair.is_paused = false;
@@ -248,7 +249,8 @@ fn failed_move_is_retried_after_5_min_or_immediately_on_request() {
 #[test]
 fn non_control_relay_is_assigned_once_reachable_regardless_of_latency() {
     let mut pair = Pair::new(&[10, 10], 2);
-    (pair.path(1).is_local, pair.path(2).is_local) = (true, true);
+    pair.path(1).is_local = true;
+    pair.path(2).is_local = true;
     pair.run(60);
     assert_eq!(pair.chosen(), [1, 2], "the link stays where it works");
     pair.paths.insert(NodeId(3), PairRelay { round_trip: Some(Duration::from_millis(80)), ..PairRelay::default() });
@@ -265,7 +267,8 @@ fn flows_started_on_a_control_node_move_to_the_first_assigned_relay() {
         [(1, MoveReason::First, 2), (2, MoveReason::First, 1), (1, MoveReason::Assigned, 1)]
     {
         let mut pair = Pair::new(&[1, 100], spread);
-        (pair.assignment, pair.path(1).is_local) = (RelayAssignment::default(), true);
+        pair.assignment = RelayAssignment::default();
+        pair.path(1).is_local = true;
         pair.circuit.reason = Some(reason);
         pair.run(600);
         assert!(pair.chosen().contains(&2));
@@ -277,7 +280,8 @@ fn flows_started_on_a_control_node_move_to_the_first_assigned_relay() {
 #[test]
 fn failover_between_control_nodes_does_not_move_flows_on_to_a_distant_backup() {
     let mut pair = Pair::new(&[10, 11, 80], 2);
-    (pair.path(1).is_local, pair.path(2).is_local) = (true, true);
+    pair.path(1).is_local = true;
+    pair.path(2).is_local = true;
     pair.run(60);
     assert_eq!(pair.chosen(), [1, 3]);
     pair.outage(1, 600);

@@ -193,7 +193,8 @@ impl Simulation {
         if !matches!(take.reason, MoveReason::First | MoveReason::Followed) {
             assert!(candidates.contains(&to) || echoed == Some(to), "{to} was no candidate: {take:?}");
             // If the circuit failed over from this relay earlier, a probe must have succeeded since.
-            let (left, came_back) = (endpoint.left.get(&to), endpoint.came_back.get(&to));
+            let left = endpoint.left.get(&to);
+            let came_back = endpoint.came_back.get(&to);
             assert!(left.is_none_or(|left| came_back.is_some_and(|sent| sent >= left)), "{to} is not proven: {take:?}");
         }
         // Losing a relay without a replacement also counts as leaving it at that time.
@@ -312,7 +313,8 @@ impl Simulation {
             self.send_by_paths(end, PacketKind::Data(self.ends[end].stamp));
         }
         let endpoint = &self.ends[end];
-        let (in_flight, acknowledged) = (endpoint.stamp > endpoint.acked || endpoint.miscounts, endpoint.acknowledged);
+        let in_flight = endpoint.stamp > endpoint.acked || endpoint.miscounts;
+        let acknowledged = endpoint.acknowledged;
         let traffic = endpoint.stamp + endpoint.received.len() as u64;
         let counters = TransportCounters {
             in_flight,
@@ -450,7 +452,8 @@ fn failover_is_almost_as_fast_on_lossy_paths_as_on_clean_ones() {
             simulation.impairment.lost_per_thousand = lost_per_thousand;
             simulation.ends[A].sends = true;
             simulation.run(ms(20_000 + seed));
-            let (from, killed) = (simulation.on(A), simulation.now);
+            let from = simulation.on(A);
+            let killed = simulation.now;
             simulation.kill(from);
             simulation.run(ms(1_500));
             assert_ne!(simulation.on(A), from);
@@ -680,12 +683,14 @@ fn idle_circuit_probes_only_a_suspect_relay_until_it_responds() {
 fn probes_back_off_for_a_dead_or_low_mtu_relay() {
     for (bytes, is_dead) in [(PATH_PROBE_SMALL_BYTES, false), (u32::MAX, true)] {
         let mut simulation = Simulation::new(&[(7, 1), (8, 1)]);
-        (simulation.relay(8).bytes, simulation.relay(8).dead) = (bytes, [is_dead; 2]);
+        simulation.relay(8).bytes = bytes;
+        simulation.relay(8).dead = [is_dead; 2];
         simulation.run(Duration::from_mins(2));
         simulation.ends[A].probes.clear();
         simulation.run(PATH_PROBE_BACKOFF_MAX * 4);
         assert_eq!(simulation.ends[A].probes.len(), 4, "dead: {is_dead}");
-        (simulation.relay(8).bytes, simulation.relay(8).dead) = (u32::MAX, [false; 2]);
+        simulation.relay(8).bytes = u32::MAX;
+        simulation.relay(8).dead = [false; 2];
         // Every other probe is small.
         simulation.run(PATH_PROBE_BACKOFF_MAX * 2 + ms(100));
         assert!(simulation.ends[A].circuit.can_move_to(NodeId(8)), "dead: {is_dead}");

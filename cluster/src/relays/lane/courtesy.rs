@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn window_shrinks_only_while_messages_are_delayed() {
-        let (mut courtesy, wanted) = (WindowThrottle::new(), 4 << 20);
+        let mut courtesy = WindowThrottle::new();
+        let wanted = 4 << 20;
         for (what, all, delayed, kib) in [
             ("what waited before the lane began", 5, 5, 4_096),
             ("messages without a queue", 9, 5, 4_096),

@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn a_token_works_once() {
-        let (mut pairing, [sender, receiver]) = (Pairing::default(), tokens(0));
+        let mut pairing = Pairing::default();
+        let [sender, receiver] = tokens(0);
         assert_eq!(pairing.arrive(sender, "too early"), None);
         pairing.admit(NOW, ONE, tokens(0)).unwrap();
         assert_eq!(pairing.arrive(receiver, "receiver"), None);

@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn limit_tracks_the_bytes_delivered_in_half_a_second() {
-        let (mut limit, mut now) = (QueueLimit::new(Duration::ZERO), MonotonicTime::ZERO);
+        let mut limit = QueueLimit::new(Duration::ZERO);
+        let mut now = MonotonicTime::ZERO;
         assert!(!limit.allows(LANE_IN_FLIGHT_BYTES_MIN));
         limit.start();
         for (what, arrived, delay_ms, expected) in [

@@ -156,7 +156,8 @@ mod tests {
 
     /// Runs the events on a lane that starts at offset 100. Returns the effects and whether the lane is complete.
     fn run(events: &[Event]) -> Result<(Vec<Effect>, bool), Violation> {
-        let (mut receiver, mut effects) = (Receiver::new(100, &mut Vec::new()), Vec::new());
+        let mut receiver = Receiver::new(100, &mut Vec::new());
+        let mut effects = Vec::new();
         events.iter().try_for_each(|event| receiver.on(MonotonicTime::ZERO, *event, &mut effects))?;
         Ok((effects, receiver.is_complete()))
     }

@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn lane_prefers_a_nearby_relay_that_its_circuit_does_not_use() {
-        let (mut table, second) = (LaneTable::default(), Duration::from_secs(1));
+        let mut table = LaneTable::default();
+        let second = Duration::from_secs(1);
         table.avoid(NOW, path(2, 9), second, String::new());
         assert!(!table.avoid(NOW, path(2, 9), Duration::ZERO, String::new()), "and it is not shortened");
         let choose = |now, relays: &[(u64, u64)]| {

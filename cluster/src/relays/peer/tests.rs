@@ -205,7 +205,8 @@ fn an_offer_that_arrives_before_its_session_is_accepted() {
     let offer = Event::ChannelOffered { relay: RELAY, circuit: CircuitId(1), tokens: TOKENS };
     assert!(matches!(on(&mut peer, offer)[..], [Effect::CircuitAdd { .. }, Effect::ChannelAdd { .. }]));
     assert_eq!(on(&mut peer, Event::RelayUp { relay: RELAY }), []);
-    let (circuit, timer) = (CircuitId(1), Timer::Surplus(CircuitId(1)));
+    let circuit = CircuitId(1);
+    let timer = Timer::Surplus(CircuitId(1));
     let removed = [Effect::ChannelRemove { relay: RELAY, circuit }, Effect::StartTimer { timer, after_ms: 60_000 }];
     assert_eq!(on(&mut peer, Event::RelayDown { relay: RELAY }), removed);
     let effects = on(&mut peer, Event::Timer(timer));
@@ -355,7 +356,8 @@ fn recording_redacts_tokens_and_still_replays() {
     let (mut peer, circuit) = connected();
     let secret = ChannelToken(0x5ec2_e75e_c2e7_5ec2);
     let tokens = ChannelTokens { outgoing: secret, incoming: ChannelToken(0x0dd5_0dd5_0dd5_0dd5) };
-    let (base, turn) = (peer.clone(), Turn::default());
+    let base = peer.clone();
+    let turn = Turn::default();
     let turns = [Event::RelayUp { relay: OTHER }, Event::ChannelOpened { relay: OTHER, circuit, tokens }];
     let record = |(number, event): (usize, Event)| {
         let mut effects = Vec::new();

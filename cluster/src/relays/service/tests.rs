@@ -52,7 +52,8 @@ fn signed() -> SignedGrant {
 fn policy(version: u64, routes: &[(u64, u64, u64, u64)]) -> Event {
     let route = |&(link, generation, consumer, target): &(u64, u64, u64, u64)| {
         let consumers = BTreeSet::from([NodeId(consumer)]);
-        let (generation, target) = (Generation(generation), NodeId(target));
+        let generation = Generation(generation);
+        let target = NodeId(target);
         (LinkId(link), PolicyRoute { generation, consumers, target, is_reserved: false })
     };
     let nodes = (2..=5).map(|node| (NodeId(node), [node as u8; 32])).collect();
@@ -522,7 +523,8 @@ fn a_channel_joins_two_sessions() {
     };
     assert_eq!((one.connection, other.connection), (12, 11));
     let circuit = CircuitId(5);
-    let (token_out, token_in) = (other.token_out, other.token_in);
+    let token_out = other.token_out;
+    let token_in = other.token_in;
     assert_eq!(*request, RelayRequest::ChannelOffer { circuit, peer: CONSUMER, token_out, token_in });
     // Meanwhile, the peer requests the same channel.
     assert_eq!(fixture.ask(11, open(5, CONSUMER), GrantVerification::Absent), []);
@@ -727,7 +729,8 @@ fn policy_lease_expiry_blocks_only_new_admissions() {
     ));
     // The next lease restores admission without a restart.
     let Event::Policy { cluster, policy, .. } = policy(9, &[(1, 1, 2, 3)]) else { unreachable!() };
-    let (issued, ends) = (fixture.turn().wall, fixture.turn().wall.after(Duration::from_hours(72)));
+    let issued = fixture.turn().wall;
+    let ends = fixture.turn().wall.after(Duration::from_hours(72));
     fixture.on(Event::Policy { cluster, version: Version(9), issued, ends, policy });
     assert!(matches!(&fixture.register(11, 1)[..], [NodeResponse::Done]));
 }

@@ -49,7 +49,8 @@ fn closed_session_reconnects_and_reregisters_its_endpoints() {
 
 #[test]
 fn dropped_session_reconnects_to_the_new_relay_address() {
-    let (mut session, address) = (up(), "fra-2:9443".to_owned());
+    let mut session = up();
+    let address = "fra-2:9443".to_owned();
     let closed = Event::Closed { connection: 1, reason: "timed out".into() };
     let events = [Event::Target { address: address.clone() }, closed, Event::Timer(Timer::Retry)];
     let effects = events.into_iter().flat_map(|event| on(&mut session, event));
@@ -99,7 +100,8 @@ fn suspect_session_is_pinged_immediately_then_every_second_until_it_responds() {
 fn reconnects_to_a_lost_relay_are_jittered_in_a_large_pool() {
     let mut per_tenth_second = BTreeMap::<u64, usize>::new();
     for random in 0..500 {
-        let (mut session, mut effects) = (up(), Vec::new());
+        let mut session = up();
+        let mut effects = Vec::new();
         on(&mut session, Event::Pace { seconds: 10 });
         session.on(Turn { random, ..Turn::default() }, Event::Silent { connection: 1 }, &mut effects);
         let Some(Effect::StartTimer { timer: Timer::Retry, after_ms }) = effects.last() else { panic!("{effects:?}") };

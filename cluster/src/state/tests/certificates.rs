@@ -84,7 +84,8 @@ impl Fleet {
 
     fn decide<T>(&self, reports: &[(u64, CertificateReport)], decide: impl FnOnce(&Situation<'_>) -> T) -> T {
         let reports = reports.iter().map(|(node, report)| (NodeId(*node), report.clone())).collect();
-        let (records, hosts) = (&self.state.certificates, self.state.secure_hosts(None));
+        let records = &self.state.certificates;
+        let hosts = self.state.secure_hosts(None);
         decide(&Situation { records, hosts: &hosts, reports: &reports, now: WallTime(self.at) })
     }
 

@@ -24,7 +24,8 @@ fn entry_lists_every_node_whose_snapshot_it_changes() {
         (1_000, Action::SettingSet { setting: Setting::PolicyLeaseHours(48) }, ALL, true),
     ];
     for (hours, action, concerned, renews) in entries {
-        let (before, what) = (fleet.state.clone(), format!("{action:?} after {hours} h"));
+        let before = fleet.state.clone();
+        let what = format!("{action:?} after {hours} h");
         fleet.index += 1;
         let command = Command { at: WallTime(START + hours * HOUR), proposer: FIRST, expected: None, action };
         assert_eq!(changes.apply(&mut fleet.state, fleet.index, command).refusal(), None, "{what}");

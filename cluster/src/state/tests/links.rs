@@ -4,7 +4,8 @@ use super::*;
 use crate::limits::{CONSUMERS_PER_LINK_MAX, LINK_CONSUMERS_MAX, LINKS_MAX};
 
 fn set(add: &[(u64, &str)], remove: &[u64], target: Option<u64>) -> Action {
-    let (add, remove) = (spec(add, 0).consumers, remove.iter().copied().map(NodeId).collect());
+    let add = spec(add, 0).consumers;
+    let remove = remove.iter().copied().map(NodeId).collect();
     let change = LinkChange { add, remove, target: target.map(NodeId), ..LinkChange::default() };
     Action::LinkSet { link: LinkId(1), change }
 }

@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn rejects_invalid_health_checks() {
-        let (name, none) = ("api".parse().unwrap(), CheckSpec::default);
+        let name = "api".parse().unwrap();
+        let none = CheckSpec::default;
         let tcp = || CheckSpec { tcp: true, ..none() };
         for (spec, port, path, expected) in [
             (tcp(), Some(80), None, ""),
@@ -215,10 +216,12 @@ mod tests {
 
     #[test]
     fn containers_default_to_the_engine_health_check() {
-        let (tcp, none) = (CheckSpec { tcp: true, ..CheckSpec::default() }, CheckSpec::default());
+        let tcp = CheckSpec { tcp: true, ..CheckSpec::default() };
+        let none = CheckSpec::default();
         assert_eq!(CheckPlan::of_containers(Some(80), None, None).probe, Probe::Engine { port: Some(80) });
         assert_eq!(CheckPlan::of_containers(Some(80), None, Some(&tcp)).probe, Probe::Tcp { port: 80 });
-        let (name, often) = ("api".parse().unwrap(), CheckSpec { interval_seconds: Some(5), ..none });
+        let name = "api".parse().unwrap();
+        let often = CheckSpec { interval_seconds: Some(5), ..none };
         let plan = CheckPlan::of_containers(None, None, Some(&often));
         assert_eq!((plan.probe, plan.interval.as_secs()), (Probe::Engine { port: None }, 5));
         assert!(often.check_for_containers(&name, None, None).is_ok());

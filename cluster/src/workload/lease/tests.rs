@@ -214,7 +214,8 @@ fn lease_renews_across_a_missed_policy_change_only_if_it_is_compatible() {
 fn last_candidate_eventually_claims_the_lease() {
     let mut node = Claimant::new(OTHER, policy(), Epoch(0), 0);
     let view = VoterView { revision: 1, holder: Some(ME), left: Duration::ZERO, highest: Epoch(9) };
-    let (mut now, mut number) = (0, 0);
+    let mut now = 0;
+    let mut number = 0;
     while now < 2_500 {
         let effects = on(&mut node, now, claimant::Event::Timer { number });
         let wake = effects.iter().find_map(|effect| match effect {
@@ -227,7 +228,8 @@ fn last_candidate_eventually_claims_the_lease() {
         for voter in VOTERS {
             on(&mut node, now + 5, claimant::Event::Viewed { from: voter, view: view.clone() });
         }
-        (now, number) = (now + after, next);
+        now = now + after;
+        number = next;
     }
     panic!("it only looks");
 }

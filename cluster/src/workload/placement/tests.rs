@@ -151,7 +151,8 @@ const fn prepared(version: u64) -> Event {
 
 /// A deployment in which version 8 has started alongside version 7, with the epochs of both.
 fn overlapping() -> (Placement, Epoch, Epoch) {
-    let ((mut node, old), new) = (serving(), Epoch((8 << 32) + 1));
+    let (mut node, old) = serving();
+    let new = Epoch((8 << 32) + 1);
     assert_eq!(on(&mut node, 10, changed(deployment(8, true))), [], "nothing happens before the image is there");
     assert_eq!(on(&mut node, 11, prepared(8)), [Effect::SetAside { epoch: old }, write(new, 8)]);
     assert!(node.serves());

@@ -261,7 +261,8 @@ fn flapping_node_causes_few_moves_at_any_fault_period() {
     for period in [30, 50, 130, 600, 1_000] {
         let mut fleet = Fleet::new(3, 3, workload(1..=3));
         fleet.record().spec.policy.failback_delay_seconds = Some(0);
-        let (mut holder, mut moves) = (2, 0);
+        let mut holder = 2;
+        let mut moves = 0;
         for second in 0..3_600 {
             let before = holder;
             if second % period < 10 {

@@ -245,7 +245,8 @@ fn failing_volume_holder_backs_off_and_does_not_delay_replicas() {
 
 #[test]
 fn recreated_workload_with_the_same_name_is_prepared_again() {
-    let (mut fixture, mut again) = (Fixture::default(), view(&[1], None));
+    let mut fixture = Fixture::default();
+    let mut again = view(&[1], None);
     again.preparations.get_mut(&web()).unwrap().added = Version(9);
     fixture.see(view(&[1], None)).run_successfully(10);
     assert!(!fixture.preparer.findings.may_start(&again, &web(), &replica(1)));

@@ -248,7 +248,8 @@ mod tests {
     // A client that aborts does not clear the suspicion, but a response does.
     #[test]
     fn hung_replica_gets_single_requests_with_backoff() {
-        let (mut load, mut asked) = (ReplicaLoad::default(), Vec::new());
+        let mut load = ReplicaLoad::default();
+        let mut asked = Vec::new();
         for second in 0..200 {
             if !load.is_stalled(at(second)) {
                 asked.push(second);
@@ -279,12 +280,13 @@ mod tests {
         ] {
             let replicas =
                 TargetsView { nodes: is_replica.then_some(node).into_iter().collect(), drain_seconds: 5, failed: None };
-            let (used, mut absences) = ([(node, is_reachable)].into(), Absences::default());
+            let used = [(node, is_reachable)].into();
+            let mut absences = Absences::default();
             let ends = (1..200).find(|_| absences.look(&used, &replicas, has_other) == [node]);
             assert_eq!(ends, expected, "{is_reachable} {is_replica} {has_other}");
         }
-        let (replicas, mut absences) =
-            (TargetsView { nodes: [node].into(), drain_seconds: 5, failed: None }, Absences::default());
+        let replicas = TargetsView { nodes: [node].into(), drain_seconds: 5, failed: None };
+        let mut absences = Absences::default();
         for look in 1..40 {
             let used = [(node, look % LOST_AFTER_CHECKS == 0)].into();
             assert_eq!(absences.look(&used, &replicas, true), [], "a node that comes back is counted again");

@@ -238,8 +238,10 @@ mod tests {
 
     #[test]
     fn ports_are_retried_until_open_and_the_node_accepts_once_all_are_open() {
-        let (plain, tls) = (port(false), port(true));
-        let (open, log) = (|port| Effect::Open { port }, |port| Effect::LogOpen { port });
+        let plain = port(false);
+        let tls = port(true);
+        let open = |port| Effect::Open { port };
+        let log = |port| Effect::LogOpen { port };
         let failed = |port, why: &str| Event::NotOpened { port, reason: why.to_owned() };
         let warn = |why: &str| Effect::WarnClosed { reason: why.to_owned() };
         let closed = |why: &str| Effect::Report { accepts: Err(why.to_owned()) };

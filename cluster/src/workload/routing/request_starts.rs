@@ -195,9 +195,12 @@ mod tests {
 
     #[test]
     fn http2_request_starts_with_a_new_stream() {
-        let (settings, window) = (frame(4, 0, &[]), frame(8, 0, &[0, 0, 1, 0]));
-        let (first, second) = (frame(HEADERS, 1, b"head"), frame(HEADERS, 3, b"head"));
-        let (data, trailers) = (frame(0, 1, &second), frame(HEADERS, 1, b"trailers"));
+        let settings = frame(4, 0, &[]);
+        let window = frame(8, 0, &[0, 0, 1, 0]);
+        let first = frame(HEADERS, 1, b"head");
+        let second = frame(HEADERS, 3, b"head");
+        let data = frame(0, 1, &second);
+        let trailers = frame(HEADERS, 1, b"trailers");
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
         assert_eq!(starts(&[preface, &settings, &first, &data, &trailers, &window, &second, &second]), [6]);
     }

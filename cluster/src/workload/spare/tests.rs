@@ -57,7 +57,8 @@ type Misses = fn(u64, usize, u64) -> Option<&'static [u64]>;
 /// The spares that take over within a minute, each with the second at which it does.
 fn play(all: &SparesView, misses: Misses) -> Vec<(u64, u64)> {
     let mut voters = [(); 3].map(|()| voter(SpareVotes::default(), all.clone()));
-    let (mut watches, mut stepped) = ([Watch::NEW, Watch::NEW], Vec::<(u64, u64)>::new());
+    let mut watches = [Watch::NEW, Watch::NEW];
+    let mut stepped = Vec::<(u64, u64)>::new();
     for second in 0..60 {
         let now = MonotonicTime(second * 1_000_000_000);
         for (spare, watch) in SPARES.into_iter().zip(&mut watches) {

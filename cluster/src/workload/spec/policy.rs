@@ -215,7 +215,8 @@ mod tests {
     // `av27_failback_follows_node_order_in_every_mode`.
     #[test]
     fn accepts_only_valid_policies() {
-        let (one, three) = (Policy::default(), Policy { replicas: 3, ..Policy::default() });
+        let one = Policy::default();
+        let three = Policy { replicas: 3, ..Policy::default() };
         assert_eq!(three.replace_after_seconds, 15);
         let failback = |delay| Policy { failback_delay_seconds: Some(delay), ..one };
         for (policy, nodes, is_possible) in [

@@ -59,13 +59,15 @@ pub(super) fn process(on: &[NodeId]) -> WorkloadSpec {
 
 /// A container with these volumes.
 pub(super) fn container(on: &[NodeId], volumes: &[&str]) -> WorkloadSpec {
-    let (reference, platform) = ("shop:1".to_owned(), "linux/amd64".to_owned());
+    let reference = "shop:1".to_owned();
+    let platform = "linux/amd64".to_owned();
     let image = PinnedImage { reference, digest: format!("sha256:{:064}", 1), platform, upstream: None, size: 1 };
     let mount = |name: &&str| {
         let [target, name, source] = [format!("/{name}"), (*name).to_owned(), (*name).to_owned()];
         Mount { target, name, source, ..Mount::default() }
     };
-    let (images, mounts) = ([(String::new(), image)].into(), volumes.iter().map(mount).collect());
+    let images = [(String::new(), image)].into();
+    let mounts = volumes.iter().map(mount).collect();
     let mut spec = process(on);
     spec.program.containers = Some(ContainerSpec { images, mounts, ..ContainerSpec::default() });
     spec.data.directories.clear();
@@ -128,11 +130,15 @@ impl Fixture {
         let hosts = [A, B, C].map(|node| (node, Host::default())).into();
         let mut fixture =
             Self { state: ClusterState::default(), hosts, now: 100, planner: Planner::default(), promise: None };
-        let (cluster, first, level) = ("harbour".parse().unwrap(), enrolment(1, 1), Level::NEWEST);
+        let cluster = "harbour".parse().unwrap();
+        let first = enrolment(1, 1);
+        let level = Level::NEWEST;
         fixture.apply(Action::ClusterInit { cluster, authority: vec![1], first, issuer: issuer(), level }).unwrap();
         for number in 2..=7_u8 {
-            let (token, roles) = (TokenId(number.into()), [if number <= 4 { Role::Relay } else { Role::Node }].into());
-            let (verifier, expires) = (VerifierBytes([number; 32]), WallTime(1_000_000));
+            let token = TokenId(number.into());
+            let roles = [if number <= 4 { Role::Relay } else { Role::Node }].into();
+            let verifier = VerifierBytes([number; 32]);
+            let expires = WallTime(1_000_000);
             fixture.apply(Action::TokenCreate { token, verifier, roles, expires }).unwrap();
             fixture.apply(Action::Enrol { token, enrolment: enrolment(number, number) }).unwrap();
         }
@@ -153,7 +159,8 @@ impl Fixture {
     }
 
     pub(super) fn apply(&mut self, action: Action) -> Result<(), Refusal> {
-        let (before, proposer) = (self.state.clone(), self.state.issuers.keys().next().copied().unwrap_or(NodeId(1)));
+        let before = self.state.clone();
+        let proposer = self.state.issuers.keys().next().copied().unwrap_or(NodeId(1));
         let command = Command { at: WallTime(self.now * 1_000), proposer, expected: None, action };
         let outcome = self.state.apply(before.version.0 + 1, command);
         check_state(&self.state).unwrap();
@@ -300,11 +307,12 @@ impl Fixture {
     }
 
     fn run_replica(&mut self, node: NodeId, may_start: bool) {
-        let (now, name) = (self.now, shop());
+        let now = self.now;
+        let name = shop();
         let voted = Workload::view(&self.state.workloads, NodeId(2), &self.state).workloads.remove(&name);
         let host = self.hosts.get_mut(&node).unwrap();
-        let (is_alive, lease) =
-            (host.reach != Reachability::Down, host.view.workloads.get(&name).map(|item| &item.lease));
+        let is_alive = host.reach != Reachability::Down;
+        let lease = host.view.workloads.get(&name).map(|item| &item.lease);
         let is_placed = host.view.placements.get(&name).is_some_and(|placement| placement.is_wanted);
         let is_admitted = lease.is_some_and(|lease| lease.admits(node));
         let is_free = self.promise.is_none_or(|(holder, until)| holder == node || until <= now);
@@ -323,12 +331,14 @@ impl Fixture {
 
     fn send(&mut self, node: NodeId) {
         let Some(view) = self.hosts[&node].view.data.get(&shop()).cloned() else { return };
-        let (ownership, now) = (view.ownership, self.now);
+        let ownership = view.ownership;
+        let now = self.now;
         for to in ownership.receivers().filter(|_| now.is_multiple_of(view.copy_every.as_secs())) {
             self.copy(node, to, None);
         }
         let Some(change) = ownership.change.filter(|change| change.step == ChangeStep::Copying) else { return };
-        let (for_move, awaits_stop) = (Some(change.id), self.hosts[&node].fault != Some(Fault::Stuck));
+        let for_move = Some(change.id);
+        let awaits_stop = self.hosts[&node].fault != Some(Fault::Stuck);
         let sending =
             SendingReport { to: change.to, for_move, awaits_stop, total_bytes: 1, read_bytes: 1, sent_bytes: 1 };
         self.host(node).data.sending = Some(sending);
@@ -354,7 +364,9 @@ impl Fixture {
     }
 
     fn copy(&mut self, from: NodeId, to: NodeId, ends_move: Option<Version>) {
-        let (sender, receiver, now) = (self.hosts[&from].clone(), &self.hosts[&to], self.now);
+        let sender = self.hosts[&from].clone();
+        let receiver = &self.hosts[&to];
+        let now = self.now;
         let is_expected = receiver.view.data.get(&shop()).is_some_and(|view| view.ownership.owner == from);
         let takes = receiver.data.role == Some(DataRole::Standby) && receiver.data.term <= sender.data.term;
         if receiver.reach == Reachability::Down || !is_expected || !takes {
@@ -370,7 +382,8 @@ impl Fixture {
         for node in [from, to] {
             let host = self.host(node);
             host.data.copy = Some(CopyReport { generation, ends_move, ..CopyReport::default() });
-            (host.writes, host.copied_at) = (sender.writes, now);
+            host.writes = sender.writes;
+            host.copied_at = now;
         }
     }
 
@@ -402,7 +415,9 @@ impl Host {
         };
         let Ownership { term, since, origin, .. } = ownership;
         let data = &mut self.data;
-        (data.added, data.sending, data.trouble) = (added, None, None);
+        data.added = added;
+        data.sending = None;
+        data.trouble = None;
         data.is_discarded = ownership.discarding.contains(&me);
         if ownership.is_doubted || data.term > term {
             return false;
@@ -410,7 +425,8 @@ impl Host {
         let has = |generation| data.copy.is_some_and(|copy| copy.generation == generation);
         let role = match (data.role, origin) {
             _ if data.is_discarded => {
-                (data.copy, self.writes) = (None, 0);
+                data.copy = None;
+                self.writes = 0;
                 DataRole::Standby
             }
             _ if ownership.replaced.contains_key(&me) => DataRole::Replaced,
@@ -430,7 +446,8 @@ impl Host {
             (None | Some(DataRole::Standby), _) if ownership.receivers().any(|node| node == me) => DataRole::Standby,
             _ => return false,
         };
-        (data.role, data.term) = (Some(role), term);
+        data.role = Some(role);
+        data.term = term;
         ownership.owner == me && !ownership.is_closed()
     }
 
@@ -440,14 +457,17 @@ impl Host {
         for (name, replica) in self.view.replicas() {
             let running = self.runs.then_some(RunningReport { epoch: Epoch(1), since: WallTime(0), gap: None });
             report.replicas.insert(name.clone(), ReplicaReport { running, failure: None });
-            let (version, healthy_since) = (replica.version, Some(WallTime(0)));
+            let version = replica.version;
+            let healthy_since = Some(WallTime(0));
             let health = ReplicaHealth { version, healthy_since, has_proved: true, ..ReplicaHealth::default() };
             report
                 .conditions
                 .insert(name.clone(), ReplicaCondition { running: self.runs.then_some(health), failure: None });
         }
         for (name, view) in &self.view.placements {
-            let (revision, version, is_empty) = (view.revision, view.replica.version, !self.runs && !view.is_wanted);
+            let revision = view.revision;
+            let version = view.replica.version;
+            let is_empty = !self.runs && !view.is_wanted;
             let placement = PlacementReport { revision, version, serves: self.runs, drains: false, is_empty };
             report.placements.insert(name.clone(), placement);
         }

@@ -63,7 +63,8 @@ fn receiver_report_alone_does_not_complete_a_move() {
     fixture.host(A).fault = Some(Fault::StuckAfterStop);
     fixture.order(MoveTo(B)).unwrap();
     fixture.until(5, |fixture| fixture.runner().is_none());
-    let (ends_move, term) = (fixture.ownership().change.map(|change| change.id), fixture.ownership().term);
+    let ends_move = fixture.ownership().change.map(|change| change.id);
+    let term = fixture.ownership().term;
     let generation = Generation { term, counter: 9_999 };
     fixture.host(B).data.copy = Some(CopyReport { generation, ends_move, ..CopyReport::default() });
     fixture.run(60);

@@ -20,7 +20,8 @@ use super::bench::{A, B, C, Fault, Fixture, Reachability, process, shop};
 
 fn automatic(on: &[NodeId]) -> WorkloadSpec {
     let mut spec = process(on);
-    (spec.data.promote_after_seconds, spec.data.max_loss_seconds) = (Some(120), Some(90));
+    spec.data.promote_after_seconds = Some(120);
+    spec.data.max_loss_seconds = Some(90);
     spec
 }
 
@@ -77,7 +78,8 @@ fn old_owner_resumes_in_the_higher_term_after_a_cancelled_promotion() {
     fixture.data(Cancel).unwrap();
     fixture.host(A).reach = Reachability::Up;
     fixture.run(15);
-    let (term, since) = (fixture.ownership().term, fixture.ownership().since);
+    let term = fixture.ownership().term;
+    let since = fixture.ownership().since;
     assert!(since < term && fixture.runner() == Some(A));
     assert_eq!(fixture.host(B).data.copy.unwrap().generation.term, term);
 }
@@ -159,7 +161,8 @@ fn automatic_promotion_respects_promote_after_and_max_loss() {
         (
             "it has written on, unheard and without copies",
             |fixture| {
-                (fixture.host(A).reach, fixture.host(B).fault) = (Reachability::Cut, Some(Fault::Full));
+                fixture.host(A).reach = Reachability::Cut;
+                fixture.host(B).fault = Some(Fault::Full);
                 fixture.run(100);
                 die(fixture, 0);
             },

@@ -46,12 +46,16 @@ fn disturb(fixture: &mut Fixture, rng: &mut Rng) {
 
 #[test]
 fn only_the_owner_writes_and_only_a_promotion_loses_a_write() {
-    let (mut moves, mut promotions) = (0, 0);
+    let mut moves = 0;
+    let mut promotions = 0;
     for seed in 0..30 {
         let mut spec = if seed % 2 == 0 { process(&[A, B, C]) } else { container(&[A, B], &["db"]) };
-        (spec.data.promote_after_seconds, spec.data.max_loss_seconds) = (Some(120), Some(90));
-        let (mut fixture, mut rng) = (Fixture::running(spec), Rng(seed));
-        let (mut before, mut written) = (fixture.ownership().clone(), 0);
+        spec.data.promote_after_seconds = Some(120);
+        spec.data.max_loss_seconds = Some(90);
+        let mut fixture = Fixture::running(spec);
+        let mut rng = Rng(seed);
+        let mut before = fixture.ownership().clone();
+        let mut written = 0;
         for _ in 0..600 {
             if rng.below(6) == 0 {
                 disturb(&mut fixture, &mut rng);
@@ -62,7 +66,8 @@ fn only_the_owner_writes_and_only_a_promotion_loses_a_write() {
             if ownership.since != before.since && matches!(ownership.origin, Origin::Moved(_)) {
                 moves += 1;
             } else if ownership.since != before.since {
-                (promotions, written) = (promotions + 1, 0);
+                promotions += 1;
+                written = 0;
             }
             if let Some(node) = fixture.runner() {
                 let host = &fixture.hosts[&node];

@@ -23,10 +23,12 @@ fn host_reports_determine_the_data_owner_after_a_cluster_restore() {
             fixture.data(Promote(B)).unwrap();
         }
         fixture.run(60);
-        let (owner, term) = (fixture.ownership().owner, fixture.ownership().term);
+        let owner = fixture.ownership().owner;
+        let term = fixture.ownership().term;
         assert_eq!(owner == B, is_moved || is_promoted);
         fixture.restore(backup);
-        (fixture.host(A).reach, fixture.host(C).reach) = (Reachability::Up, Reachability::Down);
+        fixture.host(A).reach = Reachability::Up;
+        fixture.host(C).reach = Reachability::Down;
         fixture.run(60);
         assert!(fixture.ownership().is_doubted && fixture.host(A).starts == 1);
         assert_eq!(fixture.order(MoveTo(C)), Err(code::DATA_OWNER_UNCERTAIN));
@@ -88,7 +90,8 @@ fn restored_control_node_replaces_its_predecessor_as_owner_or_standby() {
         let mut fixture = Fixture::empty();
         fixture.put(process(&on)).unwrap();
         fixture.restore(fixture.state.clone());
-        let (on, ownership) = (&fixture.record().spec.on, fixture.ownership());
+        let on = &fixture.record().spec.on;
+        let ownership = fixture.ownership();
         assert!(!on.contains(&control) && ownership.is_doubted);
         assert_eq!((ownership.owner, ownership.standby), (on[0], Some(on[1])));
         assert_eq!(fixture.record().lease.candidates, [on[0]]);

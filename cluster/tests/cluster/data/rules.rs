@@ -42,10 +42,14 @@ fn keeping(on: &[NodeId], path: &str) -> WorkloadSpec {
 
 #[test]
 fn data_requires_one_replica_on_listed_nodes_and_valid_settings() {
-    let (tied, invalid) = (Err(code::AVAILABILITY_HAS_MOUNTS), Err(code::WORKLOAD_INVALID));
+    let tied = Err(code::AVAILABILITY_HAS_MOUNTS);
+    let invalid = Err(code::WORKLOAD_INVALID);
     let two = |change: fn(&mut WorkloadSpec)| with(process(&[A, B]), change);
     let limits = |after, loss| {
-        with(process(&[A, B]), |spec| (spec.data.promote_after_seconds, spec.data.max_loss_seconds) = (after, loss))
+        with(process(&[A, B]), |spec| {
+            spec.data.promote_after_seconds = after;
+            spec.data.max_loss_seconds = loss;
+        })
     };
     let boxed = || container(&[A, B], &["db"]);
     let cases: [(WorkloadSpec, Result<(), Code>); 21] = [
@@ -209,7 +213,8 @@ fn workload_waits_for_its_owner_despite_drain_stop_and_start() {
 fn an_owner_whose_replica_fails_waits_for_no_other_candidate() {
     let lease = Fixture::running(process(&[A, B])).record().lease.clone();
     for (candidates, seconds) in [(vec![A], 2), (vec![A, B], 80)] {
-        let (mut claimant, epoch) = (Claimant::new(A, lease.clone(), Epoch(0), 0), Epoch(1));
+        let mut claimant = Claimant::new(A, lease.clone(), Epoch(0), 0);
+        let epoch = Epoch(1);
         claimant.policy.candidates = candidates;
         for event in [Event::Found { epoch }, Event::Failed { epoch, wait: Duration::from_secs(2), moves: true }] {
             claimant.on(Turn::default(), event, &mut Vec::new());

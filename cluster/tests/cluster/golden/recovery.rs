@@ -67,8 +67,11 @@ fn restore() -> Restore {
 }
 
 pub(super) fn check(golden: &mut Golden) {
-    let (node, token, verifier) = (NodeId(3), TokenId(4), VerifierBytes([5; 32]));
-    let (host, address) = (Some("fra.example.com".to_owned()), "192.0.2.1:9443".to_owned());
+    let node = NodeId(3);
+    let token = TokenId(4);
+    let verifier = VerifierBytes([5; 32]);
+    let host = Some("fra.example.com".to_owned());
+    let address = "192.0.2.1:9443".to_owned();
     for action in [
         Action::NodeRemoveForced { node },
         Action::TokenCreateAgain { token, verifier, expires: AT, node, host: host.clone() },

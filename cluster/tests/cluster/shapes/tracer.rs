@@ -200,7 +200,8 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let (place, unfinished) = (self.place_of(type_name::<V::Value>()), self.unfinished);
+        let place = self.place_of(type_name::<V::Value>());
+        let unfinished = self.unfinished;
         let written: Vec<usize> =
             (0..variants.len()).filter(|index| !self.unwritten.contains(&(place, *index))).collect();
         let last = *written.last().ok_or_else(|| Error::custom(NO_VALUE))?;

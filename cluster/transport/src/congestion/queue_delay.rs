@@ -42,7 +42,8 @@ mod tests {
 
     #[test]
     fn persistent_delay_becomes_the_baseline_up_to_a_limit() {
-        let (mut delay, start) = (QueueDelay::new(), tokio::time::Instant::now().into_std());
+        let mut delay = QueueDelay::new();
+        let start = tokio::time::Instant::now().into_std();
         for (what, second, round_trip_ms, is_late) in [
             ("the path itself", 0, 20, false),
             ("a queue", 1, 300, true),

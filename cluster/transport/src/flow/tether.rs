@@ -163,7 +163,8 @@ mod tests {
 
     #[test]
     fn a_flow_is_either_ended_or_handed_over() {
-        let (ended, named) = (Tether::default(), Tether::default());
+        let ended = Tether::default();
+        let named = Tether::default();
         assert!(ended.end_unless_in_handover() && !ended.name() && !ended.mark());
         assert!(named.name() && !named.end_unless_in_handover());
     }

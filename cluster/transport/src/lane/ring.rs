@@ -150,8 +150,10 @@ mod tests {
             cut in 0.0..=1.0_f64,
             piece in 1_000..2 * BLOCK_BYTES,
         ) {
-            let (mut ring, mut reader) = (Ring::new(0), RecordReader::default());
-            let (mut sent, mut arrived) = (Vec::new(), Vec::new());
+            let mut ring = Ring::new(0);
+            let mut reader = RecordReader::default();
+            let mut sent = Vec::new();
+            let mut arrived = Vec::new();
             for (number, length) in lengths.iter().enumerate() {
                 let unfilled = ring.room(*length).unwrap();
                 unfilled.fill(number as u8);
@@ -171,7 +173,9 @@ mod tests {
 
     #[test]
     fn small_records_take_no_more_memory_than_the_window() {
-        let (mut ring, mut key, mut records) = (Ring::new(0), key(), 0);
+        let mut ring = Ring::new(0);
+        let mut key = key();
+        let mut records = 0;
         while ring.room(100).is_some() {
             ring.seal(&mut key, 100);
             records += 1;

@@ -114,7 +114,8 @@ impl Bench {
 
     fn channel(&self, relay: NodeId) {
         let address = SocketAddr::from(([192, 0, 2, relay.0 as u8], 9443));
-        let (token_out, token_in) = (relay.0 * 10, relay.0 * 10 + 1);
+        let token_out = relay.0 * 10;
+        let token_in = relay.0 * 10 + 1;
         let spec =
             ChannelSpec { relay, address, token_out, token_in, shares_domain_with: std::iter::empty().collect() };
         self.socket.channel_add(KEY, spec).unwrap();

@@ -381,7 +381,9 @@ mod tests {
     #[test]
     fn new_address_is_trusted_once_it_echoes_the_challenge() {
         let mut table = table();
-        let (here, there, else_where) = (address(1), address(9), address(8));
+        let here = address(1);
+        let there = address(9);
+        let else_where = address(8);
         assert_eq!(table.check_session_address(A, here, Challenge(1), at(0)), None, "nothing new");
         let dialled = Some(IpAddr::from([10, 0, 0, 7]));
         table.session_dialled(A, dialled);

@@ -263,7 +263,8 @@ mod tests {
 
     /// Returns the batches that these bytes are parsed into.
     fn received(mut bytes: &[u8]) -> Vec<(Vec<u8>, usize)> {
-        let (mut found, mut batch) = (Vec::new(), Batch::default());
+        let mut found = Vec::new();
+        let mut batch = Batch::default();
         let mut take = |data: &[u8], stride| found.push((data.to_vec(), stride));
         while let Ok(Some(packet)) = first_packet(bytes) {
             batch.add(packet, &mut take);

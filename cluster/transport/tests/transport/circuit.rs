@@ -84,7 +84,8 @@ async fn move_stall_stays_short_with_bidirectional_traffic() {
             pause(1_500).await;
             let flows = [0, 1].map(|from| transfer(&circuit, from, 16 * MIB, 16 << 10));
             pause(1_000 + 3 * step).await;
-            let (relay, moved) = (world.relay(circuit.id), Instant::now());
+            let relay = world.relay(circuit.id);
+            let moved = Instant::now();
             if planned {
                 let to = if relay == NodeId(11) { NodeId(12) } else { NodeId(11) };
                 world.nodes[0].socket.move_to(world.key(0, circuit.id), to, MoveReason::Assigned).unwrap();
@@ -155,7 +156,8 @@ async fn packet_loss_and_jitter_cause_no_failover() {
     let bulk = transfer(&circuit, 0, 4 * MIB, 2 << 10);
     ping_pong(&circuit, Duration::from_mins(1)).await;
     assert_eq!(bulk.await.unwrap().total, 4 * MIB);
-    let (one, other) = (moves(&mut world, 0), moves(&mut world, 1));
+    let one = moves(&mut world, 0);
+    let other = moves(&mut world, 1);
     assert!(one.is_empty() && other.is_empty(), "{one:?} {other:?}");
 }
 
@@ -254,7 +256,8 @@ async fn flows_wait_without_a_relay_and_resume_immediately() {
 async fn planned_moves_in_both_directions_lose_no_packets() {
     let mut world = World::new(2, Duration::from_millis(1));
     let circuit = world.connect(5).await;
-    let (node, relay) = (world.nodes[0].address, world.relays[1].address);
+    let node = world.nodes[0].address;
+    let relay = world.relays[1].address;
     for (from, to) in [(node, relay), (relay, node)] {
         world.fabric.change(from, to, |direction| direction.delay = Duration::from_millis(6));
     }
@@ -397,7 +400,8 @@ async fn relay_cannot_forge_the_peers_probe_responses() {
     let circuit = world.connect(5).await;
     pause(1_500).await;
     // The path to the peer is dead, and the relay answers the probes itself.
-    let (relay, place) = (world.relays[1].id, 1);
+    let relay = world.relays[1].id;
+    let place = 1;
     world.fabric.change(world.relays[place].address, world.nodes[1].address, |direction| direction.dead = true);
     let channel = world.specs.iter().find(|(end, spec)| *end == 0 && spec.relay == relay).unwrap().1.clone();
     let fabric = world.fabric.clone();

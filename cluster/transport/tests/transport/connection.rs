@@ -119,7 +119,9 @@ fn server_receives_deadline_and_dropped_call_cancels_handler() {
     paused(|| async {
         let pair = pair(3).await;
         let deadlines = Arc::new(AtomicUsize::new(0));
-        let (server, seen, clock) = (pair.taken.clone(), Arc::clone(&deadlines), Arc::clone(&pair.world.clock));
+        let server = pair.taken.clone();
+        let seen = Arc::clone(&deadlines);
+        let clock = Arc::clone(&pair.world.clock);
         tokio::spawn(async move {
             server
                 .serve_until(move |_: NodeRequest, until: MonotonicTime| {
@@ -163,7 +165,8 @@ fn server_does_not_read_requests_beyond_its_concurrency_limit() {
     paused(|| async {
         let pair = pair(5).await;
         let running = Arc::new(AtomicUsize::new(0));
-        let (server, count) = (pair.taken.clone(), Arc::clone(&running));
+        let server = pair.taken.clone();
+        let count = Arc::clone(&running);
         tokio::spawn(async move {
             server
                 .serve(move |_: NodeRequest| {
@@ -496,7 +499,8 @@ fn run(seed: u64) -> Vec<Packet> {
 #[test]
 fn same_seed_produces_identical_packets() {
     for seed in [1, 2, 3] {
-        let (first, second) = (run(seed), run(seed));
+        let first = run(seed);
+        let second = run(seed);
         assert!(first.len() > 80, "{}", first.len());
         assert_eq!(first, second);
     }

@@ -87,7 +87,8 @@ async fn bidirectional_transfer_survives_relay_failure() {
     let Flow { ends, pumps, .. } = open(&world, &circuit).await;
     let mut tasks = Vec::new();
     for end in &ends {
-        let (reader, writer) = (end.clone(), end.clone());
+        let reader = end.clone();
+        let writer = end.clone();
         tasks.push(tokio::spawn(async move {
             assert_eq!(reader.read_all().await.unwrap(), pattern(0, 3 * MIB));
         }));
@@ -279,7 +280,8 @@ async fn early_data_is_resent_in_full_after_failed_attempt() {
         let clock: Arc<dyn Clock> = world.clock.clone();
         let counters = Arc::new(FlowCounters::new(clock));
         let (application, inner) = connection();
-        let (mut tcp, mut ahead) = (inner.stream(), EarlyData::default());
+        let mut tcp = inner.stream();
+        let mut ahead = EarlyData::default();
         let writing = tokio::spawn(async move {
             application.write_all(&pattern(3, length)).await.unwrap();
             if ends {

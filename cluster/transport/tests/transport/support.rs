@@ -207,7 +207,9 @@ impl UdpSocket for FabricSocket {
         let mut count = 0;
         while count < buffers.len() {
             // Consecutive datagrams with the same source and size arrive in one buffer.
-            let (mut length, mut stride, mut source) = (0, 0, None);
+            let mut length = 0;
+            let mut stride = 0;
+            let mut source = None;
             while let Some(next) = inbox.arriving.first_entry().filter(|next| next.key().0 <= now) {
                 let (from, datagram) = next.get();
                 let fits = source.is_none_or(|source| source == *from && datagram.len() <= stride)
@@ -462,7 +464,8 @@ impl Arrivals {
 
 /// Sends `total` bytes over a new stream of `circuit` from the end `from`, at `chunk` bytes every 2 ms.
 pub fn transfer(circuit: &TestCircuit, from: usize, total: usize, chunk: usize) -> tokio::task::JoinHandle<Arrivals> {
-    let (sender, receiver) = (circuit.connections[from].clone(), circuit.connections[1 - from].clone());
+    let sender = circuit.connections[from].clone();
+    let receiver = circuit.connections[1 - from].clone();
     tokio::spawn(async move {
         let mut send = sender.open_uni().await.unwrap();
         let sending = tokio::spawn(async move {

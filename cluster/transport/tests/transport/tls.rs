@@ -308,7 +308,8 @@ mod bare {
         let endpoint = endpoint(world, "10.0.9.2:1");
         let begun = (0..number).map(|_| endpoint.connect_with(config(b"postroad-relay/1"), to.address, "x").unwrap());
         let begun = begun.collect();
-        let (fabric, address) = (world.fabric.clone(), "10.0.9.2:1".parse().unwrap());
+        let fabric = world.fabric.clone();
+        let address = "10.0.9.2:1".parse().unwrap();
         // The packets are sent at 0 ms and arrive at 5 ms. The responses arrive at 10 ms.
         tokio::spawn(async move {
             tokio::time::sleep(std::time::Duration::from_millis(7)).await;

@@ -58,7 +58,8 @@ fn forged_issuer(root: &[u8], root_key: &SigningKey, change: impl FnOnce(&mut Ce
 
 /// An authority whose key the test holds.
 fn open_authority(change: impl FnOnce(&mut CertificateParams)) -> (Anchors, Vec<u8>, SigningKey) {
-    let (cluster, root_key): (Name, _) = ("prod".parse().unwrap(), key(72));
+    let cluster: Name = "prod".parse().unwrap();
+    let root_key = key(72);
     let mut params = draft(&cluster).authority(&root_key.public()).unwrap();
     change(&mut params);
     let root = params.self_signed(&Signer::new(&root_key)).unwrap().der().to_vec();
@@ -95,7 +96,8 @@ fn rejects_oversized_and_malformed_chains() {
 #[test]
 fn validity_period_includes_start_and_excludes_end() {
     let world = World::new(1);
-    let (anchors, chain) = (world.anchors(), world.issue(7, &[Role::Node]));
+    let anchors = world.anchors();
+    let chain = world.issue(7, &[Role::Node]);
     let identity = anchors.verify_chain(&refs(&chain), WALL).unwrap().into_inner();
     let moment = Duration::from_millis(1);
     for (wall, expected) in [
@@ -162,12 +164,14 @@ fn rejects_foreign_chains() {
 
 #[test]
 fn both_authorities_are_trusted_during_rotation() {
-    let (old, new) = (World::new(1), World::new(2));
+    let old = World::new(1);
+    let new = World::new(2);
     let both = Anchors {
         authorities: vec![vec![0], old.authority.certificate().to_vec(), new.authority.certificate().to_vec()],
         ..old.anchors()
     };
-    let (old_chain, new_chain) = (old.issue(7, &[Role::Node]), new.issue(7, &[Role::Node]));
+    let old_chain = old.issue(7, &[Role::Node]);
+    let new_chain = new.issue(7, &[Role::Node]);
     assert_eq!([code(&both, &old_chain), code(&both, &new_chain)], ["OK", "OK"]);
     let after = new.anchors();
     assert_eq!([code(&after, &old_chain), code(&after, &new_chain)], ["CERTIFICATE_FOREIGN", "OK"]);
@@ -176,7 +180,8 @@ fn both_authorities_are_trusted_during_rotation() {
 #[test]
 fn a_node_can_be_revoked() {
     let world = World::new(1);
-    let (chain, again) = (world.issue(7, &[Role::Node]), world.issue(7, &[Role::Node]));
+    let chain = world.issue(7, &[Role::Node]);
+    let again = world.issue(7, &[Role::Node]);
     let other = world.issue(8, &[Role::Node]);
     let codes = |node| {
         let anchors = Anchors { revoked_nodes: [NodeId(node)].into(), ..world.anchors() };
@@ -211,7 +216,8 @@ fn issuer_cannot_certify_other_issuers() {
 #[test]
 fn node_cannot_issue_certificates() {
     let world = World::new(1);
-    let (node_key, cluster) = (key(9), world.authority.cluster());
+    let node_key = key(9);
+    let cluster = world.authority.cluster();
     let params = draft(cluster).leaf(NodeId(9), &[Role::Control].into()).unwrap();
     let node = sign(&params, &SubjectKey(node_key.public()), world.issuer.certificate(), &world.issuer_key);
     let leaf = draft(cluster).leaf(NodeId(7), &[Role::Control].into()).unwrap();
@@ -355,7 +361,8 @@ fn rejects_non_ed25519_keys() {
 #[test]
 fn joiner_trusts_only_the_authority_matching_its_fingerprint() {
     let world = World::new(1);
-    let (fingerprint, prod): (_, Name) = (world.authority.fingerprint(), "prod".parse().unwrap());
+    let fingerprint = world.authority.fingerprint();
+    let prod: Name = "prod".parse().unwrap();
     let mut chain = world.issue(1, &[Role::Control, Role::Relay]);
     let join = |chain: &[Vec<u8>], fingerprint: &Fingerprint, cluster: Option<&Name>| {
         verify_joined(fingerprint, cluster, &refs(chain), WALL).map_err(|error| error.code().as_str())
@@ -385,7 +392,8 @@ fn joiner_trusts_only_the_authority_matching_its_fingerprint() {
 #[test]
 fn a_snapshot_key_is_bound_to_cluster_and_node() {
     let world = World::new(1);
-    let (anchors, public) = (world.anchors(), key(5).public());
+    let anchors = world.anchors();
+    let public = key(5).public();
     let signature = world.authority.certify_snapshot_key(NodeId(1), &public);
     let verified = anchors.verify_snapshot_key(NodeId(1), &public, &signature).unwrap();
     assert_eq!(verified.get(), &SnapshotKey { node: NodeId(1), public });
@@ -462,7 +470,8 @@ proptest! {
         patch in prop::collection::vec(any::<u8>(), 0..40),
     ) {
         let (anchors, mut chain) = shared_chain().clone();
-        let (from, to) = (from.index(chain[which].len()), to.index(chain[which].len()));
+        let from = from.index(chain[which].len());
+        let to = to.index(chain[which].len());
         let original = chain[which].clone();
         chain[which].splice(from.min(to)..from.max(to), patch);
         let trusted = anchors.verify_chain(&refs(&chain), WALL).is_ok();

@@ -90,7 +90,8 @@ impl Access {
             if this.engines.truth().machine(this.host).is_down {
                 return Err(EngineError::unavailable("no container engine listens"));
             }
-            let (fault, crashes) = (this.fault(), this.engines.truth().machine(this.host).crashes);
+            let fault = this.fault();
+            let crashes = this.engines.truth().machine(this.host).crashes;
             let work = tokio::spawn(async move {
                 sleep(match (request, fault) {
                     (Request::Start, Some(EngineFault::LateStarts)) => LATE_START_DURATION,
@@ -137,7 +138,8 @@ impl Access {
             let truth = self.engines.truth();
             (truth.is_registry_down, truth.withdrawn.contains(&digest))
         };
-        let (mut is_there, mut may_come) = (!is_down && !is_withdrawn, is_down);
+        let mut is_there = !is_down && !is_withdrawn;
+        let mut may_come = is_down;
         for (source, _) in peers.sources() {
             if !is_there {
                 let pending_request = async {
@@ -147,7 +149,8 @@ impl Access {
                     stream.read_u8().await
                 };
                 let answer = timeout(CALL_TIMEOUT, pending_request).await.ok().and_then(Result::ok);
-                (is_there, may_come) = (answer == Some(1), may_come || answer.is_none());
+                is_there = answer == Some(1);
+                may_come = may_come || answer.is_none();
             }
         }
         match (is_there, may_come) {
@@ -164,7 +167,8 @@ impl Access {
 
 impl Engine for Access {
     fn info(&self) -> EngineFuture<EngineInfo> {
-        let (version, platform) = ("a simulated engine".to_owned(), "linux/amd64".to_owned());
+        let version = "a simulated engine".to_owned();
+        let platform = "linux/amd64".to_owned();
         self.on_machine(Request::Read, |_| Ok(EngineInfo { version, platform, ..EngineInfo::default() }))
     }
 
@@ -245,7 +249,8 @@ impl Engine for Access {
     }
 
     fn start(&self, plan: Arc<ContainerPlan>, epoch: Epoch, _gate: Gate) -> EngineFuture<()> {
-        let (host, replica) = (self.host, ReplicaId { workload: plan.workload.clone(), epoch });
+        let host = self.host;
+        let replica = ReplicaId { workload: plan.workload.clone(), epoch };
         self.call(Request::Start, move |engines, truth| {
             let machine = truth.machine(host);
             let Some(is_leased) =
@@ -289,7 +294,8 @@ impl Engine for Access {
     }
 
     fn changed(&self) -> WakeFuture {
-        let (engines, host) = (self.engines.clone(), self.host);
+        let engines = self.engines.clone();
+        let host = self.host;
         let seen = engines.truth().machine(host).events;
         let has_changed =
             move |machine: &Machine| (machine.events != seen && machine.fault != Some(EngineFault::Hang)).then_some(());
@@ -428,7 +434,8 @@ impl ReplicaNetwork for Namespaces {
             let (id, program) = responding.ok_or(io::ErrorKind::ConnectionRefused)?;
             let address = SocketAddr::new(host.ip(), PRIVATE_PORTS + (number % 10_000) as u16);
             let listener = this.network.tcp_listen(address)?;
-            let (near, far) = (this.network.tcp_connect(address).await?, listener.accept().await?);
+            let near = this.network.tcp_connect(address).await?;
+            let far = listener.accept().await?;
             tokio::spawn(async move {
                 let defect = || this.engines.truth().machine(host).containers.get(&id)?.defect(host);
                 let note = |visit, admitted| this.engines.truth().record_request(host, &id, visit, admitted);

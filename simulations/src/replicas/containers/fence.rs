@@ -135,15 +135,17 @@ impl Access {
             held.clone_from(&project.originals);
         }
         // A deadline from a lease is always shorter than this.
-        let (is_original, is_leased) = (!held.is_empty(), deadline.until < now.saturating_add(OUTLIVES_NODE / 2));
+        let is_original = !held.is_empty();
+        let is_leased = deadline.until < now.saturating_add(OUTLIVES_NODE / 2);
         for (_, container) in machine.containers.iter_mut().filter(|(id, _)| held.contains(id)) {
             container.is_leased = is_leased;
         }
         let misuse = project.as_ref().and_then(|project| machine.gate_misuse(&replica, &project.lasting, is_leased));
         machine.originals.extend(is_original.then(|| (replica.workload.clone(), false)));
         let (orders, heard) = mpsc::unbounded_channel();
-        let (is_open, is_started, orders) =
-            (!is_original || project.is_some(), is_original || project.is_some(), Some(orders));
+        let is_open = !is_original || project.is_some();
+        let is_started = is_original || project.is_some();
+        let orders = Some(orders);
         let new = SimKeeper {
             is_open,
             is_leased,
@@ -244,11 +246,13 @@ impl Handle {
     /// Closes the gate, and returns when the held containers will exit after their stop signal. That is `now` if there
     /// are none.
     fn terminate(&self, now: MonotonicTime) -> MonotonicTime {
-        let (mut truth, host) = (self.access.engines.truth(), self.access.host);
+        let mut truth = self.access.engines.truth();
+        let host = self.access.host;
         truth.data.terminate(host, &self.replica.workload);
         let Machine { keepers, containers, .. } = truth.machine(host);
         let Some(keeper) = keepers.get_mut(&self.replica) else { return now };
-        (keeper.is_open, keeper.is_stopping) = (false, true);
+        keeper.is_open = false;
+        keeper.is_stopping = true;
         let hangs =
             |id: &String| containers.get(id).is_some_and(|container| container.defect(host) == Some(Defect::Hang));
         match (keeper.held.is_empty(), keeper.held.iter().any(hangs)) {
@@ -268,7 +272,8 @@ impl Handle {
                 containers.iter().filter(|(id, container)| container.is_of(&self.replica) || keeper.held.contains(id));
             let own: Vec<String> =
                 own.filter(|(_, container)| !container.has_escaped).map(|(id, _)| id.clone()).collect();
-            (keeper.is_open, keeper.end) = (false, Some(end));
+            keeper.is_open = false;
+            keeper.end = Some(end);
             for id in own {
                 engines.end(truth, *host, &id, 0);
             }
@@ -288,7 +293,10 @@ impl Handle {
     /// The keeper's process.
     async fn keep(self, mut keeper: Keeper, mut heard: mpsc::UnboundedReceiver<Order>) {
         let Access { engines, host, clock, .. } = &self.access;
-        let (mut due, mut ends, mut effects, mut kill) = (clock.now(), MonotonicTime::NEVER, Vec::new(), None);
+        let mut due = clock.now();
+        let mut ends = MonotonicTime::NEVER;
+        let mut effects = Vec::new();
+        let mut kill = None;
         let exited = |machine: &Machine| {
             let keeper = machine.keepers.get(&self.replica).filter(|keeper| keeper.project.is_none())?;
             // The keeper of a one-off outlives its process.
@@ -308,7 +316,8 @@ impl Handle {
                 }
                 () = clock.sleep_until(due.min(ends)) => Event::Timer,
             };
-            let (before, now) = (keeper.phase, clock.now());
+            let before = keeper.phase;
+            let now = clock.now();
             if now >= ends {
                 break;
             }
@@ -358,7 +367,8 @@ impl FenceHandle for Handle {
     }
 
     fn changed(&self) -> WakeFuture {
-        let (Self { access, replica }, seen) = (self.clone(), self.project());
+        let Self { access, replica } = self.clone();
+        let seen = self.project();
         let has_changed = move |machine: &Machine| (machine.project(&replica) != seen).then_some(());
         Box::pin(async move { access.engines.until(access.host, has_changed).await })
     }
@@ -388,7 +398,11 @@ impl FenceHandle for Handle {
         if self.access.engines.truth().machine(self.access.host).containers.values().any(is_clone) {
             return outcome(Err("a clone still runs"));
         }
-        self.ask(|keeper| (keeper.is_open, keeper.orders, keeper.end) = (false, None, Some(end(Cause::Kept, None))));
+        self.ask(|keeper| {
+            keeper.is_open = false;
+            keeper.orders = None;
+            keeper.end = Some(end(Cause::Kept, None));
+        });
         self.access.engines.0.changed.notify_waiters();
         outcome(Ok(()))
     }

@@ -25,7 +25,8 @@ pub(super) fn start(
     wanted: OneOffContainer,
 ) -> Result<(String, StartedCommand), EngineError> {
     let OneOffContainer { name: epoch, request, .. } = wanted;
-    let (replica, machine) = (ReplicaId { workload: plan.workload.clone(), epoch }, truth.machine(host));
+    let replica = ReplicaId { workload: plan.workload.clone(), epoch };
+    let machine = truth.machine(host);
     if !digests(&plan.program).all(|digest| machine.images.contains_key(&digest)) {
         truth.unprepared.push(format!("the one-off {replica:?} was to start on {host:?} without its image"));
         return Err(EngineError::refused("the engine has no such image"));
@@ -36,19 +37,23 @@ pub(super) fn start(
     let id = truth.create(host, &plan.workload, Some(epoch), &plan.program, service);
     let version = SimProgram::of(&SimProgram::command_of(&plan.program)).version;
     truth.machine(host).containers.entry(id.clone()).and_modify(|container| {
-        (container.is_leased, container.command) =
-            (is_leased, SimProgram::good(&format!("{version} once"), None).command());
+        container.is_leased = is_leased;
+        container.command = SimProgram::good(&format!("{version} once"), None).command();
     });
     engines.begin(truth, host, &id);
 
-    let ((takes, status), own, container) = (course(&request.words), engines.clone(), id.clone());
+    let (takes, status) = course(&request.words);
+    let own = engines.clone();
+    let container = id.clone();
     tokio::spawn(async move {
         sleep(takes).await;
         own.change(|truth| truth.halt(host, &container, status));
     });
-    let (engines, container) = (engines.clone(), id.clone());
+    let engines = engines.clone();
+    let container = id.clone();
     let ended = move || -> CommandFuture<i32> {
-        let (engines, container) = (engines.clone(), container.clone());
+        let engines = engines.clone();
+        let container = container.clone();
         let status =
             move |machine: &Machine| match machine.containers.get(&container).map(|container| &container.seen.state) {
                 Some(ContainerState::Exited { status, .. }) => Some(Ok(*status)),

@@ -184,8 +184,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn detects_client_disconnect_despite_unread_input() {
-        let ((mut client, host), (input, _unread)) = (duplex(4_096), duplex(1));
-        let (control, (_sender, output)) = (Arc::new(Stubborn::default()), mpsc::channel(1));
+        let (mut client, host) = duplex(4_096);
+        let (input, _unread) = duplex(1);
+        let control = Arc::new(Stubborn::default());
+        let (_sender, output) = mpsc::channel(1);
         Frame::Input(vec![0; 100].into()).write(&mut client).await.unwrap();
         let command = StartedCommand { input: Box::pin(input), output, control: control.clone() };
         let attending = tokio::spawn(async { serve_session(host, command, &"db".parse().unwrap()).await });
@@ -200,7 +202,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lost_output_fails_and_kills_command() {
-        let ((mut client, host), control) = (duplex(4_096), Arc::new(Stubborn::default()));
+        let (mut client, host) = duplex(4_096);
+        let control = Arc::new(Stubborn::default());
         let (sender, output) = mpsc::channel(2);
         sender.send(Ok(Written { is_error: false, bytes: "half".into() })).await.unwrap();
         sender.send(Err("the engine is gone".to_owned())).await.unwrap();
@@ -208,7 +211,7 @@ mod tests {
         serve_session(host, command, &"db".parse().unwrap()).await;
         assert_eq!(Frame::read(&mut client).await.unwrap(), Frame::Output("half".into()));
         assert_eq!(Frame::read(&mut client).await.unwrap(), Frame::Beat);
-        assert!(matches!(Frame::read(&mut client).await, Ok(Frame::Failed(it)) if it.code == "EXEC_FAILED"));
+        assert!(matches!(Frame::read(&mut client).await, Ok(Frame::Failed(error)) if error.code == "EXEC_FAILED"));
         assert_eq!(*lock(&control.0), ["hang up", "kill"]);
     }
 }

@@ -154,7 +154,8 @@ mod tests {
     use super::*;
 
     fn image(reference: &str) -> PinnedImage {
-        let (digest, platform) = (format!("sha256:{:064x}", reference.len()), "linux/amd64".to_owned());
+        let digest = format!("sha256:{:064x}", reference.len());
+        let platform = "linux/amd64".to_owned();
         PinnedImage { reference: reference.to_owned(), digest, upstream: None, platform, size: 1 }
     }
 
@@ -239,7 +240,9 @@ mod tests {
             ("/srv", Data, false, false),
             ("/etc/cron.d", Data, true, false),
         ] {
-            let (name, source, origin) = (name.to_owned(), name.to_owned(), MountOrigin::Bind);
+            let source = name.to_owned();
+            let name = name.to_owned();
+            let origin = MountOrigin::Bind;
             let mount = Mount { name, source, origin, kind, is_read_only, ..Mount::default() };
             assert_eq!(is_own(&mount), expected, "{mount:?}");
         }
@@ -247,7 +250,8 @@ mod tests {
 
     #[test]
     fn allows_only_host_tasks_needed_for_deploy() {
-        let (name, containers): (Name, _) = ("shop".parse().unwrap(), shop().containers.unwrap());
+        let name: Name = "shop".parse().unwrap();
+        let containers = shop().containers.unwrap();
         let pin = |reference: &str, id: Option<&str>| Task::Pin { reference: reference.into(), id: id.map(Into::into) };
         for (task, expected) in [
             (pin("postgres:17", None), true),

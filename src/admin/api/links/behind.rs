@@ -82,7 +82,9 @@ mod tests {
             (Some(2), None, Some(16_000), Some("web is not reporting")),
             (Some(2), Some(4), Some(900), Some("web, because it is not applying snapshots")),
         ] {
-            let (id, name, level) = (NodeId(2), "web".parse().unwrap(), level.map(Level));
+            let id = NodeId(2);
+            let name = "web".parse().unwrap();
+            let level = level.map(Level);
             let node = NodeSummary { id, name, flows: None, snapshot, heard_ms, release: None, level };
             let message = warning(&state, &node, WallTime(60_000));
             assert_eq!(message.is_some(), expected.is_some(), "{node:?}: {message:?}");

@@ -165,7 +165,10 @@ mod tests {
             .wide(">flows", |_| grid::cell("7").dim())
             .sorts("flows", ("flows", false))
             .narrow("short", |_| "only in text")
-            .rows(|name, row| (row.key, row.mark) = (Some(name.to_owned()), Some(Mark::Silent)))
+            .rows(|name, row| {
+                row.key = Some(name.to_owned());
+                row.mark = Some(Mark::Silent);
+            })
             .done();
         let expected = "<section><h2>Nodes<small>1</small></h2><div class=\"scroll\"><table><thead><tr><th>name</th>\
             <th class=\"n\" aria-sort=\"descending\"><a href=\"?dir=up&amp;node=db&amp;sort=flows\">flows ▾</a></th></tr>\
@@ -187,7 +190,10 @@ mod tests {
             .of(&forms)
             .column(TEXT, |form| grid::cell(TEXT).form(form).to(Target::Turn { node: text(), path: text(), event: 1 }))
             .column("folded", |_| grid::cell(TEXT).tooltip(text()).fold(fold.clone()))
-            .rows(|_, row| (row.key, row.details) = (Some(text()), Some(Grid::new(TEXT).empty(TEXT))))
+            .rows(|_, row| {
+                row.key = Some(text());
+                row.details = Some(Grid::new(TEXT).empty(TEXT));
+            })
             .done();
         let page = section(&grid, &Query::default()).into_string();
         assert!(!page.contains("<i>"), "{page}");

@@ -21,7 +21,8 @@ const NAMES: [&str; 5] = ["ams", "fra", "par", "web", "db"];
 /// A healthy cluster with the control node `ams`, the relays `fra` and `par`, and the nodes `web` and `db`.
 pub(crate) fn fleet() -> Overview {
     let relay = |(id, name): (u64, &&str)| {
-        let (address, domain) = (format!("{name}:9443"), FailureDomain::default());
+        let address = format!("{name}:9443");
+        let domain = FailureDomain::default();
         let view = RelayView {
             name: name.parse().unwrap(),
             address,
@@ -44,7 +45,8 @@ pub(crate) fn fleet() -> Overview {
     let node = |(id, name): (u64, &str)| {
         let mut card = NodeCard { id: NodeId(id), ..card(name, 0) };
         let stats = card.heard.stats.as_mut().unwrap();
-        (stats.ways, stats.relay) = ((1..=3).map(session).collect(), (id <= 3).then(RelayService::default));
+        stats.ways = (1..=3).map(session).collect();
+        stats.relay = (id <= 3).then(RelayService::default);
         card
     };
     let cards: Vec<NodeCard> = (1..).zip(NAMES).map(node).collect();
@@ -72,7 +74,8 @@ pub(crate) fn stats<'a>(overview: &'a mut Overview, node: &str) -> &'a mut NodeS
 /// Breaks a node's session with a relay.
 pub(crate) fn cut(overview: &mut Overview, node: &str, relay: &str, reason: &str) {
     let session = &mut stats(overview, node).ways[NAMES.iter().position(|name| *name == relay).unwrap()];
-    (session.up, session.last_error) = (false, Some(reason.to_owned()));
+    session.up = false;
+    session.last_error = Some(reason.to_owned());
 }
 
 fn cut_all(overview: &mut Overview, reason: &str) {
@@ -86,7 +89,9 @@ fn silence(overview: &mut Overview) {
 }
 
 fn problem(code: &str, severity: Severity, message: &str) -> Problem {
-    let (code, subject, since) = (code.to_owned(), "link sql".to_owned(), postroad_core::time::WallTime(0));
+    let code = code.to_owned();
+    let subject = "link sql".to_owned();
+    let since = postroad_core::time::WallTime(0);
     Problem { severity, code, subject, since, message: message.to_owned(), hint: "Mend it".to_owned(), local: false }
 }
 

@@ -64,7 +64,9 @@ pub(crate) fn faulty(count: usize, zones: usize) -> Mesh {
     let size = count / zones;
     let name = |number: usize| format!("{}-{}", ZONES[number / size], number % size + 1);
     let zone_of = |number: usize| number / size;
-    let (dead, sick, blocked) = (1, size + 2, size..size + size.min(12));
+    let dead = 1;
+    let sick = size + 2;
+    let blocked = size..size + size.min(12);
     let domains: Vec<FailureDomain> = (0..count)
         .map(|number| FailureDomain { zone: ZONES[zone_of(number)].parse().ok(), ..FailureDomain::default() })
         .collect();
@@ -209,7 +211,8 @@ fn last(servers: &[ServerHealth]) -> Option<&ServerHealth> {
 /// The current verdicts, plus a verdict from an hour ago that has since cleared.
 fn events(servers: &[ServerHealth]) -> Vec<VerdictEvent> {
     let hidden = servers.iter().filter_map(|server| {
-        let (at, server_name) = (server.since?, server.name.parse().ok()?);
+        let at = server.since?;
+        let server_name = server.name.parse().ok()?;
         let evidence = server.evidence.clone().unwrap_or_default();
         Some(VerdictEvent { at, server: server_name, verdict: Some(verdict(server.state)?), evidence })
     });

@@ -44,7 +44,8 @@ fn one(reports: [Answer<LinkReport>; 3]) -> Link {
 
 #[test]
 fn link_state_is_derived_from_endpoint_reports() {
-    let (consumer, target) = (|| given(1, &[DB], |_| ()), || given(1, &[WEB, APP], |_| ()));
+    let consumer = || given(1, &[DB], |_| ());
+    let target = || given(1, &[WEB, APP], |_| ());
     let alone = || given(1, &[], |_| ());
     let unreachable = || Answer::Silent("timed out".to_owned());
     let fails = |peers: &[NodeId]| given(1, peers, |report| report.ends[0].failure = Some("no\x1b".to_owned()));
@@ -83,7 +84,8 @@ fn link_state_is_derived_from_endpoint_reports() {
 
 #[test]
 fn link_stats_come_from_responding_endpoints() {
-    let (consumer, silent) = (|| given(1, &[DB], |_| ()), || Answer::Silent(String::new()));
+    let consumer = || given(1, &[DB], |_| ());
+    let silent = || Answer::Silent(String::new());
     let figures = |link: Link| (link.connections, link.rate.map(|rate| (rate.to_target, rate.from_target)));
     assert_eq!(figures(one([consumer(), consumer(), given(1, &[], |_| ())])), (Some(2), Some((7, 10))));
     assert_eq!(figures(one([consumer(), consumer(), silent()])), (Some(4), Some((20, 14))));

@@ -140,7 +140,8 @@ mod tests {
     /// Builds a part from lines such as `db | a@5`, where the timestamp follows the `@`.
     fn part(node: &str, lines: &[&str], earlier: Option<usize>) -> WorkloadOutput {
         let time = |line: &&str| line.split_once('@').map(|(_, time)| WallTime(time.parse().unwrap()));
-        let (times, lines) = (lines.iter().map(time).collect(), lines.iter().map(ToString::to_string).collect());
+        let times = lines.iter().map(time).collect();
+        let lines = lines.iter().map(ToString::to_string).collect();
         WorkloadOutput {
             node: node.to_owned(),
             position: 0,
@@ -163,8 +164,8 @@ mod tests {
             ("db | ", Some(1), 9, "db | @1,db | @4", 3, true),
             ("", Some(6), 9, "", 0, false),
         ] {
-            let (filter, calls) =
-                (Filter { prefix: service.to_owned(), since: since.map(WallTime), count }, std::cell::Cell::new(0));
+            let filter = Filter { prefix: service.to_owned(), since: since.map(WallTime), count };
+            let calls = std::cell::Cell::new(0);
             let mut newest = part("a", parts[3], Some(2));
             let warnings = filter.select(&mut newest, |before| {
                 calls.set(calls.get() + 1);

@@ -142,7 +142,8 @@ mod tests {
     use super::{super::parser, *};
 
     fn line(operation: &str, mut arguments: Value) -> Result<String, String> {
-        (arguments["operation"], arguments["workload"]) = (json!(operation), json!("shop"));
+        arguments["operation"] = json!(operation);
+        arguments["workload"] = json!("shop");
         let mut words = words(&arguments).map_err(|failure| failure.message)?;
         parser().try_get_matches_from(&words).map_err(|error| error.to_string())?;
         words[2..].sort_by_key(|word| word.split('=').next().map(str::to_owned));

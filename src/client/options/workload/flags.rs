@@ -270,7 +270,8 @@ mod tests {
     #[test]
     fn rejects_flag_for_another_workload_kind() {
         let name: Name = "web".parse().unwrap();
-        let (image, service) = (flags("image", " host:5000/a/b:1 "), flags("service", "web"));
+        let image = flags("image", " host:5000/a/b:1 ");
+        let service = flags("service", "web");
         assert_eq!(image.image(), Some("host:5000/a/b:1"));
         for (flags, kind, refusal) in [
             (&image, Some(ContainerKind::Deployment), None),

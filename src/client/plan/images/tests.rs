@@ -25,7 +25,8 @@ fn plain_node_cannot_substitute_the_image_for_a_name_or_digest() {
         (&["a"], "app@sha256:given", None, "", true),
         (&["a", "b"], "app:1", None, "", true),
     ] {
-        let (hosts, mut found) = (page(names).hosts, String::new());
+        let hosts = page(names).hosts;
+        let mut found = String::new();
         let confirmed = verify_digest(&image(reference, "d"), &hosts[0], &hosts, &mut |host| {
             found += &host.node;
             second_finds.map(|digest| image(reference, digest)).ok_or_else(|| Failure::usage("no registry"))

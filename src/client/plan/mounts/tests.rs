@@ -28,7 +28,8 @@ fn kinds(declared: &[(&str, MountKind)]) -> BTreeMap<String, MountKind> {
 
 /// The image of `db` declares `/db`.
 fn settled(mounted: &Mounted, before: &[Mount], declared: &[(&str, MountKind)]) -> Result<Settled, Failure> {
-    let (workload, image_volumes) = (&"shop".parse().unwrap(), &[("db".to_owned(), vec!["/db".to_owned()])].into());
+    let workload = &"shop".parse().unwrap();
+    let image_volumes = &[("db".to_owned(), vec!["/db".to_owned()])].into();
     settle(mounted, Known { workload, kinds: &kinds(declared), before, image_volumes, directory: "/node" })
 }
 

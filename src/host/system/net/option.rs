@@ -63,7 +63,9 @@ mod tests {
         assert_eq!(read(&info), Some(Duration::ZERO), "one probe may be lost");
         info[3] = 2;
         assert_eq!(read(&info), Some(Duration::from_secs(90)), "two probes were not answered");
-        (info[3], info[2], info[24]) = (0, 1, 5);
+        info[3] = 0;
+        info[2] = 1;
+        info[24] = 5;
         assert_eq!(read(&info), Some(Duration::from_secs(90)), "a retransmission was not answered");
     }
 }

@@ -195,7 +195,9 @@ mod tests {
     /// Decodes a response that arrives `step` bytes at a time. Returns the body with its trailers, and whether the
     /// connection can be reused.
     fn read(response: &str, step: usize) -> Result<(String, bool), Invalid> {
-        let (mut unread, mut known, mut body) = (Bytes::new(), None, String::new());
+        let mut unread = Bytes::new();
+        let mut known = None;
+        let mut body = String::new();
         for chunk in response.as_bytes().chunks(step) {
             unread = [&unread[..], chunk].concat().into();
             if known.is_none() {

@@ -136,9 +136,11 @@ mod tests {
     #[test]
     fn request_framing_uses_actual_body_length_not_client_header() {
         let sum = Some(Box::new(HeaderMap::from_iter([(HeaderName::from_static("sum"), HeaderValue::from(7))])));
-        let (length, upgrade) = (Some(("content-length", "9")), Some(("upgrade", "websocket")));
+        let length = Some(("content-length", "9"));
+        let upgrade = Some(("upgrade", "websocket"));
         let chunked = "transfer-encoding: chunked\r\nconnection: close\r\n\r\n2\r\nab\r\n0\r\nsum: 7\r\n\r\n";
-        let (bearer, ntlm) = (Some(("authorization", "Bearer a")), Some(("authorization", "NTLM a")));
+        let bearer = Some(("authorization", "Bearer a"));
+        let ntlm = Some(("authorization", "NTLM a"));
         for (method, named, data, trailers, expected, is_last) in [
             ("GET", None, "", None, "\r\n", false),
             ("GET", length, "", None, "content-length: 0\r\n\r\n", false),
@@ -155,7 +157,8 @@ mod tests {
             let request = Request::builder().method(method).uri("/a?b").header("host", "c");
             let request = named.into_iter().fold(request, |request, (name, value)| request.header(name, value));
             let mut upload = Upload::default();
-            (upload.data, upload.trailers) = (data.into(), trailers);
+            upload.data = data.into();
+            upload.trailers = trailers;
             let written = request_start(&request.body(()).unwrap().into_parts().0, &upload, true);
             let text = str::from_utf8(&written.bytes).unwrap();
             assert_eq!(text, format!("{method} /a?b HTTP/1.1\r\nhost: c\r\n{expected}"));

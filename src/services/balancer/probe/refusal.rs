@@ -80,8 +80,11 @@ mod tests {
         let text = "[proxy]\nrw = '127.0.0.1:1'\n[monitor]\nuser = 'a'";
         let settings = parse(Path::new("proxy.toml"), text, NodeSource::Either, None).unwrap().probe;
         let login = Login::new("10.0.0.1:3306".parse().unwrap(), Arc::new(settings));
-        let (started, wrong) = (Instant::now(), ProbeError::new(ProbeErrorKind::Authentication, ""));
-        let (mut refusal, mut logins, mut now): (Option<Refusal>, _, _) = (None, 0, started);
+        let started = Instant::now();
+        let wrong = ProbeError::new(ProbeErrorKind::Authentication, "");
+        let mut refusal: Option<Refusal> = None;
+        let mut logins = 0;
+        let mut now = started;
         for second in 0..3_600 {
             now = started + Duration::from_secs(second);
             if refusal.as_ref().and_then(|refusal| refusal.active_rejection(&login, now)).is_none() {

@@ -141,7 +141,9 @@ mod tests {
     #[tokio::test]
     async fn finds_text_in_compressed_page_or_reports_the_size_limit() {
         let page = |before: usize| format!("{}all is well", " ".repeat(before)).into_bytes();
-        let (long, endless, level) = (page(100_000), page(SEARCHED_BYTES_MAX), Compression::fast());
+        let long = page(100_000);
+        let endless = page(SEARCHED_BYTES_MAX);
+        let level = Compression::fast();
         let limit = Err("status 200, but only the first 4 MiB of the response are searched, and they do not contain");
         for (encoding, body, expected) in [
             ("identity", long.clone(), Ok(())),

@@ -103,7 +103,8 @@ fn updates_are_merged_into_their_request() {
 fn streams_are_prioritized_by_subscriber_then_publisher_then_group() {
     for (draft, urgent) in [(18, SUBSCRIBE_18), (22, SUBSCRIBE_22)] {
         let [urgent, plain] = [urgent, SUBSCRIBE_PLAIN].map(|hex| request(hex, draft).priority());
-        let (mut updated, mut relay_response) = (plain, plain);
+        let mut updated = plain;
+        let mut relay_response = plain;
         updated.update(&message(UPDATE), draft);
         // The track has the priority 9, and its newest group comes first.
         relay_response.update(&message("04000c 04 02080001812c01 0e091402"), draft);

@@ -370,7 +370,10 @@ mod tests {
         });
         let config = json!({ "Hostname": "db", "Entrypoint": ["/init"], "Env": ["A=1", "POSTROAD_EPOCH=5"] });
         let request_for = CommandRequest { words: vec!["sh".to_owned()], has_input: true, ..CommandRequest::default() };
-        let (name, epoch, gate, neighbors) = (Epoch(5), Epoch(99), Gate::default(), Vec::new());
+        let name = Epoch(5);
+        let epoch = Epoch(99);
+        let gate = Gate::default();
+        let neighbors = Vec::new();
         let spec = OneOffContainer { name, epoch, gate, neighbors, request: request_for };
         let body = request(
             &json!({ "Config": config, "HostConfig": host }),

@@ -189,7 +189,8 @@ mod tests {
 
     #[test]
     fn strips_timestamps_and_skips_lines_already_copied() {
-        let (mut text, after) = (Vec::new(), parse(b"2026-03-01T10:00:00.5Z"));
+        let mut text = Vec::new();
+        let after = parse(b"2026-03-01T10:00:00.5Z");
         assert_eq!(add_line(&mut text, "", b"2026-03-01T10:00:00.500000000Z old\n", after), after);
         assert!(add_line(&mut text, "", b"2026-03-01T11:00:00.6+01:00 new line\n", after) > after);
         add_line(&mut text, "db", b"2026-03-01T10:00:01Z open", after);

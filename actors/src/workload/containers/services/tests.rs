@@ -39,7 +39,8 @@ fn service(name: &str, needs: &[(&str, Condition)]) -> Service {
         condition: *condition,
         is_required: true,
     };
-    let (needs, is_one_off) = (needs.iter().map(need).collect(), name == "migrate");
+    let needs = needs.iter().map(need).collect();
+    let is_one_off = name == "migrate";
     let settings = "1".to_owned();
     Service {
         name: name.to_owned(),
@@ -160,7 +161,8 @@ impl Bench {
 
     /// Executes steps until none is due, and returns their names.
     fn steps(&mut self) -> String {
-        let (mut taken, now) = (Vec::new(), self.now());
+        let mut taken = Vec::new();
+        let now = self.now();
         let stopped = ContainerState::Exited { status: 143, is_out_of_memory: false };
         while taken.len() < 20 {
             self.services.observe(now, self.containers.clone(), &self.causes);
@@ -404,8 +406,8 @@ fn reload_after_replacing_an_original_restarts_nothing_and_skips_the_migration()
 
 #[test]
 fn main_service_and_its_dependents_wait_for_the_before_rollout_command() {
-    let (web, proxy) =
-        (service("web", &[("db", Condition::Healthy)]), service("proxy", &[("web", Condition::Started)]));
+    let web = service("web", &[("db", Condition::Healthy)]);
+    let proxy = service("proxy", &[("web", Condition::Started)]);
     let mut bench = Bench::new(vec![service("db", &[]), web, proxy]);
     let usual = bench.services.timing;
     bench.services.set_timing(bench.now(), Timing { awaits_command: true, ..usual });

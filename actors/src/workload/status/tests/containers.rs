@@ -50,7 +50,10 @@ fn standby_that_cannot_start_shows_the_reason_and_is_not_a_spare() {
 
 #[test]
 fn an_update_names_the_hosts_that_it_waits_for() {
-    let state = containers(|record| (record.history.current, record.history.held) = (2, Some(1)));
+    let state = containers(|record| {
+        record.history.current = 2;
+        record.history.held = Some(1);
+    });
     let first = host(Some(7), &[Prepared::Ready, Prepared::Ready], None);
     let found = with(state, first, host(None, &[Prepared::Ready, Prepared::Working], None));
     let reason = "its update is waiting for the hosts to get the images; n2: it is fetching the images";
@@ -60,7 +63,8 @@ fn an_update_names_the_hosts_that_it_waits_for() {
 #[test]
 fn workload_counts_as_running_while_its_new_slot_is_unhealthy() {
     let state = containers(|record| {
-        (record.spec.policy.available_mode, record.lease.voters) = (true, BTreeSet::new());
+        record.spec.policy.available_mode = true;
+        record.lease.voters = BTreeSet::new();
         let placement = PlacementRecord { replica_version: Version(9), ..PlacementRecord::default() };
         record.placements = [(NodeId(1), placement)].into();
     });

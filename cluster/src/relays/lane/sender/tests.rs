@@ -188,14 +188,16 @@ fn queueing_delay_throttles_records_but_a_busy_application_does_not() {
 
 #[test]
 fn high_latency_lane_regains_throughput_after_a_delay_spike() {
-    let (mut sender, mut ms) = (new(100), 0);
+    let mut sender = new(100);
+    let mut ms = 0;
     on(&mut sender, 0, Event::Message(Started));
     // One acknowledgement covers everything that was sent together.
     let mut round = |took_ms: u64| {
         while let Some(bytes) = sender.record_bytes().filter(|_| sender.sealed - sender.acknowledged < 2 * MIB as u64) {
             on(&mut sender, ms, Sealed(bytes));
         }
-        let (sealed, in_flight) = (sender.sealed, sender.sealed - sender.acknowledged);
+        let sealed = sender.sealed;
+        let in_flight = sender.sealed - sender.acknowledged;
         ms += took_ms;
         on(&mut sender, ms, Acknowledged(sealed));
         in_flight / MIB as u64

@@ -21,7 +21,8 @@ struct Fixture {
 
 impl Fixture {
     fn on(&mut self, event: Event, is_well: &impl Fn(u64) -> bool) {
-        let (mut effects, now) = (Vec::new(), self.now);
+        let mut effects = Vec::new();
+        let now = self.now;
         self.checker.on(Turn { now: MonotonicTime(now * 1_000_000), ..Turn::default() }, event, &mut effects);
         for effect in effects {
             match effect {
@@ -106,7 +107,8 @@ fn replica_that_turns_unhealthy_during_its_trial_is_never_proven() {
 #[test]
 fn trial_ends_on_time_with_or_without_a_health_check() {
     for (replica, checks) in [(plain(), 62), (Watched::default(), 0)] {
-        let (mut fixture, replica) = (Fixture::default(), on_trial(replica));
+        let mut fixture = Fixture::default();
+        let replica = on_trial(replica);
         assert!(!fixture.run(&replica, 59_999, |_| true).has_proved());
         assert!(fixture.run(&replica, 60_000, |_| true).has_proved());
         assert_eq!(fixture.run(&replica, 100_000, |_| true).checks.len(), checks);
@@ -131,7 +133,8 @@ fn a_replica_that_misses_its_start_period_moves_restarts_or_waits() {
 
 #[test]
 fn a_slow_program_gets_more_time_at_its_next_start() {
-    let (mut fixture, first) = (Fixture::default(), Watched { may_move: true, ..plain() });
+    let mut fixture = Fixture::default();
+    let first = Watched { may_move: true, ..plain() };
     fixture.run(&first, 200_000, |_| false);
     fixture.run(&Watched { epoch: Epoch(1), ..first }, 500_000, |at| at > 400_000);
     assert_eq!((fixture.failures.len(), fixture.reported.len()), (1, 1));
@@ -139,7 +142,8 @@ fn a_slow_program_gets_more_time_at_its_next_start() {
 
 #[test]
 fn rediscovered_replica_keeps_serving_until_a_check_fails() {
-    let (mut checker, mut effects) = (Checker::default(), Vec::new());
+    let mut checker = Checker::default();
+    let mut effects = Vec::new();
     let found = Some(Box::new(Watched { is_found: true, ..plain() }));
     checker.on(Turn::default(), Event::Changed { replica: found }, &mut effects);
     assert_eq!(effects[0], Effect::Tell { epoch: Epoch(0), serves: true });
@@ -158,7 +162,8 @@ fn outdated_replica_stops_receiving_traffic_before_it_is_stopped() {
 
 #[test]
 fn reload_is_sent_once_and_only_to_a_healthy_replica() {
-    let (mut fixture, ordered) = (Fixture::default(), Watched { reload: Version(9), ..plain() });
+    let mut fixture = Fixture::default();
+    let ordered = Watched { reload: Version(9), ..plain() };
     fixture.run(&ordered, 5_000, |at| at >= 1_000).run(&ordered, 99_000, |_| true);
     assert_eq!(fixture.others, [(1_000, Effect::Reload { epoch: Epoch(0), order: Version(9) })]);
     fixture.run(&Watched { epoch: Epoch(1), reloaded: Version(9), ..ordered }, 200_000, |_| true);

@@ -146,7 +146,8 @@ fn new_replica_serves_before_the_old_replica_stops() {
 
     // If no other node is free, the replica is replaced in place, unless the new program has just failed elsewhere.
     let mut fleet = self::fleet(Policy::default());
-    (fleet.record().spec.policy, fleet.record().replica_version) = (Policy::AVAILABLE, Version(9));
+    fleet.record().spec.policy = Policy::AVAILABLE;
+    fleet.record().replica_version = Version(9);
     fleet.record().placements.retain(|node, _| *node == NodeId(1));
     fleet.record().spec.on = nodes([1]);
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Renewed(NodeId(1))));

@@ -144,7 +144,8 @@ impl Cluster {
 
     fn apply(&mut self, action: WorkloadAction) -> Result<(), Refusal> {
         self.info.version.0 += 1;
-        let (before, entry) = (self.records.clone(), Entry { version: self.info.version, at: self.wall() });
+        let before = self.records.clone();
+        let entry = Entry { version: self.info.version, at: self.wall() };
         let applied = Workload::apply(&mut self.records, entry, action, &self.info);
         assert!(applied.is_ok() || self.records == before, "a refusal changes nothing");
         assert_eq!(Workload::check(&self.records, &self.info), Ok(()));
@@ -165,7 +166,8 @@ impl Cluster {
     }
 
     fn edit(&mut self, edit: impl FnOnce(&mut WorkloadSpec)) {
-        let (mut spec, changed) = (Box::new(self.record().spec.clone()), Some(self.record().changed));
+        let mut spec = Box::new(self.record().spec.clone());
+        let changed = Some(self.record().changed);
         edit(&mut spec);
         self.apply(WorkloadAction::Put { name: api(), spec, changed }).unwrap();
         self.fewest = usize::MAX;
@@ -195,7 +197,8 @@ impl Cluster {
 
     /// Applies a node's view, and returns its report.
     fn follow(&mut self, node: u64) -> WorkloadReport {
-        let (view, now) = (Workload::view(&self.records, NodeId(node), &self.info), self.fleet.now);
+        let view = Workload::view(&self.records, NodeId(node), &self.info);
+        let now = self.fleet.now;
         let placed = view.placements.get(&api());
         let holds = node == 1 && !self.engines.refuse_everything();
         let leased = view.workloads.get(&api()).filter(|_| holds).and_then(|item| item.replica.as_ref());
@@ -206,10 +209,12 @@ impl Cluster {
         if let Some((wanted, oldest)) = wanted {
             let (replica, since) =
                 before.filter(|(previous, _)| previous.version >= oldest).unwrap_or_else(|| (wanted.clone(), now));
-            let (name, version) = (replica.program.command[1].as_str(), replica.version);
+            let name = replica.program.command[1].as_str();
+            let version = replica.version;
             let is_spoiled = self.spoiled.is_some_and(|after| since > after && now > since + 3);
             if name == "crash" || is_spoiled || self.broken.iter().any(|broken| *broken == (name, node)) {
-                let (reason, output) = (format!("exit at {now}"), vec![format!("\u{1b}panic at {now}")]);
+                let reason = format!("exit at {now}");
+                let output = vec![format!("\u{1b}panic at {now}")];
                 let count = (now - since + 1) as u32;
                 condition.failure = Some(ReplicaFailure { version, at: self.wall(), reason, output, count });
             } else {

@@ -19,7 +19,9 @@ fn amount(size: u64, cores: u64) -> Amount {
 /// A workload that may run on any node, has a memory limit of `limit` GiB, and is placed on these nodes.
 fn placed(limit: Option<u64>, on: &[u64]) -> WorkloadRecord {
     let mut record = workload([]);
-    (record.spec.on, record.lease.candidates, record.spec.policy) = (Vec::new(), Vec::new(), Policy::AVAILABLE);
+    record.spec.on = Vec::new();
+    record.lease.candidates = Vec::new();
+    record.spec.policy = Policy::AVAILABLE;
     record.spec.program.limits.memory_bytes = limit.map(|size| amount(size, 0).memory_bytes);
     let current = || PlacementRecord { replica_version: record.replica_version, ..PlacementRecord::default() };
     record.placements = on.iter().map(|node| (NodeId(*node), current())).collect();
@@ -125,7 +127,9 @@ fn first_lease_spare_is_replaced_only_by_a_node_with_capacity() {
     let mut record = workload(1..=3);
     record.spec = WorkloadSpec { policy: Policy::STRICT, ..placed(Some(6), &[]).spec };
     record.lease.candidates = nodes(&[1, 2, 3]);
-    let (full, free, ranked) = ((10, 9, 0), (10, 0, 0), Some(Change::Candidates(nodes(&[1, 3, 2]))));
+    let full = (10, 9, 0);
+    let free = (10, 0, 0);
+    let ranked = Some(Change::Candidates(nodes(&[1, 3, 2])));
     let mut fleet = fleet(&[full, full, free], record.clone());
     assert_eq!(fleet.plan(), None, "it has just changed");
     assert_eq!(fleet.plan_later(&[full, full, free]), ranked);
@@ -140,7 +144,8 @@ fn host_with_capacity_becomes_a_standby_once_all_standbys_are_full() {
     let mut record = placed(Some(6), &[]);
     record.spec.program.containers = Some(ContainerSpec::default());
     record.standbys = nodes(&[1, 2, 3]);
-    let (full, free) = ((10, 9, 0), (10, 0, 0));
+    let full = (10, 9, 0);
+    let free = (10, 0, 0);
     let mut fleet = fleet(&[full, full, full, free], record);
     assert_eq!(fleet.plan(), None, "it has just changed");
     assert_eq!(fleet.plan_later(&[full, free, full, free]), None);

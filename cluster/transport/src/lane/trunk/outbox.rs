@@ -187,7 +187,8 @@ mod tests {
     /// Asserts that a future is pending until `cause` runs and wakes it.
     #[track_caller]
     fn waits_for(future: impl Future, cause: impl FnOnce()) {
-        let (mut future, woken) = (pin!(future), Arc::new(Woken::default()));
+        let mut future = pin!(future);
+        let woken = Arc::new(Woken::default());
         let waker = Waker::from(Arc::clone(&woken));
         assert!(future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         cause();
@@ -220,7 +221,8 @@ mod tests {
     #[test]
     fn push_wakes_the_lane_and_read_wakes_a_blocked_flow() {
         let outbox = Arc::new(Outbox::default());
-        let (mut lane, large) = (Pieces::new(&outbox), Bytes::from(vec![0; TRUNK_QUEUE_BYTES as usize]));
+        let mut lane = Pieces::new(&outbox);
+        let large = Bytes::from(vec![0; TRUNK_QUEUE_BYTES as usize]);
         let mut end = None;
         // The lane yields to other flows once.
         let readable = poll_fn(|context| {

@@ -160,7 +160,8 @@ mod tests {
     fn rejects_piece_beyond_the_window_even_with_small_pieces() {
         for weight in [TRUNK_PIECE_WEIGHT_BYTES, TRUNK_FLOW_WINDOW_BYTES / 32] {
             let (mut sorter, flows) = new_sorter();
-            let (length, count) = (weight - TRUNK_PIECE_WEIGHT_BYTES, TRUNK_FLOW_WINDOW_BYTES / weight);
+            let length = weight - TRUNK_PIECE_WEIGHT_BYTES;
+            let count = TRUNK_FLOW_WINDOW_BYTES / weight;
             let bytes = vec![7; length as usize];
             let mut send = |flow, number: u64| sorter.sort(&piece(flow, number * length, &bytes));
             assert!((0..count).all(|number| send(0, number).is_ok()));

@@ -184,7 +184,9 @@ impl AsyncUdpSocket for MemorySocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let (fabric, from, to) = (self.fabric.clone(), self.address, transmit.destination);
+        let fabric = self.fabric.clone();
+        let from = self.address;
+        let to = transmit.destination;
         let bytes = transmit.contents.to_vec();
         let mut state = fabric.0.lock().unwrap();
         if state.inboxes[&from].incarnation != self.incarnation {
@@ -217,7 +219,9 @@ impl AsyncUdpSocket for MemorySocket {
         };
         buffers[0][..bytes.len()].copy_from_slice(&bytes);
         let mut received = RecvMeta::default();
-        (received.addr, received.len, received.stride) = (from, bytes.len(), bytes.len());
+        received.addr = from;
+        received.len = bytes.len();
+        received.stride = bytes.len();
         meta[0] = received;
         Poll::Ready(Ok(1))
     }
@@ -298,7 +302,8 @@ impl World {
         transport: Arc<TransportConfig>,
     ) -> Node {
         let address = format!("10.0.0.{node}:9443");
-        let (identity, trust) = (SharedIdentity::new(identity), SharedTrust::new(self.anchors()));
+        let identity = SharedIdentity::new(identity);
+        let trust = SharedTrust::new(self.anchors());
         let options = EndpointOptions {
             clock: Arc::clone(&self.clock) as Arc<dyn Clock>,
             entropy: Arc::clone(&self.entropy) as Arc<dyn Entropy>,

@@ -63,7 +63,8 @@ impl Tcp {
 
     /// Leaves `bytes` in the peer's socket, optionally followed by EOF, and then resets the connection as Linux does.
     pub(crate) fn leave(&self, bytes: Vec<u8>, has_ended: bool) {
-        let (mut incoming, mut outgoing) = (lock(&self.incoming), lock(&self.outgoing));
+        let mut incoming = lock(&self.incoming);
+        let mut outgoing = lock(&self.outgoing);
         outgoing.bytes.extend(bytes);
         outgoing.ended = has_ended;
         incoming.is_broken = true;

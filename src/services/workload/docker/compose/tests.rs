@@ -32,7 +32,8 @@ fn recorded() -> Value {
 }
 
 fn read(changes: &[(&str, Value)]) -> (Description, Project) {
-    let (mut model, directory) = (recorded()["model"].take(), TempDir::new().unwrap());
+    let mut model = recorded()["model"].take();
+    let directory = TempDir::new().unwrap();
     let key = directory.path().join("key.txt");
     fs::write(&key, "sesame").unwrap();
     fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
@@ -40,7 +41,8 @@ fn read(changes: &[(&str, Value)]) -> (Description, Project) {
     for (path, value) in changes {
         set(&mut model, path, value.clone());
     }
-    let (mut found, lines) = (Description::default(), Lines(vec![("compose.yaml".to_owned(), FILE.to_owned())]));
+    let mut found = Description::default();
+    let lines = Lines(vec![("compose.yaml".to_owned(), FILE.to_owned())]);
     let project = project::read(&mut found, &model, &lines, &json!({ "TOKEN": "abc" }));
     (found.define(&Contents::Project(project.clone())), project)
 }
@@ -118,7 +120,8 @@ fn unsupported_service_setting_is_reported_with_its_line() {
 #[test]
 fn replica_project_is_fenced_and_has_no_fixed_names() {
     let fixed = [("/networks/default/ipam", json!({ "config": [{ "subnet": "10.5.0.0/24" }] }))];
-    let (project, mut replica) = (read(&[]).1, Replica::new(ContainerKind::Compose, &["cache", "migrate", "web"]));
+    let project = read(&[]).1;
+    let mut replica = Replica::new(ContainerKind::Compose, &["cache", "migrate", "web"]);
     let model = replica::model(&project, &replica.setup()).unwrap();
     let labels = json!({ "postroad.owner": "owner", "postroad.workload": "shop", "postroad.epoch": "7" });
     let mount = |source: &str, target: &str| {
@@ -149,7 +152,8 @@ fn replica_project_is_fenced_and_has_no_fixed_names() {
         json!({ "back": { "name": "back", "external": true }, "default": { "labels": labels } })
     );
 
-    (replica.plan.has_original, replica.gate) = (true, None);
+    replica.plan.has_original = true;
+    replica.gate = None;
     let project = read(&fixed).1;
     let trial = replica::model(&project, &replica.setup()).unwrap();
     assert_eq!(trial["services"]["web"]["ports"][0]["published"], "8082");
@@ -218,7 +222,8 @@ fn a_network_keeps_its_name_in_an_update_from_another_directory() {
 
 #[test]
 fn closed_gate_is_not_recreated() {
-    let (directory, mut project) = (TempDir::new().unwrap(), read(&[]).1);
+    let directory = TempDir::new().unwrap();
+    let mut project = read(&[]).1;
     project.files.truncate(1);
     let path = directory.path().join("gate");
     let gate = Gate { directory: path.display().to_string(), ..Gate::default() };
@@ -265,7 +270,8 @@ fn drift_is_reported_by_key() {
 #[test]
 fn a_service_starts_once_and_after_its_dependencies() {
     use ContainerState::Created;
-    let (project, running) = (read(&[]).1, || ContainerState::Running { pid: 9 });
+    let project = read(&[]).1;
+    let running = || ContainerState::Running { pid: 9 };
     let exited = |status| ContainerState::Exited { status, is_out_of_memory: false };
     for (cache, is_healthy, migrate, web, expected) in [
         (Created, None, Created, Created, "cache migrate"),
@@ -412,7 +418,8 @@ fn successfully_exited_service_is_adopted_as_a_one_off() {
         ("job", json!("unless-stopped"), 0, (false, 0)),
         ("cache", Value::Null, 0, (false, 0)),
     ] {
-        let (mut model, mut found) = (recorded()["model"].take(), Description::default());
+        let mut model = recorded()["model"].take();
+        let mut found = Description::default();
         model["services"][service]["restart"] = restart;
         let container = json!({
             "Config": { "Labels": { "com.docker.compose.service": service } },

@@ -66,9 +66,12 @@ impl Replica {
     }
 
     pub(crate) fn setup(&self) -> Setup<'_> {
-        let (names, epoch) = (Names::new("owner".to_owned()), Epoch(7));
+        let names = Names::new("owner".to_owned());
+        let epoch = Epoch(7);
         let replica = ReplicaId { workload: self.plan.workload.clone(), epoch };
-        let (name, labels, gate) = (names.replica(&replica), names.labels(&replica), self.gate.as_ref());
+        let name = names.replica(&replica);
+        let labels = names.labels(&replica);
+        let gate = self.gate.as_ref();
         Setup { name, labels, epoch, gate, plan: &self.plan, images: &self.images, info: &self.info }
     }
 }
@@ -207,12 +210,14 @@ fn warns_about_what_a_clone_will_not_have() {
 // AV-52: a request includes the epoch and the fence, and the workload's settings override the definition's.
 #[test]
 fn av52_create_request_includes_epoch_and_fencing() {
-    let (cloned, mut replica) = (recorded(NEW, &[]).cloned(), Replica::new(ContainerKind::Container, &[""]));
+    let cloned = recorded(NEW, &[]).cloned();
+    let mut replica = Replica::new(ContainerKind::Container, &[""]);
     let program = &mut replica.plan.program;
     program.command = vec!["serve".to_owned()];
     program.environment.insert("COLOR".to_owned(), "green".to_owned());
     program.limits = Limits { memory_bytes: Some(1 << 30), cpu_percent: Some(50), tasks: Some(9) };
-    (program.settings.group, program.settings.stop_signal) = (Some("www".to_owned()), Some(ProcessSignal::Quit));
+    program.settings.group = Some("www".to_owned());
+    program.settings.stop_signal = Some(ProcessSignal::Quit);
     let secret = |place| ReplicaSecret { place, value: b"new".to_vec(), service: None };
     replica.plan.secrets =
         [SecretPlace::Variable("PASSWORD".to_owned()), SecretPlace::File("key".to_owned())].map(secret).into();
@@ -256,7 +261,8 @@ fn only_a_clone_that_replaces_the_original_publishes_ports() {
 
 #[test]
 fn a_created_container_is_compared_with_its_request() {
-    let (old, replica) = (recorded(OLD, &[]).container, Replica::new(ContainerKind::Container, &[""]));
+    let old = recorded(OLD, &[]).container;
+    let replica = Replica::new(ContainerKind::Container, &[""]);
     let request = json!({
         "Healthcheck": { "Interval": 1, "StartInterval": 1 },
         "HostConfig": { "Init": true, "Annotations": { "a": "b" } },
@@ -331,7 +337,8 @@ fn a_clone_gets_its_mounts_from_the_record_and_none_from_its_definition() {
         ("/container/HostConfig/VolumesFrom", json!(["db"])),
         ("/container/HostConfig/Mounts", json!([{ "Type": "volume", "Target": "/data" }])),
     ];
-    let (found, cloned) = (describe_container(&recorded(NEW, &changes), None), recorded(NEW, &changes).cloned());
+    let found = describe_container(&recorded(NEW, &changes), None);
+    let cloned = recorded(NEW, &changes).cloned();
     assert_eq!(cloned, recorded(NEW, &[]).cloned());
     let mut replica = Replica::new(ContainerKind::Container, &[""]);
     replica.plan.program.containers.as_mut().unwrap().mounts =

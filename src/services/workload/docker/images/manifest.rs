@@ -169,7 +169,8 @@ pub(super) mod tests {
     /// Clusters store the digest of these bytes, so no release may change them.
     #[test]
     fn manifest_encoding_is_stable() {
-        let (config, layer) = (blob(b"{}"), blob(b"layer"));
+        let config = blob(b"{}");
+        let layer = blob(b"layer");
         let manifest = Manifest { config, layers: vec![layer] };
         let expected = format!(
             "{{\"schemaVersion\":2,\"mediaType\":\"application/vnd.docker.distribution.manifest.v2+json\",\

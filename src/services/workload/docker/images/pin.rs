@@ -152,7 +152,8 @@ mod tests {
     #[test]
     fn an_image_has_an_upstream_only_if_its_registry_may_have_it() {
         let digest = Digest::from_content(b"manifest");
-        let (classic, containerd) = (Digest::from_content(b"configuration"), digest);
+        let classic = Digest::from_content(b"configuration");
+        let containerd = digest;
         for (name, known, id, was_pulled, is_podman, expected) in [
             ("nginx:1", "nginx", classic, false, false, Some("docker.io/library/nginx")),
             ("nginx:1", "nginx", containerd, true, false, Some("docker.io/library/nginx")),

@@ -208,7 +208,8 @@ mod tests {
             (Frame::Input(vec![0xff; 9].into()), 0, "corrupt"),
             (Frame::Push(PinnedImage::default()), 0, "other than the image"),
         ] {
-            let (mut input, mut output) = (Vec::new(), Vec::new());
+            let mut input = Vec::new();
+            let mut output = Vec::new();
             frame.write(&mut input).await.unwrap();
             let error = forward_input(&mut &input[..], &mut output).await.to_string();
             assert!(output.len() == passed && error.contains(end), "{end}: {} bytes, {error}", output.len());

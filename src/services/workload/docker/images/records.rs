@@ -107,7 +107,8 @@ mod tests {
     #[tokio::test]
     async fn image_expires_when_released_or_unclaimed_for_an_hour() {
         let directory = tempfile::tempdir().unwrap();
-        let (file, start) = (directory.path().join("images/tags.json"), SystemTime::now());
+        let file = directory.path().join("images/tags.json");
+        let start = SystemTime::now();
         let mut records = Records::open(file.clone());
         for tag in ["claimed", "unclaimed"] {
             let record = Record {

@@ -108,7 +108,8 @@ mod tests {
     #[test]
     fn parses_references_like_docker() {
         let digest = Digest::from_content(b"");
-        let (tag_and_digest, by_digest) = (format!("nginx:1.27@{digest}"), format!("nginx@{digest}"));
+        let tag_and_digest = format!("nginx:1.27@{digest}");
+        let by_digest = format!("nginx@{digest}");
         for (text, repository, shown) in [
             ("db", "docker.io/library/db", "db:latest"),
             ("acme/shop-web:v1.2_rc", "docker.io/acme/shop-web", "acme/shop-web:v1.2_rc"),

@@ -31,7 +31,8 @@ fn send(lasting: &PersistentDirectory, from: &Path) {
 #[test]
 fn persistent_directory_is_filled_once_and_paths_cannot_escape_it() {
     let temporary = TempDir::new().unwrap();
-    let (from, all) = (temporary.path().join("local"), temporary.path().join("mounts"));
+    let from = temporary.path().join("local");
+    let all = temporary.path().join("mounts");
     let lasting = PersistentDirectory { all, workload: "shop".parse().unwrap() };
     let path = lasting.directory().join("project/files");
     assert!(!lasting.has(&path).unwrap());
@@ -64,7 +65,8 @@ fn persistent_directory_is_filled_once_and_paths_cannot_escape_it() {
 #[test]
 fn config_files_are_written_only_into_an_open_gate() {
     let temporary = TempDir::new().unwrap();
-    let (from, directory) = (temporary.path().join("local"), temporary.path().join("gate"));
+    let from = temporary.path().join("local");
+    let directory = temporary.path().join("gate");
     let packed = archive::for_definition(local(&from)).unwrap();
     fs::File::open(from.join("sub")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     assert_eq!(archive::for_definition(&from).unwrap(), packed, "timestamps do not trigger a rollout");
@@ -80,7 +82,8 @@ fn config_files_are_written_only_into_an_open_gate() {
     }
 
     // The engine would follow a symlink that took the place of the files.
-    let (mut builder, mut header) = (Builder::new(Vec::new()), Header::new_gnu());
+    let mut builder = Builder::new(Vec::new());
+    let mut header = Header::new_gnu();
     header.set_metadata(&fs::symlink_metadata(from.join("link")).unwrap());
     header.set_entry_type(EntryType::Symlink);
     builder.append_link(&mut header, "root", &from).unwrap();

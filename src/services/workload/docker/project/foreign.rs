@@ -277,7 +277,9 @@ mod tests {
             let containers: Vec<Value> = all.split(',').map(listed).collect();
             let found: Vec<String> = select(&containers, &Names::new("owner".to_owned()), &query)
                 .into_iter()
-                .map(|(it, is_adopted)| format!("{}{}", text(&it["Id"]), if is_adopted { " (adopted)" } else { "" }))
+                .map(|(container, is_adopted)| {
+                    format!("{}{}", text(&container["Id"]), if is_adopted { " (adopted)" } else { "" })
+                })
                 .collect();
             assert_eq!(found.join(","), expected, "{all}");
         }

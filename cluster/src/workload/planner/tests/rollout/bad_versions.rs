@@ -46,7 +46,8 @@ fn a_restart_tries_one_replica_and_halts_if_that_fails() {
         [(THREE, 2), (Policy { max_unavailable: 2, ..THREE }, 2), (SURGE, 3), (Policy::AVAILABLE, 1)]
     {
         let mut cluster = Cluster::proven_at(3, 5, policy);
-        let (began, wanted) = (cluster.fleet.now, policy.replicas as usize);
+        let began = cluster.fleet.now;
+        let wanted = policy.replicas as usize;
         cluster.spoiled = Some(began);
         for _ in 0..3 {
             cluster.order(ReplicaOrder::Restart);

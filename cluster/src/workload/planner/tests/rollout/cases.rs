@@ -31,8 +31,12 @@ fn av24_the_first_replica_proves_a_revision_before_the_others_follow() {
 fn av24_a_failed_revision_is_rolled_back_and_keeps_its_first_error() {
     for policy in [THREE, Policy { max_surge: 1, ..THREE }, Policy::AVAILABLE, Policy::STRICT] {
         let mut cluster = Cluster::proven(5, policy);
-        let (spec, began) = (cluster.record().spec.clone(), cluster.fleet.now);
-        cluster.edit(|spec| (spec.program, spec.stop_timeout_seconds) = (program("crash"), Some(5)));
+        let spec = cluster.record().spec.clone();
+        let began = cluster.fleet.now;
+        cluster.edit(|spec| {
+            spec.program = program("crash");
+            spec.stop_timeout_seconds = Some(5);
+        });
         let failed = began + cluster.reach(RollingBack, 3);
         cluster.reach(RolledBack, 10);
         assert_eq!((&cluster.record().spec, cluster.programs()), (&spec, vec!["one"; policy.replicas as usize]));

@@ -74,7 +74,8 @@ fn contained(name: &str, kind: ContainerKind) -> ProgramSpec {
 }
 
 fn spec(policy: Policy, on: &[u64]) -> WorkloadSpec {
-    let (program, on) = (contained("one", ContainerKind::Container), on.iter().copied().map(NodeId).collect());
+    let program = contained("one", ContainerKind::Container);
+    let on = on.iter().copied().map(NodeId).collect();
     WorkloadSpec { program, port: Some(80), policy, on, ..WorkloadSpec::default() }
 }
 
@@ -201,7 +202,8 @@ fn a_failed_pull_changes_nothing() {
             [(refused(), 5, FailureKind::Unprepared), (late.clone(), 1_200, FailureKind::Stalled)]
         {
             let mut cluster = Cluster::proven_containers(5, spec(policy, &[]));
-            let (before, spec) = (cluster.starts(), cluster.record().spec.clone());
+            let before = cluster.starts();
+            let spec = cluster.record().spec.clone();
             cluster.engines.unready.insert(("two", 1), state.clone());
             cluster.set_image("two");
             cluster.reach(RolledBack, within);

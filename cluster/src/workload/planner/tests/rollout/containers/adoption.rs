@@ -9,7 +9,9 @@ fn original(node: u64) -> Original {
 }
 
 fn adopt(name: &str, spec: WorkloadSpec, original: Original) -> WorkloadAction {
-    let (spec, original, definition) = (Box::new(spec), Some(Box::new(original)), sealed(name.len() as u64));
+    let spec = Box::new(spec);
+    let original = Some(Box::new(original));
+    let definition = sealed(name.len() as u64);
     WorkloadAction::Define { name: name.parse().unwrap(), spec, changed: None, definition, original }
 }
 

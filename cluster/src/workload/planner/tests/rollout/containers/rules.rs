@@ -24,7 +24,8 @@ fn define(spec: WorkloadSpec, changed: Option<Version>, definition: Sealed) -> W
 
 fn project() -> WorkloadSpec {
     let images = ["web", "cache"].map(|name| (name.to_owned(), image(name))).into();
-    let (kind, service) = (ContainerKind::Compose, "web".to_owned());
+    let kind = ContainerKind::Compose;
+    let service = "web".to_owned();
     let containers = Some(ContainerSpec { kind, images, service, ..ContainerSpec::default() });
     WorkloadSpec { program: ProgramSpec { containers, ..ProgramSpec::default() }, ..spec(Policy::STRICT, &[1, 2]) }
 }
@@ -42,7 +43,8 @@ fn rejects_invalid_container_specs() {
         |spec| containers(spec).kind = ContainerKind::Compose,
         |spec| {
             let containers = containers(spec);
-            (containers.kind, containers.uses_host_network) = (ContainerKind::Deployment, true);
+            containers.kind = ContainerKind::Deployment;
+            containers.uses_host_network = true;
         },
     ];
     let of_project: [fn(&mut WorkloadSpec); 4] = [
@@ -243,7 +245,8 @@ fn a_workload_stays_with_its_data_while_a_rollback_may_return_to_it() {
     cluster.apply(put("api", mounting(MountKind::Data, Policy::AVAILABLE, &[1]))).unwrap();
     cluster.reach(Done, 75);
     let set = |cluster: &mut Cluster, kind, on: &[u64]| {
-        let (spec, changed) = (Box::new(mounting(kind, Policy::AVAILABLE, on)), Some(cluster.record().changed));
+        let spec = Box::new(mounting(kind, Policy::AVAILABLE, on));
+        let changed = Some(cluster.record().changed);
         cluster.apply(WorkloadAction::Put { name: api(), spec, changed }).err().map(|refusal| refusal.code)
     };
     let held = Some(code::AVAILABILITY_HAS_MOUNTS);
