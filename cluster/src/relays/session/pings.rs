@@ -7,7 +7,10 @@ use postroad_core::time::MonotonicTime;
 use super::pace;
 use crate::{
     id::NodeId,
-    limits::{CALL_TIMEOUT, GRACE_FACTOR, GRACE_MAX, OVERLOADED_GRACE, SESSION_PING_INTERVAL},
+    limits::{
+        CALL_TIMEOUT, GRACE_FACTOR, GRACE_MAX, LATENESS_MIN, OVERLOADED_GRACE, PROBE_GRACE_FACTOR, PROBE_GRACE_MAX,
+        SESSION_PING_INTERVAL,
+    },
     relays::{lateness::BaseRoundTrip, round_trip::RoundTripWatch},
 };
 
@@ -18,6 +21,8 @@ pub struct Pings {
     has_changed: bool,
     base: BaseRoundTrip,
     last_round_trip: Duration,
+    /// The part of `last_round_trip` that was spent in queues.
+    last_delay: Duration,
     /// When the next ping is due, and whether the node's grace postponed it.
     due: MonotonicTime,
     is_postponed: bool,
@@ -35,6 +40,7 @@ impl Pings {
             has_changed: false,
             base,
             last_round_trip: round_trip,
+            last_delay: Duration::ZERO,
             due: now,
             is_postponed: false,
             send_delay: None,
@@ -76,22 +82,48 @@ impl Pings {
     }
 
     /// Returns the ping timeout. A relay that was slow to reply to the last ping is alive, so it gets more time.
+    ///
+    /// A queue can grow beyond the usual timeout before enough pings have returned to give the node a grace period. The
+    /// first delayed reply therefore extends the timeout of its own session.
     #[must_use]
     pub fn timeout(&self) -> Duration {
-        (self.last_round_trip * GRACE_FACTOR).clamp(CALL_TIMEOUT, GRACE_MAX)
+        let mut shortest = CALL_TIMEOUT;
+        if self.last_delay >= LATENESS_MIN && !crate::mutation::ignores_lateness() {
+            shortest += (self.last_delay * PROBE_GRACE_FACTOR).min(PROBE_GRACE_MAX);
+        }
+        (self.last_round_trip * GRACE_FACTOR).clamp(shortest, GRACE_MAX)
     }
 
     /// Records a reply and returns how late it is. Replies that arrive together after an outage count as one.
     pub fn answered(&mut self, now: MonotonicTime, round_trip: Duration) -> Option<Duration> {
         self.last_round_trip = round_trip;
         self.has_changed |= self.watch.note(round_trip);
-        let excess = self.base.excess(now, round_trip);
-        self.send_delay.take().map(|send_delay| send_delay + excess)
+        self.last_delay = self.base.excess(now, round_trip);
+        self.send_delay.take().map(|send_delay| send_delay + self.last_delay)
     }
 
     /// Whether the latency to the relay has changed significantly. The change is withheld while the node is overloaded,
     /// because switching relays would only add load.
     pub fn take_change(&mut self, grace: Duration) -> bool {
         grace < OVERLOADED_GRACE && core::mem::take(&mut self.has_changed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delayed_reply_extends_the_next_timeout() {
+        let now = MonotonicTime::default();
+        let mut pings = Pings::new(now, Duration::ZERO);
+        pings.begin(now, Duration::from_millis(100));
+        // Each row has a round-trip time and the resulting timeout, in milliseconds.
+        for (round_trip, timeout) in
+            [(100, 3_000), (124, 3_000), (150, 3_800), (600, 5_000), (2_000, 8_000), (100, 3_000)]
+        {
+            pings.answered(now, Duration::from_millis(round_trip));
+            assert_eq!(pings.timeout(), Duration::from_millis(timeout), "after {round_trip} ms");
+        }
     }
 }
