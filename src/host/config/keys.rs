@@ -420,9 +420,8 @@ impl Schema {
         for section in self.sections() {
             text.extend(["\n[", section, "]\n"]);
             for key in self.keys.iter().filter(|key| key.section == section) {
-                let none = if key.default.is_none() { " There is no default." } else { "" };
-                let left_out = if key.summary.contains("If unset") { "" } else { none };
-                comment(&mut text, &format!("{}{left_out}", key.summary));
+                let note = if key.default.is_none() { " The value below is only an example." } else { "" };
+                comment(&mut text, &format!("{}{note}", key.summary));
                 if let Kind::Number { .. } | Kind::Choice(_) = key.kind {
                     comment(&mut text, &format!("It {}.", key.kind.expected()));
                 }
