@@ -6,6 +6,7 @@ mod handover;
 mod ports;
 mod reload;
 mod role;
+mod runner;
 pub(crate) mod volumes;
 mod why;
 
@@ -13,10 +14,9 @@ use std::{net::ToSocketAddrs as _, path::PathBuf, sync::Arc, time::Duration};
 
 use postroad_actors::{
     identity::{IdentityError, NodeIdentity},
-    ports::{NodeSettings, Ports, replica::ReplicaRunner},
+    ports::{NodeSettings, Ports},
     setup::SetupError,
     start::{self, NodeHandle, StartError},
-    workload::{containers::ContainerRunner, kinds::KindRunner},
 };
 use postroad_admin::{
     api::{
@@ -61,11 +61,7 @@ use postroad_services::{
     media::port::MediaPort,
     release::{signature::TrustedKeys, store::SystemReleases},
     resources::SystemResources,
-    workload::{
-        activation,
-        docker::{engine::SystemEngine, fence::SystemFence},
-        runner::SystemReplicaRunner,
-    },
+    workload::{activation, disks::SystemDiskMeter},
 };
 use postroad_store::{Databases, KeyWrite, StoreError, Table, WriteMode};
 use postroad_transport::join::JoinError;
@@ -112,15 +108,16 @@ pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
     let there = carriage.enter();
     let clock: Arc<dyn Clock> = Arc::new(BootClock::start().map_err(no_clock)?);
     drop(there);
+    let (replica_runner, engine) = runner::open(config, Arc::clone(&clock))?;
     let ports = Ports {
-        clock: Arc::clone(&clock),
+        clock,
         entropy: Arc::new(SystemEntropy),
         disk: directory,
         writing: WriteMode::Thread,
         network: Arc::new(SystemNetwork::default()),
         server_probes: Arc::new(SystemServerProbes::new(config.listen.outbound.ip())),
         alert_sender: Arc::new(SystemAlertSender::new(&config.alert)?),
-        replica_runner: Some(replica_runner(config, clock)?),
+        replica_runner: Some(replica_runner),
         handover: Arc::new(SystemHandover::new(carriage.clone())),
         releases: Some(Arc::new(releases(config)?)),
         acme: Some(Arc::new(SystemAcme)),
@@ -132,6 +129,7 @@ pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
         advertised: config.relay.advertised.clone(),
         is_protected: config.relay.protected,
         resources: Some(Arc::new(SystemResources::default())),
+        disks: Some(Arc::new(SystemDiskMeter::new(&config.node.data, engine))),
         packet_bytes_max: config.fabric.packet_bytes_max,
         proxy_protocol_from: config.link.proxy_protocol_from.clone(),
         allowed_targets: config.link.allowed_targets.clone(),
@@ -163,20 +161,6 @@ fn releases(config: &Config) -> Result<SystemReleases, Failure> {
     let reload = |force| worker::replace(Request { force, tag: "update".to_owned() }).map_err(|error| error.message);
     let keys = TrustedKeys::parse(&config.update.keys)?;
     Ok(SystemReleases::open(&config.node.data, keys, crate::version::version(), Box::new(reload)))
-}
-
-/// Creates the runner for workload replicas. A node that does not run workloads needs a runner too: it may have run
-/// replicas earlier, and a control node calls restic through the runner.
-fn replica_runner(config: &Config, clock: Arc<dyn Clock>) -> Result<Arc<dyn ReplicaRunner>, Failure> {
-    let data = &config.node.data;
-    let is_host = config.workload.run;
-    let processes = SystemReplicaRunner::open(data, is_host)?.allowing(config.workload.users.clone());
-    let Some(socket) = config.workload.engine.clone().filter(|_| is_host) else { return Ok(Arc::new(processes)) };
-    let engine = SystemEngine::open(data, socket, &config.workload)?;
-    let fence = SystemFence::open(data)?;
-    let processes = Arc::new(processes.with_volumes_of(engine.clone()));
-    let containers = Arc::new(ContainerRunner::new(Arc::new(engine), Arc::new(fence), clock));
-    Ok(Arc::new(KindRunner { processes, containers }))
 }
 
 /// Returns an ID for the current boot of the host. Monotonic times from different boots cannot be compared.
@@ -443,7 +427,8 @@ async fn run_until_stopped(
             let data = quoted_path(&config.node.data);
             let message = format!("{name} stopped because it was removed from {cluster}");
             Err(Failure::refused("NODE_REMOVED", message).hint(format!(
-                "To rejoin, delete {data} and join with a new token from a control node: postroad token create"
+                "Keep {data}, because its mounts/ may hold the only copy of your projects' latest writes. To rejoin, \
+                 move that directory away, and join with a new token from a control node: postroad token create"
             )))
         }
         StopReason::Unconnected(failure) => Err(failure),

@@ -20,6 +20,7 @@ use crate::{
     component::{Component, Reporter, StatusInput},
     context::NodeContext,
     control::{ControlContext, client::ControlClient},
+    disks::Disks,
     health::Health,
     media::Media,
     ports::{
@@ -190,6 +191,8 @@ components! { |node, opened|
     // The certificates of the names that the ingress serves with TLS.
     certificates: Certificates =
         Certificates::new(node, opened.judging.clone(), control.clone(), opened.acme, Arc::clone(&opened.report_soon)),
+    // The disks that the node depends on.
+    disks: Disks = Disks::new(node, opened.judging.clone()),
     // Workers that the supervisor has restarted.
     workers: Workers = Workers::new(node, opened.releases.clone()),
     // Rolling updates of the binary, and this node's part in them.

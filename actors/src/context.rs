@@ -11,7 +11,7 @@ use std::{
 
 use postroad_cluster::{
     id::{Name, NodeId, Version},
-    limits::DEPARTED_SIGNER_GRACE,
+    limits::{DEPARTED_SIGNER_GRACE, STORE_FLUSH_TIMEOUT},
     sealed::Sealed,
     snapshot::{ActiveSnapshot, HeldSnapshot, NodeSnapshot},
 };
@@ -29,14 +29,14 @@ use postroad_transport::{
 use postroad_trust::{Anchors, SecretValue};
 use tokio::{
     runtime::Handle,
-    sync::{Notify, futures::Notified},
+    sync::{Notify, futures::Notified, oneshot},
 };
 
 use crate::{
     identity::{Credentials, NodeIdentity},
     intake::Intake,
     keyring::Keyring,
-    ports::{FlooredClock, NodeSettings, handover::Handover},
+    ports::{FlooredClock, NodeSettings, handover::Handover, sleep},
     relay_call::RelayResponder,
     trace::TraceSpans,
 };
@@ -139,7 +139,7 @@ impl NodeContext {
         self.credentials.stored()
     }
 
-    /// Changes the stored identity.
+    /// Changes the stored identity, and blocks until the change is durable.
     ///
     /// # Errors
     /// Fails if the store cannot be written.
@@ -147,10 +147,42 @@ impl NodeContext {
         self.credentials.update(&self.store, change)
     }
 
-    /// Persists the time floor. A time jump is persisted immediately, because a crash would otherwise undo it.
+    /// Changes the stored identity without waiting for the disk. Use it for changes that a crash may undo.
+    pub(crate) fn update_identity_in_background(&self, change: impl FnOnce(&mut NodeIdentity)) {
+        let done = |stored: Result<(), StoreError>| {
+            if let Err(error) = stored {
+                tracing::error!(%error, "cannot store this node's certificate and the control nodes' addresses");
+            }
+        };
+        // `done` gets the error too.
+        let _ = self.credentials.update_then(&self.store, change, Box::new(done));
+    }
+
+    /// Queues a write of the time floor. A time jump is written immediately, because a crash would otherwise undo it.
     pub(crate) fn save_time(&self) {
-        if let Err(error) = self.clock.save(&self.store) {
-            tracing::error!(%error, "cannot store the time floor");
+        self.save_time_then(|| {});
+    }
+
+    fn save_time_then(&self, then: impl FnOnce() + Send + 'static) {
+        let done = |stored: Result<(), StoreError>| {
+            if let Err(error) = stored {
+                tracing::error!(%error, "cannot store the time floor");
+            }
+            then();
+        };
+        // `done` gets the error too.
+        let _ = self.store.write_then(vec![self.clock.floor_write()], Box::new(done));
+    }
+
+    /// Writes the time floor, and waits until that write and all earlier writes have completed or failed. Returns false
+    /// if the disk is too slow for that.
+    pub(crate) async fn flush_store(&self) -> bool {
+        let (sender, finished) = oneshot::channel();
+        self.save_time_then(move || _ = sender.send(()));
+        tokio::select! {
+            biased;
+            _ = finished => true,
+            () = sleep(&*self.clock, STORE_FLUSH_TIMEOUT) => false,
         }
     }
 
@@ -247,12 +279,11 @@ impl NodeContext {
 
     /// Trusts and stores these control nodes instead of those in the current snapshot, until another snapshot is
     /// accepted.
-    pub(crate) fn pin_controls(&self, addresses: BTreeMap<NodeId, String>) -> Result<(), StoreError> {
-        let stored = self.update_identity(|stored| stored.controls.clone_from(&addresses));
+    pub(crate) fn pin_controls(&self, addresses: BTreeMap<NodeId, String>) {
+        self.update_identity_in_background(|stored| stored.controls.clone_from(&addresses));
         let overridden = self.snapshot().map(|snapshot| snapshot.header.content_hash);
         *lock(&self.snapshot.pinned) = overridden.map(|overridden| PinnedControls { overridden, addresses });
         self.update_trust();
-        stored
     }
 
     /// The pinned control nodes that override this snapshot, if any.

@@ -16,7 +16,7 @@ use postroad_core::{
     time::{Entropy, WallTime},
 };
 use postroad_runtime::locks::lock;
-use postroad_store::{KeyWrite, NodeStore, StoreError, Table};
+use postroad_store::{Done, KeyWrite, NodeStore, StoreError, Table};
 use postroad_transport::tls::{Identity, SharedIdentity, SharedTrust};
 use postroad_trust::{Anchors, ControlKeys, Issuer, SigningKey, TrustError};
 use serde::{Deserialize, Serialize};
@@ -302,9 +302,21 @@ impl Credentials {
     /// # Errors
     /// Fails if the store cannot be written. The change still applies until the node stops.
     pub fn update(&self, store: &NodeStore, change: impl FnOnce(&mut NodeIdentity)) -> Result<(), StoreError> {
+        self.update_then(store, change, Box::new(drop))?;
+        // Writes complete in order. The wait does not hold the lock, because requests read the identity.
+        store.write(Vec::new())
+    }
+
+    /// Changes the stored identity without blocking, and calls `done` when the change is durable.
+    pub(crate) fn update_then(
+        &self,
+        store: &NodeStore,
+        change: impl FnOnce(&mut NodeIdentity),
+        done: Done,
+    ) -> Result<(), StoreError> {
         let mut stored = lock(&self.stored);
         change(&mut stored);
-        stored.save(store)
+        store.write_when_possible(vec![stored.put()], done)
     }
 }
 

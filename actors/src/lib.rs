@@ -12,7 +12,7 @@
 //! ├─ sessions/        all
 //! │  └─ relay-N                       the session with one relay
 //! ├─ peers/           all
-//! │  └─ peer-N                        circuits and channels to one node that shares a link with this one
+//! │  └─ peer-N                        circuits, channels and rebalancing for one node that shares a link with this one
 //! ├─ links/           all
 //! │  └─ link-N                        this node's end of one link
 //! ├─ leader           control nodes   the leader's duties: policy leases, readiness of relays, ends of drains
@@ -49,9 +49,10 @@
 //! ├─ orderer          control nodes   orders ingress certificates through ACME
 //! ├─ coordinator      control nodes   decides which node is next in an update
 //! ├─ installer        not protected   prepares and installs this node's next release
-//! ├─ self             all             stores and applies the snapshot, renews the certificate
+//! ├─ self             all             stores and applies the snapshot, renews the certificate, watches the disks
 //! ├─ dns              if configured   responds to DNS queries for the routes
-//! └─ ingress          all             opens the configured HTTP ports, and keeps their certificates current
+//! ├─ ingress          all             opens the configured HTTP ports, and keeps their certificates current
+//! └─ rebalancer       control nodes   plans and carries out `relay rebalance`; started by the first request
 //! ```
 //!
 //! The actors that run only on control nodes do their job on the leader, and are idle on the others. A node is
@@ -75,6 +76,7 @@ pub mod context;
 pub mod control;
 mod deprecated;
 mod dial;
+mod disks;
 pub mod health;
 pub mod identity;
 pub mod intake;

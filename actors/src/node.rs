@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::{
     command::Action,
-    limits::{CALL_TIMEOUT, JOIN_ANSWER_TIMEOUT, STORE_RETRY_INTERVAL},
+    limits::{CALL_TIMEOUT, JOIN_ANSWER_TIMEOUT},
     node::{Effect, Event, Node, description::Description},
     snapshot::{ActiveSnapshot, HeldSnapshot},
 };
@@ -14,7 +14,6 @@ use crate::{
     components::Components,
     context::NodeContext,
     control::{certificate, client},
-    ports::sleep,
     snapshot,
 };
 
@@ -112,13 +111,7 @@ impl EffectHandler<Node> for NodeHandler {
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
-        let node = Arc::clone(&self.context);
-        me.spawn(async move {
-            loop {
-                sleep(&*node.clock, STORE_RETRY_INTERVAL).await;
-                node.store.retry();
-            }
-        });
+        me.spawn(Arc::clone(&self.components.disks).watch());
         Some(Event::Started)
     }
 }

@@ -27,7 +27,7 @@ use postroad_core::{
 };
 use postroad_raft::{Observer, Retention, Timeouts};
 use postroad_runtime::{handle::Handle as ActorHandle, locks::lock};
-use postroad_store::{Disk, NodeStore, StoreError, TimeFloor, WriteMode};
+use postroad_store::{Disk, KeyWrite, NodeStore, StoreError, TimeFloor, WriteMode};
 use postroad_transport::network::Network;
 use tokio::runtime::Handle;
 
@@ -45,6 +45,8 @@ mod containers;
 #[doc(hidden)]
 pub mod data;
 #[doc(hidden)]
+pub mod disks;
+#[doc(hidden)]
 pub mod dns;
 pub mod driver;
 pub mod engine;
@@ -52,6 +54,7 @@ pub mod fence;
 #[doc(hidden)]
 pub mod foreign;
 pub mod handover;
+mod leader_time;
 pub mod links;
 #[doc(hidden)]
 pub mod one_off;
@@ -117,6 +120,9 @@ pub struct NodeSettings {
     pub observer: Option<Arc<dyn Observer>>,
     /// Measures the relay's remaining capacity. Without it, the relay rejects nothing under load.
     pub resources: Option<Arc<dyn resources::ResourceMeter>>,
+    /// Measures the node's disks. Without it, a full disk is reported only after a write has failed.
+    #[doc(hidden)]
+    pub disks: Option<Arc<dyn disks::DiskMeter>>,
     /// The host's DNS integration. Without it, the node neither probes nor judges ingress nodes.
     #[doc(hidden)]
     pub dns: Option<Arc<dyn dns::DnsHost>>,
@@ -164,6 +170,7 @@ impl NodeSettings {
             retention: Retention::default(),
             observer: None,
             resources: None,
+            disks: None,
             dns: None,
             blocked_relays: BTreeSet::new(),
             packet_bytes_max: CIRCUIT_PACKET_BYTES,
@@ -187,6 +194,7 @@ pub struct FlooredClock {
     host_ahead_ms: AtomicI64,
     /// Like `host_ahead_ms`, for this clock.
     own_ahead_ms: AtomicI64,
+    leader_time: Mutex<leader_time::LeaderTime>,
     pub(crate) patience: Arc<patience::Patience>,
 }
 
@@ -208,6 +216,7 @@ impl FlooredClock {
             floor,
             host_ahead_ms: AtomicI64::new(0),
             own_ahead_ms: AtomicI64::new(0),
+            leader_time: Mutex::default(),
         })
     }
 
@@ -227,11 +236,13 @@ impl FlooredClock {
     }
 
     /// Measures how far the host's clock and this clock are ahead of the leader's time. `made` is the leader's time in
-    /// a message that just arrived and was in transit for at most `age_max`.
+    /// a message that just arrived and was in transit for at most `age_max`, unless a node was frozen.
     pub(crate) fn compare(&self, made: WallTime, age_max: Duration) {
+        let latest = lock(&self.leader_time).bound(self.inner.now(), made.after(age_max));
         for (wall, measured) in [(self.inner.wall(), &self.host_ahead_ms), (self.wall(), &self.own_ahead_ms)] {
             let ahead_max = wall.0.cast_signed().saturating_sub(made.0.cast_signed());
-            let ahead_min = ahead_max.saturating_sub((age_max.as_millis() as u64).cast_signed());
+            let ahead_min =
+                ahead_max.saturating_sub((latest.since(made).as_millis() as u64).try_into().unwrap_or(i64::MAX));
             // The last measurement is kept if it lies in the possible range, and otherwise moves to the nearer bound.
             let narrowed = |ahead: i64| Some(ahead.clamp(ahead_min, ahead_max));
             let _ = measured.fetch_update(Ordering::Relaxed, Ordering::Relaxed, narrowed);
@@ -269,10 +280,14 @@ impl FlooredClock {
 
     /// Stores the floor.
     pub fn save(&self, store: &NodeStore) -> Result<(), StoreError> {
+        store.write(vec![self.floor_write()])
+    }
+
+    /// Returns the write that stores the floor.
+    pub(crate) fn floor_write(&self) -> KeyWrite {
         // Reading the clock raises the floor to the current time.
         let _ = self.wall();
-        let floor = lock(&self.floor).put();
-        store.write(vec![floor])
+        lock(&self.floor).put()
     }
 }
 
@@ -295,6 +310,10 @@ impl Clock for FlooredClock {
 
     fn note_wakeup(&self, late: Duration) {
         self.patience.note_wakeup(late);
+    }
+
+    fn was_just_paused(&self) -> bool {
+        self.inner.was_just_paused()
     }
 
     fn timeout(&self, wait: Duration) -> Timer {

@@ -128,10 +128,14 @@ impl<'a> ProblemCollector<'a> {
         self.found.iter().any(|problem| problem.code == code)
     }
 
+    /// The problem with this code and subject, if it was added earlier.
+    pub(crate) fn find_mut(&mut self, code: &str, subject: &str) -> Option<&mut Problem> {
+        self.found.iter_mut().find(|problem| problem.code == code && problem.subject == subject)
+    }
+
     /// Prepends advice to the hint of a problem, if an earlier capability added that problem.
     pub(crate) fn prepend_hint(&mut self, code: &str, subject: &str, advice: &str) {
-        if let Some(problem) = self.found.iter_mut().find(|problem| problem.code == code && problem.subject == subject)
-        {
+        if let Some(problem) = self.find_mut(code, subject) {
             problem.hint = format!("{advice} {}", problem.hint);
         }
     }
@@ -154,18 +158,9 @@ impl<'a> ProblemCollector<'a> {
         );
     }
 
-    /// Reports that a node cannot write to its database. The reason may be untrusted text from a peer.
-    pub(crate) fn store_failure(&mut self, node: &str, reason: &str, local: bool) {
-        let message = format!(
-            "node {node} cannot write to its disk, so it cannot start replicas or cast new lease votes, and would \
-             restart with outdated data: {}",
-            shortened(reason, REASON_BYTES_MAX)
-        );
-        let hint = format!(
-            "Check the disk that holds the data directory on {node}. If the disk was full, the node recovers \
-             automatically once there is free space. After any other failure, restart the node"
-        );
-        self.push(immediate(Severity::Degraded, "STORE_UNWRITABLE"), format!("node {node}"), message, hint, local);
+    /// Returns a problem that an earlier capability has added, so that its cause can be filled in.
+    pub(crate) fn problem_mut(&mut self, code: &str, subject: &str) -> Option<&mut Problem> {
+        self.found.iter_mut().find(|problem| problem.code == code && problem.subject == subject)
     }
 
     fn push(&mut self, kind: Kind, subject: String, message: String, hint: String, local: bool) {

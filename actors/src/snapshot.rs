@@ -112,9 +112,7 @@ pub(crate) fn store_then(node: &NodeContext, then: impl FnOnce() + Send + 'stati
         was_stored.notify_waiters();
         then();
     };
-    if let Err(error) = node.store.raise_level(level) {
-        return done(Err(error));
-    }
+    node.store.raise_level_with_next_write(level);
     let stored = StoredSnapshot {
         header: active.header.clone(),
         signer: active.signer,

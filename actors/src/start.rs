@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -69,6 +69,8 @@ pub struct NodeHandle {
     components: Arc<Components>,
     service: Option<Arc<ControlService>>,
     role: Role,
+    /// Whether the disk was too slow when the last handover was prepared.
+    is_disk_stalled: AtomicBool,
     /// An async lock, so that a caller can stop waiting for the tree to exit without dropping the tree.
     root: tokio::sync::Mutex<Option<ActorTree>>,
     tasks: Tasks,
@@ -242,7 +244,8 @@ async fn run(
     if let Some(endpoint) = listening {
         tasks.spawn(accept(endpoint, Arc::clone(&components.relays), control, service.clone()));
     }
-    Ok(NodeHandle { components, service, role, root: tokio::sync::Mutex::new(Some(root)), tasks })
+    let is_disk_stalled = AtomicBool::new(false);
+    Ok(NodeHandle { components, service, role, is_disk_stalled, root: tokio::sync::Mutex::new(Some(root)), tasks })
 }
 
 async fn member(
@@ -417,7 +420,7 @@ impl NodeHandle {
             () = node.outbound.wait_idle() => {}
             () = sleep(&*node.clock, Duration::from_secs(1)) => {}
         }
-        node.save_time();
+        node.flush_store().await;
     }
 
     /// Terminates the node immediately, as a crash would. Nothing more is sent or stored.

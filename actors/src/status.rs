@@ -30,7 +30,10 @@ use crate::{
     component::StatusInput,
     components::{Components, Statuses},
     context::NodeContext,
-    control::status::{ControlView, LeaderFacts, known_releases},
+    control::{
+        broken_pairs,
+        status::{LeaderFacts, known_releases},
+    },
     problem::{ProblemAges, ProblemCollector},
     update::status::RunStatus,
     workload::status::cluster_backups,
@@ -49,6 +52,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
     let now = node.wall();
     let heard = silent_ms.iter().map(|(node, ms)| (*node, now.before(Duration::from_millis(*ms)))).collect();
     let applied = applied(&reports);
+    let disk_failures = crate::disks::last_failures(&reports);
     reports.retain(|node, _| present.as_ref().is_some_and(|present| present.contains(node)));
     let input = StatusInput {
         me: node.me,
@@ -69,12 +73,14 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
         seen,
     };
     let mut parts = components.status(&input);
+    parts.relays.flows.buffered_bytes += components.workload.routing.ingress_buffered_bytes();
     // The leader knows more about the Raft group than its followers do.
     parts.control.group = group.or(parts.control.group);
     let renewals = renewals(node);
     let actors = actors(node, rows);
     let mut collector = ProblemCollector::new(seen, now);
     parts.problems(&input, &mut collector);
+    crate::disks::explain_outages(&disk_failures, &input, &mut collector);
     components.health.report_staleness(&mut collector);
     problems::renewals(&mut collector, &renewals, now);
     problems::snapshot(&mut collector, node);
@@ -83,7 +89,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
     problems::configuration(&mut collector, node);
     let problems = collector.finish();
     seen.forget(now);
-    let Statuses { relays, control, balancer, health, workload, media, update, certificates, .. } = parts;
+    let Statuses { relays, control, balancer, health, workload, media, update, certificates, disks, .. } = parts;
     let identity = node.stored_identity();
     Status {
         cluster: node.cluster.clone(),
@@ -98,7 +104,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
         now,
         severity: worst(&problems),
         can_lose: CanLose {
-            controls: control.group.as_ref().map(ControlView::can_lose),
+            controls: control.group.as_ref().map(|group| broken_pairs::can_lose(group, &problems)),
             relays: workload.iter().filter_map(WorkloadStatus::spare_votes).fold(relays.relays.can_lose(), u64::min),
         },
         problems,
@@ -120,6 +126,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
         controls: control.connections,
         relay_service: relays.relay_service,
         renewals,
+        disks: disks.usage,
         actors,
     }
 }

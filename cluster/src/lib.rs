@@ -35,6 +35,8 @@ pub mod compat;
 pub mod control;
 pub mod delta;
 mod deprecated;
+#[doc(hidden)]
+pub mod disks;
 pub mod failure_domain;
 pub mod health;
 pub mod histogram;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     capabilities::capabilities,
     capability::Capability,
+    disks::DiskUsage,
     id::{CircuitId, LinkId, NodeId, Version},
     limits::REPORT_BYTES_MAX,
     refusal::{Refusal, code},
@@ -43,6 +44,10 @@ macro_rules! fleet_report {
             /// Why its database cannot be written.
             #[serde(default, with = "Since::<2>")]
             pub store_failure: Option<String>,
+            /// The disks that it depends on, at most [`crate::limits::DISKS_MAX`].
+            #[doc(hidden)]
+            #[serde(default, with = "Since::<5>")]
+            pub disks: Vec<DiskUsage>,
             /// Open flows.
             pub flows: u64,
             /// The traffic that each relay carries for it.

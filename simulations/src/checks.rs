@@ -18,6 +18,7 @@
 //! - `requests`: no request reaches a strict replica without its lease, and no unsafe request arrives twice.
 //! - `room`: no initial replica overcommits its host while another host has capacity for it.
 //! - `spares`: without a leader, exactly one spare is activated for each lost replica.
+//! - `status`: once all faults have ended, `status` returns to ok on every node without an operator.
 //! - [`convergence`]: everything works again once all faults have ended.
 
 pub mod balancer;
@@ -36,6 +37,7 @@ pub mod rollouts;
 pub(crate) mod room;
 pub mod runtime;
 mod spares;
+pub(crate) mod status;
 pub mod store;
 
 use std::{

@@ -1,5 +1,7 @@
 //! The simulated disk: in-memory files whose unsynced writes may be lost or torn in a crash.
 
+mod condition;
+
 use std::{
     collections::BTreeMap,
     fmt, io, mem,
@@ -62,7 +64,7 @@ struct Content {
     sync_failed: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct State {
     files: BTreeMap<String, Content>,
     incarnation: u64,
@@ -71,6 +73,7 @@ struct State {
     left: Option<u64>,
     powerless: bool,
     counts: Counts,
+    condition: condition::Condition,
 }
 
 /// One simulated node's disk, as seen by one incarnation of that node. Clones belong to the same incarnation.
@@ -117,6 +120,7 @@ impl SimDisk {
             *content = Content { seen: survived.clone(), synced: survived, ..Content::default() };
         }
         state.incarnation += 1;
+        state.condition.deferred.clear();
         state.failure = None;
         state.left = None;
         state.powerless = false;
@@ -126,6 +130,7 @@ impl SimDisk {
     pub fn kill(&self) {
         let mut state = self.lock();
         state.incarnation += 1;
+        state.condition.deferred.clear();
         state.left = None;
         state.powerless = false;
     }
@@ -341,6 +346,10 @@ impl DiskFile for SimFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.change(2, len, &[], len, Change::Length(len))
+    }
+
+    fn defer_commit(&self, commit: Box<dyn FnOnce() + Send>) -> bool {
+        self.disk.defer(commit)
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -15,6 +15,8 @@ use crate::{
     world::{CONTROLS, HOSTS, RELAYS, World, host},
 };
 
+pub(crate) mod paths;
+
 /// A fault and its start time, measured from when the cluster is ready.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -69,6 +71,9 @@ pub enum Fault {
     Resolver { host: usize, for_ms: u64 },
     /// A host's disk is temporarily full.
     FullDisk { host: usize, for_ms: u64 },
+    /// Each commit on the disks of these hosts takes `commit_ms`. The disks are stalled if that is the whole duration.
+    #[doc(hidden)]
+    SlowDisk { hosts: Vec<usize>, commit_ms: u64, for_ms: u64 },
     /// A relay tampers with the lanes that it carries.
     Tamper {
         /// The host of the relay.
@@ -155,6 +160,12 @@ pub enum Fault {
         wait_ms: u64,
         for_ms: u64,
     },
+    /// Two hosts cannot reach each other, and all other paths work.
+    #[doc(hidden)]
+    BrokenPair { one: usize, other: usize, for_ms: u64 },
+    /// The paths from and to one host become longer by `delay_ms` in each direction, and lose packets.
+    #[doc(hidden)]
+    Reroute { host: usize, delay_ms: u64, loss_percent: u8, for_ms: u64 },
 }
 
 /// A problem that makes a reload lose some flows. Those flows must be reset, and must never deliver a wrong byte.
@@ -215,8 +226,21 @@ impl Fault {
         if rng.random_bool(0.5) {
             Self::Resolver { host: rng.random_range(0..HOSTS), for_ms }
         } else {
-            // A control node stops when its disk is full, which looks like a kill to the other nodes.
+            // `draw_of_disk` also fills the disks of control nodes.
             Self::FullDisk { host: rng.random_range(CONTROLS..HOSTS), for_ms }
+        }
+    }
+
+    /// A random full, slow or stalled disk on any host. Shared storage slows down all hosts at the same time.
+    #[must_use]
+    pub(crate) fn draw_of_disk(rng: &mut StdRng) -> Self {
+        let host = rng.random_range(0..HOSTS);
+        let for_ms = rng.random_range(2_000..50_000);
+        let hosts = if rng.random_ratio(1, 4) { (0..HOSTS).collect() } else { vec![host] };
+        match rng.random_range(0..3) {
+            0 => Self::FullDisk { host, for_ms },
+            1 => Self::SlowDisk { hosts, commit_ms: rng.random_range(20..2_000), for_ms },
+            _ => Self::SlowDisk { hosts, commit_ms: for_ms, for_ms },
         }
     }
 
@@ -264,8 +288,11 @@ impl Fault {
         match self {
             Self::Loss { percent, .. } | Self::Duplicate { percent, .. } => *percent <= 100,
             Self::Delay { .. } | Self::Election { .. } | Self::Deploy(_) | Self::Update { .. } | Self::Data(_) => true,
-            Self::Cut { from, to, .. } => *from < HOSTS && *to < HOSTS,
-            Self::Partition { hosts, .. } | Self::Overload { hosts, .. } => hosts.iter().all(|host| *host < HOSTS),
+            Self::Cut { from, to, .. } | Self::BrokenPair { one: from, other: to, .. } => *from < HOSTS && *to < HOSTS,
+            Self::Reroute { host, loss_percent, .. } => *host < HOSTS && *loss_percent <= 100,
+            Self::Partition { hosts, .. } | Self::Overload { hosts, .. } | Self::SlowDisk { hosts, .. } => {
+                hosts.iter().all(|host| *host < HOSTS)
+            }
             Self::Slow { host, .. }
             | Self::BlockUdp { host, .. }
             | Self::Resolver { host, .. }
@@ -291,11 +318,14 @@ impl Fault {
             | Self::Delay { for_ms, .. }
             | Self::Duplicate { for_ms, .. }
             | Self::Cut { for_ms, .. }
+            | Self::BrokenPair { for_ms, .. }
+            | Self::Reroute { for_ms, .. }
             | Self::Partition { for_ms, .. }
             | Self::Slow { for_ms, .. }
             | Self::BlockUdp { for_ms, .. }
             | Self::Resolver { for_ms, .. }
             | Self::FullDisk { for_ms, .. }
+            | Self::SlowDisk { for_ms, .. }
             | Self::Engine { for_ms, .. }
             | Self::Reload { for_ms, .. }
             | Self::FullBuffers { for_ms, .. }
@@ -327,6 +357,11 @@ impl Fault {
                 condition.duplicate = condition.duplicate.max(f64::from(*percent) / 100.0);
             }
             Self::Cut { from: source, to: target, .. } => condition.cut |= (*source, *target) == (from, to),
+            Self::BrokenPair { one, other, .. } => condition.cut |= [(from, to), (to, from)].contains(&(*one, *other)),
+            Self::Reroute { host, delay_ms, loss_percent, .. } if from == *host || to == *host => {
+                condition.delay += Duration::from_millis(*delay_ms);
+                condition.loss = condition.loss.max(f64::from(*loss_percent) / 100.0);
+            }
             Self::Partition { hosts, .. } => condition.cut |= hosts.contains(&from) != hosts.contains(&to),
             Self::Slow { host, bytes_per_second, .. } if from == *host || to == *host => {
                 condition.bytes_per_second = *bytes_per_second;
@@ -386,6 +421,11 @@ impl ActiveFaults {
             let fills = |fault: &Fault| matches!(fault, Fault::FullBuffers { host, .. } if *host == index);
             fabric.fill_buffers(machine.host, self.present.values().any(fills));
             machine.disk.fail(self.fills_disk(index).then_some(Failure::FullToTheLastBlock));
+            let delays = self.present.values().filter_map(|fault| match fault {
+                Fault::SlowDisk { hosts, commit_ms, .. } if hosts.contains(&index) => Some(*commit_ms),
+                _ => None,
+            });
+            machine.disk.delay_commits(delays.max().map(Duration::from_millis));
             let of_engine = self.present.values().find_map(|fault| match fault {
                 Fault::Engine { host, how, .. } if *host == index => Some(*how),
                 _ => None,

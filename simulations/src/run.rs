@@ -7,6 +7,7 @@ mod growth;
 mod orders;
 pub(crate) mod panics;
 mod reloads;
+mod status;
 mod updates;
 
 use std::{
@@ -229,6 +230,7 @@ impl Simulation {
         self.end_flows().await;
         self.await_renewals().await?;
         self.check(|check, input| check.end(input));
+        self.await_ok_status().await;
         Ok(())
     }
 

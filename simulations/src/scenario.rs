@@ -67,6 +67,28 @@ const CLOCKS_EVERY: u64 = 6;
 /// seed.
 const OVERLOADS_EVERY: u64 = 11;
 
+/// One in this many seeds has slow or full disks, also on control nodes.
+const DISKS_EVERY: u64 = 3;
+
+/// The first seed that may have such disks. Tests depend on the scenarios of earlier seeds.
+const DISKS_FIRST_SEED: u64 = 100;
+
+/// The maximum number of such faults per seed, so that some overlap.
+const DISK_FAULTS_MAX: usize = 3;
+
+fn draw_disk_faults(seed: u64) -> Vec<ScheduledFault> {
+    if seed < DISKS_FIRST_SEED || !seed.is_multiple_of(DISKS_EVERY) {
+        return Vec::new();
+    }
+    let mut rng = StdRng::seed_from_u64(seed ^ 0x0064_6973_6B73);
+    let count = rng.random_range(1..=DISK_FAULTS_MAX);
+    let draw = |_| {
+        let at_ms = rng.random_range(1_000..SECONDS * 1_000 - 5_000);
+        ScheduledFault { at_ms, fault: Fault::draw_of_disk(&mut rng) }
+    };
+    (0..count).map(draw).collect()
+}
+
 /// How many times nodes reload in a seed with reloads. About a third of the seeds have reloads.
 const RELOADS: usize = 3;
 
@@ -235,11 +257,13 @@ impl Scenario {
             let at_ms = overloads.random_range(1_000..SECONDS * 500);
             faults.push(ScheduledFault { at_ms, fault: Fault::draw_overload(&mut overloads) });
         }
+        faults.extend(draw_disk_faults(seed));
         let mut seconds = SECONDS;
         if seed % OUTAGES_EVERY == 3 * ROLLOUTS_EVERY && !is_upgraded {
             faults.extend(draw_outage(&mut StdRng::seed_from_u64(seed ^ 0x6F75_7461_6765)));
             seconds += OUTAGE.as_secs() + 2;
         }
+        faults.extend(crate::faults::paths::draw(seed));
         faults.sort_by_key(|timed| timed.at_ms);
         let orders = if is_upgraded { None } else { Orders::draw(seed) };
         let growth = if mutation.is_some() { None } else { Growth::draw(seed) };

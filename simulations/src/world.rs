@@ -253,7 +253,8 @@ impl World {
     fn next_worker(&mut self, index: usize) -> (Ports, NodeSettings) {
         let entropy_seed = self.rng.random::<u64>();
         let host = &mut self.hosts[index];
-        host.disk = host.disk.restarted();
+        host.disk = host.disk.for_next_process();
+        host.settings.disks = Some(Arc::new(host.disk.clone()));
         let network = host.applications.of_worker();
         let mut settings = host.settings.clone();
         settings.observer = self.observer.clone().map(|inner| {

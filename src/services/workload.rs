@@ -9,6 +9,7 @@
 //! - `command_streams`: the node's side of an operator's command
 //! - `listeners`: checks that a replica owns its port; `tcp_table`: lists listening sockets
 //! - `data`: locates workload data, and checks whether it can be copied
+//! - `disks`: measures the free space of the disks that the node and its workloads use
 //! - `restic`: runs restic to store backups; `backup_file`: the backup of the cluster itself
 //! - `prerequisites`: checks what a standby is missing to run a process
 //!
@@ -42,6 +43,8 @@ mod containment;
 mod countdown;
 mod data;
 mod descriptors;
+#[doc(hidden)]
+pub mod disks;
 pub mod docker;
 mod enclosure;
 #[doc(hidden)]
@@ -55,6 +58,7 @@ mod launch;
 mod listeners;
 pub mod message;
 pub mod output_log;
+mod output_queue;
 mod output_times;
 mod prerequisites;
 mod process;

@@ -1,9 +1,10 @@
-//! Tests moves to a node whose data directory is on a full disk.
+//! Tests the warnings about disks that fill up, and moves to a node whose data directory is on a full disk.
 
 use std::fs;
 
 use postroad_test_support::{
     data_hosts::{DATA, DataHosts, problem},
+    engines::{EngineEnv, engine::compose_tool, image::Image},
     workloads::{NAMES, node_of},
 };
 use serde_json::Value;
@@ -83,4 +84,44 @@ fn data_move_to_full_disk_aborts_before_replica_stops() {
     for host in [FRA, PAR] {
         assert_eq!(fs::read_to_string(fleet.data(host).join("orders")).unwrap(), "three");
     }
+}
+
+#[test]
+fn engine_and_volume_are_watched_for_free_bytes_and_inodes() {
+    let Some(mut env) = compose_tool().and_then(|_| EngineEnv::new(1)) else { return };
+    env.start_fleet();
+    let hosts = &env.hosts;
+    let engine = env.engine(0);
+    let disk = engine.path("small").display().to_string();
+    engine.load(&Image::web("web:1", "one"));
+    engine.run(&format!(
+        "mkdir {disk}; mount -t tmpfs -o size=100m,nr_inodes=200 small {disk}
+         docker volume create --opt type=none --opt o=bind --opt device={disk} uploads"
+    ));
+    let compose = hosts.path("compose.yaml");
+    let text =
+        "services: {web: {image: 'web:1', volumes: ['uploads:/uploads']}}\nvolumes: {uploads: {external: true}}\n";
+    fs::write(&compose, text).unwrap();
+    hosts.cli(0, &format!("workload add shop --compose {} --on ams-1 --prove-after 1", compose.display())).done();
+    let has_role = |status: &Value, role: &str| {
+        status["disks"].as_array().unwrap().iter().any(|disk| disk["roles"].as_array().unwrap().contains(&role.into()))
+    };
+    hosts.until(0, "status", |status| ["node", "engine", "data"].iter().all(|role| has_role(status, role)));
+
+    let warning = |status: &Value| {
+        let found = problem(status, "DISK_SPACE_LOW").filter(|found| found["message"].to_string().contains(&disk));
+        found.map(|found| found["severity"].clone())
+    };
+    engine.run(&format!("fallocate --length 98m {disk}/ballast"));
+    hosts.until(0, "status", |status| warning(status) == Some("at-risk".into()));
+    assert_eq!(hosts.cli(0, "status").exit, 0);
+
+    engine.run(&format!("rm {disk}/ballast; for name in $(seq 200); do touch {disk}/empty-$name || break; done"));
+    let status = hosts.until(0, "status", |status| warning(status) == Some("degraded".into()));
+    let volume = status["disks"].as_array().unwrap().iter().find(|found| found["path"] == disk.as_str()).unwrap();
+    assert_eq!(volume["workloads"][0], "shop");
+    assert_eq!(volume["free_inodes"], 0);
+
+    engine.run(&format!("rm {disk}/empty-*"));
+    hosts.until(0, "status", |status| warning(status).is_none());
 }

@@ -16,7 +16,6 @@ use postroad_cluster::{
     refusal::Refusal,
 };
 use postroad_core::time::{Clock, Entropy, WallTime};
-use postroad_store::StoreError;
 use postroad_transport::{
     connection::CallError,
     join::{JoinClaim, JoinError, JoinOptions, Joined, join},
@@ -56,9 +55,6 @@ pub(crate) enum RenewError {
     /// The new certificate belongs to another node.
     #[error("the certificate belongs to another node")]
     OtherNode,
-    /// The new certificate could not be stored.
-    #[error("{0}")]
-    Store(StoreError),
 }
 
 /// Issues a certificate for this node with its own issuing key. Returns `None` if the authority has not certified such
@@ -180,7 +176,8 @@ pub(crate) fn install(context: &NodeContext, chain: Vec<Vec<u8>>) -> Result<Cert
         return Err(RenewError::OtherNode);
     }
     let certificate = Certificate { starts: described.starts, expires: described.expires };
-    context.update_identity(|stored| stored.chain = chain).map_err(RenewError::Store)?;
+    // If a crash loses the certificate, the node renews it again.
+    context.update_identity_in_background(|stored| stored.chain = chain);
     let before = context.credentials.identity.current().peer_identity().expires;
     context.credentials.identity.replace(identity);
     if before <= wall {

@@ -60,16 +60,13 @@ impl Component for ControlContext {
         if let Some(control) = addresses::control(&self.node.registry) {
             let _ = control.send(Event::ControlNodes { addresses: addresses.clone() });
         }
-        if let Err(error) = self.node.update_identity(|stored| stored.controls.clone_from(addresses)) {
-            tracing::error!(%error, "cannot store the control nodes' addresses");
-        }
+        self.node.update_identity_in_background(|stored| stored.controls.clone_from(addresses));
     }
 
     fn report(&self, report: &mut FleetReport) {
         report.snapshot = self.node.snapshot().map_or(Version(0), |accepted| accepted.header.version);
         let unreadable = self.node.current_signed_snapshot().map(|held| held.unreadable).unwrap_or_default();
         report.unreadable = unreadable.iter().map(ToString::to_string).collect();
-        report.store_failure = self.node.store.failure().map(|failure| failure.to_string());
         report.clock_ahead_seconds = self.node.clock.host_ahead_seconds();
     }
 
@@ -79,6 +76,7 @@ impl Component for ControlContext {
 
     fn problems(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
         problems::find(status, input, collector);
+        super::maintenance::soften(input, collector);
     }
 
     /// Steps down first, because a leader that simply exits leaves the cluster leaderless until the election timeout.

@@ -52,9 +52,7 @@ pub(super) fn check_stored(context: &ControlContext) {
 }
 
 fn pin(context: &ControlContext, state: &ClusterState, refused: &ActiveSnapshot) {
-    if let Err(error) = context.node.pin_controls(state.controls()) {
-        tracing::error!(%error, "cannot store the control nodes' addresses");
-    }
+    context.node.pin_controls(state.controls());
     *lock(&context.pinning.signer) = refused.signer;
     context.pinning.noted.notify_one();
 }

@@ -1,7 +1,10 @@
 //! Detects control plane problems for `status`: the health of the Raft group, unreachable nodes, and this node's
 //! connections to control nodes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use postroad_cluster::{
     id::{NodeId, Role},
@@ -13,7 +16,10 @@ use postroad_core::{
     level::Level,
 };
 
-use super::status::{ControlConnection, ControlView, Member, NodeSummary, Status};
+use super::{
+    broken_pairs,
+    status::{ControlConnection, ControlView, Member, NodeSummary, Status},
+};
 use crate::{
     component::StatusInput,
     problem::{ProblemCollector, Severity, immediate, persistent, some},
@@ -29,7 +35,7 @@ const REVERSION_SHOWN: Duration = Duration::from_hours(1);
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let leaderless = input.present.is_none();
     if let Some(control) = &status.group {
-        group(collector, control, input);
+        group(collector, control, &status.reachable, input);
         if !leaderless {
             unreachable_nodes(collector, status, input);
             clocks(collector, input);
@@ -77,14 +83,44 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     connections(collector, &status.connections);
 }
 
-fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &StatusInput<'_>) {
+/// Reports that this node has no leader although it reaches enough voters, so quorum is not lost. Returns whether that
+/// is the case.
+fn cut_off_from_leader(
+    collector: &mut ProblemCollector<'_>,
+    control: &ControlView,
+    reachable: &BTreeSet<NodeId>,
+    input: &StatusInput<'_>,
+) -> bool {
+    let others = control.voters().filter(|member| member.id != input.me);
+    let (reached, missed): (Vec<&Member>, Vec<&Member>) = others.partition(|member| reachable.contains(&member.id));
+    let Some(third) = reached.first() else { return false };
+    if control.stopped.is_some() || missed.is_empty() || 2 * missed.len() >= control.voters().count() {
+        return false;
+    }
+    let message = format!(
+        "changes are blocked on {} because it has no leader: it cannot reach {}, but it reaches {}",
+        input.name(input.me),
+        some(missed.iter().map(|member| &member.name)),
+        some(reached.iter().map(|member| &member.name))
+    );
+    let hint = format!("The other control nodes may still have a leader. Check on {}: postroad status", third.name);
+    collector.add(immediate(Severity::Failing, "CONTROL_NO_LEADER"), "control", message, hint);
+    true
+}
+
+fn group(
+    collector: &mut ProblemCollector<'_>,
+    control: &ControlView,
+    reachable: &BTreeSet<NodeId>,
+    input: &StatusInput<'_>,
+) {
     if let Some(why) = &control.stopped {
         let name = input.name(control.seen_by);
         let message = format!("Raft has stopped on control node {name}: {why}");
         let hint = format!("Fix the cause on {name}. If the node does not recover automatically, restart it");
         collector.add(immediate(Severity::Failing, "CONTROL_STOPPED"), "control", message, hint);
     }
-    if control.leader.is_none() {
+    if control.leader.is_none() && !cut_off_from_leader(collector, control, reachable, input) {
         let voters: Vec<&str> = control.voters().map(|member| member.name.as_str()).collect();
         let situation = if control.stopped.is_some() {
             "this control node has stopped and does not know the leader"
@@ -92,8 +128,10 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
             "the cluster has no leader: changes and joins are blocked, but links keep working"
         };
         let message = format!("{situation}; the voting control nodes are {}", some(&voters));
-        let others = control.voters().filter(|member| member.id != input.me);
-        let lost: Vec<&str> = others.map(|member| member.name.as_str()).collect();
+        let others = || control.voters().filter(|member| member.id != input.me);
+        let unreachable = others().filter(|member| !reachable.contains(&member.id));
+        let off: Vec<&str> = unreachable.map(|member| member.name.as_str()).collect();
+        let lost: Vec<&str> = others().map(|member| member.name.as_str()).collect();
         let mut hint = match voters[..] {
             [only] => format!("On {only}, check that the node is running and reachable: postroad status"),
             _ => {
@@ -111,17 +149,17 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
                 "The other control nodes may still have a leader. Check on {}: postroad status",
                 lost.join(" or ")
             );
-        } else if !lost.is_empty() {
+        } else if !off.is_empty() {
             hint = format!(
                 "{hint}. If quorum is permanently lost: {}stop the remaining control nodes and run on {}: postroad \
                  control recover --lost {}",
-                recover_or(input, &lost.join(" --off ")),
+                recover_or(input, &off.join(" --off ")),
                 input.name(input.me),
                 lost.join(" --lost ")
             );
         }
         collector.add(immediate(Severity::Failing, "CONTROL_NO_LEADER"), "control", message, hint);
-    } else if input.present.is_none() {
+    } else if control.leader.is_some() && input.present.is_none() {
         let message =
             "this status is missing the other nodes' reports, because the leader is not responding to this node";
         let hint = "Run postroad status on the leader. To find the leader: postroad control list";
@@ -132,8 +170,11 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         return;
     }
     let joined = || control.members.iter().filter(|member| !input.awaits_host(member.id));
+    let in_broken_pair = broken_pairs::report(collector, input);
     for member in joined() {
-        self::member(collector, member, input);
+        if !in_broken_pair.contains(&member.id) {
+            self::member(collector, member, input);
+        }
         promotion(collector, member, joined().count());
     }
     let voters = control.voters().count();
@@ -203,11 +244,14 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member, input: &StatusI
             |unreachable| format!("has been unreachable for {} s", unreachable / 1_000),
         );
         let message = format!("control node {name} {silence}");
-        let hint = format!(
-            "On {name}, check whether the node is running: postroad status. To replace its host or disk: {}. To remove \
-             it from the cluster: postroad control remove {name}",
-            replacement(input, name)
-        );
+        let mut hint = format!("On {name}, check whether the node is running: postroad status");
+        // A node that still reports through another control node is running.
+        if input.is_silent(member.id) {
+            hint = format!(
+                "{hint}. To replace its host or disk: {}. To remove it from the cluster: postroad control remove {name}",
+                replacement(input, name)
+            );
+        }
         collector.add(immediate(severity, "CONTROL_SILENT"), subject.clone(), message, hint);
     } else if member.lag_entries.is_some_and(|lag| lag > RAFT_PROMOTE_LAG_MAX) {
         let lag = member.lag_entries.unwrap_or_default();
@@ -329,11 +373,6 @@ fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
         let subject = format!("node {name}");
         if *node != input.me && !report.unreadable.is_empty() {
             collector.unreadable_parts(&name, report.unreadable.iter().cloned(), false);
-        }
-        if let Some(reason) = report.store_failure.as_ref()
-            && *node != input.me
-        {
-            collector.store_failure(&name, reason, false);
         }
         if let Some(release) = release.filter(|release| release.level < state.level) {
             let message = format!(

@@ -34,9 +34,7 @@ pub(crate) fn add_control(context: &ControlContext, control: NodeId, address: &s
     }
     tracing::warn!(%control, address, "found a control node that is not in the last snapshot");
     addresses.insert(control, address.to_owned());
-    if let Err(error) = context.node.update_identity(|stored| stored.controls.clone_from(&addresses)) {
-        tracing::error!(%error, "cannot store the control nodes' addresses");
-    }
+    context.node.update_identity_in_background(|stored| stored.controls.clone_from(&addresses));
     if let Some(actor) = addresses::control(&context.node.registry) {
         let _ = actor.send(Event::ControlNodes { addresses });
     }

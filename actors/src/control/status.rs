@@ -1,6 +1,9 @@
 //! Builds the control plane's part of `status`: the voters, the leader, lagging members, and connections.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 pub use postroad_api::status::control::{ControlConnection, ControlView, LeaderFacts, Member, NodeSummary};
 use postroad_cluster::{
@@ -21,7 +24,7 @@ use postroad_raft::{Consensus, RaftStatus, TermCause};
 use crate::{
     addresses,
     component::StatusInput,
-    control::{ControlContext, secret_keys},
+    control::{ControlContext, broken_pairs, secret_keys},
     problem::ProblemAges,
 };
 
@@ -41,6 +44,9 @@ pub struct Status {
     pub nodes: Vec<NodeSummary>,
     /// The connections of this node to control nodes.
     pub connections: Vec<ControlConnection>,
+    /// On a control node, the other control nodes that it can reach.
+    #[doc(hidden)]
+    pub reachable: BTreeSet<NodeId>,
 }
 
 /// Returns each node's release, merged from what was `announced` to this control node and what the leader knows. A node
@@ -156,6 +162,7 @@ pub(super) fn status(context: &ControlContext, input: &StatusInput<'_>) -> Statu
         secrets_without_key: secret_keys::without_key(context),
         nodes: nodes(input),
         connections: connections(context, input),
+        reachable: broken_pairs::reachable_controls(context),
     }
 }
 
@@ -171,6 +178,7 @@ fn nodes(input: &StatusInput<'_>) -> Vec<NodeSummary> {
             heard_ms: input.heard.get(id).map(|heard| input.now.since(*heard).as_millis() as u64),
             release: input.releases.get(id).map(|release| release.version.clone()),
             level: input.releases.get(id).map(|release| release.level),
+            disks: report.map(|report| postroad_cluster::disks::bounded(&report.disks)).unwrap_or_default(),
         }
     };
     state.nodes.iter().map(fact).collect()

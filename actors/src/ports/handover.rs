@@ -89,6 +89,10 @@ impl Deferred {
     /// The prefix of the reason when the disk is full. The CLI matches on it to choose its hint.
     #[doc(hidden)]
     pub const FULL_DISK: &str = "no new worker can start on a full disk";
+
+    /// The reason when the disk does not complete a write. The CLI matches on it too.
+    #[doc(hidden)]
+    pub const STALLED_DISK: &str = "no new worker can start while the disk is stalled";
 }
 
 impl fmt::Display for Deferred {

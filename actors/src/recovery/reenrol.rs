@@ -104,7 +104,7 @@ impl NodeHandle {
         node.credentials.identity.replace(shown);
         // The node keeps using its snapshot until the next one arrives, but that snapshot may revoke the current
         // control nodes (RP-51).
-        node.pin_controls(addresses.clone())?;
+        node.pin_controls(addresses.clone());
         snapshot::forget(&node.store)?;
         if let Some((root, control)) = addresses::node(&node.registry).zip(addresses::control(&node.registry)) {
             let _ = root.send(node::Event::Renewed { certificate });

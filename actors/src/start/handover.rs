@@ -1,6 +1,6 @@
 //! The steps by which a node hands its connections to its next worker. `docs/design/handover.md` describes their order.
 
-use std::{io, time::Duration};
+use std::{io, sync::atomic::Ordering, time::Duration};
 
 use postroad_cluster::id::Role;
 use postroad_store::StoreError;
@@ -28,7 +28,8 @@ impl NodeHandle {
 
     /// Does the slow preparation while connections are still served. [`NodeHandle::resume`] undoes it.
     pub async fn prepare_handover(&self) {
-        self.context().save_time();
+        let is_flushed = self.context().flush_store().await;
+        self.is_disk_stalled.store(!is_flushed, Ordering::Relaxed);
         self.components.prepare_handover().await;
     }
 
@@ -40,9 +41,13 @@ impl NodeHandle {
     /// Returns why the handover is deferred. The node has already resumed in that case.
     pub async fn detach(&self, stragglers: Stragglers) -> Result<Detached, Deferred> {
         // The next worker needs a writable disk to start. `prepare_handover` has just tested it.
-        if let Some(failure) = self.context().store.failure().filter(StoreError::is_full) {
+        if let Some(failure) = self.components.disks.store_error().filter(StoreError::is_full) {
             self.resume();
             return Err(Deferred(format!("{}: {failure}", Deferred::FULL_DISK)));
+        }
+        if self.is_disk_stalled.load(Ordering::Relaxed) {
+            self.resume();
+            return Err(Deferred(Deferred::STALLED_DISK.to_owned()));
         }
         self.context().handover.intake.close();
         let detached = self.components.detach(stragglers).await;

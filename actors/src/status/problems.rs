@@ -60,13 +60,10 @@ pub(super) fn renewals(collector: &mut ProblemCollector<'_>, renewals: &Renewals
     }
 }
 
-/// Reports snapshots that this node cannot apply or store. A control node reports the same problems under the same
+/// Reports snapshots that this node cannot apply. A control node reports the same problems under the same
 /// subject, in which case only one of the two is shown.
 pub(super) fn snapshot(collector: &mut ProblemCollector<'_>, node: &NodeContext) {
     let subject = format!("node {}", node.name);
-    if let Some(failure) = node.store.failure() {
-        collector.store_failure(node.name.as_str(), &failure.to_string(), true);
-    }
     if let Some(reason) = node.missed_snapshot() {
         let message = format!("this node is not applying new snapshots and keeps running on its last one: {reason}");
         let hint = "Check that its release and clock match the control nodes: postroad node list";

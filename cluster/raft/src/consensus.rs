@@ -50,6 +50,7 @@ use crate::{
 
 mod catching_up;
 mod change;
+mod disk;
 mod incoming;
 mod status;
 
@@ -390,8 +391,10 @@ impl Consensus {
 
     /// Stops the member. Everything that it has acknowledged is on disk.
     pub async fn shutdown(&self) {
-        if let Err(error) = self.0.raft.shutdown().await {
-            tracing::error!(%error, "the Raft member did not shut down cleanly");
+        match timeout(limits::STORE_FLUSH_TIMEOUT, self.0.raft.shutdown()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::error!(%error, "the Raft member did not shut down cleanly"),
+            Err(_) => tracing::warn!("not waiting for the Raft member to stop, because it is waiting for the disk"),
         }
     }
 

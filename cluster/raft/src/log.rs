@@ -84,6 +84,15 @@ impl RaftLog {
         self.store.entries(index, index + 1, 0).map_err(failed)?.first().map(stored_entry).transpose()
     }
 
+    /// Waits until the store accepts `bytes` more without blocking the thread. A stalled disk then pauses only this
+    /// member.
+    async fn wait_for_capacity(&self, bytes: usize) -> io::Result<()> {
+        if self.store.is_queue_full(bytes) {
+            durable(|done| self.store.flush_then(done)).await?;
+        }
+        Ok(())
+    }
+
     /// Notifies the observer of the vote that this member starts with.
     pub(crate) fn begin(&self) -> io::Result<()> {
         let Some(observer) = &self.observer else { return Ok(()) };
@@ -221,6 +230,7 @@ impl RaftLogStorage<Types> for RaftLog {
             self.record_vote(vote);
             return Ok(());
         }
+        self.wait_for_capacity(bytes.len()).await?;
         durable(|done| self.store.save_vote(bytes, done)).await?;
         self.record_vote(vote);
         Ok(())
@@ -244,7 +254,10 @@ impl RaftLogStorage<Types> for RaftLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(|entry| (entry.log_id.index, types::entry_bytes(&entry))).collect();
+        let entries: Vec<(u64, Vec<u8>)> =
+            entries.into_iter().map(|entry| (entry.log_id.index, types::entry_bytes(&entry))).collect();
+        let bytes = entries.iter().map(|(_, bytes)| bytes.len()).sum();
+        self.wait_for_capacity(bytes).await?;
         if let Some(vote) = self.unsynced_vote().take() {
             self.store.save_vote(vote, background_callback("vote")).map_err(failed)?;
         }
@@ -254,11 +267,13 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(0, |last| last.index + 1);
+        self.wait_for_capacity(0).await?;
         self.store.truncate_from(from, background_callback("truncation")).map_err(failed)
     }
 
     async fn purge(&mut self, through: LogId) -> io::Result<()> {
         let marker = codec::encode(&types::log_position(&through));
+        self.wait_for_capacity(marker.len()).await?;
         self.store.purge_through(through.index, marker, background_callback("purge")).map_err(failed)
     }
 }

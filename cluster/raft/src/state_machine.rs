@@ -22,7 +22,7 @@ use postroad_cluster::{
         changes::{Changes, LastChanges},
     },
 };
-use postroad_core::{codec, trace::TraceId};
+use postroad_core::{codec, level::Level, trace::TraceId};
 use postroad_store::StateStore;
 
 use crate::{
@@ -168,6 +168,14 @@ impl StateMachine {
         });
     }
 
+    /// Raises the format level in the file's header, and waits until that is durable.
+    async fn raise_level(&self, level: Level) -> io::Result<()> {
+        if level > self.0.store.level() {
+            durable(|done| self.0.store.raise_level_then(level, done)).await?;
+        }
+        Ok(())
+    }
+
     fn view(&self) -> FrozenState {
         let current = self.current();
         let meta = Meta { last_log_id: current.last, last_membership: current.membership.clone() };
@@ -241,7 +249,8 @@ impl RaftStateMachine<Types> for StateMachine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let outcome = self.apply_one(entry);
-            self.0.store.raise_level(self.state().level).map_err(failed)?;
+            let level = self.state().level;
+            self.raise_level(level).await?;
             if let Some(responder) = responder {
                 responder.send(ApplyResult(outcome));
             }
@@ -269,7 +278,7 @@ impl RaftStateMachine<Types> for StateMachine {
         };
         let state: ClusterState =
             codec::decode(&data).map_err(|error| invalid(format!("cannot read the state snapshot: {error}")))?;
-        self.0.store.raise_level(state.level).map_err(failed)?;
+        self.raise_level(state.level).await?;
         let mut saved = self.0.saved.lock().await;
         if saved.is_none_or(|saved| saved < record.last) {
             durable(|done| self.0.store.save_snapshot_then(codec::encode(&record), data, done)).await?;

@@ -1,12 +1,18 @@
 //! A redb storage backend on top of the disk port, and the latch that closes a database after its first failure.
 
+mod backlog;
+
 use std::{
     io,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use redb::StorageBackend;
 
+pub(crate) use self::backlog::BackloggedFile;
 use crate::{disk::DiskFile, error::StoreError};
 
 /// The offset of redb's first page. Our header is padded to a full page so that redb's pages stay aligned.
@@ -72,11 +78,25 @@ fn tail(error: &StoreError) -> String {
 /// Exposes a disk file to redb, starting at the offset [`HEADER_BYTES`].
 #[derive(Debug)]
 pub(crate) struct Backend {
-    pub(crate) file: Arc<dyn DiskFile>,
-    pub(crate) latch: Arc<FailureLatch>,
+    file: Arc<dyn DiskFile>,
+    latch: Arc<FailureLatch>,
+    /// Whether the last operation changed the file's length.
+    was_resized: AtomicBool,
+    /// Whether a sync must precede the next write of redb's header.
+    owes_sync: AtomicBool,
 }
 
 impl Backend {
+    pub(crate) const fn new(file: Arc<dyn DiskFile>, latch: Arc<FailureLatch>) -> Self {
+        Self { file, latch, was_resized: AtomicBool::new(false), owes_sync: AtomicBool::new(false) }
+    }
+
+    fn sync_now(&self) -> io::Result<()> {
+        self.latch.check().map_err(io::Error::other)?;
+        self.owes_sync.store(false, Ordering::Relaxed);
+        self.file.sync().inspect_err(|error| drop(self.latch.close(StoreError::sync(self.latch.file(), "sync", error))))
+    }
+
     fn run<T>(&self, tried: &'static str, act: impl FnOnce(&dyn DiskFile) -> io::Result<T>) -> io::Result<T> {
         self.latch.check().map_err(io::Error::other)?;
         act(&*self.file).inspect_err(|error| drop(self.latch.close(StoreError::disk(self.latch.file(), tried, error))))
@@ -93,15 +113,25 @@ impl StorageBackend for Backend {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        self.was_resized.store(true, Ordering::Relaxed);
         self.run("change the length", |file| file.set_len(len + HEADER_BYTES))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.latch.check().map_err(io::Error::other)?;
-        self.file.sync().inspect_err(|error| drop(self.latch.close(StoreError::sync(self.latch.file(), "sync", error))))
+        // redb syncs a grown file while it holds a lock that every read needs, so a stalled disk would block actors.
+        // That sync only makes the new length durable before redb's header refers to it, and can wait until then.
+        if self.was_resized.swap(false, Ordering::Relaxed) {
+            self.owes_sync.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
+        self.sync_now()
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.was_resized.store(false, Ordering::Relaxed);
+        if offset == 0 && self.owes_sync.load(Ordering::Relaxed) {
+            self.sync_now()?;
+        }
         self.run("write", |file| file.write(offset + HEADER_BYTES, data))
     }
 }

@@ -11,7 +11,7 @@ use postroad_core::level::Level;
 use redb::{ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use crate::{
-    backend::{Backend, FailureLatch, HEADER_BYTES},
+    backend::{Backend, BackloggedFile, FailureLatch, HEADER_BYTES},
     disk::{Disk, DiskFile},
     error::StoreError,
 };
@@ -62,7 +62,7 @@ enum Header {
 pub(crate) struct Database {
     redb: redb::Database,
     latch: Arc<FailureLatch>,
-    file: Arc<dyn DiskFile>,
+    file: Arc<BackloggedFile>,
     kind: Kind,
     /// The format level in the header.
     level: Mutex<Level>,
@@ -78,6 +78,7 @@ impl Database {
     ) -> Result<Self, StoreError> {
         let name = kind.file();
         let file = disk.open(name).map_err(|error| StoreError::disk(name, "open the file", &error))?;
+        let file = BackloggedFile::new(file, name);
         match read_header(&*file, kind, Level::NEWEST)? {
             Header::Initialized(level) => Self::attach(&file, kind, level),
             Header::Uninitialized if may_make => Self::initialize(&file, kind, tables),
@@ -89,7 +90,7 @@ impl Database {
     /// magic bytes, even if the file was never used. Our header therefore marks the file as `Uninitialized` first, and
     /// as `Initialized` last.
     fn initialize(
-        file: &Arc<dyn DiskFile>,
+        file: &Arc<BackloggedFile>,
         kind: Kind,
         tables: impl Fn(&WriteTransaction) -> Result<(), redb::Error>,
     ) -> Result<Self, StoreError> {
@@ -106,7 +107,7 @@ impl Database {
         Ok(database)
     }
 
-    fn attach(file: &Arc<dyn DiskFile>, kind: Kind, level: Level) -> Result<Self, StoreError> {
+    fn attach(file: &Arc<BackloggedFile>, kind: Kind, level: Level) -> Result<Self, StoreError> {
         let name = kind.file();
         let len = file.len().map_err(|error| StoreError::disk(name, "read the length", &error))?;
         // redb would treat an empty remainder as a new database.
@@ -116,9 +117,9 @@ impl Database {
         Self::attach_redb(file, kind, level, true)
     }
 
-    fn attach_redb(file: &Arc<dyn DiskFile>, kind: Kind, level: Level, check: bool) -> Result<Self, StoreError> {
+    fn attach_redb(file: &Arc<BackloggedFile>, kind: Kind, level: Level, check: bool) -> Result<Self, StoreError> {
         let latch = FailureLatch::new(kind.file());
-        let backend = Backend { file: Arc::clone(file), latch: Arc::clone(&latch) };
+        let backend = Backend::new(Arc::clone(file) as Arc<dyn DiskFile>, Arc::clone(&latch));
         // Without the integrity check, redb trusts a file that was closed cleanly and may panic if it is corrupt. The
         // check reads the whole file, which is acceptable because a node's databases are small.
         let redb = guard(&latch, "open the database", || {
@@ -155,6 +156,10 @@ impl Database {
             *current = level;
         }
         Ok(())
+    }
+
+    pub(crate) fn file(&self) -> Arc<BackloggedFile> {
+        Arc::clone(&self.file)
     }
 
     pub(crate) fn latch(&self) -> &Arc<FailureLatch> {

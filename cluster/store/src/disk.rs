@@ -16,6 +16,11 @@ pub trait DiskFile: Send + Sync + fmt::Debug + 'static {
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Returns once all earlier writes are on stable storage.
     fn sync(&self) -> io::Result<()>;
+    /// Lets a simulated disk be slow without a writer thread. Returns true if the disk will call `commit` later.
+    #[doc(hidden)]
+    fn defer_commit(&self, _commit: Box<dyn FnOnce() + Send>) -> bool {
+        false
+    }
 }
 
 /// The data directory of one node. The real implementation holds a lock for its whole lifetime, so a second process

@@ -15,7 +15,8 @@ pub enum StoreError {
         /// The system's error.
         found: String,
     },
-    /// The disk is full. The node database reopens once there is free space, but the other databases stay closed.
+    /// The disk is full. The node database reopens once there is free space. The other databases stay closed, unless
+    /// they were told to wait for free space.
     Full {
         file: &'static str,
         tried: &'static str,
@@ -60,6 +61,9 @@ pub enum StoreError {
         /// The index that was given.
         found: u64,
     },
+    /// The caller stopped waiting for a slow disk. The write is still queued, and may complete later.
+    #[doc(hidden)]
+    Pending { file: &'static str },
 }
 
 impl StoreError {
@@ -73,7 +77,7 @@ impl StoreError {
             Self::Foreign { .. } => code::STORE_FOREIGN_FILE,
             Self::Newer { .. } => code::LEVEL_UNSUPPORTED,
             Self::Missing { .. } => code::STORE_FILE_MISSING,
-            Self::Busy { .. } => code::STORE_BUSY,
+            Self::Busy { .. } | Self::Pending { .. } => code::STORE_BUSY,
             Self::TooLarge { .. } => code::STORE_TOO_LARGE,
             Self::OutOfOrder { .. } => code::STORE_OUT_OF_ORDER,
         }
@@ -117,8 +121,8 @@ impl fmt::Display for StoreError {
             ),
             Self::Corrupt { file, found } => write!(
                 f,
-                "{file}: damaged: {found}; keep a copy of the data directory, then remove the node from the cluster \
-                 and join it again with an empty data directory"
+                "{file}: damaged: {found}; remove the node from the cluster, move its data directory away to keep \
+                 its projects' files, and join it again"
             ),
             Self::Foreign { file, found } => write!(
                 f,
@@ -137,10 +141,13 @@ impl fmt::Display for StoreError {
             Self::Missing { file } => write!(
                 f,
                 "{file}: missing, although the node's other files exist; put it back, or remove the node from the \
-                 cluster and join it again with an empty data directory"
+                 cluster, move its data directory away, and join it again"
             ),
             Self::Busy { file } => {
                 write!(f, "{file}: the write queue is full because the disk is too slow; try again in a second")
+            }
+            Self::Pending { file } => {
+                write!(f, "{file}: the disk is stalled; the write stays queued, and completes when the disk recovers")
             }
             Self::TooLarge { what, bytes, bytes_max } => {
                 write!(f, "a {what} of {bytes} bytes exceeds the limit of {bytes_max}; make it smaller")

@@ -1,6 +1,8 @@
 //! Stores the Raft log and vote in `log.redb`. Entries are readable as soon as they are appended, and durable once
 //! their `done` callback is called.
 
+mod backpressure;
+
 use std::{
     collections::BTreeMap,
     fmt,
@@ -10,7 +12,7 @@ use std::{
 use redb::{ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition, WriteTransaction};
 
 use crate::{
-    backend::FailureLatch,
+    backend::{BackloggedFile, FailureLatch},
     database::{Database, Kind},
     disk::Disk,
     error::StoreError,
@@ -34,8 +36,7 @@ type Entry = (u64, Vec<u8>);
 /// if the method itself returns an error.
 ///
 /// When the queue is full, a call blocks until the writer thread drains the queue, which it does after each commit.
-/// Returning an error would stop the Raft node, which cannot handle a failed append, and a leader with a slow disk
-/// should wait anyway. A commit that takes longer than [`limits::STORE_TIMEOUT`] is treated as a disk failure.
+/// An async caller avoids that with [`LogStore::is_queue_full`] and [`LogStore::flush_then`].
 #[derive(Clone)]
 pub struct LogStore {
     queue: Arc<Queue<LogCommitter>>,
@@ -457,6 +458,10 @@ impl Committer for LogCommitter {
         if lock(&self.memory).committed_waits {
             let _ = self.commit_with(&[]);
         }
+    }
+
+    fn file(&self) -> Arc<BackloggedFile> {
+        self.database.file()
     }
 
     fn latch(&self) -> Arc<FailureLatch> {

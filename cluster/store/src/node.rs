@@ -122,6 +122,12 @@ impl NodeStore {
         self.queue.committer().database().raise_level(level)
     }
 
+    /// Like [`NodeStore::raise_level`], without blocking. The header is durable before any later write is.
+    #[doc(hidden)]
+    pub fn raise_level_with_next_write(&self, level: Level) {
+        self.queue.committer().require_level(level);
+    }
+
     /// The value of `key`, if there is one.
     pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let database = &self.queue.committer().database();
@@ -172,9 +178,21 @@ impl NodeStore {
     }
 
     /// Like [`NodeStore::write_then`], but treats a full disk as a slow disk: `done` is postponed until there is free
-    /// space.
+    /// space. It is meant for small writes, and also accepts them while larger writes have filled the queue.
     pub fn write_when_possible(&self, puts: Vec<KeyWrite>, done: Done) -> Result<(), StoreError> {
-        self.write_then(puts, self.queue.committer().postponed_while_full(done))
+        let capacity = check_sizes(&puts).and_then(|bytes| self.queue.check_reserved_capacity().map(|()| bytes));
+        match capacity {
+            Ok(bytes) => self.queue.push(puts, bytes, self.queue.committer().postponed_while_full(done)),
+            Err(error) => return fail(done, error),
+        };
+        self.queue.flush()
+    }
+
+    /// The sequence number of the oldest write that has neither completed nor failed. If it stays the same for long,
+    /// the disk is stalled.
+    #[doc(hidden)]
+    pub fn oldest_pending_write(&self) -> Option<u64> {
+        self.queue.oldest_pending()
     }
 
     /// Returns the error that currently prevents reads and writes, if any.
@@ -214,3 +232,6 @@ fn check_value(database: &Database, table: Table, value: &[u8]) -> Result<(), St
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,7 +8,7 @@ use postroad_core::level::Level;
 use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 
 use crate::{
-    backend::FailureLatch,
+    backend::{BackloggedFile, FailureLatch},
     database::{Database, Kind},
     disk::Disk,
     error::StoreError,
@@ -35,6 +35,12 @@ impl fmt::Debug for StateStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StateStore").finish_non_exhaustive()
     }
+}
+
+enum Operation {
+    /// Replaces or removes the snapshot.
+    Replace(Option<Snapshot>),
+    RaiseLevel(Level),
 }
 
 struct Snapshot {
@@ -68,11 +74,39 @@ impl StateStore {
         self.queue.committer().database.raise_level(level)
     }
 
+    /// Like [`StateStore::raise_level`], without blocking. Calls `done` when the header is durable.
+    #[doc(hidden)]
+    pub fn raise_level_then(&self, level: Level, done: Done) -> Result<(), StoreError> {
+        match self.queue.check_reserved_capacity() {
+            Ok(()) => self.queue.push(Operation::RaiseLevel(level), 0, done),
+            Err(error) => return fail(done, error),
+        };
+        self.queue.flush()
+    }
+
+    /// See [`crate::LogStore::wait_while_full`].
+    #[doc(hidden)]
+    pub fn wait_while_full(&self) {
+        self.queue.committer().file().enable_backlog();
+    }
+
+    /// Returns the disk's error while a write is waiting for free space.
+    #[doc(hidden)]
+    pub fn full_disk(&self) -> Option<StoreError> {
+        self.queue.committer().file().backlog_cause()
+    }
+
+    /// Retries the write that is waiting for free space, without blocking.
+    #[doc(hidden)]
+    pub fn retry(&self) {
+        self.queue.retry();
+    }
+
     /// Replaces the snapshot and blocks until it is durable. The size limit is [`limits::STORE_SNAPSHOT_BYTES_MAX`]
     /// bytes.
     pub fn save_snapshot(&self, meta: Vec<u8>, data: Vec<u8>) -> Result<(), StoreError> {
         let bytes = check_size(&meta, &data)?;
-        self.queue.write(Some(Snapshot { meta, data }), bytes)
+        self.queue.write(Operation::Replace(Some(Snapshot { meta, data })), bytes)
     }
 
     /// Replaces the snapshot without blocking, and calls `done` when it is durable. `done` is called exactly once, even
@@ -80,7 +114,7 @@ impl StateStore {
     pub fn save_snapshot_then(&self, meta: Vec<u8>, data: Vec<u8>, done: Done) -> Result<(), StoreError> {
         let capacity = check_size(&meta, &data).and_then(|bytes| self.queue.check_capacity(bytes).map(|()| bytes));
         match capacity {
-            Ok(bytes) => self.queue.push(Some(Snapshot { meta, data }), bytes, done),
+            Ok(bytes) => self.queue.push(Operation::Replace(Some(Snapshot { meta, data })), bytes, done),
             Err(error) => return fail(done, error),
         };
         self.queue.flush()
@@ -89,7 +123,7 @@ impl StateStore {
     /// Removes the snapshot and blocks until the removal is durable.
     #[doc(hidden)]
     pub fn clear(&self) -> Result<(), StoreError> {
-        self.queue.write(None, 0)
+        self.queue.write(Operation::Replace(None), 0)
     }
 
     /// Returns the metadata and data of the last durable snapshot.
@@ -153,12 +187,23 @@ struct StateCommitter {
 }
 
 impl Committer for StateCommitter {
-    type Operation = Option<Snapshot>;
+    type Operation = Operation;
 
-    fn commit(&self, batch: &[Numbered<Option<Snapshot>>]) -> Result<(), StoreError> {
+    fn commit(&self, batch: &[Numbered<Operation>]) -> Result<(), StoreError> {
         // Each snapshot replaces the previous ones, so only the last one needs to be written.
-        let Some(Numbered { operation: snapshot, .. }) = batch.last() else { return Ok(()) };
+        let mut last = None;
+        for numbered in batch {
+            match &numbered.operation {
+                Operation::Replace(snapshot) => last = Some(snapshot),
+                Operation::RaiseLevel(level) => self.database.raise_level(*level)?,
+            }
+        }
+        let Some(snapshot) = last else { return Ok(()) };
         self.database.write(|transaction| write_snapshot(transaction, snapshot.as_ref()))
+    }
+
+    fn file(&self) -> Arc<BackloggedFile> {
+        self.database.file()
     }
 
     fn latch(&self) -> Arc<FailureLatch> {

@@ -28,6 +28,9 @@ struct Gate {
 struct GateState {
     is_shut: bool,
     fails: bool,
+    is_full: bool,
+    /// The number of syncs that are blocked.
+    blocked: usize,
     syncs: u64,
 }
 
@@ -46,6 +49,15 @@ impl MemoryDisk {
 
     pub(crate) fn fail_syncs(&self, fails: bool) {
         lock(&self.gate.state).fails = fails;
+    }
+
+    /// Makes every write and change of length fail for lack of space, or succeed again.
+    pub(crate) fn fill(&self, is_full: bool) {
+        lock(&self.gate.state).is_full = is_full;
+    }
+
+    pub(crate) fn await_blocked_sync(&self) {
+        drop(self.gate.changed.wait_while(lock(&self.gate.state), |state| state.blocked == 0).unwrap());
     }
 
     pub(crate) fn syncs(&self) -> u64 {
@@ -79,6 +91,12 @@ impl Disk for MemoryDisk {
     }
 }
 
+impl MemoryFile {
+    fn check_space(&self) -> io::Result<()> {
+        if lock(&self.gate.state).is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+}
+
 impl DiskFile for MemoryFile {
     fn len(&self) -> io::Result<u64> {
         Ok(lock(&self.bytes).len() as u64)
@@ -92,6 +110,7 @@ impl DiskFile for MemoryFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.check_space()?;
         let mut bytes = lock(&self.bytes);
         let from = offset as usize;
         let end = offset as usize + data.len();
@@ -103,13 +122,17 @@ impl DiskFile for MemoryFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        self.check_space()?;
         lock(&self.bytes).resize(len as usize, 0);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        let state = lock(&self.gate.state);
+        let mut state = lock(&self.gate.state);
+        state.blocked += 1;
+        self.gate.changed.notify_all();
         let mut state = self.gate.changed.wait_while(state, |state| state.is_shut).unwrap();
+        state.blocked -= 1;
         state.syncs += 1;
         if state.fails { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }

@@ -49,8 +49,8 @@ impl Check for StoreCheck {
                     findings.add(CHECK, format!("the time of {} went back by {lost:?}", host.name));
                 }
             }
-            // A node with a full disk keeps accepting snapshots, and stores them later.
-            let is_writable = context.store.failure().is_none();
+            // A node with a full or slow disk keeps accepting snapshots, and stores them later.
+            let is_writable = context.store.failure().is_none() && context.store.oldest_pending_write().is_none();
             let before = before.filter(|before| before.boots == node.relays().boots);
             let stored = before.and_then(|before| if is_writable { before.version } else { before.stored });
             self.known

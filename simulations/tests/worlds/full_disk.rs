@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use postroad_actors::{
     control::status::leader_facts,
     ports::handover::Stragglers,
-    problem::ProblemAges,
+    problem::{ProblemAges, Severity},
     status::{Status, status},
 };
 use postroad_cluster::id::Role;
@@ -85,7 +85,7 @@ fn a_worker_does_not_hand_over_while_its_disk_is_full() {
     });
 }
 
-fn codes(status: &Status) -> Vec<(&str, &str)> {
+pub(crate) fn codes(status: &Status) -> Vec<(&str, &str)> {
     status.problems.iter().map(|problem| (problem.code.as_str(), problem.subject.as_str())).collect()
 }
 
@@ -123,44 +123,86 @@ fn full_disk_is_reported_cluster_wide_until_node_recovers_automatically() {
 }
 
 #[test]
-fn control_node_stops_on_full_disk_and_catches_up_after_restart_with_free_space() {
+fn control_node_keeps_running_on_full_disk_and_catches_up_once_space_is_freed() {
     for full in [0, 2] {
         run(move || async move {
             let mut world = three_control_nodes(73).await;
             assert_eq!(world.leader(), Some(0));
+            let subject = format!("node {}", world.hosts[full].name);
             world.hosts[full].disk.fail(Some(Failure::FullToTheLastBlock));
-            // The first write after the failure may be rejected, because that write is how a leader detects the
-            // failure.
-            _ = world.link("first", &[1], 5_000, 2, 5_000).await;
-            let has_stopped = || codes(&control_status(&world, full)).contains(&("CONTROL_STOPPED", "control"));
-            until("its Raft member stops", seconds(30), has_stopped).await;
-            let problems = control_status(&world, full).problems;
-            let name = &world.hosts[full].name;
-            let stopped = problems.iter().find(|problem| problem.code == "CONTROL_STOPPED").unwrap();
-            assert!(stopped.message.contains(&format!("control node {name}")), "{stopped:?}");
-            // The other control nodes are healthy, so no hint may lead the operator to abandon them.
-            for command in ["postroad recover", "control recover"] {
-                assert!(problems.iter().all(|problem| !problem.hint.contains(command)), "{problems:#?}");
+            for port in 5_000..5_005 {
+                world.link(&format!("to-{port}"), &[1], port, 2, port).await.expect("the other two are a majority");
+                sleep(seconds(20)).await;
             }
-            assert!(problems.iter().all(|problem| !problem.message.contains("has no leader")), "{problems:#?}");
-
-            within("the node stops", seconds(60), world.hosts[full].node.as_ref().unwrap().ended()).await;
-            world.kill(full);
-            until("the others have a leader", seconds(15), || world.leader().is_some()).await;
-            world.link("second", &[1], 5_001, 2, 5_001).await.expect("the other two are a majority");
+            for index in [world.leader().unwrap(), full] {
+                let status = control_status(&world, index);
+                for code in ["STORE_UNWRITABLE", "DISK_SPACE_LOW"] {
+                    assert!(codes(&status).contains(&(code, &subject)), "{:#?}", status.problems);
+                }
+                assert_no_advice_to_replace_a_host(&status);
+            }
 
             world.hosts[full].disk.fail(None);
-            world.start(full).await.unwrap();
-            let links = |index: usize| {
-                let consensus = world.hosts[index].node.as_ref()?.control().consensus.clone()?;
-                Some(consensus.state().links.len())
-            };
-            until("it has caught up", seconds(60), || links(full) == links(1)).await;
+            let member = |index: usize| world.hosts[index].node.as_ref().unwrap().control().consensus.clone().unwrap();
+            until("it has caught up", seconds(30), || member(full).state().links.len() == 5).await;
+            sleep(seconds(20)).await;
+            assert_eq!(codes(&control_status(&world, world.leader().unwrap())), []);
+            world.crash(1);
+            sleep(seconds(10)).await;
+            world.link("later", &[0], 6_000, 2, 6_000).await.expect("it is part of the majority again");
         });
     }
 }
 
-fn control_status(world: &World, index: usize) -> Status {
+pub(crate) fn assert_no_advice_to_replace_a_host(status: &Status) {
+    for command in ["postroad recover", "control recover", "re-enroll"] {
+        assert!(status.problems.iter().all(|problem| !problem.hint.contains(command)), "{:#?}", status.problems);
+    }
+}
+
+#[test]
+fn control_node_that_stopped_on_a_full_disk_is_reported_with_that_cause() {
+    run(|| async {
+        let mut world = three_control_nodes(74).await;
+        world.hosts[2].disk.fail(Some(Failure::FullToTheLastBlock));
+        world.link("first", &[0], 5_000, 1, 5_000).await.unwrap();
+        sleep(seconds(20)).await;
+        within("a full disk does not block a stop", seconds(15), world.stop(2)).await;
+        assert!(world.start(2).await.is_err());
+        sleep(seconds(30)).await;
+        let status = control_status(&world, 0);
+        let silent = status.problems.iter().find(|problem| problem.code == "CONTROL_SILENT").unwrap();
+        assert!(silent.message.contains("free up space"), "{silent:?}");
+
+        world.hosts[2].disk.fail(None);
+        world.start(2).await.unwrap();
+        sleep(seconds(30)).await;
+        assert_eq!(codes(&control_status(&world, world.leader().unwrap())), []);
+    });
+}
+
+#[test]
+fn nearly_full_disk_is_a_warning_until_space_is_freed() {
+    run(|| async {
+        let fleet = Fleet::new(75, PathCondition::default(), 1).await;
+        let warning = |status: &Status| {
+            let found = status.problems.iter().find(|problem| problem.code == "DISK_SPACE_LOW");
+            found.map(|problem| (problem.subject.clone(), problem.severity))
+        };
+        for (percent, severity) in [(98, Some(Severity::AtRisk)), (100, Some(Severity::Degraded)), (90, None)] {
+            fleet.world.hosts[fleet.web].disk.set_used_percent(percent);
+            sleep(seconds(25)).await;
+            let expected = severity.map(|severity| ("node web".to_owned(), severity));
+            let own = fleet.status(fleet.web);
+            let all = fleet.fleet_status();
+            assert_eq!([warning(&own), warning(&all)], [expected.clone(), expected]);
+            let web = all.nodes.iter().find(|node| node.name.as_str() == "web").unwrap();
+            assert_eq!([own.disks[0].used_percent(), web.disks[0].used_percent()], [percent; 2]);
+        }
+    });
+}
+
+pub(crate) fn control_status(world: &World, index: usize) -> Status {
     let node = world.hosts[index].node.as_ref().unwrap();
     let seen = ProblemAges::default();
     status(node.components(), leader_facts(node.control(), &seen), &[], &seen)

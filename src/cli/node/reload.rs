@@ -116,6 +116,8 @@ fn hint_after_deferral(reload: &Reload, force: bool) -> &'static str {
     // Released supervisors report a deferral only as text, and a supervisor keeps running across updates.
     if reload.reason.as_deref().is_some_and(|reason| reason.starts_with(Deferred::FULL_DISK)) {
         "Free up disk space and reload again"
+    } else if reload.reason.as_deref() == Some(Deferred::STALLED_DISK) {
+        "Reload again when the disk has recovered"
     } else if force {
         "Try again"
     } else {
@@ -177,6 +179,7 @@ mod tests {
         let full_disk = format!("{}: node.redb: tried to write", Deferred::FULL_DISK);
         for (reason, force, is_advised) in [
             ("2 flows are not ready", false, true),
+            (Deferred::STALLED_DISK, false, false),
             ("4 other reloads are waiting", true, false),
             (full_disk.as_str(), false, false),
             (full_disk.as_str(), true, false),

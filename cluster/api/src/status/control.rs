@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use postroad_cluster::{
     control::releases::Announcements,
+    disks::DiskUsage,
     id::{Name, NodeId},
     limits::{REPORT_STALE, SESSIONS_LOST_AFTER},
     report::FleetReport,
@@ -102,6 +103,10 @@ pub struct NodeSummary {
     /// The highest format level that it supports, if known.
     #[serde(default)]
     pub level: Option<Level>,
+    /// The disks in its last report. Empty once that report is stale, and below format level 5.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub disks: Vec<DiskUsage>,
 }
 
 /// This node's connection to a control node.

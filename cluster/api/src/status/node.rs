@@ -1,6 +1,7 @@
 //! The status of a node, which includes the status of every capability.
 
 use postroad_cluster::{
+    disks::DiskUsage,
     id::{Name, NodeId, Role},
     media::view::BalancerReport,
 };
@@ -147,6 +148,10 @@ pub struct Status {
     pub relay_service: Option<RelayService>,
     /// The state of everything that expires unless it is renewed.
     pub renewals: Renewals,
+    /// The disks that this node depends on.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub disks: Vec<DiskUsage>,
     /// The actors of this node.
     pub actors: Actors,
 }
@@ -157,6 +162,13 @@ impl Status {
     pub fn add_problems(&mut self, fleet: Vec<Problem>) {
         let is_covered = |own: &Problem| fleet.iter().any(|problem| problem.covers(own, self.node.name.as_str()));
         self.problems.retain(|own| !is_covered(own));
+        // Only the control nodes know that a relay is offline for maintenance.
+        for own in self.problems.iter_mut().filter(|own| own.code == "SESSION_DOWN") {
+            let is_cause = |problem: &&Problem| problem.code == "RELAY_UNREACHABLE" && problem.subject == own.subject;
+            if let Some(cause) = fleet.iter().find(is_cause) {
+                own.severity = own.severity.min(cause.severity);
+            }
+        }
         self.problems.extend(fleet);
         problem::sort(&mut self.problems);
         self.severity = problem::worst(&self.problems);

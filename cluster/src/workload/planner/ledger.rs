@@ -2,7 +2,7 @@
 //!
 //! Capacity is used only to rank hosts. It never excludes a host, and never causes a running replica to move (AV-2).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     id::{Name, NodeId},
@@ -26,6 +26,8 @@ pub struct Ledger {
     /// Each host's report, and the sum of the claims on it.
     hosts: BTreeMap<NodeId, (Capacity, Claim)>,
     bookings: BTreeMap<Name, Booking>,
+    /// The hosts that count as over capacity for every replica, because of their disks.
+    disk_problems: BTreeSet<NodeId>,
 }
 
 /// The resources that one workload uses.
@@ -73,6 +75,10 @@ impl Ledger {
         self.hosts.insert(node, (reported, Claim::default()));
     }
 
+    pub(super) fn note_disk_problem(&mut self, node: NodeId) {
+        self.disk_problems.insert(node);
+    }
+
     /// Replaces a workload's booking.
     pub(super) fn book(&mut self, name: &Name, booking: Booking) {
         self.count_claims(&booking, u64::saturating_add);
@@ -109,8 +115,9 @@ impl Ledger {
 
     /// For a takeover from a `lost` node, this also counts the other replicas that would move here, in name order.
     fn fit(&self, name: &Name, node: NodeId, lost: Option<NodeId>) -> Fit {
+        let has_disk_problem = self.disk_problems.contains(&node);
         let Some((mut host, replicas)) = self.host(name, node) else {
-            return Fit { is_over_capacity: false, percent: UNKNOWN_PERCENT, replicas: 0 };
+            return Fit { is_over_capacity: has_disk_problem, percent: UNKNOWN_PERCENT, replicas: 0 };
         };
         if let Some(lost) = lost {
             for (_, earlier) in self.bookings.range::<Name, _>(..name) {
@@ -121,7 +128,8 @@ impl Ledger {
         }
         let need = self.need(name);
         let weighted = need.with(REPLICA_WEIGHT, |need, weight| need + weight * (replicas + 1));
-        Fit { is_over_capacity: !host.holds(need), percent: host.after(weighted).percent_taken(), replicas }
+        let is_over_capacity = has_disk_problem || !host.holds(need);
+        Fit { is_over_capacity, percent: host.after(weighted).percent_taken(), replicas }
     }
 
     pub(super) fn has_capacity(&self, name: &Name, node: NodeId, lost: Option<NodeId>) -> bool {

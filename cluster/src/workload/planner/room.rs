@@ -23,6 +23,9 @@ pub(super) fn new_ledger(planner: &Planner, now: MonotonicTime) -> Ledger {
         if let Some(capacity) = heard.report.capacity {
             ledger.add_host(*node, capacity);
         }
+        if heard.report.has_disk_problem {
+            ledger.note_disk_problem(*node);
+        }
     }
     for (name, record) in &planner.agreed.workloads {
         ledger.book(name, booking(Facts { planner, now, name, record }, None));

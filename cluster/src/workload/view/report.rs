@@ -22,7 +22,7 @@ use crate::{
         health::report::ReplicaCondition,
         lease::Epoch,
         record::{ProgramSpec, WorkloadRecord},
-        routing::answers::TrialReport,
+        routing::{answers::TrialReport, failing::FailingAddress},
         spare::voter::SpareVotes,
     },
 };
@@ -97,6 +97,18 @@ pub struct WorkloadReport {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub archivists: BTreeMap<Name, ArchivistReport>,
+    /// The node's addresses that keep failing for their clients.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub failing: Vec<FailingAddress>,
+    /// The ID of the socket that listens on each host port which a replica on the node has or would need.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub sockets: BTreeMap<u16, u64>,
+    /// Whether the disk of the node or of its engine is low on space, stalled or unavailable.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub has_disk_problem: bool,
 }
 
 /// Why a node accepts no connections for a workload.

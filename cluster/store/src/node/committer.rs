@@ -10,10 +10,11 @@ use std::{
 };
 
 use postroad_cluster::limits::STORE_QUEUE_OPERATIONS;
+use postroad_core::level::Level;
 
 use super::{KeyWrite, Table};
 use crate::{
-    backend::FailureLatch,
+    backend::{BackloggedFile, FailureLatch},
     database::Database,
     error::StoreError,
     queue::{Committer, Done, Numbered, lock},
@@ -28,6 +29,8 @@ pub(super) struct NodeCommitter {
     failure: Mutex<Option<StoreError>>,
     /// The callbacks that are waiting for `unwritten` to be committed.
     postponed: Arc<Mutex<Vec<Done>>>,
+    /// The level that the header must have before the next commit.
+    required_level: Mutex<Level>,
 }
 
 impl NodeCommitter {
@@ -37,7 +40,13 @@ impl NodeCommitter {
             unwritten: Mutex::default(),
             failure: Mutex::default(),
             postponed: Arc::default(),
+            required_level: Mutex::new(Level::FIRST),
         }
+    }
+
+    pub(super) fn require_level(&self, level: Level) {
+        let mut required = lock(&self.required_level);
+        *required = level.max(*required);
     }
 
     pub(super) fn database(&self) -> Arc<Database> {
@@ -46,7 +55,7 @@ impl NodeCommitter {
 
     pub(super) fn failure(&self) -> Option<StoreError> {
         let of_commit = lock(&self.failure).clone();
-        // The database can also be closed outside a commit, by a failed read or by a timeout on a stalled commit.
+        // The database can also be closed outside a commit, by a failed read.
         let is_final = |failure: &StoreError| !failure.is_full();
         let of_latch = self.latch().failure().cloned();
         of_commit.clone().filter(is_final).or(of_latch).or(of_commit)
@@ -77,7 +86,8 @@ impl NodeCommitter {
         if database.latch().failure().is_some_and(StoreError::is_full) {
             database = Arc::new(database.reopen()?);
         }
-        let written = database.write(|transaction| {
+        let level = *lock(&self.required_level);
+        let apply = |transaction: &redb::WriteTransaction| -> Result<(), redb::Error> {
             for put in puts {
                 let mut table = transaction.open_table(put.table.definition())?;
                 match &put.value {
@@ -86,7 +96,8 @@ impl NodeCommitter {
                 };
             }
             Ok(())
-        });
+        };
+        let written = database.raise_level(level).and_then(|()| database.write(apply));
         // Publish a reopened database only after the write, so that no reader sees a value that the write replaces.
         *lock(&self.database) = database;
         written
@@ -124,6 +135,10 @@ impl Committer for NodeCommitter {
         if let Some(failure) = self.failure() {
             self.end_postponed(&Err(failure));
         }
+    }
+
+    fn file(&self) -> Arc<BackloggedFile> {
+        self.database().file()
     }
 
     fn latch(&self) -> Arc<FailureLatch> {

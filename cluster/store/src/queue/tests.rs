@@ -63,6 +63,7 @@ fn full_queue_rejects_node_writes_and_blocks_log_appends() {
         }
     }
     assert!(refused > 0);
+    databases.node.write_when_possible(put(200, 1), expect_ok()).expect("a promise is still accepted");
     let appended = Arc::new(AtomicUsize::new(0));
     let log = databases.log.clone();
     let counter = Arc::clone(&appended);
@@ -162,4 +163,58 @@ fn failed_sync_closes_the_database_permanently() {
     disk.fail_syncs(false);
     store.retry();
     assert_eq!(store.write(Vec::new()).unwrap_err().code().as_str(), "STORE_CLOSED");
+}
+
+#[test]
+fn log_on_a_full_disk_stays_readable_and_acknowledges_only_durable_writes() {
+    for writing in [WriteMode::Thread, WriteMode::Inline] {
+        let disk = MemoryDisk::default();
+        let log = Databases::open(&disk, writing).unwrap().log;
+        log.wait_while_full();
+        let (sender, results) = mpsc::channel();
+        let append = |index: u64| {
+            let sender = sender.clone();
+            log.append(vec![(index, vec![7; 1 << 20])], Box::new(move |result| sender.send((index, result)).unwrap()))
+        };
+        append(0).unwrap();
+        assert_eq!(results.recv(), Ok((0, Ok(()))));
+        disk.fill(true);
+        append(1).unwrap();
+        while log.full_disk().is_none() {
+            thread::yield_now();
+        }
+        append(2).unwrap();
+        log.retry();
+        assert_eq!(log.entries(0, 3, usize::MAX).unwrap().len(), 3);
+        assert!(results.try_recv().is_err(), "{writing:?}");
+
+        disk.fill(false);
+        log.retry();
+        assert_eq!(results.iter().take(2).collect::<Vec<_>>(), [(1, Ok(())), (2, Ok(()))]);
+        assert_eq!((log.full_disk(), log.oldest_pending_write()), (None, None));
+        let reopened = Databases::open(&disk.copy(), WriteMode::Inline).unwrap().log;
+        assert_eq!(reopened.entries(0, 3, usize::MAX).unwrap().len(), 3);
+
+        disk.fill(true);
+        append(3).unwrap();
+        drop(log);
+        assert!(matches!(results.try_recv(), Ok((3, Err(_)))), "closing fails a waiting write");
+    }
+}
+
+#[test]
+fn failed_sync_after_a_full_disk_closes_the_log() {
+    let disk = MemoryDisk::default();
+    let log = Databases::open(&disk, WriteMode::Inline).unwrap().log;
+    log.wait_while_full();
+    disk.fill(true);
+    let (sender, results) = mpsc::channel();
+    log.append(vec![(0, vec![1])], Box::new(move |result| sender.send(result).unwrap())).unwrap();
+    disk.fill(false);
+    disk.fail_syncs(true);
+    log.retry();
+    assert_eq!(results.try_recv().unwrap().unwrap_err().code().as_str(), "STORE_DISK_FAILED");
+    disk.fail_syncs(false);
+    log.retry();
+    assert_eq!(log.last().unwrap_err().code().as_str(), "STORE_CLOSED");
 }

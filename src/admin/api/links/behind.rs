@@ -85,7 +85,8 @@ mod tests {
             let id = NodeId(2);
             let name = "web".parse().unwrap();
             let level = level.map(Level);
-            let node = NodeSummary { id, name, flows: None, snapshot, heard_ms, release: None, level };
+            let node =
+                NodeSummary { id, name, flows: None, snapshot, heard_ms, release: None, level, disks: Vec::new() };
             let message = warning(&state, &node, WallTime(60_000));
             assert_eq!(message.is_some(), expected.is_some(), "{node:?}: {message:?}");
             assert!(message.unwrap_or_default().contains(expected.unwrap_or_default()), "{node:?}");

@@ -53,7 +53,6 @@ use postroad_runtime::locks::lock;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 pub use self::credentials::Credentials;
-pub(super) use self::described::inspect_image;
 use self::{
     archive::Archive,
     manifest::Digest,
@@ -65,6 +64,7 @@ use self::{
     tags::{Tags, UntaggedImage},
     transfer::Sender,
 };
+pub(super) use self::{described::inspect_image, destination::storage_directories};
 use super::client::Client;
 
 /// The reply when a host knows that an image belongs to the workload but does not have it. The transfer protocol has no

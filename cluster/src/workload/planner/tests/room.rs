@@ -83,6 +83,22 @@ fn replica_is_placed_on_the_host_with_the_most_free_capacity() {
 }
 
 #[test]
+fn host_with_a_disk_problem_is_chosen_last_but_keeps_its_replica() {
+    for (what, affected, running, expected) in [
+        ("the smaller host has disk space", vec![2], vec![], Some(1)),
+        ("no host has disk space", vec![1, 2], vec![], Some(2)),
+        ("a running replica stays", vec![2], vec![2], None),
+    ] {
+        let mut fleet = fleet(&[(8, 0, 0), (32, 0, 0)], placed(Some(4), &running));
+        for node in nodes(&affected) {
+            fleet.planner.reports.get_mut(&node).unwrap().report.has_disk_problem = true;
+        }
+        let placement = fleet.plan().filter(|change| matches!(change, Change::Placed(_)));
+        assert_eq!(placement, expected.map(|node| Change::Placed(nodes(&[node]))), "{what}");
+    }
+}
+
+#[test]
 fn other_replicas_are_counted_once_by_limit_or_usage() {
     for (what, limit, uses, host_uses, taken) in [
         ("it has not started", Some(6), 0, 1, 7),

@@ -12,6 +12,7 @@ use postroad_cluster::workload::{
 use super::SystemEngine;
 use crate::workload::docker::{
     client::escaped,
+    images::storage_directories,
     inspect::{items, text},
     mounts::{
         users::{User, users},
@@ -41,6 +42,10 @@ impl SystemEngine {
             Err(error) if error.kind != EngineErrorKind::Missing => Err(error),
             Ok(_) | Err(_) => Ok(Volume::Missing),
         }
+    }
+
+    pub(crate) async fn storage_directories(&self) -> Result<Vec<PathBuf>, EngineError> {
+        storage_directories(&self.0.client, &self.0.cached_info().await?).await
     }
 
     /// Where the engine would keep the files of a new volume.

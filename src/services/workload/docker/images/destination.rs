@@ -31,18 +31,21 @@ pub(super) enum StoreKind {
 pub(super) struct Destination {
     pub(super) kind: StoreKind,
     directory: PathBuf,
+    /// The engine's own directory, which differs from `directory` if containerd stores the images.
+    engine_directory: PathBuf,
 }
 
 impl Destination {
     pub(super) async fn find(client: &Client, info: &EngineInfo) -> Result<Self, EngineError> {
         let about = client.get("/info").await?;
         let own_directory = PathBuf::from(text(&about["DockerRootDir"]));
+        let engine_directory = own_directory.clone();
         if info.is_podman {
-            return Ok(Self { kind: StoreKind::Podman, directory: own_directory });
+            return Ok(Self { kind: StoreKind::Podman, directory: own_directory, engine_directory });
         }
         let is_snapshotter = |status: &Value| status[0] == "driver-type" && status[1] == "io.containerd.snapshotter.v1";
         if !items(&about["DriverStatus"]).iter().any(is_snapshotter) {
-            return Ok(Self { kind: StoreKind::Classic, directory: own_directory });
+            return Ok(Self { kind: StoreKind::Classic, directory: own_directory, engine_directory });
         }
         // Docker reports its containerd socket since version 27.
         let directory = match containerd_directory(text(&about["Containerd"]["Address"])).await {
@@ -50,7 +53,7 @@ impl Destination {
             None if Path::new(CONTAINERD_DIRECTORY).exists() => PathBuf::from(CONTAINERD_DIRECTORY),
             None => own_directory,
         };
-        Ok(Self { kind: StoreKind::Containerd, directory })
+        Ok(Self { kind: StoreKind::Containerd, directory, engine_directory })
     }
 
     /// Fails if writing `bytes` would nearly fill the disk. Succeeds if the node cannot measure the disk.
@@ -69,6 +72,12 @@ impl Destination {
             free >> 20
         )))
     }
+}
+
+/// The directories in which the engine stores containers and images.
+pub(crate) async fn storage_directories(client: &Client, info: &EngineInfo) -> Result<Vec<PathBuf>, EngineError> {
+    let Destination { directory, engine_directory, .. } = Destination::find(client, info).await?;
+    Ok(vec![engine_directory, directory])
 }
 
 /// Finds the root directory of the containerd that listens on this socket. No API reports it, and it can be set by a
