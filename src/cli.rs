@@ -42,6 +42,7 @@ mod passphrase;
 #[doc(hidden)]
 pub mod reach;
 pub mod relay;
+mod removal;
 pub mod restore;
 pub mod secret;
 pub mod service;
@@ -213,7 +214,13 @@ pub fn main() -> ExitCode {
     logging::flush();
     match &mut result {
         Ok(output) => output.trace = output.trace.or(context.changed()),
-        Err(failure) => worker::fail(failure),
+        Err(failure) => {
+            worker::fail(failure);
+            // The supervisor starts the next worker only after this exit, which must not wait for the log's reader.
+            if worker::launch().is_some() && !logging::is_stderr_writable() {
+                return failure.kind.exit_status().into();
+            }
+        }
     }
     let is_protocol = matches!(&cli.noun, Noun::Workload(command) if command.is_mcp());
     let exit = print(&result, context.global.json && !is_protocol && context.printed.get().is_none());

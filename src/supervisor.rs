@@ -2,7 +2,8 @@
 //! again as its worker, replaces the worker when needed, and holds the sockets in between. `docs/design/handover.md`
 //! explains the design.
 //!
-//! The supervisor has a single thread and no async runtime, and blocks only in `poll`.
+//! The supervisor has no async runtime, and blocks only in `poll`. It has a single thread until it logs something, and
+//! the second thread only writes the log.
 //!
 //! - `life`: the main loop, which starts workers and handles their messages and exits
 //! - `reload`: the steps that replace one worker with the next
@@ -23,7 +24,7 @@ use std::{convert::Infallible, env, ffi::OsString, io, path::PathBuf, process::E
 use postroad_host::{
     config::pinned,
     output::{errors::Failure, result::print},
-    system::{disk::DataDirectory, handover::message::Launch, owner},
+    system::{disk::DataDirectory, handover::message::Launch, logging, owner},
 };
 use postroad_services::release::choice;
 use rustix::process::geteuid;
@@ -96,7 +97,11 @@ impl Plan {
 pub(crate) fn resume() -> Option<ExitCode> {
     let supervisor = State::inherit()?.and_then(Supervisor::new);
     Some(match supervisor {
-        Ok(supervisor) => supervisor.run().into(),
+        Ok(supervisor) => {
+            let status = supervisor.run();
+            logging::flush();
+            status.into()
+        }
         Err(error) => print(&Err(failed(error)), false),
     })
 }

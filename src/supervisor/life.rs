@@ -238,7 +238,7 @@ impl Supervisor {
                 if self.state.service.launch.is_replacement {
                     return self.on_failure(detected_cause(reason));
                 }
-                eprintln!("{reason}");
+                logging::print_error(&reason);
                 self.exit = Some(Kind::Failed.exit_status());
             }
         }
@@ -400,7 +400,8 @@ impl Supervisor {
             tracing::error!(pause_ms = pause.as_millis() as u64, "starting a new worker, because {reason}");
         } else {
             // No worker has reported its log settings yet.
-            eprintln!("restarting {}, because {reason}", self.state.current.program.path.display());
+            let program = self.state.current.program.path.display();
+            logging::print_error(&format!("restarting {program}, because {reason}"));
         }
         let report = &mut self.state.report;
         let at_ms = format::now().0;

@@ -19,11 +19,14 @@ use std::{
 
 use postroad_host::{
     config::pinned::Texts,
-    system::handover::{
-        channel::{Channel, Received},
-        inherit,
-        message::{Launch, LogSettings, Order, Report},
-        store::{Index, Store},
+    system::{
+        handover::{
+            channel::{Channel, Received},
+            inherit,
+            message::{Launch, LogSettings, Order, Report},
+            store::{Index, Store},
+        },
+        logging,
     },
 };
 use postroad_services::release::choice::Choice;
@@ -182,6 +185,7 @@ impl State {
         command.arg0(command_line.next().unwrap_or_default());
         command.args(command_line);
         command.env(VARIABLE, format!("{}:{}", std::process::id(), receiver.as_raw_fd()));
+        logging::flush();
         Err(command.exec())
     }
 

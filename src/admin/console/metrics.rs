@@ -13,7 +13,10 @@ use postroad_cluster::{
     vote::Verdict,
     workload::view::ReplicaUsage,
 };
-use postroad_host::{output::metrics::Text, system::handover::worker};
+use postroad_host::{
+    output::metrics::Text,
+    system::{handover::worker, logging},
+};
 use postroad_runtime::inspect::{ActorRow, Status};
 
 use self::totals::ActorCounts;
@@ -65,6 +68,8 @@ pub fn text(
     text.gauge("postroad_format_level", "The cluster's format level, as last seen by this node.", stats.level.0);
     let help = "Worker processes that exited without a handover since the node's service started.";
     text.counter("postroad_worker_restarts_total", help, worker::report().map_or(0, |report| report.restarts));
+    let help = "Log lines that this worker has dropped, because the log's destination was too slow or failed.";
+    text.counter("postroad_log_lines_dropped_total", help, logging::dropped_lines());
     text.gauge("postroad_problems", "Number of problems known to this node.", stats.problems);
     text.gauge("postroad_flows", "Open connections (flows) of links and workloads at this node.", stats.flows.open);
     text.counter("postroad_flows_ended_total", "Flows that have closed at this node.", stats.flows.ended);
@@ -138,7 +143,7 @@ fn refusals(text: &mut Text, stats: &NodeStats) {
 }
 
 fn stalls(text: &mut Text, stats: &NodeStats) {
-    let help = "Bytes of this node's buffer budget that are in use for data that has not been read yet.";
+    let help = "Bytes that this node buffers for slow readers and for incomplete HTTP requests.";
     text.gauge("postroad_flow_buffered_bytes", help, stats.flows.buffered_bytes);
     let help = "How long connections stalled after losing their relay or lane, by cause.";
     let mut family = text.family("postroad_flow_stall_seconds", "histogram", help);

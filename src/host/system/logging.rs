@@ -2,13 +2,17 @@
 
 mod output;
 mod recent;
+mod stderr;
 
 use std::{
+    backtrace::{Backtrace, BacktraceStatus},
     fs::OpenOptions,
     io::{IsTerminal, Write},
     os::unix::fs::OpenOptionsExt,
+    panic::{self, PanicHookInfo},
     path::Path,
     sync::OnceLock,
+    thread,
 };
 
 use tracing_subscriber::{
@@ -16,7 +20,10 @@ use tracing_subscriber::{
 };
 
 use self::output::Output;
-pub use self::recent::{RECENT_LOG_LINES_MAX, recent_lines};
+pub use self::{
+    recent::{RECENT_LOG_LINES_MAX, recent_lines},
+    stderr::{is_stderr_writable, print_error},
+};
 use super::handover::{
     link::link,
     message::{LogSettings, Note},
@@ -45,7 +52,7 @@ pub fn start_in(log: &Log, file: Option<&Path>) -> Result<(), Failure> {
             };
             (Box::new(opened.map_err(unwritable)?), false)
         }
-        None => (Box::new(std::io::stderr()), std::io::stderr().is_terminal()),
+        None => (Box::new(stderr::Unlocked), std::io::stderr().is_terminal()),
     };
     let output = Output::new(sink);
     let writer = output.clone().and((|| recent::Recorder).with_filter(recent::is_kept));
@@ -64,10 +71,41 @@ pub fn start_in(log: &Log, file: Option<&Path>) -> Result<(), Failure> {
     notify_supervisor(settings.clone());
     FILTER.get_or_init(|| (handle, settings));
     OUTPUT.get_or_init(|| output);
+    panic::set_hook(Box::new(log_panic));
     Ok(())
 }
 
-/// Writes any buffered access log lines. Call this before the process exits.
+/// Replaces the default panic hook, whose write to standard error could block the thread of a failed actor.
+fn log_panic(panic: &PanicHookInfo<'_>) {
+    let thread = thread::current();
+    let name = thread.name().unwrap_or("<unnamed>");
+    let backtrace = Backtrace::capture();
+    let frames = if backtrace.status() == BacktraceStatus::Captured { format!("\n{backtrace}") } else { String::new() };
+    write_unformatted(format!("thread '{name}' {panic}{frames}").as_bytes());
+    if name == "main" {
+        flush();
+    }
+}
+
+/// Whether this process has started logging.
+pub(super) fn is_started() -> bool {
+    OUTPUT.get().is_some()
+}
+
+/// Adds text to the log without a timestamp or a level.
+pub(super) fn write_unformatted(text: &[u8]) {
+    if let Some(output) = OUTPUT.get() {
+        output.add(&[text.trim_ascii_end(), b"\n"].concat(), false);
+    }
+}
+
+/// The number of lines that this process has dropped, because the log's destination was too slow or failed.
+#[doc(hidden)]
+pub fn dropped_lines() -> u64 {
+    OUTPUT.get().map_or(0, Output::dropped_lines)
+}
+
+/// Waits up to a second for the queued lines to be written. Call this before the process exits or replaces itself.
 pub fn flush() {
     if let Some(output) = OUTPUT.get() {
         output.flush();

@@ -14,6 +14,7 @@ use std::{
 };
 
 use postroad_cluster::workload::lease::keeper::{Event, Phase};
+use postroad_host::system::logging::print_error;
 use rustix::process::{getpid, set_child_subreaper, setsid};
 use tokio::{
     net::{UnixListener, UnixStream},
@@ -68,7 +69,9 @@ pub(super) fn run(serve_containers: impl AsyncFnOnce(&str, Node) -> io::Result<(
     match runtime.and_then(|runtime| runtime.block_on(work)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("this internal command can only be started by a node, for a workload's replica: {error}");
+            print_error(&format!(
+                "this internal command can only be started by a node, for a workload's replica: {error}"
+            ));
             ExitCode::FAILURE
         }
     }

@@ -33,7 +33,7 @@ fn no_supervisor(error: impl std::fmt::Display) -> Failure {
 pub fn adopt(descriptor: &str) -> Result<(), Failure> {
     let channel = inherit::channel(descriptor).map_err(no_supervisor)?;
     // This process must die with the supervisor. The kernel sends the signal when the thread that spawned the process
-    // exits, and the supervisor has only one thread.
+    // exits, which is the supervisor's main thread.
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(no_supervisor)?;
     // Otherwise the process name would be the number of the descriptor through which the binary was executed.
     let _ = rustix::thread::set_name(c"postroad-worker");

@@ -1,25 +1,39 @@
-//! Writes log lines to their destination, and batches the access log.
+//! Queues log lines for a thread that writes them, so that a slow destination never blocks the caller.
 //!
-//! One system call per access log line would be a fifth of the cost of an ingress request. Access log lines that arrive
-//! in quick succession are therefore buffered briefly and written together. Any other line flushes the buffer and is
-//! written immediately.
+//! Lines that do not fit in the queue, or that the destination rejects, are dropped and counted. The count is logged
+//! once the destination works again.
+//!
+//! One system call per access log line would be a fifth of the cost of an ingress request. The thread therefore pauses
+//! after each batch, and only a line that is not from the access log ends that pause early.
 
 use std::{
     io::{self, Write},
-    sync::{Arc, Mutex, OnceLock},
-    thread::{self, Thread},
+    mem,
+    sync::{Arc, Condvar, Mutex, PoisonError},
+    thread,
     time::{Duration, Instant},
 };
 
+use nix::sys::signal::{SigSet, SigmaskHow};
 use postroad_runtime::locks::lock;
 use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// How long a line may stay buffered, and therefore how much of the log is lost if the process is killed.
-const WAIT_MAX: Duration = Duration::from_millis(20);
+/// The pause after a batch, and therefore how much of the access log is lost if the process is killed.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// A destination that takes longer than this for one batch counts as stalled, and an exiting process does not wait for
+/// it. The time is short because connections wait for the old worker's exit during a reload.
+pub(super) const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// The largest atomic write to a pipe (`PIPE_BUF`), so that output from another process cannot split a line.
-const BATCH_BYTES_MAX: usize = 4_096;
+const WRITE_BYTES_MAX: usize = 4_096;
+
+/// The queue length at which access log lines are dropped. It equals about 20,000 requests.
+const ACCESS_LOG_BYTES_MAX: usize = 4 << 20;
+
+/// The queue length at which all lines are dropped. The extra space keeps requests from displacing warnings.
+const QUEUE_BYTES_MAX: usize = 5 << 20;
 
 /// Whether an event is an access log line of the HTTP ingress.
 pub(super) fn is_access_log(event: &Metadata<'_>) -> bool {
@@ -30,100 +44,179 @@ pub(super) fn is_access_log(event: &Metadata<'_>) -> bool {
 pub(super) struct Output(Arc<Shared>);
 
 struct Shared {
-    batch: Mutex<Batch>,
-    wait: Duration,
-    /// The thread that flushes the buffer if no later line does. It is started when the first line is buffered.
-    writer: OnceLock<Option<Thread>>,
+    queue: Mutex<Queue>,
+    /// Wakes the thread.
+    has_work: Condvar,
+    /// Notified after each batch.
+    has_written: Condvar,
+    /// Only the thread uses the destination.
+    sink: Mutex<Box<dyn Write + Send>>,
+    pause: Duration,
+    /// Logs the number of lines that were dropped.
+    report_dropped: fn(&Output, u64),
 }
 
-struct Batch {
-    sink: Box<dyn Write + Send>,
+#[derive(Default)]
+struct Queue {
     lines: Vec<u8>,
-    /// When the last access log line arrived.
-    latest: Option<Instant>,
-    is_writer_due: bool,
+    /// The thread starts with the first line, so a supervisor that logs nothing has none.
+    has_thread: bool,
+    /// Whether the thread is waiting for any line.
+    is_idle: bool,
+    /// Whether the thread should skip its pause.
+    is_urgent: bool,
+    /// When the thread took the batch that it is writing.
+    writing_since: Option<Instant>,
+    /// The number of lines that were ever queued, and how many of them the thread has finished with.
+    queued: u64,
+    finished: u64,
+    /// The number of lines that were ever dropped, and how many of them were reported.
+    dropped: u64,
+    reported: u64,
 }
 
 /// The log's formatter writes each line in one call.
 pub(super) struct Line<'a> {
     output: &'a Output,
-    may_wait: bool,
+    is_access_log: bool,
 }
 
 impl Output {
     pub(super) fn new(sink: Box<dyn Write + Send>) -> Self {
-        Self::with_wait(sink, WAIT_MAX)
+        Self::with_pause(sink, PAUSE, |_, lines| {
+            tracing::warn!(lines, "dropped log lines, because the log's destination was too slow or failed");
+        })
     }
 
-    fn with_wait(sink: Box<dyn Write + Send>, wait: Duration) -> Self {
-        let batch = Batch { sink, lines: Vec::new(), latest: None, is_writer_due: false };
-        Self(Arc::new(Shared { batch: Mutex::new(batch), wait, writer: OnceLock::new() }))
+    fn with_pause(sink: Box<dyn Write + Send>, pause: Duration, report_dropped: fn(&Self, u64)) -> Self {
+        Self(Arc::new(Shared {
+            queue: Mutex::default(),
+            has_work: Condvar::new(),
+            has_written: Condvar::new(),
+            sink: Mutex::new(sink),
+            pause,
+            report_dropped,
+        }))
     }
 
-    /// Writes the buffered lines. Errors are ignored, because there is nowhere to report them.
-    pub(super) fn flush(&self) {
-        let mut batch = lock(&self.0.batch);
-        batch.is_writer_due = false;
-        let _ = batch.write();
+    pub(super) fn dropped_lines(&self) -> u64 {
+        lock(&self.0.queue).dropped
     }
 
-    /// Returns the flush thread, or `None` if it cannot be spawned. In that case, no lines are buffered.
-    fn writer(&self) -> Option<&Thread> {
-        let start = || {
-            let output = self.clone();
-            let work = move || {
-                loop {
-                    thread::park();
-                    thread::sleep(output.0.wait);
-                    output.flush();
-                }
-            };
-            thread::Builder::new().name("log".to_owned()).spawn(work).ok().map(|started| started.thread().clone())
-        };
-        self.0.writer.get_or_init(start).as_ref()
-    }
-
-    fn add(&self, line: &[u8], may_wait: bool) -> io::Result<()> {
-        let mut batch = lock(&self.0.batch);
-        let earlier = if batch.lines.len() + line.len() > BATCH_BYTES_MAX { batch.write() } else { Ok(()) };
-        batch.lines.extend_from_slice(line);
-        let is_busy = may_wait && {
-            let now = Instant::now();
-            batch.latest.replace(now).is_some_and(|latest| now - latest < self.0.wait)
-        };
-        let Some(writer) = is_busy.then(|| self.writer()).flatten() else { return earlier.and(batch.write()) };
-        if !batch.is_writer_due {
-            batch.is_writer_due = true;
-            writer.unpark();
+    /// Queues a line that ends with a newline, or drops it if the queue is full.
+    pub(super) fn add(&self, line: &[u8], is_access_log: bool) {
+        let mut queue = lock(&self.0.queue);
+        if !queue.has_thread {
+            // If the process has reached its thread limit, the next line tries again.
+            queue.has_thread = self.start_thread().is_ok();
         }
-        earlier
+        let limit = if is_access_log { ACCESS_LOG_BYTES_MAX } else { QUEUE_BYTES_MAX };
+        if queue.lines.len() + line.len() > limit {
+            queue.dropped += 1;
+            return;
+        }
+        queue.lines.extend_from_slice(line);
+        queue.queued += 1;
+        let should_wake = queue.is_idle || !is_access_log && !queue.is_urgent;
+        queue.is_idle = false;
+        queue.is_urgent |= !is_access_log;
+        drop(queue);
+        if should_wake {
+            self.0.has_work.notify_one();
+        }
+    }
+
+    /// Waits until the queued lines are written, unless the destination is stalled.
+    pub(super) fn flush(&self) {
+        let mut queue = lock(&self.0.queue);
+        let queued = queue.queued;
+        let patience = STALL_TIME.saturating_sub(queue.writing_since.map_or(Duration::ZERO, |since| since.elapsed()));
+        queue.is_urgent = true;
+        self.0.has_work.notify_one();
+        drop(self.0.has_written.wait_timeout_while(queue, patience, |queue| queue.finished < queued));
+    }
+
+    /// The thread blocks all signals, because a supervisor reads them from a descriptor and none may be delivered.
+    fn start_thread(&self) -> io::Result<()> {
+        let output = self.clone();
+        let previous = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+        let started = thread::Builder::new().name("log".to_owned()).spawn(move || output.write_batches());
+        previous.thread_set_mask()?;
+        started.map(drop)
+    }
+
+    fn write_batches(&self) {
+        let Shared { has_work, has_written, pause, report_dropped, .. } = &*self.0;
+        let mut sink = lock(&self.0.sink);
+        let mut batch = Vec::new();
+        // A report would be lost too, so it waits until some line has been written.
+        let mut is_failing = false;
+        let mut queue = lock(&self.0.queue);
+        loop {
+            if queue.lines.is_empty() && (is_failing || queue.reported == queue.dropped) {
+                batch.shrink_to(WRITE_BYTES_MAX);
+                queue.lines.shrink_to(WRITE_BYTES_MAX);
+                queue.is_idle = true;
+                queue = has_work.wait_while(queue, |queue| queue.is_idle).unwrap_or_else(PoisonError::into_inner);
+            }
+            mem::swap(&mut batch, &mut queue.lines);
+            let queued = queue.queued;
+            let unreported = if is_failing { 0 } else { queue.dropped - queue.reported };
+            queue.reported += unreported;
+            queue.is_urgent = false;
+            queue.writing_since = Some(Instant::now());
+            drop(queue);
+
+            // The queue was just emptied, so the report follows the last line before the gap.
+            if unreported > 0 {
+                report_dropped(self, unreported);
+            }
+            let failed = write_lines(&mut **sink, &batch);
+            is_failing = failed > 0;
+            batch.clear();
+
+            queue = lock(&self.0.queue);
+            queue.dropped += failed;
+            queue.finished = queued;
+            queue.writing_since = None;
+            has_written.notify_all();
+            let paused = has_work.wait_timeout_while(queue, *pause, |queue| !queue.is_urgent);
+            queue = paused.unwrap_or_else(PoisonError::into_inner).0;
+        }
     }
 }
 
-impl Batch {
-    fn write(&mut self) -> io::Result<()> {
-        let written = self.sink.write_all(&self.lines);
-        self.lines.clear();
-        self.lines.shrink_to(BATCH_BYTES_MAX);
-        written
+/// Writes as many complete lines per call as are written atomically. Returns the number of lines that failed.
+fn write_lines(sink: &mut dyn Write, mut lines: &[u8]) -> u64 {
+    let is_newline = |byte: &u8| *byte == b'\n';
+    while !lines.is_empty() {
+        let fitting = &lines[..lines.len().min(WRITE_BYTES_MAX)];
+        let last = fitting.iter().rposition(is_newline).or_else(|| lines.iter().position(is_newline));
+        let (part, rest) = lines.split_at(last.map_or(lines.len(), |last| last + 1));
+        if sink.write_all(part).is_err() {
+            return lines.split_inclusive(is_newline).count() as u64;
+        }
+        lines = rest;
     }
+    0
 }
 
 impl<'a> MakeWriter<'a> for Output {
     type Writer = Line<'a>;
 
     fn make_writer(&'a self) -> Line<'a> {
-        Line { output: self, may_wait: false }
+        Line { output: self, is_access_log: false }
     }
 
     fn make_writer_for(&'a self, event: &Metadata<'_>) -> Line<'a> {
-        Line { output: self, may_wait: is_access_log(event) }
+        Line { output: self, is_access_log: is_access_log(event) }
     }
 }
 
 impl Write for Line<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.output.add(line, self.may_wait).map(|()| line.len())
+        self.output.add(line, self.is_access_log);
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -137,13 +230,19 @@ mod tests {
 
     use super::*;
 
-    /// A sink that sends the output of each write call to a channel.
-    struct Calls(Sender<String>);
+    /// Not a timing assertion. It only bounds the wait if a test fails.
+    const PATIENCE: Duration = Duration::from_mins(1);
 
-    impl Write for Calls {
+    /// A destination that shows each write call to the test, and blocks until the test supplies the result.
+    struct Sink {
+        calls: Sender<String>,
+        results: Receiver<io::Result<()>>,
+    }
+
+    impl Write for Sink {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.send(String::from_utf8_lossy(bytes).into_owned()).map_err(io::Error::other)?;
-            Ok(bytes.len())
+            self.calls.send(String::from_utf8_lossy(bytes).into_owned()).map_err(io::Error::other)?;
+            self.results.recv().map_err(io::Error::other)?.map(|()| bytes.len())
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -151,33 +250,88 @@ mod tests {
         }
     }
 
-    fn output(wait: Duration) -> (Output, Receiver<String>) {
-        let (sender, calls) = channel();
-        (Output::with_wait(Box::new(Calls(sender)), wait), calls)
+    struct Log {
+        output: Output,
+        calls: Receiver<String>,
+        results: Sender<io::Result<()>>,
     }
 
-    #[test]
-    fn batches_ingress_log_lines_intact_and_in_order() {
-        let (output, calls) = output(Duration::from_hours(1));
-        let long = "x".repeat(BATCH_BYTES_MAX - 1);
-        for (line, may_wait) in [("a", true), ("b", true), ("c", true), ("other", false), ("d", true), (&long, true)] {
-            output.add(line.as_bytes(), may_wait).unwrap();
+    impl Log {
+        fn new(pause: Duration) -> Self {
+            let (call_sender, calls) = channel();
+            let (results, result_receiver) = channel();
+            let sink = Box::new(Sink { calls: call_sender, results: result_receiver });
+            let report = |output: &Output, lines| output.add(format!("dropped {lines}\n").as_bytes(), false);
+            Self { output: Output::with_pause(sink, pause, report), calls, results }
         }
-        assert_eq!(calls.try_iter().collect::<Vec<_>>(), ["a", "bcother"]);
-        output.add(b"e", true).unwrap();
-        output.flush();
-        assert_eq!(calls.try_iter().collect::<Vec<_>>(), [format!("d{long}"), "e".to_owned()]);
+
+        /// Completes the next write call, and returns its text.
+        fn complete(&self, result: io::Result<()>) -> String {
+            self.results.send(result).unwrap();
+            self.calls.recv_timeout(PATIENCE).unwrap()
+        }
     }
 
     #[test]
-    fn flushes_end_of_burst_without_waiting_for_another_line() {
-        let (output, calls) = output(WAIT_MAX);
+    fn batches_access_log_lines_intact_and_in_order() {
+        let log = Log::new(Duration::from_hours(1));
+        log.output.add(b"a\n", true);
+        assert_eq!(log.complete(Ok(())), "a\n");
+        let long = "x".repeat(WRITE_BYTES_MAX) + "\n";
+        for line in ["b\n", "c\n", &long, "d\n"] {
+            log.output.add(line.as_bytes(), true);
+        }
+        log.output.add(b"other\n", false);
+        for expected in ["b\nc\n", &long, "d\nother\n"] {
+            assert_eq!(log.complete(Ok(())), expected);
+        }
+        log.output.add(b"e\n", true);
+        log.results.send(Ok(())).unwrap();
+        log.output.flush();
+        assert_eq!(log.calls.recv_timeout(PATIENCE).unwrap(), "e\n");
+    }
+
+    #[test]
+    fn writes_end_of_burst_without_waiting_for_another_line() {
+        let log = Log::new(PAUSE);
         for _ in 0..3 {
             let mut written = String::new();
-            (0..5).for_each(|_| output.add(b"a", true).unwrap());
-            while written != "aaaaa" {
-                written += &calls.recv_timeout(Duration::from_mins(1)).unwrap();
+            (0..5).for_each(|_| log.output.add(b"a\n", true));
+            while written != "a\n".repeat(5) {
+                written += &log.complete(Ok(()));
             }
         }
+    }
+
+    #[test]
+    fn stalled_destination_blocks_no_caller_and_loses_access_log_lines_first() {
+        let log = Log::new(PAUSE);
+        log.output.add(b"first\n", false);
+        assert_eq!(log.calls.recv_timeout(PATIENCE).unwrap(), "first\n");
+        let request = "x".repeat(1_023) + "\n";
+        let fitting = ACCESS_LOG_BYTES_MAX / request.len();
+        (0..fitting + 7).for_each(|_| log.output.add(request.as_bytes(), true));
+        log.output.add(b"warning\n", false);
+        log.output.flush();
+        assert_eq!(log.output.dropped_lines(), 7);
+
+        log.results.send(Ok(())).unwrap();
+        let mut written = String::new();
+        while !written.ends_with("dropped 7\n") {
+            written += &log.complete(Ok(()));
+        }
+        assert!(written == request.repeat(fitting) + "warning\ndropped 7\n", "{} bytes", written.len());
+    }
+
+    #[test]
+    fn rejected_lines_are_reported_once_a_write_succeeds() {
+        let log = Log::new(PAUSE);
+        for error in [io::ErrorKind::StorageFull, io::ErrorKind::BrokenPipe] {
+            log.output.add(b"lost\n", false);
+            assert_eq!(log.complete(Err(error.into())), "lost\n");
+        }
+        log.output.add(b"kept\n", false);
+        assert_eq!(log.complete(Ok(())), "kept\n");
+        assert_eq!(log.complete(Ok(())), "dropped 2\n");
     }
 }

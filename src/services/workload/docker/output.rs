@@ -66,7 +66,8 @@ impl Outputs {
             Arc::new(Mutex::new(Sink::new(Box::new(append))))
         };
         let sink = Arc::clone(lock(&self.sinks).entry(workload.clone()).or_insert_with(new));
-        let mut copied = fs::read_to_string(self.position(&container.id)).ok().and_then(|time| parse(time.as_bytes()));
+        let position = self.position(&container.id);
+        let mut copied = spawn_blocking(move || parse(&fs::read(position).ok()?)).await.ok().flatten();
         loop {
             match self.copy(container, &sink, &mut copied).await {
                 Ok(false) => return,
@@ -83,8 +84,9 @@ impl Outputs {
 
     /// Deletes the saved position of a removed container.
     pub(super) fn forget(&self, container: &str) {
+        let position = self.position(container);
         // There is no file if the container wrote nothing.
-        let _ = fs::remove_file(self.position(container));
+        drop(spawn_blocking(move || fs::remove_file(position)));
     }
 
     fn position(&self, container: &str) -> PathBuf {
