@@ -7,6 +7,7 @@ mod node_tcp;
 mod option;
 #[doc(hidden)]
 pub mod receive;
+mod resolver;
 mod splice;
 mod tcp;
 mod udp;
@@ -87,10 +88,8 @@ impl Network for SystemNetwork {
     fn resolve(&self, host_port: &str) -> Pending<Vec<SocketAddr>> {
         let host_port = host_port.to_owned();
         Box::pin(async move {
-            let found = tokio::net::lookup_host(&host_port)
-                .await
-                .map_err(|error| with_context(&error, format_args!("look up {host_port}")))?;
-            Ok(found.collect())
+            let found = resolver::SYSTEM.resolve(&host_port).await;
+            found.map_err(|error| with_context(&error, format_args!("look up {host_port}")))
         })
     }
 }
