@@ -2,6 +2,7 @@
 //!
 //! - `ports` gives the ingress actor access to the host's ports and certificates.
 //! - `listener` accepts connections on a port, and `serve` runs TLS and HTTP on each connection.
+//! - `slots` limits a port's connections, and closes idle ones when the port is full.
 //! - `client` holds the state that a connection's requests share, and `client_stream` is its byte stream.
 //! - `proxy_protocol` reads the client's address from a TCP load balancer.
 //! - `http1_heads` and `http2_paths` preserve the parts of a request that the parsers would reject or discard.
@@ -21,5 +22,6 @@ pub(super) mod listener;
 pub(super) mod ports;
 mod proxy_protocol;
 mod serve;
+pub(super) mod slots;
 #[cfg(test)]
 mod tests;

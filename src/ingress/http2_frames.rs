@@ -20,6 +20,8 @@ use h2::RecvStream;
 use postroad_runtime::locks::lock;
 use tokio::io::ReadBuf;
 
+use crate::held_bytes::HeldBytes;
+
 /// How many bytes a connection reads between pauses, not counting the read that crosses the limit.
 const PAUSE_AFTER_BYTES: usize = 32 << 10;
 
@@ -42,7 +44,15 @@ pub(crate) struct Bodies {
 impl Bodies {
     pub(crate) fn add(&self, stream: RecvStream) -> Arc<Mutex<Frames>> {
         let has_ended = stream.is_end_stream();
-        let frames = Arc::new(Mutex::new(Frames { stream, taken: VecDeque::new(), joined: Vec::new(), reader: None }));
+        let frames = Frames {
+            stream,
+            taken: VecDeque::new(),
+            joined: Vec::new(),
+            unread: 0,
+            in_memory: HeldBytes::default(),
+            reader: None,
+        };
+        let frames = Arc::new(Mutex::new(frames));
         if !has_ended {
             let mut open = lock(&self.open);
             open.retain(|body| body.strong_count() > 0);
@@ -90,6 +100,9 @@ pub(crate) struct Frames {
     pub(crate) stream: RecvStream,
     taken: VecDeque<Bytes>,
     joined: Vec<u8>,
+    /// The total length of `taken` and `joined`.
+    unread: usize,
+    in_memory: HeldBytes,
     /// h2 keeps only the waker of its last caller, which must remain the reader's waker.
     reader: Option<Waker>,
 }
@@ -101,6 +114,8 @@ impl Frames {
             self.close_joined();
         }
         if let Some(data) = self.taken.pop_front() {
+            self.unread -= data.len();
+            self.in_memory.set(self.unread);
             return Poll::Ready(Some(Ok(data)));
         }
         let polled = self.stream.poll_data(waker);
@@ -119,6 +134,7 @@ impl Frames {
     fn take_unread(&mut self) {
         let reader = self.reader.clone().unwrap_or_else(|| Waker::noop().clone());
         while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut Context::from_waker(&reader)) {
+            self.unread += data.len();
             let is_small = data.len() < SMALL_FRAME_BYTES;
             if !is_small || self.joined.len() + data.len() > JOINED_BYTES_MAX {
                 self.close_joined();
@@ -129,6 +145,7 @@ impl Frames {
                 self.taken.push_back(data);
             }
         }
+        self.in_memory.set(self.unread);
     }
 
     fn close_joined(&mut self) {

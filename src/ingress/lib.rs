@@ -7,7 +7,8 @@
 //! - `gate` decides whether a request reaches a workload. `host` and `path` normalize the request for routing.
 //! - `headers` tells the replica about the client, and `access` writes the access log.
 //! - `pages` holds the error pages that clients see when no replica is available.
-//! - `read_ahead` limits how much of a response is buffered for a slow client.
+//! - `read_ahead` limits how much of a response is buffered for a slow client, and `held_bytes` counts buffered
+//!   uploads.
 //! - `interim`, `spelling`, `http2_body`, `http2_frames` and `grpc` are HTTP helpers that both sides use.
 //!
 //! The actor `node/ingress` opens the ports and owns the accept tasks. That actor and the retry loop over replicas are
@@ -21,6 +22,7 @@ mod downstream;
 mod gate;
 mod grpc;
 mod headers;
+mod held_bytes;
 mod host;
 mod http2_body;
 mod http2_frames;
@@ -48,6 +50,7 @@ use self::{
         drain::{Grace, OpenConnections},
         listener::HttpListener,
         ports::HttpPorts,
+        slots::Load,
     },
     proxy::Proxy,
     tls::certificates::{self, CertificateWatcher},
@@ -131,6 +134,8 @@ impl HttpServer {
         for port in &desired {
             listeners.push(HttpListener::new(*port, balancers, &certificates.served, &proxy, &policy, &open));
         }
+        let load = Load(listeners.iter().map(|listener| Arc::clone(&listener.slots)).collect());
+        routing.ingress_load.get_or_init(|| Box::new(load));
         let ports = Arc::new(HttpPorts { listeners, certificates });
         let behavior = Listeners::new(&desired, mistake.map(|failure| failure.message));
         if let Err(reason) = routing.start_ingress(behavior, ports.clone()) {

@@ -1,14 +1,18 @@
 //! Tracks the requests on a client connection and decides when the connection times out.
 //!
 //! Requests only update counters. One timer per connection checks the counters periodically, so a request never sets a
-//! timer or reads the clock.
+//! timer. It reads only the coarse clock, which is a plain load from memory.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+    sync::atomic::{
+        AtomicBool, AtomicU64, AtomicUsize,
+        Ordering::{Relaxed, SeqCst},
+    },
     time::Duration,
 };
 
 use postroad_host::config::http::HttpLimits;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, sleep};
 
 /// How often a busy connection is checked. A client that has sent no new request by then counts as paused.
@@ -19,6 +23,11 @@ const POLLS_PER_TIMEOUT: u32 = 8;
 
 /// How long a slow client gets to read the data that the kernel still buffers for it.
 const CATCH_UP_TIME: Duration = Duration::from_secs(4);
+
+/// The time since boot, with a resolution of a few milliseconds.
+pub(super) fn coarse_now() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::MonotonicCoarse)).unwrap_or_default()
+}
 
 /// Why a connection needs attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +53,8 @@ pub(crate) struct Activity {
     unsent: AtomicUsize,
     /// The number of request bodies that are still being read.
     uploads: AtomicUsize,
+    /// When the last request ended, in nanoseconds on the coarse clock, or 0 if none has.
+    last_used: AtomicU64,
     has_unread_body: AtomicBool,
     is_write_blocked: AtomicBool,
     was_recently_blocked: AtomicBool,
@@ -68,8 +79,19 @@ impl Activity {
     }
 
     pub(crate) fn end_request(&self) {
+        self.last_used.store(coarse_now().as_nanos() as u64, Relaxed);
         self.step();
         self.requests.fetch_sub(1, SeqCst);
+    }
+
+    /// When the last request ended, according to [`coarse_now`].
+    pub(crate) fn last_used(&self) -> Option<Duration> {
+        Some(Duration::from_nanos(self.last_used.load(Relaxed))).filter(|time| !time.is_zero())
+    }
+
+    /// Whether the connection is between requests, and everything has been sent.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.is_responding() && !self.is_uploading() && self.unsent.load(SeqCst) == 0
     }
 
     /// Records that a response started or stopped waiting for the client.
@@ -148,7 +170,7 @@ impl Activity {
             sleep(since.elapsed().clamp(POLL_INTERVAL, longest)).await;
             let backpressured = self.backpressured.load(SeqCst);
             let has_unsent = self.unsent.load(SeqCst) > 0;
-            let is_idle = !self.is_responding() && !self.is_uploading() && !has_unsent;
+            let is_idle = self.is_idle();
             let is_stalled = (backpressured > 0 || has_unsent) && backpressured == self.requests.load(SeqCst);
             let steps = self.steps();
             if steps != seen {

@@ -11,13 +11,14 @@ use std::{
 
 use hyper::header::HeaderValue;
 use postroad_cluster::balancer::proxy_header::TrustedSources;
-use postroad_host::{config::http::HttpLimits, system::limiter::Permit};
+use postroad_host::config::http::HttpLimits;
 
 use super::{
     activity::Activity,
     admission::{Admission, Overload, RequestPermit, Share},
     drain::Member,
     http1_heads::Http1Heads,
+    slots::ConnectionSlot,
 };
 use crate::http2_frames::Bodies;
 
@@ -47,14 +48,6 @@ impl ClientPolicy {
         let digits: [u8; 16] = std::array::from_fn(|index| b"0123456789abcdef"[((id >> (4 * index)) & 15) as usize]);
         HeaderValue::from_bytes(&digits).expect("digits are valid in a header")
     }
-}
-
-/// A connection's slot in its port's connection limit.
-#[derive(Debug)]
-pub(crate) struct ConnectionSlot {
-    pub(crate) _permit: Permit,
-    /// The limit that the connection exceeds, if it was accepted only to receive an error response.
-    pub(crate) overload: Option<Overload>,
 }
 
 /// The other end of a connection.
@@ -140,9 +133,12 @@ pub(crate) mod tests {
 
     /// A client of a host that trusts the proxies in 10.0.0.0/8.
     pub(crate) fn client(address: &str) -> Client {
-        let policy = Arc::new(ClientPolicy::new(LIMITS, TrustedSources::parse(["10.0.0.0/8"]).unwrap(), 443, false));
         let address = address.parse().unwrap();
-        let place = ConnectionSlot { _permit: Limiter::new(1, 1).acquire(address, false).unwrap(), overload: None };
+        client_in(address, ConnectionSlot::new(Limiter::new(1, 1).acquire(address, false).unwrap(), None))
+    }
+
+    pub(crate) fn client_in(address: IpAddr, place: ConnectionSlot) -> Client {
+        let policy = Arc::new(ClientPolicy::new(LIMITS, TrustedSources::parse(["10.0.0.0/8"]).unwrap(), 443, false));
         Client::new(address, false, Member::new(&tokio::sync::watch::Sender::default()), place, &policy)
     }
 

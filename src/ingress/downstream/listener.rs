@@ -1,4 +1,4 @@
-//! Accepts HTTP or HTTPS clients on one port and enforces the connection limits.
+//! Accepts HTTP or HTTPS clients on one port.
 
 use std::{
     convert::Infallible,
@@ -14,7 +14,6 @@ use postroad_cluster::{
 use postroad_host::system::{
     certificate::TlsAcceptor,
     handover::kept::{self, Keeping},
-    limiter::Limiter,
 };
 use postroad_runtime::locks::lock;
 use tokio::{
@@ -23,22 +22,13 @@ use tokio::{
 };
 
 use super::{
-    admission::Overload,
-    client::{Client, ClientPolicy, ConnectionSlot},
+    client::{Client, ClientPolicy},
     drain::{Member, OpenConnections, Stage},
     proxy_protocol::read_client_address,
     serve::{HANDSHAKE_TIMEOUT, serve},
+    slots::PortSlots,
 };
 use crate::{proxy::Proxy, tls::certificates::Certificates};
-
-/// A client's connection limit is this multiple of its request limit, because browsers keep idle connections open.
-const CONNECTIONS_PER_REQUEST: usize = 2;
-
-/// The limits on surplus connections, in total and per client. A surplus connection exceeds a regular limit and is
-/// accepted only to receive an error response. Each costs a file descriptor and possibly a handshake, so further
-/// connections are closed immediately.
-const OVERFLOW_MAX: usize = 500;
-const OVERFLOW_PER_CLIENT_MAX: usize = 100;
 
 /// The ALPN protocols. The TLS handshake fails if the client offers none of them, and `curl --http1.0` offers only the
 /// last.
@@ -46,6 +36,9 @@ const PROTOCOLS: [&str; 3] = ["h2", "http/1.1", "http/1.0"];
 
 /// The pause after a failed accept.
 const ERROR_PAUSE: Duration = Duration::from_secs(2);
+
+/// The pause after a failed accept for which idle connections were closed. Their tasks need time to run.
+const EVICTION_PAUSE: Duration = Duration::from_millis(10);
 
 /// A listening port. Its socket and client counts survive a restart of the accept task.
 pub(crate) struct HttpListener {
@@ -56,10 +49,7 @@ pub(crate) struct HttpListener {
     proxy: Arc<Proxy>,
     policy: Arc<ClientPolicy>,
     open: Arc<OpenConnections>,
-    /// Counts the connections that are within the limits.
-    served: Arc<Limiter>,
-    /// Counts the connections that only receive an error because they exceed a limit.
-    surplus: Arc<Limiter>,
+    pub(crate) slots: Arc<PortSlots>,
     state: Mutex<State>,
 }
 
@@ -84,7 +74,6 @@ impl HttpListener {
         policy: &Arc<ClientPolicy>,
         open: &Arc<OpenConnections>,
     ) -> Arc<Self> {
-        let limits = &policy.limits;
         Arc::new(Self {
             port,
             balancers: balancers.clone(),
@@ -92,8 +81,7 @@ impl HttpListener {
             proxy: Arc::clone(proxy),
             policy: Arc::clone(policy),
             open: Arc::clone(open),
-            served: Limiter::new(limits.connections, limits.client_requests * CONNECTIONS_PER_REQUEST),
-            surplus: Limiter::new(OVERFLOW_MAX, OVERFLOW_PER_CLIENT_MAX),
+            slots: PortSlots::new(port.address, &policy.limits),
             state: Mutex::new(State::Unopened),
         })
     }
@@ -143,6 +131,7 @@ impl HttpListener {
                     self.spawn_behind_balancer(tcp, peer, tls.clone(), member);
                 }
                 Ok((tcp, peer)) => self.spawn_client(tcp, peer.ip(), tls.clone(), member),
+                Err(error) if self.slots.recover_from(&error) => sleep(EVICTION_PAUSE).await,
                 Err(error) => {
                     tracing::warn!(address = %self.port.address, %error, "could not accept an HTTP connection");
                     drop(member);
@@ -161,7 +150,7 @@ impl HttpListener {
         tls: Option<TlsAcceptor>,
         member: Member,
     ) {
-        let Some(place) = self.acquire_slot(peer.ip(), true) else {
+        let Some(place) = self.slots.acquire(peer.ip(), true) else {
             tracing::debug!(%peer, "too many HTTP clients: connection closed");
             return;
         };
@@ -181,28 +170,18 @@ impl HttpListener {
     /// Serves a client in a task of its own. A surplus connection gets only as much time as a handshake may take.
     fn spawn_client(&self, tcp: TcpStream, peer: IpAddr, tls: Option<TlsAcceptor>, member: Member) {
         let is_proxy = self.policy.trusted.contains(peer);
-        let Some(place) = self.acquire_slot(peer, is_proxy) else {
+        let Some(place) = self.slots.acquire(peer, is_proxy) else {
             tracing::debug!(%peer, "too many HTTP clients: connection closed");
             return;
         };
         let is_surplus = place.overload.is_some();
         let client = Arc::new(Client::new(peer, tls.is_some(), member, place, &self.policy));
-        let serving = serve(tcp, client, tls, Arc::clone(&self.proxy));
+        let listed = (!is_surplus).then(|| self.slots.list(&client));
+        let serving = serve(tcp, client, listed, tls, Arc::clone(&self.proxy));
         if is_surplus {
             tokio::spawn(timeout(HANDSHAKE_TIMEOUT, serving));
         } else {
             tokio::spawn(serving);
         }
-    }
-
-    /// Counts a connection as served or, failing that, as surplus. Returns `None` if both limits are reached.
-    fn acquire_slot(&self, peer: IpAddr, is_proxy: bool) -> Option<ConnectionSlot> {
-        if let Some(permit) = self.served.acquire(peer, is_proxy) {
-            return Some(ConnectionSlot { _permit: permit, overload: None });
-        }
-        // A proxy has no limit of its own, so only the node's limit can have stopped it.
-        let overload = if is_proxy || self.served.is_full() { Overload::Node } else { Overload::Client };
-        let permit = self.surplus.acquire(peer, is_proxy)?;
-        Some(ConnectionSlot { _permit: permit, overload: Some(overload) })
     }
 }

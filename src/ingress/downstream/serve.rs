@@ -27,7 +27,7 @@ use tokio::{
 };
 use tokio_io_timeout::TimeoutStream;
 
-use super::{body::LINGER, client::Client, client_stream::ClientStream, drain::Stage};
+use super::{body::LINGER, client::Client, client_stream::ClientStream, drain::Stage, slots::Listed};
 use crate::proxy::Proxy;
 
 /// The maximum number of response bytes that are buffered for a slow client.
@@ -45,12 +45,19 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_GRACE: Duration = Duration::from_millis(250);
 
 /// The corresponding grace period for a TLS handshake and a first request, which clients do not retry.
-const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
+pub(super) const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n\
                            400 Bad Request: this port needs https://\n";
 
-pub(crate) async fn serve(tcp: TcpStream, client: Arc<Client>, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>) {
+/// Returns when the connection has ended or was upgraded. It stays listed until then.
+pub(crate) async fn serve(
+    tcp: TcpStream,
+    client: Arc<Client>,
+    _listed: Option<Listed>,
+    tls: Option<TlsAcceptor>,
+    proxy: Arc<Proxy>,
+) {
     let Some(stream) = Box::pin(open(tcp, &client, tls)).await else {
         return;
     };
@@ -114,9 +121,14 @@ async fn handshake(
     Ok(Some(ClientStream::new(Box::pin(stream), client, is_http2)))
 }
 
-/// Completes when a drain no longer waits for the first request, or for the next one over HTTP/1.1.
+/// Completes when a drain no longer waits for the first request, or for the next one over HTTP/1.1. Also completes if
+/// the connection has to make way for a new client.
 async fn drained(client: &Client) {
-    client.member.wait_for_stage(Stage::Draining).await;
+    tokio::select! {
+        biased;
+        () = client.place.evicted() => return,
+        () = client.member.wait_for_stage(Stage::Draining) => {}
+    }
     sleep(if client.activity.steps() > 0 { IDLE_GRACE } else { FIRST_REQUEST_GRACE }).await;
 }
 

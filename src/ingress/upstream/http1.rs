@@ -112,7 +112,7 @@ pub(crate) async fn exchange(
 /// Returns the part of the body that has not arrived yet. The buffered data is dropped, because
 /// [`encode::request_start`] has already appended it to the request head.
 fn remaining_body(mut upload: Upload) -> Option<Box<Upload>> {
-    upload.data.clear();
+    upload.data = Bytes::new();
     if upload.is_held() { None } else { Some(Box::new(upload)) }
 }
 

@@ -23,7 +23,10 @@ use super::{
     collection::{BUFFERED_BYTES_MAX, BufferPolicy, WaitPolicy},
     spool::{CHUNK_BYTES, Spool, SpoolBudget},
 };
-use crate::downstream::body::{BodyError, RequestBody};
+use crate::{
+    downstream::body::{BodyError, RequestBody},
+    held_bytes::HeldBytes,
+};
 
 /// The progress of a streamed body.
 #[derive(Debug)]
@@ -72,6 +75,8 @@ pub(crate) struct Upload {
     /// Set only once the complete body has arrived.
     pub(crate) trailers: Option<Box<HeaderMap>>,
     rest: Option<Box<Remainder>>,
+    /// The bytes in memory, including the last frame until the replica is ready for the next frame.
+    in_memory: HeldBytes,
 }
 
 /// The parts of a body that follow its first bytes, in their order.
@@ -125,6 +130,7 @@ impl Upload {
         let mut trailers = None;
         let started = Instant::now();
         let mut count = 0;
+        let mut in_memory = HeldBytes::default();
         while !body.is_end_stream() && count + body.size_hint().lower() <= rule.bytes_max {
             let Some(frame) = next_frame(&mut body, rule.wait_policy, started).await? else { break };
             let more = frame.into_data().unwrap_or_else(|frame| {
@@ -140,10 +146,11 @@ impl Upload {
                     break;
                 }
             }
+            in_memory.set(data.len() + tail.len());
         }
         let is_held = body.is_end_stream() && spool.is_none() && tail.is_empty();
         let rest = || Box::new(Remainder { spool, tail: tail.into(), body, state: Arc::new(UploadState::new()) });
-        Ok(Self { data: data.into(), trailers, rest: (!is_held).then(rest) })
+        Ok(Self { data: data.into(), trailers, rest: (!is_held).then(rest), in_memory })
     }
 
     /// The progress of a streamed body; `None` if the body is held in memory.
@@ -159,7 +166,7 @@ impl forward::Body for Upload {
 
     fn for_try(&mut self) -> Self {
         if self.is_held() {
-            Self { data: self.data.clone(), trailers: self.trailers.clone(), rest: None }
+            Self { data: self.data.clone(), trailers: self.trailers.clone(), ..Self::default() }
         } else {
             mem::take(self)
         }
@@ -171,13 +178,16 @@ impl Body for Upload {
     type Error = BodyError;
 
     fn poll_frame(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if !self.data.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(mem::take(&mut self.data)))));
+        let Self { data, trailers, rest, in_memory } = &mut *self;
+        if !data.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(mem::take(data)))));
         }
-        let Some(rest) = self.rest.as_mut().filter(|rest| !rest.has_ended()) else {
-            return Poll::Ready(self.trailers.take().map(|trailers| Ok(Frame::trailers(*trailers))));
+        let Some(rest) = rest.as_mut().filter(|rest| !rest.has_ended()) else {
+            return Poll::Ready(trailers.take().map(|trailers| Ok(Frame::trailers(*trailers))));
         };
         let polled = rest.poll_frame(waker);
+        let frame = if let Poll::Ready(Some(Ok(frame))) = &polled { frame.data_ref() } else { None };
+        in_memory.set(rest.tail.len() + frame.map_or(0, Bytes::len));
         let next = ready!(rest.state.record_poll(polled));
         match &next {
             Some(Err(error)) => rest.state.record_end(Err(*error)),

@@ -170,7 +170,7 @@ pub(super) const CONNECTIONS_MAX: Key = limit(
     REQUESTS,
     "10000",
     "The maximum number of concurrent connections on each HTTP port, and of concurrent requests on both ports \
-     together. Additional requests get status 503.",
+     together. A new client replaces the oldest idle connection. If none is idle, it gets status 503.",
     "each connection uses memory and a file descriptor, which the node's links and replicas also need",
 );
 

@@ -115,6 +115,8 @@ async fn until_paused(
                 biased;
                 ended = &mut connection => ended,
                 () = client.member.wait_for_stage(Stage::Cut) => return None,
+                // hyper waits for the rest of an incomplete first request, and no drain will end that wait.
+                _ = activity.wait_for_inactivity(limits, |_| true), if client.place.is_evicted() => return None,
             }
         }
         // A new parser would mistake the rest of an unread body for a request.

@@ -6,7 +6,7 @@ use std::{
     pin::pin,
     sync::Arc,
     task::{Context, Poll},
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use h2::{
@@ -19,6 +19,7 @@ use hyper::{
     body::Body as _,
     header::{self, HeaderValue},
 };
+use tokio::time::timeout;
 
 use super::{BUFFER_BYTES_MAX, drained};
 use crate::{
@@ -42,6 +43,9 @@ const STREAMS_MAX: u32 = 100;
 /// capacity for the others.
 const WINDOW_BYTES: u32 = 1 << 20;
 
+/// How long an evicted connection may take to write its GOAWAY frame. That is immediate unless the client is stalled.
+const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Serves the connection. It sends no keepalive pings, because a ping would queue behind the data that a slow client
 /// has not read yet.
 pub(super) async fn serve(stream: ClientStream, client: &Arc<Client>, proxy: &Arc<Proxy>) {
@@ -52,6 +56,15 @@ pub(super) async fn serve(stream: ClientStream, client: &Arc<Client>, proxy: &Ar
         biased;
         () = accept(&mut connection, client, proxy) => return,
         () = client.member.wait_for_stage(Stage::Draining) => {}
+        () = client.place.evicted() => {
+            if activity.is_idle() {
+                // The slot is in use again, so do not wait a round trip. GOAWAY names the last processed request, and
+                // the client retries any later one (RFC 9113, 8.7).
+                connection.abrupt_shutdown(Reason::NO_ERROR);
+                let _ = timeout(GOAWAY_TIMEOUT, accept(&mut connection, client, proxy)).await;
+                return;
+            }
+        }
         quiet = activity.wait_for_inactivity(limits, |_| false) => {
             if quiet == Inactivity::Stalled {
                 return;

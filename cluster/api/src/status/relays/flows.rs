@@ -40,7 +40,7 @@ pub struct Flows {
     /// The stalls of this node's flows since it started, by cause.
     #[serde(default)]
     pub stalls: Vec<Stall>,
-    /// How much of this node's budget for unread data the flows are using.
+    /// The unread data that this node buffers for its flows and in its HTTP ingress.
     #[serde(default)]
     pub buffered_bytes: u64,
     /// The lanes of large flows.
