@@ -105,10 +105,27 @@ impl ControlClient {
 
     /// Returns the open connection to a control node, dialing a new one if needed.
     pub(super) async fn connection(&self, to: NodeId) -> Result<Connection, ControlError> {
-        let context = self.live_context()?;
         let slot = Arc::clone(lock(&self.open).entry(to).or_default());
         // Only one caller dials a node at a time. The others wait here, and then use its connection.
         let mut slot = slot.lock().await;
+        self.connect(to, &mut slot).await
+    }
+
+    /// Connects to a control node, but waits only `within` for other callers that are dialing it. Each dial to a dead
+    /// node takes [`DIAL_TIMEOUT`], so periodic requests would otherwise queue up without limit.
+    pub(super) async fn connect_unless_stalled(&self, to: NodeId, within: Duration) -> Result<(), ControlError> {
+        let context = self.live_context()?;
+        let slot = Arc::clone(lock(&self.open).entry(to).or_default());
+        let mut slot = tokio::select! {
+            biased;
+            slot = slot.lock() => slot,
+            () = sleep(&*context.node.clock, within) => return Err(ControlError::Silent(to)),
+        };
+        self.connect(to, &mut slot).await.map(drop)
+    }
+
+    async fn connect(&self, to: NodeId, slot: &mut Option<Connection>) -> Result<Connection, ControlError> {
+        let context = self.live_context()?;
         if let Some(connection) = slot.as_ref()
             && connection.close_reason().is_none()
         {

@@ -16,7 +16,7 @@ use postroad_transport::connection::Connection;
 use postroad_trust::PeerIdentity;
 use tokio::task::JoinSet;
 
-use crate::control::{ControlContext, client::ControlClient, inbound::InboundConnections, renewal};
+use crate::control::{ControlContext, broken_pairs, client::ControlClient, inbound::InboundConnections, renewal};
 
 /// A status and a JSON body.
 pub type RemoteResponse = (u16, Vec<u8>);
@@ -152,9 +152,11 @@ pub(crate) async fn call_from_control(
     };
     let controls = context.consensus.as_ref().map(|consensus| consensus.state().controls()).unwrap_or_default();
     if controls.contains_key(&node) {
-        return call_control(&context.client, node, node, &call).await;
-    }
-    if let Some(connection) = dialled.get(node) {
+        // If the path to that control node is broken, all control nodes are asked below.
+        if passed_on || broken_pairs::is_reachable(&context.node, node) {
+            return call_control(&context.client, node, node, &call).await;
+        }
+    } else if let Some(connection) = dialled.get(node) {
         return call_node(&connection, node, &call).await;
     }
     let unreachable = refused(
@@ -190,7 +192,13 @@ async fn call_control(
     node: NodeId,
     call: &RemoteCall,
 ) -> Result<RemoteResponse, Refusal> {
-    match client.ask(to, &call.request(node), call.wait()).await {
+    let asking = async {
+        if matches!(call, RemoteCall::Page(_)) {
+            client.connect_unless_stalled(to, call.wait()).await?;
+        }
+        client.ask(to, &call.request(node), call.wait()).await
+    };
+    match asking.await {
         Ok(response) => api_response(response),
         Err(error) => Err(refused(code::NODE_SILENT, error.to_string(), "It is retried with the next request")),
     }
@@ -211,7 +219,12 @@ pub async fn call_from_node(context: &ControlContext, node: NodeId, path: String
         "cannot reach other nodes because this node is not connected to any control node",
         "",
     );
-    for (_, connection) in context.connections() {
+    let mut connections = context.connections();
+    // Ask a connected control node directly. Each detour through a node that has just failed would cost a timeout.
+    if connections.contains_key(&node) {
+        connections.retain(|control, _| *control == node);
+    }
+    for connection in connections.into_values() {
         match call_node(&connection, node, &call).await {
             Ok(response) => return Ok(response),
             Err(refusal) => last = refusal,

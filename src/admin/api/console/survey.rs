@@ -6,11 +6,12 @@ use std::{
     time::Duration,
 };
 
-use postroad_actors::context::NodeContext;
 use postroad_cluster::id::NodeId;
-use postroad_core::time::MonotonicTime;
 use postroad_runtime::locks::lock;
-use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::{Instant, timeout},
+};
 
 use crate::{api::compat, model::answers::Answer};
 
@@ -20,70 +21,128 @@ pub(super) const FLEET_AGE: Duration = Duration::from_secs(2);
 /// How many nodes are queried concurrently.
 pub(super) const POLLED_NODES_MAX: usize = 8;
 
+/// How many unresponsive nodes are retried concurrently. They have their own limit, so they cannot delay the others.
+const RETRIED_NODES_MAX: usize = 2;
+
 /// How long a page waits for responses. A node that forwards the request waits one second for the entire page.
 const WAIT: Duration = Duration::from_millis(400);
 
 /// Older responses are not shown. Polling 500 nodes that are 100 ms away takes less than half of this.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(15);
 
-/// The latest response from each node to one kind of request.
+/// The latest response from each node to one kind of request. Nodes are polled independently of each other.
 #[derive(Debug)]
-pub(super) struct Survey<T> {
-    answers: Arc<Mutex<BTreeMap<NodeId, TimestampedResponse<T>>>>,
-    /// When the last round started. The lock is held during a round, so that rounds never overlap.
-    round: Arc<tokio::sync::Mutex<Option<MonotonicTime>>>,
+pub(super) struct Survey<T>(Arc<Shared<T>>);
+
+#[derive(Debug)]
+struct Shared<T> {
+    nodes: Mutex<BTreeMap<NodeId, PolledNode<T>>>,
+    /// When requests were last started.
+    polled_at: Mutex<Option<Instant>>,
+    responded: Notify,
+    permits: Semaphore,
+    retry_permits: Semaphore,
 }
 
-type TimestampedResponse<T> = (MonotonicTime, Answer<T>);
+#[derive(Debug)]
+struct PolledNode<T> {
+    /// Whether a request is in progress. A node never has more than one.
+    is_pending: bool,
+    response: Option<(Instant, Answer<T>)>,
+}
+
+impl<T> PolledNode<T> {
+    fn recent_response(&self) -> Option<&Answer<T>> {
+        self.response.as_ref().filter(|(at, _)| at.elapsed() < RESPONSE_AGE_MAX).map(|(_, answer)| answer)
+    }
+
+    const fn has_failed(&self) -> bool {
+        matches!(self.response, Some((_, Answer::Silent(_))))
+    }
+}
 
 impl<T> Default for Survey<T> {
     fn default() -> Self {
-        Self { answers: Arc::default(), round: Arc::default() }
+        Self(Arc::new(Shared {
+            nodes: Mutex::default(),
+            polled_at: Mutex::default(),
+            responded: Notify::new(),
+            permits: Semaphore::new(POLLED_NODES_MAX),
+            retry_permits: Semaphore::new(RETRIED_NODES_MAX),
+        }))
     }
 }
 
 impl<T: Send + Sync + 'static> Survey<T> {
-    /// Returns recent responses to `request` from the other `nodes`. Late responses appear on the next refresh.
+    /// Returns recent responses to `request` from `nodes`, except for `me`. Late responses appear on the next refresh.
     pub(super) async fn poll_nodes<F: Future<Output = Answer<T>> + Send + 'static>(
         &self,
-        context: &Arc<NodeContext>,
+        me: NodeId,
         mut nodes: BTreeSet<NodeId>,
         request: impl Fn(NodeId) -> F,
     ) -> BTreeMap<NodeId, Answer<T>> {
-        let now = context.now();
-        nodes.remove(&context.me);
-        let mut waits = {
-            let mut answers = lock(&self.answers);
-            answers.retain(|node, (at, _)| nodes.contains(node) && now.duration_since(*at) < RESPONSE_AGE_MAX);
-            answers.len() < nodes.len()
+        nodes.remove(&me);
+        let has_started = self.start_requests(&nodes, request);
+        let is_awaited = |(node, polled): (&NodeId, &PolledNode<T>)| {
+            let is_wanted = match polled.recent_response() {
+                None => true,
+                Some(Answer::Silent(_)) => false,
+                Some(_) => has_started,
+            };
+            polled.is_pending && is_wanted && nodes.contains(node)
         };
-        if let Ok(mut round) = Arc::clone(&self.round).try_lock_owned()
-            && round.is_none_or(|at| now.duration_since(at) >= FLEET_AGE)
-        {
-            *round = Some(now);
-            waits = true;
-            let mut asking = JoinSet::new();
-            let permits = Arc::new(Semaphore::new(POLLED_NODES_MAX));
-            for node in nodes {
-                let request = request(node);
-                let permits = Arc::clone(&permits);
-                let context = Arc::clone(context);
-                let answers = Arc::clone(&self.answers);
-                asking.spawn(async move {
-                    let _permit = permits.acquire_owned().await;
-                    let response = request.await;
-                    lock(&answers).insert(node, (context.now(), response));
-                });
+        let responses = async {
+            loop {
+                // Subscribe before checking, so that no response is missed between the two.
+                let responded = self.0.responded.notified();
+                if !lock(&self.0.nodes).iter().any(&is_awaited) {
+                    return;
+                }
+                responded.await;
             }
+        };
+        let _ = timeout(WAIT, responses).await;
+        let known = lock(&self.0.nodes);
+        nodes.iter().filter_map(|node| Some((*node, known.get(node)?.recent_response()?.clone()))).collect()
+    }
+
+    /// Whether requests are in progress, not counting retries of unresponsive nodes.
+    pub(super) fn is_busy(&self) -> bool {
+        lock(&self.0.nodes).values().any(|polled| polled.is_pending && !polled.has_failed())
+    }
+
+    /// Sends a request to each node that has none in progress, unless that was done recently. Returns whether it did.
+    fn start_requests<F: Future<Output = Answer<T>> + Send + 'static>(
+        &self,
+        nodes: &BTreeSet<NodeId>,
+        request: impl Fn(NodeId) -> F,
+    ) -> bool {
+        let mut polled_at = lock(&self.0.polled_at);
+        if polled_at.is_some_and(|at| at.elapsed() < FLEET_AGE) {
+            return false;
+        }
+        *polled_at = Some(Instant::now());
+        let mut known = lock(&self.0.nodes);
+        known.retain(|node, polled| polled.is_pending || nodes.contains(node));
+        for &node in nodes {
+            let polled = known.entry(node).or_insert(PolledNode { is_pending: false, response: None });
+            if polled.is_pending {
+                continue;
+            }
+            polled.is_pending = true;
+            let is_retry = polled.has_failed();
+            let request = request(node);
+            let shared = Arc::clone(&self.0);
             tokio::spawn(async move {
-                while asking.join_next().await.is_some() {}
-                drop(round);
+                let permits = if is_retry { &shared.retry_permits } else { &shared.permits };
+                let _permit = permits.acquire().await;
+                let answer = request.await;
+                let response = Some((Instant::now(), answer));
+                lock(&shared.nodes).insert(node, PolledNode { is_pending: false, response });
+                shared.responded.notify_waiters();
             });
         }
-        if waits {
-            let _ = timeout(WAIT, self.round.lock()).await;
-        }
-        lock(&self.answers).iter().map(|(node, (_, answer))| (*node, answer.clone())).collect()
+        true
     }
 }
 
@@ -91,4 +150,38 @@ impl<T: Send + Sync + 'static> Survey<T> {
 /// matches its message.
 pub(super) fn missing_report<T>(reason: String) -> Answer<T> {
     if reason.starts_with(compat::NO_PAGE) { Answer::OlderRelease } else { Answer::Silent(reason) }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn dead_nodes_neither_hide_nor_delay_the_others() {
+        // The dead nodes come first, and there may be more of them than concurrent requests.
+        for (dead, failure_seconds) in [(1, 600), (1, 8), (20, 1)] {
+            let survey = Survey::default();
+            let live = NodeId(dead + 1);
+            let request = |node| async move {
+                if node == live {
+                    return Answer::Given(Arc::new(Instant::now()));
+                }
+                sleep(Duration::from_secs(failure_seconds)).await;
+                Answer::Silent("timed out".to_owned())
+            };
+            for refresh in 0..60 {
+                let started = Instant::now();
+                let answers = survey.poll_nodes(NodeId(0), (0..=live.0).map(NodeId).collect(), request).await;
+                if refresh >= 10 {
+                    let is_fresh =
+                        matches!(answers.get(&live), Some(Answer::Given(at)) if at.elapsed() < 2 * FLEET_AGE);
+                    assert!(is_fresh, "{dead} dead nodes, refresh {refresh}: {answers:?}");
+                    assert!(started.elapsed().is_zero() || failure_seconds == 600, "the page waited for a dead node");
+                }
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+    }
 }

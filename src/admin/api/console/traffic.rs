@@ -120,7 +120,7 @@ impl ApiState {
             specs.flat_map(|spec| spec.consumers.keys().chain([&spec.target])).copied().collect();
         let service = self.service()?;
         let request = |node| fetch_response(Arc::clone(service), node, "/api/console/node-links", LinkReport::checked);
-        let others = self.cache.links.poll_nodes(self.context(), ends, request);
+        let others = self.cache.links.poll_nodes(self.context().me, ends, request);
         let (others, own) = tokio::join!(others, self.link_report());
         let now = self.context().wall();
         let definitions = state.links.iter().map(|(id, link)| links::Definition {
@@ -182,7 +182,7 @@ impl ApiState {
         // The reports' strings are sanitized when they are turned into rows.
         let request =
             |node| fetch_response(Arc::clone(service), node, "/api/console/node-balancers", std::convert::identity);
-        let (others, own) = tokio::join!(survey.poll_nodes(self.context(), nodes, request), self.node_balancers());
+        let (others, own) = tokio::join!(survey.poll_nodes(self.context().me, nodes, request), self.node_balancers());
         Ok(self.combine_responses(others, own, Some(state)))
     }
 

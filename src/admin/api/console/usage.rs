@@ -212,22 +212,22 @@ impl ApiState {
             |node: NodeId| fetch(Arc::clone(context), Arc::clone(service), Arc::clone(viewed), node, path.clone());
         let now = context.now();
         let is_search_due = lock(&viewed.searched).is_none_or(|at| now.duration_since(at) >= SEARCH_INTERVAL);
-        let rest = if is_search_due {
+        let rest = if is_search_due && !self.cache.usage.search.is_busy() {
             state.nodes.keys().copied().filter(|node| *node != context.me && !nodes.contains(node)).collect_set()
         } else {
             BTreeSet::new()
         };
-        // The survey only calls this if it can start a round. Otherwise, the next refresh tries again.
+        // The survey only calls this if it can start requests. Otherwise, the next refresh tries again.
         let search_request = |node: NodeId| {
             *lock(&viewed.searched) = Some(now);
             request(node)
         };
         let search = async {
             if !rest.is_empty() {
-                self.cache.usage.search.poll_nodes(context, rest, search_request).await;
+                self.cache.usage.search.poll_nodes(context.me, rest, search_request).await;
             }
         };
-        let (answers, ()) = tokio::join!(viewed.survey.poll_nodes(context, nodes, request), search);
+        let (answers, ()) = tokio::join!(viewed.survey.poll_nodes(context.me, nodes, request), search);
         Ok(answers)
     }
 }
