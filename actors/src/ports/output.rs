@@ -25,6 +25,11 @@ pub type TimedOutputFuture = Pin<Box<dyn Future<Output = Result<Option<TimedOutp
 pub enum OutputPlace {
     Newest,
     After(u64),
+    /// The chunk that follows another chunk, even if the log has been rotated since.
+    Following {
+        file: String,
+        position: u64,
+    },
     /// The chunk that another chunk's `earlier` field refers to.
     Before(String),
 }
@@ -37,4 +42,8 @@ pub struct TimedOutput {
     pub times: Vec<Option<WallTime>>,
     /// The cursor for the previous chunk, if there is one.
     pub earlier: Option<String>,
+    /// The log file that the chunk's position refers to.
+    pub file: String,
+    /// Whether output between the requested place and this chunk has been deleted.
+    pub has_gap: bool,
 }

@@ -1,12 +1,9 @@
 //! `postroad workload logs`: shows the output of a workload's replicas from all nodes.
 
+mod follow;
 pub(super) mod lines;
 
-use std::{
-    io::{self, Write as _},
-    thread::sleep,
-    time::Duration,
-};
+use std::io::{self, Write as _};
 
 use clap::Args;
 use postroad_actors::ports::replica::OutputPlace;
@@ -22,17 +19,17 @@ use postroad_host::output::{errors::Failure, format::now, result::Output};
 use postroad_services::workload::{output_log, replicas::output_file};
 use serde_json::json;
 
-use self::lines::{Filter, Line, merge, parse_since};
+use self::lines::{Filter, Line, Prefixes, merge, parse_since};
 use super::exec::check_service;
 use crate::cli::Context;
-
-/// The interval for polling new lines.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The number of lines shown per node without `--lines` or `--since`.
 const DEFAULT_LINES: usize = 100;
 
-#[derive(Debug, Args)]
+/// The maximum length of the search text. Even when it is percent-encoded, it fits in a request's query.
+const SEARCH_BYTES_MAX: usize = 1_000;
+
+#[derive(Clone, Debug, Args)]
 pub(super) struct Logs {
     /// The workload's name
     workload: Name,
@@ -51,6 +48,19 @@ pub(super) struct Logs {
     /// Only show logs since this time, such as 30min, 2h, 2026-03-01 (UTC) or 2026-03-01T10:00:00+01:00
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_since(text, now()))]
     since: Option<WallTime>,
+    /// Only show lines that contain this text, ignoring case. Each node searches all of its stored logs
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = parse_search)]
+    search: Option<String>,
+    /// Show when each line was written, in UTC
+    #[arg(short, long)]
+    timestamps: bool,
+}
+
+fn parse_search(text: &str) -> Result<String, String> {
+    if text.len() > SEARCH_BYTES_MAX {
+        return Err(format!("the search text is longer than {SEARCH_BYTES_MAX} bytes"));
+    }
+    Ok(text.to_owned())
 }
 
 impl Logs {
@@ -66,10 +76,9 @@ impl Logs {
         let mut parts = Vec::new();
         let mut warnings = Vec::new();
         for node in &nodes {
-            match self.fetch(context, node, "after", "") {
-                Ok((mut part, old)) => {
-                    let earlier = |before: &str| Ok(self.fetch(context, node, "before", before)?.0);
-                    warnings.extend(old.into_iter().chain(self.filter().select(&mut part, earlier)));
+            match self.recent(context, node, &self.filter()) {
+                Ok((part, more)) => {
+                    warnings.extend(more);
                     parts.push(part);
                 }
                 Err(failure) if nodes.len() == 1 => return Err(failure),
@@ -84,22 +93,23 @@ impl Logs {
             check_service(&workload, service)?;
         }
         let mut lines = Vec::new();
-        let is_named = nodes.len() > 1;
-        merge(&mut lines, &parts, is_named);
+        merge(&mut lines, &parts, Prefixes { has_time: self.timestamps, has_node: nodes.len() > 1 });
         if !self.follow {
+            // The file is only needed for following.
+            let parts: Vec<_> = parts.into_iter().map(|part| WorkloadOutput { file: None, ..part }).collect();
             return Ok(Output::new(json!({ "logs": parts }), text(&lines).trim_end()).warn(warnings));
         }
         for warning in warnings {
             let _ = writeln!(io::stderr(), "warning: {warning}");
         }
-        // Ignore the error, which means that the reader closed the pipe, as `head` does.
-        let _ = self.follow(context, parts, lines, &mut io::stdout().lock());
+        self.follow(context, &nodes, parts, lines)?;
         Ok(Output::default())
     }
 
     fn filter(&self) -> Filter {
         Filter {
             prefix: self.service.as_ref().map(|service| format!("{service} | ")).unwrap_or_default(),
+            search: self.search.as_deref().unwrap_or_default().to_lowercase(),
             since: self.since,
             count: self.lines.unwrap_or(if self.since.is_some() { usize::MAX } else { DEFAULT_LINES }),
         }
@@ -116,15 +126,28 @@ impl Logs {
         Ok(if found.is_empty() { vec![String::new()] } else { found })
     }
 
-    /// Fetches a node's log lines `after` or `before` a position. Returns a warning if the response is stale.
+    /// Fetches a node's most recent lines that match the filter, along with any warnings.
+    fn recent(&self, context: &Context, node: &str, filter: &Filter) -> Result<(WorkloadOutput, Vec<String>), Failure> {
+        // Only a search on the node needs to know where to stop.
+        let since = filter.since.filter(|_| self.search.is_some()).map(|since| since.0.to_string()).unwrap_or_default();
+        let (mut part, mut warnings) = self.fetch(context, node, &[("since", &since)])?;
+        let earlier = |before: &str| Ok(self.fetch(context, node, &[("since", &since), ("before", before)])?.0);
+        warnings.extend(filter.select(&mut part, earlier));
+        Ok((part, warnings))
+    }
+
+    /// Fetches the part of a node's log that the query parameters select. Returns a warning if the response is stale.
     fn fetch(
         &self,
         context: &Context,
         node: &str,
-        side: &str,
-        place: &str,
+        parameters: &[(&str, &str)],
     ) -> Result<(WorkloadOutput, Vec<String>), Failure> {
-        let request = endpoint::WORKLOAD_OUTPUT.request(&self.workload).query("node", node).query(side, place);
+        let search = self.search.as_deref().unwrap_or_default();
+        let mut request = endpoint::WORKLOAD_OUTPUT.request(&self.workload).query("node", node).query("search", search);
+        for (key, value) in parameters {
+            request = request.query(key, value);
+        }
         let (mut part, output) = context.call(request).map_err(|failure| self.explain_silence(node, failure))?;
         // Do not let a node attribute its lines to another node.
         if !node.is_empty() {
@@ -147,38 +170,6 @@ impl Logs {
             .hint("The logs will be available again when the host is back. Check its state: postroad status")
     }
 
-    /// Prints the `waiting` lines and then follows new ones. Unreachable nodes are retried.
-    fn follow(
-        &self,
-        context: &Context,
-        mut parts: Vec<WorkloadOutput>,
-        mut waiting: Vec<Line>,
-        out: &mut impl io::Write,
-    ) -> io::Result<()> {
-        let filter = self.filter();
-        let is_one = parts.len() == 1;
-        loop {
-            let known = waiting.last().map(|line| line.at);
-            for part in &mut parts {
-                part.lines.clear();
-                if let Ok((newer, old)) = self.fetch(context, &part.node, "after", &part.position.to_string())
-                    && old.is_empty()
-                {
-                    *part = newer;
-                    filter.select_new(part);
-                }
-            }
-            merge(&mut waiting, &parts, !is_one);
-            // The nodes are polled in turn, so another node may still have older lines. Hold each line back until all
-            // nodes have been polled again.
-            let later = waiting.split_off(waiting.partition_point(|line| is_one || Some(line.at) <= known));
-            out.write_all(text(&waiting).as_bytes())?;
-            out.flush()?;
-            waiting = later;
-            sleep(POLL_INTERVAL);
-        }
-    }
-
     fn on_this_host(&self, context: &Context) -> Result<Output, Failure> {
         let name = &self.workload;
         let path = output_file(&context.locate_node()?.node.data, &self.workload);
@@ -197,14 +188,24 @@ impl Logs {
             let node = "this host".to_owned();
             let position = timed.part.position;
             let lines = timed.part.lines;
-            Ok(WorkloadOutput { node, position, lines, times: timed.times, earlier: timed.earlier })
+            Ok(WorkloadOutput {
+                node,
+                position,
+                lines,
+                times: timed.times,
+                earlier: timed.earlier,
+                file: None,
+                has_gap: false,
+            })
         };
         let mut part = read(OutputPlace::Newest)?;
         let warnings = self.filter().select(&mut part, |before| read(OutputPlace::Before(before.to_owned())));
-        let lines: Vec<_> = part.lines.iter().map(|line| plain_line(line)).collect();
+        part.lines = part.lines.iter().map(|line| plain_line(line).into_owned()).collect();
         let warning = "showing only this host's logs, because it is unknown where the workload is running".to_owned();
-        let data = json!({ "logs": [{ "lines": lines, "times": part.times }] });
-        Ok(Output::new(data, lines.join("\n")).warn([warning]).warn(warnings))
+        let data = json!({ "logs": [{ "lines": part.lines, "times": part.times }] });
+        let mut lines = Vec::new();
+        merge(&mut lines, &[part], Prefixes { has_time: self.timestamps, has_node: false });
+        Ok(Output::new(data, text(&lines).trim_end()).warn([warning]).warn(warnings))
     }
 }
 

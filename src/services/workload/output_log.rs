@@ -5,33 +5,36 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, PipeReader, Read, Seek, SeekFrom, Write},
     mem,
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{FileExt as _, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::mpsc::{Receiver, channel},
     thread,
+    time::Duration,
 };
 
 use postroad_actors::ports::replica::{OutputFuture, OutputPart, OutputPlace, TimedOutput, TimedOutputFuture};
 use postroad_core::time::WallTime;
 use postroad_host::output::format::now;
-use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
-    io::Errno,
-};
 
-use super::output_times::{self, Times, identity};
+use super::{
+    output_queue::OutputQueue,
+    output_times::{self, Times, identity},
+};
 pub use crate::deprecated::in_workload_output_log::*;
 
 /// The size at which the file is rotated. Together with the previous file, this holds a few hundred thousand lines.
 /// That is enough to see what led to a crash, and a hundred workloads still fit on any disk.
 const FILE_BYTES_MAX: u64 = 8 << 20;
 
+/// The end of a file that is reserved for finishing its last line, so that a rotation does not split the line.
+const LAST_LINE_BYTES_MAX: u64 = 64 << 10;
+
 fn open(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
+    OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(path)
 }
 
 /// How often to retry writing the lost-output marker while the replica writes nothing.
-const MARK_RETRY_INTERVAL: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+const MARK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The open log file, and its timestamp file if that could be created.
 pub(super) struct Current {
@@ -44,6 +47,39 @@ impl Current {
         let file = open(path)?;
         Ok(Self { times: Times::create(path, identity(&file.metadata()?)).ok(), file })
     }
+
+    /// Whether this is still the file at `path`. During a rollout, the other keeper may have rotated it.
+    fn is_at(&self, path: &Path) -> bool {
+        let own = self.file.metadata().map(|metadata| identity(&metadata));
+        fs::metadata(path).is_ok_and(|metadata| own.is_ok_and(|own| own == identity(&metadata)))
+    }
+
+    /// Returns how much of `text` belongs in this file, or `None` if the file must be rotated first.
+    fn accepted_bytes(&self, text: &[u8]) -> io::Result<Option<usize>> {
+        let length = self.file.metadata()?.len();
+        let size = length.max(self.times.as_ref().map_or(0, Times::bytes));
+        if length == 0 || size + text.len() as u64 <= FILE_BYTES_MAX - LAST_LINE_BYTES_MAX {
+            return Ok(Some(text.len()));
+        }
+        let mut last = [0];
+        self.file.read_exact_at(&mut last, length - 1)?;
+        let rest_of_line = text.iter().position(|byte| *byte == b'\n').map_or(text.len(), |at| at + 1);
+        Ok((last != *b"\n" && size + rest_of_line as u64 <= FILE_BYTES_MAX).then_some(rest_of_line))
+    }
+
+    /// Renames the full file, unless another writer is doing so. A second rename would replace the full file with the
+    /// new one. This never waits for the lock, because its holder may be frozen.
+    fn rotate(self, path: &Path) -> io::Result<()> {
+        let is_contended = matches!(self.file.try_lock(), Err(fs::TryLockError::WouldBlock));
+        let is_overdue = self.file.metadata()?.len() > 2 * FILE_BYTES_MAX;
+        if (!is_contended || is_overdue) && self.is_at(path) {
+            // Move the timestamps first, because another writer clears them once the new log exists. Ignore errors,
+            // because lines without timestamps are still worth keeping.
+            let _ = fs::rename(output_times::path(path), output_times::path(&older(path)));
+            fs::rename(path, older(path))?;
+        }
+        Ok(())
+    }
 }
 
 fn older(path: &Path) -> PathBuf {
@@ -52,15 +88,13 @@ fn older(path: &Path) -> PathBuf {
 
 /// Appends to the file, and returns how many bytes were written. A full file is rotated first.
 pub(super) fn append(text: &[u8], time: WallTime, path: &Path, current: &mut Option<Current>) -> io::Result<usize> {
-    let mut open = current.take().map_or_else(|| Current::open(path), Ok)?;
-    let length = open.file.metadata()?.len() + text.len() as u64;
-    if length.max(open.times.as_ref().map_or(0, Times::bytes)) > FILE_BYTES_MAX {
-        fs::rename(path, older(path))?;
-        // Ignore errors, because lines without timestamps are still worth keeping.
-        let _ = fs::rename(output_times::path(path), output_times::path(&older(path)));
+    let mut open = current.take().filter(|open| open.is_at(path)).map_or_else(|| Current::open(path), Ok)?;
+    let accepted = open.accepted_bytes(text)?;
+    if accepted.is_none() {
+        open.rotate(path)?;
         open = Current::open(path)?;
     }
-    let length = open.file.write(text)?;
+    let length = open.file.write(&text[..accepted.unwrap_or(text.len())])?;
     let end = open.file.stream_position()?;
     if open.times.as_ref().is_some_and(|times| times.record(end.saturating_sub(length as u64)..end, time).is_ok()) {
         // On failure, both files are reopened for the next write.
@@ -127,22 +161,17 @@ impl<A: FnMut(&[u8], WallTime) -> io::Result<usize>> Log<A> {
 }
 
 /// Copies the output to the file until all writers have closed the pipe, and then notifies the returned receiver. This
-/// runs on its own thread, so a hung disk can block the replica's output but never its keeper.
-pub(super) fn write_to(path: &Path, mut output: PipeReader) -> io::Result<Receiver<()>> {
+/// runs on its own thread, behind a queue, so a hung disk blocks neither the replica nor its keeper.
+pub(super) fn write_to(path: &Path, output: PipeReader) -> io::Result<Receiver<()>> {
+    let queue = OutputQueue::start(output)?;
     let path = path.to_owned();
     let (ended, end) = channel();
     thread::Builder::new().name("output".to_owned()).spawn(move || {
         let mut file = None;
-        let mut buffer = [0; 16 << 10];
         let mut log = Log::new(|text: &[u8], time| append(text, time, &path, &mut file));
-        while let Ok(length @ 1..) = output.read(&mut buffer) {
-            log.write(&buffer[..length]);
-            while !log.mark_gap() {
-                let polled = poll(&mut [PollFd::new(&output, PollFlags::IN)], Some(&MARK_RETRY_INTERVAL));
-                if !matches!(polled, Ok(0) | Err(Errno::INTR)) {
-                    break;
-                }
-            }
+        while let Some(chunk) = queue.next((!log.mark_gap()).then_some(MARK_RETRY_INTERVAL)) {
+            log.lost += chunk.lost;
+            log.write_at(chunk.time, &chunk.text);
         }
         // End the last line, because readers wait for a newline and the next replica's output would otherwise continue
         // it.
@@ -157,28 +186,66 @@ pub(super) fn write_to(path: &Path, mut output: PipeReader) -> io::Result<Receiv
 /// The size of one read. It holds a few thousand lines, and fits in one page that is sent to another node.
 const PART_BYTES_MAX: u64 = 256 << 10;
 
+/// How long a reader waits for the timestamp of the newest line, which is recorded just after the line itself.
+const TIMESTAMP_DELAY: Duration = Duration::from_millis(10);
+
 /// Reads one part of the output, with a timestamp for each line. An incomplete last line is left for a later read.
 #[doc(hidden)]
 pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
-    let (name, mut file, before) = match place {
+    match place {
+        OutputPlace::Newest => read_part(path, &File::open(path)?, None, None),
+        OutputPlace::After(position) => read_part(path, &File::open(path)?, Some(*position), None),
+        OutputPlace::Following { file, position } => read_following(path, file, *position),
         OutputPlace::Before(earlier) => {
-            find(path, earlier).ok_or_else(|| io::Error::other("the older output has been rotated away"))?
+            let found = find(path, earlier).ok_or_else(|| io::Error::other("the older output has been rotated away"));
+            let (file, position) = found?;
+            read_part(path, &file, None, Some(position))
         }
-        OutputPlace::Newest | OutputPlace::After(_) => (path.to_owned(), File::open(path)?, u64::MAX),
+    }
+}
+
+/// Reads the part after `position` in the file `requested`. If that file has been rotated, its remainder is read before
+/// the current file. If it has been deleted, reading resumes at the oldest remaining line, and the gap is reported.
+fn read_following(path: &Path, requested: &str, position: u64) -> io::Result<TimedOutput> {
+    // Open the current file first. In the opposite order, a rotation between the two calls would skip a file.
+    let current = File::open(path)?;
+    let current_id = identity(&current.metadata()?).to_string();
+    if current_id == requested {
+        return read_part(path, &current, Some(position), None);
+    }
+    let rotated = match File::open(older(path)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Ok(TimedOutput { has_gap: true, ..read_part(path, &current, Some(0), None)? });
+        }
+        rotated => rotated?,
     };
+    let metadata = rotated.metadata()?;
+    let is_requested = identity(&metadata).to_string() == requested;
+    let mut timed = read_part(path, &rotated, Some(if is_requested { position } else { 0 }), Some(metadata.len()))?;
+    timed.has_gap |= !is_requested;
+    if timed.part.position == metadata.len() && timed.file != current_id {
+        timed.part.position = 0;
+        timed.file = current_id;
+    }
+    Ok(timed)
+}
+
+/// Reads the part of `file` that starts at `after`, or else its last part. `before` is where the output is known to
+/// end. Without it, the file may still be growing.
+fn read_part(path: &Path, mut file: &File, after: Option<u64>, before: Option<u64>) -> io::Result<TimedOutput> {
     let metadata = file.metadata()?;
-    let length = metadata.len().min(before);
-    let (start, may_be_within_line) = match *place {
-        // If the file is shorter than the position, it was rotated, so start from the beginning.
-        OutputPlace::After(after) => (if after > length { 0 } else { after }, false),
-        _ => (length.saturating_sub(PART_BYTES_MAX), length > PART_BYTES_MAX),
-    };
+    let id = identity(&metadata);
+    let length = metadata.len().min(before.unwrap_or(u64::MAX));
+    // If the file is shorter than the position, it was replaced or truncated, so start from the beginning.
+    let has_gap = after.is_some_and(|after| after > length);
+    let start = if has_gap { 0 } else { after.unwrap_or(length.saturating_sub(PART_BYTES_MAX)) };
+    let may_be_within_line = after.is_none() && start > 0;
     file.seek(SeekFrom::Start(start))?;
     let mut bytes = Vec::new();
     file.take(PART_BYTES_MAX.min(length - start)).read_to_end(&mut bytes)?;
     // A full part may not contain any newline.
     let end = match bytes.iter().rposition(|byte| *byte == b'\n') {
-        _ if matches!(place, OutputPlace::Before(_)) => bytes.len(),
+        _ if before.is_some() && start + bytes.len() as u64 == length => bytes.len(),
         Some(at) => at + 1,
         None if bytes.len() as u64 == PART_BYTES_MAX => bytes.len(),
         None => 0,
@@ -190,30 +257,36 @@ pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
     let mut starts = Vec::new();
     let mut position = start + first as u64;
     let earlier = match position {
-        0 if name == path => {
-            fs::metadata(older(path)).ok().map(|metadata| format!("{}-{}", identity(&metadata), metadata.len()))
+        0 => {
+            let rotated = fs::metadata(older(path)).ok().filter(|rotated| identity(rotated) != id);
+            rotated.map(|rotated| format!("{}-{}", identity(&rotated), rotated.len()))
         }
-        0 => None,
-        _ => Some(format!("{}-{position}", identity(&metadata))),
+        _ => Some(format!("{id}-{position}")),
     };
     for line in bytes[first..end].split_inclusive(|byte| *byte == b'\n') {
         lines.push(String::from_utf8_lossy(line).lines().next().unwrap_or_default().to_owned());
         starts.push(position);
         position += line.len() as u64;
     }
-    let times = Times::open(&name, identity(&metadata))
-        .map_or_else(|| vec![None; lines.len()], |times| times.times_at(&starts));
-    Ok(TimedOutput { part: OutputPart { position, lines }, times, earlier })
+    let mut times = vec![None; lines.len()];
+    if let Some(recorded) = Times::open(path, id).or_else(|| Times::open(&older(path), id)) {
+        times = recorded.times_at(&starts);
+        if before.is_none() && times.last() == Some(&None) {
+            thread::sleep(TIMESTAMP_DELAY);
+            times = recorded.times_at(&starts);
+        }
+    }
+    Ok(TimedOutput { part: OutputPart { position, lines }, times, earlier, file: id.to_string(), has_gap })
 }
 
 /// Resolves the `earlier` cursor of a part to a file and a position. The file may have been rotated since.
-fn find(path: &Path, earlier: &str) -> Option<(PathBuf, File, u64)> {
+fn find(path: &Path, earlier: &str) -> Option<(File, u64)> {
     let (requested, position) = earlier.split_once('-')?;
     let requested: u64 = requested.parse().ok()?;
     let position: u64 = position.parse().ok()?;
     [path.to_owned(), older(path)].into_iter().find_map(|name| {
-        let file = File::open(&name).ok()?;
-        (identity(&file.metadata().ok()?) == requested).then_some((name, file, position))
+        let file = File::open(name).ok()?;
+        (identity(&file.metadata().ok()?) == requested).then_some((file, position))
     })
 }
 
@@ -235,10 +308,7 @@ pub(super) fn read_timed_soon(path: PathBuf, place: OutputPlace) -> TimedOutputF
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        cell::Cell,
-        time::{Duration, Instant},
-    };
+    use std::{cell::Cell, time::Instant};
 
     use super::*;
 
@@ -292,6 +362,70 @@ mod tests {
         assert_eq!(read_timed(&path, &OutputPlace::Newest).unwrap().times, [None, None]);
         append(b"new\n", WallTime(9), &path, &mut None).unwrap();
         assert_eq!(read_timed(&path, &OutputPlace::Newest).unwrap().times, [None, None, Some(WallTime(9))]);
+    }
+
+    /// Follows the log from `last` to its end, and returns the line numbers and how many gaps were reported.
+    fn catch_up(path: &Path, last: &mut TimedOutput) -> (Vec<u64>, usize) {
+        let mut numbers = Vec::new();
+        let mut gaps = 0;
+        loop {
+            let place = OutputPlace::Following { file: last.file.clone(), position: last.part.position };
+            let next = read_timed(path, &place).unwrap();
+            if next.file == last.file && next.part.position == last.part.position {
+                return (numbers, gaps);
+            }
+            assert!(next.part.lines.iter().all(|line| line.len() == 999), "a line was split");
+            assert!(next.times.iter().all(Option::is_some));
+            numbers.extend(next.part.lines.iter().map(|line| line.parse::<u64>().unwrap()));
+            gaps += usize::from(next.has_gap);
+            *last = next;
+        }
+    }
+
+    #[test]
+    fn follower_gets_every_line_across_rotations_or_a_gap() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("web.log");
+        let mut current = None;
+        let mut log = Log::new(|text: &[u8], time| append(text, time, &path, &mut current));
+        let mut write = |numbers: std::ops::Range<u64>| {
+            let text = numbers.map(|number| format!("{number:0999}")).collect::<Vec<_>>().join("\n") + "\n";
+            // A pipe delivers chunks that end in the middle of a line.
+            for chunk in text.as_bytes().chunks(16 << 10) {
+                log.write(chunk);
+            }
+        };
+        write(0..1);
+        let mut last = read_timed(&path, &OutputPlace::Newest).unwrap();
+        // After the second batch, the new file is already longer than the position in the rotated file.
+        for numbers in [1..100, 100..12_000, 12_000..18_000] {
+            write(numbers.clone());
+            assert_eq!(catch_up(&path, &mut last), (numbers.collect(), 0));
+        }
+        write(18_000..40_000);
+        let (numbers, gaps) = catch_up(&path, &mut last);
+        assert_eq!(gaps, 1);
+        assert!(numbers.len() > 8_000 && numbers.iter().copied().eq(numbers[0]..40_000));
+
+        File::create(&path).unwrap();
+        assert_eq!(catch_up(&path, &mut last), (Vec::new(), 1), "the file was truncated");
+    }
+
+    #[test]
+    fn two_keepers_rotate_the_file_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("web.log");
+        let mut keepers = [None, None];
+        let mut write = |number: u64| {
+            let keeper = &mut keepers[number as usize % 2];
+            append(format!("{number:0999}\n").as_bytes(), WallTime(number), &path, keeper).unwrap();
+        };
+        write(0);
+        let mut last = read_timed(&path, &OutputPlace::Newest).unwrap();
+        for number in 1..9_000 {
+            write(number);
+        }
+        assert_eq!(catch_up(&path, &mut last), ((1..9_000).collect(), 0));
     }
 
     #[test]

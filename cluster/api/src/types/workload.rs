@@ -235,6 +235,22 @@ pub struct WorkloadHistory {
     pub revisions: Vec<WorkloadRevision>,
     pub rollouts: Vec<RolloutRecord>,
     pub status: Option<WorkloadStatus>,
+    /// The latest deploys, failovers, moves, failbacks, promotions, restores and restarts, oldest first.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub timeline: Vec<super::timeline::TimelineEvent>,
+    /// Whether the cluster's format level records events other than deploys.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub is_timeline_recorded: bool,
+    /// The first listed nodes, one for each replica. Empty if the workload may run on any node.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub preferred_nodes: Vec<String>,
+    /// The nodes that currently run a replica although they are not preferred.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub backup_nodes: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -290,6 +306,12 @@ pub struct WorkloadOutput {
     /// The value to pass as `before=` to get the previous part, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier: Option<String>,
+    /// The log file that `position` refers to. Pass it as `file=` with `after=` to follow the log across rotations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
+    /// Whether output between `after=` and these lines was deleted before it could be read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_gap: bool,
 }
 
 /// The request for `workload add` and `workload adopt`.

@@ -4,16 +4,21 @@ use maud::{Markup, html};
 
 use crate::model::query::Query;
 
-/// Renders the log pane, filtered by the `on` and `service` query parameters. `serving` lists the nodes that currently
-/// run the workload. The log restarts when they change, so that it follows a failover.
-pub(super) fn pane(workload: &str, serving: &[&str], query: &Query) -> Markup {
+/// Renders the log pane, filtered by the `on` and `service` query parameters.
+pub(super) fn pane(workload: &str, query: &Query) -> Markup {
     let address = query.only(&["on", "service"]).address(&format!("/logs/{workload}"));
     html! {
-        div.log data-own={ (address) " " (serving.join(" ")) } data-logs=(address) {
+        div.log data-own=(address) data-logs=(address) {
             p.tools {
-                input type="search" aria-label="Search logs" placeholder="Search logs";
+                input type="search" maxlength="250" aria-label="Search logs" placeholder="Search logs";
+                label {
+                    "Since "
+                    input.since type="text" placeholder="30min, 2h or 2026-03-01" autocomplete="off"
+                        autocapitalize="off" spellcheck="false";
+                }
                 span.muted role="status" {}
             }
+            select.matches size="5" aria-label="Matching lines" hidden {}
             pre tabindex="0" aria-label="Log" {
                 "Only operators can read logs. Open the console with postroad console --web, or run: postroad \
                  workload logs "

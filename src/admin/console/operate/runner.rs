@@ -16,12 +16,14 @@ use std::{
 use postroad_api::envelope;
 use postroad_client::ssh::sudo;
 use postroad_cluster::{id::Name, printable::plain_line};
+use postroad_core::time::WallTime;
 use postroad_host::{
     output::{errors::Failure, result::Output},
     system::OWN_PROGRAM,
 };
 use postroad_runtime::locks::lock;
 use serde::Serialize;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::UnixStream,
@@ -71,6 +73,22 @@ pub(crate) enum Event {
         is_done: bool,
         text: String,
     },
+    /// A line of a workload's log, with the time when it was written if that is known.
+    #[serde(untagged)]
+    LogLine {
+        line: String,
+        time: Option<WallTime>,
+    },
+}
+
+/// Converts a line from `workload logs --timestamps`.
+fn log_line(text: &str) -> Event {
+    let timed = text.split_once(' ').and_then(|(time, line)| {
+        let ms = OffsetDateTime::parse(time, &Rfc3339).ok()?.unix_timestamp_nanos() / 1_000_000;
+        Some((Some(WallTime(u64::try_from(ms).ok()?)), line))
+    });
+    let (time, line) = timed.unwrap_or((None, text));
+    Event::LogLine { line: plain_line(line).into_owned(), time }
 }
 
 /// Runs the commands of one console.
@@ -104,8 +122,8 @@ impl Runner {
         Self { flags, places, last_question: AtomicU64::new(0), questions: Mutex::default() }
     }
 
-    /// Starts a command.
-    pub(crate) async fn start(&self, words: &Words) -> Result<Process, Failure> {
+    /// Starts a command. With `expected_version`, its change applies only if the subject is still at that version.
+    pub(crate) async fn start(&self, words: &Words, expected_version: Option<u64>) -> Result<Process, Failure> {
         check_program()?;
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
             Failure::refused(
@@ -114,11 +132,11 @@ impl Runner {
             )
             .hint("Close some console pages")
         })?;
-        let (child, stream) = self.spawn(words).await.map_err(|error| not_started(&error))?;
+        let (child, stream) = self.spawn(words, expected_version).await.map_err(|error| not_started(&error))?;
         Ok(Process { child, stream: BufReader::new(stream), line: Vec::new(), _place: place })
     }
 
-    async fn spawn(&self, words: &Words) -> io::Result<(Child, UnixStream)> {
+    async fn spawn(&self, words: &Words, expected_version: Option<u64>) -> io::Result<(Child, UnixStream)> {
         let (ours, theirs) = StdStream::pair()?;
         let theirs = OwnedFd::from(theirs);
         let mut command = Command::new(OWN_PROGRAM);
@@ -128,7 +146,8 @@ impl Runner {
         let child = command.stdin(theirs.try_clone()?).stdout(theirs.try_clone()?).stderr(theirs).spawn()?;
         ours.set_nonblocking(true)?;
         let mut stream = UnixStream::from_std(ours)?;
-        let mut introduction = serde_json::to_vec(&Introduction { sudo_passwords: sudo::accepted_passwords() })?;
+        let introduction = Introduction { sudo_passwords: sudo::accepted_passwords(), expected_version };
+        let mut introduction = serde_json::to_vec(&introduction)?;
         introduction.push(b'\n');
         stream.write_all(&introduction).await?;
         Ok((child, stream))
@@ -137,7 +156,7 @@ impl Runner {
     /// Runs a read-only command and returns its JSON result.
     pub(crate) async fn result(&self, mut words: Words) -> Result<Output, Failure> {
         words.0.push("--json".to_owned());
-        let mut process = self.start(&words).await?;
+        let mut process = self.start(&words, None).await?;
         let read = async {
             // The result is the last line, after any progress output.
             let mut last = String::new();
@@ -201,11 +220,11 @@ impl Runner {
 }
 
 impl Process {
-    /// Relays the output of a command that runs indefinitely, until the browser disconnects.
-    pub(crate) async fn relay_lines(mut self, events: &mpsc::Sender<Event>) {
+    /// Relays the output of `workload logs`, until it exits or the browser disconnects.
+    pub(crate) async fn relay_log(mut self, events: &mpsc::Sender<Event>) {
         let relayed = async {
             while let Some(line) = self.next_line(LINE_BYTES_MAX).await {
-                if events.send(Event::Line(plain_line(&line).into_owned())).await.is_err() {
+                if events.send(log_line(&line)).await.is_err() {
                     return;
                 }
             }

@@ -4,7 +4,11 @@
 //! Each request is a POST, so that the browser sends its origin. The script adds the operator's key to the request. No
 //! cookie is used, because a browser would send it to every port on the machine.
 
-use std::{convert::Infallible, time::Duration};
+use std::{
+    convert::Infallible,
+    task::{Poll, ready},
+    time::Duration,
+};
 
 use axum::{
     body::{Body, to_bytes},
@@ -50,7 +54,7 @@ const RELAY_TIMEOUT: Duration = Duration::from_hours(1);
 
 const RELAY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many existing lines a log shows for each node.
+/// How many existing lines or matches a log shows for each node, unless it is limited by time.
 const LOG_LINES: &str = "1000";
 
 /// Whether this module handles a POST to this path.
@@ -78,7 +82,11 @@ fn events_of<F: Future<Output = ()> + Send + 'static>(work: impl FnOnce(mpsc::Se
     let (sender, mut events) = mpsc::channel(EVENTS_MAX);
     tokio::spawn(work(sender));
     let lines = stream::poll_fn(move |context| {
-        events.poll_recv(context).map(|event| event.map(|event| Ok::<_, Infallible>(format!("{}\n", json!(event)))))
+        // Send all queued events in one chunk, because a busy log has tens of thousands per second.
+        let mut batch = Vec::new();
+        let count = ready!(events.poll_recv_many(context, &mut batch, EVENTS_MAX));
+        let lines: Vec<String> = batch.iter().map(|event| json!(event).to_string()).collect();
+        Poll::Ready((count > 0).then(|| Ok::<_, Infallible>(lines.join("\n") + "\n")))
     });
     plain(StatusCode::OK, "application/x-ndjson", Body::from_stream(lines))
 }
@@ -142,8 +150,8 @@ impl Console {
         }
         let operator = operator?;
         if let Some(operation) = operation {
-            let form = self.source.form(operation, query.get("of")).await?;
-            return self.run(operator, &form, &values).await;
+            let (form, version) = self.source.form_and_version(operation, query.get("of")).await?;
+            return self.run(operator, &form, version, &values).await;
         }
         if let Some(workload) = path.strip_prefix("/logs/") {
             return self.logs(workload, query).await;
@@ -162,25 +170,37 @@ impl Console {
     }
 
     async fn logs(&self, workload: &str, query: &Query) -> Result<Response, Failure> {
-        let mut words = Words::of_command("workload logs --follow");
+        let mut words = Words::of_command("workload logs --timestamps");
         words.push_positional(workload)?;
-        words.push_flag("lines", LOG_LINES);
-        for flag in ["on", "service"] {
+        if query.get("search").is_empty() {
+            words.0.push("--follow".to_owned());
+        }
+        if query.get("since").is_empty() || !query.get("search").is_empty() {
+            words.push_flag("lines", LOG_LINES);
+        }
+        for flag in ["on", "service", "since", "search"] {
             if !query.get(flag).is_empty() {
                 words.push_flag(flag, query.get(flag));
             }
         }
-        let process = self.runner.start(&words).await?;
-        Ok(events_of(|events| async move { process.relay_lines(&events).await }))
+        let process = self.runner.start(&words, None).await?;
+        Ok(events_of(|events| async move { process.relay_log(&events).await }))
     }
 
-    /// Runs a form's command or its preview command.
-    async fn run(self, operator: Name, form: &Form, values: &Values) -> Result<Response, Failure> {
+    /// Runs a form's command or its preview command. The subject may still change after the stamp is checked, so the
+    /// command also sends `version` with its change.
+    async fn run(
+        self,
+        operator: Name,
+        form: &Form,
+        version: Option<u64>,
+        values: &Values,
+    ) -> Result<Response, Failure> {
         form.check_stamp(values)?;
         let operation = form.operation;
         match (values.get("step"), &operation.preview) {
             ("check", Some(preview)) => {
-                let process = self.runner.start(&form.preview(preview, values)?).await?;
+                let process = self.runner.start(&form.preview(preview, values)?, None).await?;
                 Ok(events_of(|events| async move {
                     let status = self.follow_command(process, &operator, &events).await;
                     let text = "Nothing was changed.".to_owned();
@@ -190,7 +210,7 @@ impl Console {
             ("run", _) => {
                 let words = form.command(values)?;
                 let entry = self.audit_first(&operator, operation, &words).await?;
-                let process = self.runner.start(&words).await?;
+                let process = self.runner.start(&words, version).await?;
                 let relay = operation.awaits_relay.then(|| values.get("name").to_owned());
                 Ok(events_of(|events| async move {
                     let status = self.follow_command(process, &operator, &events).await;

@@ -3,6 +3,7 @@
 use std::iter::repeat;
 
 use postroad_api::types::WorkloadOutput;
+use postroad_cluster::printable::plain_line;
 use postroad_core::{collect::StableSort as _, time::WallTime};
 use postroad_host::output::errors::Failure;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -10,10 +11,16 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 /// The maximum number of parts to read from one node. A node keeps 64, but a malicious one might never stop.
 const PARTS_MAX: usize = 128;
 
+/// The line that replaces output that was deleted before it could be read.
+pub(super) const GAP_MARKER: &str =
+    "postroad: some output is missing here: the node rotated its log before these lines could be read";
+
 #[derive(Debug, Default)]
 pub(super) struct Filter {
     /// The line prefix of the selected service.
     pub(super) prefix: String,
+    /// The search text in lowercase. Nodes search for it themselves, unless they run an older release.
+    pub(super) search: String,
     pub(super) since: Option<WallTime>,
     /// The number of recent lines to keep per node.
     pub(super) count: usize,
@@ -27,12 +34,30 @@ pub(super) struct Line {
     pub(super) text: String,
 }
 
+/// What is printed in front of each line.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Prefixes {
+    pub(super) has_time: bool,
+    pub(super) has_node: bool,
+}
+
+/// Formats a time in RFC 3339 with milliseconds, followed by a space.
+fn time_prefix(time: WallTime) -> Option<String> {
+    let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time.0) * 1_000_000).ok()?;
+    Some(format!("{}T{:02}:{:02}:{:02}.{:03}Z ", at.date(), at.hour(), at.minute(), at.second(), at.millisecond()))
+}
+
 fn timed(part: &mut WorkloadOutput) -> Vec<(String, Option<WallTime>)> {
     let times = std::mem::take(&mut part.times).into_iter().chain(repeat(None));
     std::mem::take(&mut part.lines).into_iter().zip(times).collect()
 }
 
 impl Filter {
+    fn matches(&self, text: &str) -> bool {
+        text.starts_with(&self.prefix)
+            && (self.search.is_empty() || plain_line(text).to_lowercase().contains(&self.search))
+    }
+
     /// Filters a node's newest part, and prepends matching lines from earlier parts. Returns warnings.
     pub(super) fn select(
         &self,
@@ -41,7 +66,7 @@ impl Filter {
     ) -> Vec<String> {
         let node = newest.node.clone();
         let mut warnings = Vec::new();
-        if newest.times.len() < newest.lines.len() && !self.prefix.is_empty() {
+        if newest.times.len() < newest.lines.len() && !(self.prefix.is_empty() && self.search.is_empty()) {
             warnings.push(format!(
                 "only the newest 256 KiB of logs on {node} were searched, because it runs an older release"
             ));
@@ -59,7 +84,7 @@ impl Filter {
                     // A line without a timestamp is certainly too old if a later line is.
                     is_past |= time.is_some();
                     has_missing_times |= !is_past;
-                } else if text.starts_with(&self.prefix) {
+                } else if self.matches(&text) {
                     kept.push((text, time));
                 }
             }
@@ -84,22 +109,27 @@ impl Filter {
     }
 
     /// Filters a part that was just written. Lines without a timestamp are kept, because they are known to be new.
+    /// A gap is marked whatever the filter is, because the missing lines might have matched.
     pub(super) fn select_new(&self, part: &mut WorkloadOutput) {
-        let is_selected = |(text, time): &(String, Option<WallTime>)| {
-            text.starts_with(&self.prefix) && (time.is_none() || *time >= self.since)
-        };
-        (part.lines, part.times) = timed(part).into_iter().filter(is_selected).unzip();
+        let is_selected =
+            |(text, time): &(String, Option<WallTime>)| self.matches(text) && (time.is_none() || *time >= self.since);
+        let marker = part.has_gap.then(|| (GAP_MARKER.to_owned(), part.times.first().copied().flatten()));
+        (part.lines, part.times) = marker.into_iter().chain(timed(part).into_iter().filter(is_selected)).unzip();
     }
 }
 
 /// Merges the lines of `parts` into `lines` in timestamp order.
-pub(super) fn merge(lines: &mut Vec<Line>, parts: &[WorkloadOutput], is_named: bool) {
+pub(super) fn merge(lines: &mut Vec<Line>, parts: &[WorkloadOutput], prefixes: Prefixes) {
+    let latest = lines.last().map_or(WallTime(0), |line| line.at);
     for part in parts {
-        let name = if is_named { format!("{}: ", part.node) } else { String::new() };
-        let mut at = WallTime(0);
+        let name = if prefixes.has_node { format!("{}: ", part.node) } else { String::new() };
+        // Keep a leading line without a timestamp behind the lines that are already waiting.
+        let mut at = latest;
         for (index, text) in part.lines.iter().enumerate() {
-            at = part.times.get(index).copied().flatten().unwrap_or(at);
-            lines.push(Line { at, text: format!("{name}{text}\n") });
+            let written = part.times.get(index).copied().flatten();
+            at = written.unwrap_or(at);
+            let time = written.filter(|_| prefixes.has_time).and_then(time_prefix).unwrap_or_default();
+            lines.push(Line { at, text: format!("{time}{name}{text}\n") });
         }
     }
     lines.stable_sort_by_key(|line| line.at);
@@ -148,6 +178,8 @@ mod tests {
             lines,
             times,
             earlier: earlier.map(|earlier| earlier.to_string()),
+            file: None,
+            has_gap: false,
         }
     }
 
@@ -164,7 +196,7 @@ mod tests {
             ("db | ", Some(1), 9, "db | @1,db | @4", 3, true),
             ("", Some(6), 9, "", 0, false),
         ] {
-            let filter = Filter { prefix: service.to_owned(), since: since.map(WallTime), count };
+            let filter = Filter { prefix: service.to_owned(), since: since.map(WallTime), count, ..Filter::default() };
             let calls = std::cell::Cell::new(0);
             let mut newest = part("a", parts[3], Some(2));
             let warnings = filter.select(&mut newest, |before| {
@@ -180,9 +212,24 @@ mod tests {
     #[test]
     fn merges_node_logs_by_time_and_keeps_untimed_lines_in_place() {
         let mut lines = Vec::new();
-        merge(&mut lines, &[part("a", &["@1", "@4", "then"], None), part("b", &["old", "@2", "@5"], None)], true);
+        let parts = [part("a", &["@1", "@4", "then"], None), part("b", &["old", "@2", "@5"], None)];
+        merge(&mut lines, &parts, Prefixes { has_time: false, has_node: true });
         let text: String = lines.into_iter().map(|line| line.text).collect();
         assert_eq!(text, "b: old\na: @1\nb: @2\na: @4\na: then\nb: @5\n");
+    }
+
+    #[test]
+    fn gap_is_marked_even_if_no_line_matches_the_search() {
+        let filter = Filter { search: "error".to_owned(), ..Filter::default() };
+        let mut newer = WorkloadOutput { has_gap: true, ..part("a", &["ok@7", "ERROR@61005", "error"], None) };
+        filter.select_new(&mut newer);
+        let mut lines = Vec::new();
+        merge(&mut lines, &[newer], Prefixes { has_time: true, has_node: false });
+        let text: String = lines.into_iter().map(|line| line.text).collect();
+        assert_eq!(
+            text,
+            format!("1970-01-01T00:00:00.007Z {GAP_MARKER}\n1970-01-01T00:01:01.005Z ERROR@61005\nerror\n")
+        );
     }
 
     #[test]
