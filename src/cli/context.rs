@@ -223,6 +223,10 @@ impl Context {
     /// # Errors
     /// Fails if the configuration is unreadable or invalid.
     pub fn client(&self) -> Result<Client, Failure> {
+        Ok(self.routed_client()?.expecting(from_console::expected_version()))
+    }
+
+    fn routed_client(&self) -> Result<Client, Failure> {
         if let Route::Ssh(hosts) = self.route()? {
             return Ok(hosts.client.clone().noting(self.changed.clone()));
         }

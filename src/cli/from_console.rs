@@ -4,12 +4,20 @@ use std::{
     env,
     io::{self, Write as _},
     os::unix::process::parent_id,
+    sync::OnceLock,
 };
 
 use postroad_admin::console::operate::dialogue::{Introduction, Question, VARIABLE};
 use postroad_client::ssh::sudo;
 use postroad_host::output::errors::Failure;
 use rustix::process::{Signal, set_parent_process_death_signal};
+
+static EXPECTED_VERSION: OnceLock<u64> = OnceLock::new();
+
+/// The version of the subject that the operator saw in the form, if a form started this command.
+pub(super) fn expected_version() -> Option<u64> {
+    EXPECTED_VERSION.get().copied()
+}
 
 pub(super) fn is_run_by_console() -> bool {
     env::var(VARIABLE).is_ok_and(|console| console == parent_id().to_string())
@@ -32,6 +40,9 @@ pub(super) fn read_introduction() -> Result<(), Failure> {
     let introduction: Introduction =
         serde_json::from_str(&line).map_err(|_| failed(io::ErrorKind::InvalidData.into()))?;
     sudo::inherit_passwords(introduction.sudo_passwords);
+    if let Some(version) = introduction.expected_version {
+        EXPECTED_VERSION.get_or_init(|| version);
+    }
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use postroad_host::output::{
     result::{Output, Style},
 };
 
-use super::{Context, segment};
+use super::{Context, read, segment};
 
 /// List and change cluster-wide settings
 #[derive(Debug, Args)]
@@ -71,8 +71,9 @@ impl Command {
             }
             Verb::Set { name, value } => {
                 let body = types::SettingSet { value: value.clone() };
-                let (types::SettingChange { name, value, before }, mut output) =
-                    context.call(endpoint::SETTING_SET.with(name_in_path(name)?, &body))?;
+                let request = endpoint::SETTING_SET.with(name_in_path(name)?, &body);
+                let mut output = context.client()?.send_if_unchanged(request)?;
+                let types::SettingChange { name, value, before } = read(&output)?;
                 let name = shown_name(&name);
                 output.human = if before == value {
                     format!("{name} is already {value}")

@@ -49,20 +49,25 @@ impl LastChange {
 pub struct Client {
     connector: Connector,
     last_change: Option<LastChange>,
+    expected_version: Option<u64>,
 }
 
 impl Client {
     /// Creates a client for the node that listens on `socket`. If no node is running, the error suggests the command
     /// `start`.
     pub const fn new(socket: PathBuf, start: String) -> Self {
-        Self { connector: Connector::Socket { path: socket, start, hint: None }, last_change: None }
+        Self {
+            connector: Connector::Socket { path: socket, start, hint: None },
+            last_change: None,
+            expected_version: None,
+        }
     }
 
     /// Creates a client that uses the first of these hosts to respond. Clones share their connections.
     #[doc(hidden)]
     pub fn over_ssh(targets: Vec<Target>) -> Self {
         let remote = Remote::new(targets, &["postroad", "connect"]);
-        Self { connector: Connector::Ssh(Arc::new(remote)), last_change: None }
+        Self { connector: Connector::Ssh(Arc::new(remote)), last_change: None, expected_version: None }
     }
 
     /// Makes an ssh client cache its current host in `file`. See [`Remote::remember_in`].
@@ -77,7 +82,7 @@ impl Client {
     #[doc(hidden)]
     pub const fn without_node(socket: PathBuf, hint: String) -> Self {
         let connector = Connector::Socket { path: socket, start: String::new(), hint: Some(hint) };
-        Self { connector, last_change: None }
+        Self { connector, last_change: None, expected_version: None }
     }
 
     /// The host that responded most recently, or `None` if the client uses a local socket.
@@ -106,6 +111,20 @@ impl Client {
     #[must_use]
     pub fn noting(self, last_change: LastChange) -> Self {
         Self { last_change: Some(last_change), ..self }
+    }
+
+    /// Sets the version that [`Self::send_if_unchanged`] requires.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expecting(self, expected_version: Option<u64>) -> Self {
+        Self { expected_version, ..self }
+    }
+
+    /// Sends a change that fails with `PLAN_STALE` if its subject is not at the version from [`Self::expecting`].
+    #[doc(hidden)]
+    pub fn send_if_unchanged<A>(&self, request: Request<A>) -> Result<Output, Failure> {
+        let expected = self.expected_version.map(|version| version.to_string()).unwrap_or_default();
+        self.send(request.query("expected", &expected))
     }
 
     /// The path of the API socket. It is empty for an ssh client.

@@ -60,7 +60,9 @@ impl ApiState {
         let setting = Setting::parse(name, &wanted.value).map_err(|message| {
             Failure::refused("SETTING_OUT_OF_BOUNDS", message).hint(format!("The value is still {before}"))
         })?;
-        self.propose(Action::SettingSet { setting }).await?;
+        // A setting has no version, so its value is compared instead.
+        let value = |state: &ClusterState| Some(setting::value(&state.settings, known));
+        self.propose_if_unchanged(call, Action::SettingSet { setting }, value).await?;
         Ok(endpoint::SETTING_SET.answer(&types::SettingChange {
             name: known.name.to_owned(),
             value: setting.describe().1,

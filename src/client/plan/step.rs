@@ -70,15 +70,15 @@ impl Step {
             }
             Self::ReplaceWorkload { name, version, spec, definition_base64 } => {
                 let body = WorkloadSet { spec: *spec, changed: version, definition_base64 };
-                let response = client.send(endpoint::WORKLOAD_SET.with(&name, &body));
+                let response = client.send_if_unchanged(endpoint::WORKLOAD_SET.with(&name, &body));
                 response.map_err(|failure| with_conversion_hint(failure, name.as_str(), &body.spec))
             }
             Self::RollBack { name, revision } => {
-                client.send(endpoint::WORKLOAD_ROLLBACK.with(&name, &WorkloadRollback { revision }))
+                client.send_if_unchanged(endpoint::WORKLOAD_ROLLBACK.with(&name, &WorkloadRollback { revision }))
             }
             Self::AddServer(new) => client.send(endpoint::SERVER_ADD.with(&new)),
             Self::ReplaceServer { name, version, spec } => {
-                client.send(endpoint::SERVER_SET.with(&name, &ServerSet { spec: *spec, changed: version }))
+                client.send_if_unchanged(endpoint::SERVER_SET.with(&name, &ServerSet { spec: *spec, changed: version }))
             }
             Self::RemoveServer(name) => client.send(endpoint::SERVER_REMOVE.request(&name)),
             Self::AddLink(new) => client.send(endpoint::LINK_ADD.with(&new)),

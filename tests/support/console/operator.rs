@@ -114,6 +114,13 @@ pub struct PendingResponse {
 }
 
 impl PendingResponse {
+    /// Returns the complete body, whatever the status is.
+    pub fn body(mut self) -> String {
+        let mut text = String::new();
+        self.body.read_to_string(&mut text).unwrap();
+        text
+    }
+
     /// Returns the complete body, and asserts that the status is 200.
     #[track_caller]
     pub fn text(mut self) -> String {

@@ -35,7 +35,7 @@ impl ApiState {
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let (state, _) = self.state().await?;
         let spec = to_stored_spec(&state, wanted.spec)?;
-        self.change_server(HealthAction::Add { name: name.clone(), spec: Box::new(spec) }, &name).await
+        self.change_server(call, HealthAction::Add { name: name.clone(), spec: Box::new(spec) }, &name).await
     }
 
     pub(super) async fn server_set(&self, call: &ApiRequest) -> ApiResult {
@@ -47,7 +47,7 @@ impl ApiState {
             spec: Box::new(to_stored_spec(&state, wanted.spec)?),
             changed: Version(wanted.changed),
         };
-        self.change_server(action, name).await
+        self.change_server(call, action, name).await
     }
 
     pub(super) async fn server_remove(&self, call: &ApiRequest) -> ApiResult {
@@ -59,8 +59,9 @@ impl ApiState {
     }
 
     /// Applies a change and returns the updated server.
-    async fn change_server(&self, action: HealthAction, name: &Name) -> ApiResult {
-        self.propose(Action::Capability(action.into())).await?;
+    async fn change_server(&self, call: &ApiRequest, action: HealthAction, name: &Name) -> ApiResult {
+        let version = |state: &ClusterState| state.health.servers.get(name).map(|record| record.changed.0);
+        self.propose_if_unchanged(call, Action::Capability(action.into()), version).await?;
         let (state, warnings) = self.state().await?;
         Ok(endpoint::SERVER_SHOW.answer(&find(&state, name.as_str())?).warn(warnings))
     }

@@ -43,7 +43,7 @@ impl ApiState {
         if order != DataOrder::Cancel {
             self.check_data_order(&state, name, order, may_lack_roots).await?;
         }
-        self.change_workload(WorkloadAction::Data { name: name.clone(), order }, name).await
+        self.change_workload(call, WorkloadAction::Data { name: name.clone(), order }, name).await
     }
 
     /// Validates the operation against the hosts' reports. Waits for the reports first, because a new leader has none
@@ -92,8 +92,8 @@ fn check_copy_is_complete(state: &ClusterState, name: &Name, node: NodeId, repor
         node_name_or_id(state, node)
     );
     let hint = format!(
-        "Bring its owner back. To continue without that data, use release 0.4.0 or later: postroad workload promote \
-         {name}"
+        "Bring its owner back. To continue without that data and lose all writes since the last copy, use release \
+         0.4.0 or later: postroad workload promote {name}"
     );
     Err(Refusal::new(code::DATA_NO_COPY, found, hint))
 }

@@ -48,7 +48,7 @@ impl ApiState {
                     }
                 }
                 if let Some(release) = backup {
-                    let response = self.change_workload(WorkloadAction::Backup(release), name).await?;
+                    let response = self.change_workload(call, WorkloadAction::Backup(release), name).await?;
                     if released.is_empty() {
                         return Ok(response);
                     }
@@ -91,7 +91,7 @@ impl ApiState {
                 RestoreAction::Begin(to_order(&state, &status, source, directory)?)
             }
         };
-        self.change_workload(WorkloadAction::Restore { name: name.clone(), action }, name).await
+        self.change_workload(call, WorkloadAction::Restore { name: name.clone(), action }, name).await
     }
 
     /// Returns the workload's status once the leader has its reports. A new leader has none yet, and would consider

@@ -33,13 +33,17 @@ pub const PAGE: Page = Page {
 
 fn render(group: &Group, query: &Query) -> Markup {
     let buttons = group.view.as_ref().map(step_down).unwrap_or_default();
+    let lifetimes = html! {
+        (button("Change the policy lease", &catalog::POLICY_LEASE, ""))
+        (button("Change the grant lifetime", &catalog::GRANT_LIFETIME, ""))
+    };
     html! {
         (section_with_buttons("control-members", &grid::control::members(group), &buttons, query))
         div.columns id="control-terms" {
             (section(&grid::control::terms(group), query))
             (suspicions(&group.suspicions))
         }
-        div id="control-policies" { (section(&grid::control::policies(group), query)) }
+        (section_with_buttons("control-policies", &grid::control::policies(group), &lifetimes, query))
     }
 }
 

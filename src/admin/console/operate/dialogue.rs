@@ -19,6 +19,9 @@ const MARK: char = '\u{1e}';
 pub struct Introduction {
     /// The password that sudo accepted on each target, because the command has no terminal on which to prompt again.
     pub sudo_passwords: BTreeMap<String, Vec<u8>>,
+    /// The version of the subject that the form showed. The command's change applies only to that version.
+    #[serde(default)]
+    pub expected_version: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use postroad_api::{
     endpoint,
     status::workload::WorkloadStatus,
-    types::{Workload, hosts::HostPage},
+    types::{Setting, Workload, hosts::HostPage},
 };
 use postroad_cluster::id::Name;
 use postroad_host::output::{errors::Failure, result::Output};
@@ -28,6 +28,15 @@ use crate::{
 impl Source {
     /// Builds an operation's form from the current state of the subject `of`.
     pub(super) async fn form(&self, operation: &'static Operation, of: &str) -> Result<Form, Failure> {
+        Ok(self.form_and_version(operation, of).await?.0)
+    }
+
+    /// Like [`Self::form`], and also returns the version of the subject that the form is based on, if it has one.
+    pub(super) async fn form_and_version(
+        &self,
+        operation: &'static Operation,
+        of: &str,
+    ) -> Result<(Form, Option<u64>), Failure> {
         let description = describe(operation)?;
         let of = if operation.subject.has_name() { check_name(of)? } else { "" };
         let (address, fields) = state_of(operation.subject, of);
@@ -46,7 +55,16 @@ impl Source {
         if operation.edits_workload {
             form.present = present_values(&read::<Workload>(&state)?.spec, operation.fields);
         }
-        Ok(form)
+        let version = match operation.subject {
+            Subject::Workload | Subject::Server => state.data["changed"].as_u64(),
+            Subject::Setting(_) => {
+                let value = read::<Setting>(&state)?.value;
+                form.present.insert("value", vec![value.to_string()]);
+                Some(value)
+            }
+            _ => None,
+        };
+        Ok((form, version))
     }
 
     /// The nodes that a form offers.
@@ -101,6 +119,7 @@ fn state_of(subject: Subject, name: &str) -> (Option<String>, &'static [&'static
         Subject::Link => (Some(endpoint::LINK_SHOW.pattern.path_with(name)), &["/id", "/generation", "/to"]),
         Subject::Server => (Some(endpoint::SERVER_SHOW.pattern.path_with(name)), &["/made", "/changed"]),
         Subject::Update => (Some(endpoint::UPDATE_PAGE.pattern.path_with("")), &["/run/id", "/run/is_restore"]),
+        Subject::Setting(setting) => (Some(endpoint::SETTING_SHOW.pattern.path_with(setting)), &["/value"]),
         Subject::Nothing => (None, &[]),
     }
 }
