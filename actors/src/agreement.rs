@@ -1,23 +1,23 @@
 //! Connects a capability's actors to the replicated state: it delivers state changes as events, and submits proposals
 //! to the log.
 
-use std::pin::Pin;
+use std::{pin::Pin, sync::Arc};
 
 use postroad_api::types::recovery::BackupDocument;
 use postroad_cluster::{
     capabilities::CapabilityAction,
-    command::{Action, Command},
+    command::{Action, Command, Outcome},
     id::{Name, NodeId, Version},
     refusal::Refusal,
     sealed::Sealed,
     state::ClusterState,
 };
-use postroad_core::behavior::Behavior;
-use postroad_raft::Consensus;
+use postroad_core::{behavior::Behavior, context, trace::TraceId};
+use postroad_raft::{Consensus, ProposeError};
 use postroad_runtime::handle::Handle;
 use postroad_trust::SecretValue;
 
-use crate::context::NodeContext;
+use crate::{context::NodeContext, trace::TraceSpan};
 
 pub(crate) type ControlPlaneFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -70,9 +70,35 @@ pub(crate) async fn follow<B: Behavior>(
     }
 }
 
+/// Proposes a command to the local Raft member as part of the current trace, and records a span.
+pub(crate) async fn propose_in_trace(
+    node: &NodeContext,
+    consensus: &Consensus,
+    command: Command,
+) -> Result<(u64, Outcome), ProposeError> {
+    let doing = context::context();
+    let at = node.now();
+    let kind = command.action.kind();
+    let proposed = consensus.propose_in_trace(command, doing.trace).await;
+    if let Some(trace) = doing.trace {
+        let (outcome, failed) = match &proposed {
+            Ok((index, Outcome::Refused(refusal))) => (format!("entry {index}: {}", refusal.code), true),
+            Ok((index, _)) => (format!("entry {index}"), false),
+            // This is not a failure, because the caller then asks that leader.
+            Err(ProposeError::NotLeader { leader: Some(leader) }) => (format!("{leader} leads"), false),
+            Err(error) => (error.to_string(), true),
+        };
+        let by = doing.by.unwrap_or_else(|| "outside".into());
+        let kind = format!("propose {kind}");
+        let took = node.now().duration_since(at);
+        node.trace_spans.note(TraceSpan { trace, place: "group", kind, by, at, took, outcome, failed });
+    }
+    proposed
+}
+
 /// Proposes an action, and sends `done` to the actor once the proposal has succeeded or failed.
 pub(crate) fn propose<B: Behavior>(
-    node: &NodeContext,
+    node: &Arc<NodeContext>,
     consensus: &Consensus,
     me: &Handle<B>,
     action: impl Into<CapabilityAction>,
@@ -82,8 +108,15 @@ pub(crate) fn propose<B: Behavior>(
     let command = Command { at: node.wall(), proposer: node.me, expected: None, action };
     let consensus = consensus.clone();
     let back = me.clone();
+    let node = Arc::clone(node);
     me.spawn_in_trace(async move {
-        if let Err(error) = consensus.propose(command).await {
+        // Routine proposals are not traced, so that their spans do not displace those of rare decisions.
+        let proposed = if context::trace_id().is_some_and(TraceId::is_sampled) {
+            propose_in_trace(&node, &consensus, command).await
+        } else {
+            consensus.propose(command).await
+        };
+        if let Err(error) = proposed {
             tracing::debug!(%error, actor = %back.path(), "a proposal failed and will be retried");
         }
         let _ = back.send(done);

@@ -16,6 +16,7 @@
 
 use std::collections::BTreeMap;
 
+use postroad_core::level::Level;
 use serde::{Deserialize, Serialize};
 
 use self::{
@@ -84,7 +85,9 @@ impl Capability for Health {
             HealthAction::Add { name, spec } => rules::add(records, entry, name, *spec, cluster),
             HealthAction::Set { name, spec, changed } => rules::set(records, entry, &name, *spec, changed, cluster),
             HealthAction::Remove { name } => rules::remove(records, &name),
-            HealthAction::Judge { results } => Ok(rules::judge(records, entry, results)),
+            HealthAction::Judge { results } => {
+                Ok(rules::judge(records, entry, results, cluster.check_level(Level(5)).is_ok()))
+            }
             HealthAction::Ingress { nodes } => Ok(ingress::replace(&mut records.ingress, nodes, cluster)),
         }
     }

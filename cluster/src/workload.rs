@@ -10,6 +10,7 @@
 //! | Changes to workloads | [`change`], `rules` |
 //! | The effects of removing a node | `removal` |
 //! | Revision history and rollouts | [`revision`], [`rollout`] |
+//! | The record of failovers, moves and restarts | `timeline` |
 //! | The command that runs before a rollout | `before_rollout` |
 //! | Node views and reports | [`view`] |
 //! | Data ownership and replication | `data`, `ownership` |
@@ -79,13 +80,15 @@ pub mod secret;
 #[doc(hidden)]
 pub mod spare;
 mod spec;
+#[doc(hidden)]
+pub mod timeline;
 pub mod view;
 mod voters;
 pub mod wire;
 
 #[doc(hidden)]
 pub use self::{
-    routing::{answers, backend, hsts, listeners, online, route},
+    routing::{answers, backend, failing, hsts, listeners, online, route},
     spec::{
         kind::WorkloadKind,
         mode::{Mode, Scheduling},
@@ -161,6 +164,9 @@ pub enum WorkloadAction {
     /// Restores a workload's data, or releases copies of it.
     #[doc(hidden)]
     Restore { name: Name, action: restore::RestoreAction },
+    /// Adds what the leader has observed to these workloads' timelines.
+    #[doc(hidden)]
+    Observe { observations: BTreeMap<Name, Vec<timeline::Observation>> },
 }
 
 impl Capability for Workload {
@@ -175,7 +181,11 @@ impl Capability for Workload {
         action: WorkloadAction,
         cluster: &dyn ClusterInfo,
     ) -> Result<Applied, Refusal> {
+        let details = rules::timeline::details(&action);
         let applied = match action {
+            WorkloadAction::Observe { observations } => {
+                return Ok(rules::timeline::observe(records, entry, observations, cluster));
+            }
             WorkloadAction::Drain { node, is_drained } => rules::drain::set(records, node, is_drained, cluster),
             WorkloadAction::Put { name, spec, changed: None } => rules::add(records, entry, name, *spec, cluster),
             WorkloadAction::Put { name, spec, changed: Some(changed) } => {
@@ -208,6 +218,9 @@ impl Capability for Workload {
         }
         rules::secret::forget_unused(records);
         rules::drain::divert_starts(records, entry);
+        if applied != Applied::Unchanged {
+            rules::timeline::update(records, entry, &details, cluster);
+        }
         Ok(applied)
     }
 

@@ -12,7 +12,7 @@ use postroad_cluster::{
     health::{dns::Responder, ingress::publisher::Publisher, judge::Judge, prober::Prober as HealthProber},
     media::{agent::Agent, balancer::MediaBalancer},
     node::Node,
-    relays::{link::Link, peer::Peer, service::Relay, session::Session},
+    relays::{link::Link, peer::Peer, rebalance::rebalancer::Rebalancer, service::Relay, session::Session},
     update::{coordinator::Coordinator, installer::Installer},
     workload::{
         archivist::Archivist,
@@ -96,6 +96,7 @@ pub fn play(file: &RecordingFile) -> Result<ReplayReport, String> {
         (Preparer::NAME, _) => turns::<Preparer>(codec::decode(bytes)),
         (Prober::NAME, _) => turns::<Prober>(codec::decode(bytes)),
         (Publisher::NAME, _) => turns::<Publisher>(codec::decode(bytes)),
+        (Rebalancer::NAME, _) => turns::<Rebalancer>(codec::decode(bytes)),
         (Relay::NAME, _) => turns::<Relay>(codec::decode(bytes)),
         (Responder::NAME, _) => turns::<Responder>(codec::decode(bytes)),
         (Session::NAME, _) => turns::<Session>(codec::decode(bytes)),

@@ -7,6 +7,7 @@
 //! - `request`: the request and route types
 //! - [`compat`]: compatibility with the names and responses of other releases
 //! - `conditional`: conditional requests and long polling
+//! - `precondition`: changes that apply only if their subject is still as the client saw it
 //! - `console`: the console's pages as JSON, for the cluster and for individual nodes
 //! - `actions`: operator actions
 //! - `lookup`: resolves names and IDs
@@ -42,10 +43,13 @@ mod media;
 mod names;
 mod nodes;
 mod output;
+mod precondition;
 mod process;
+mod rebalance;
 mod recovery;
 mod relays;
 mod releases;
+mod removal;
 mod request;
 mod roles;
 mod route;

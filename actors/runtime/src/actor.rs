@@ -41,6 +41,13 @@ pub trait EffectHandler<B: Behavior>: Send + 'static {
     /// Performs one effect. A panic here fails the actor, just like a panic in the behavior.
     fn handle_effect(&mut self, effect: B::Effect, me: &Handle<B, Self::Reply>);
 
+    /// Returns a sampled trace for a turn whose effects are a rare decision, such as a takeover. The turn and everything
+    /// that it causes then belong to that trace, which is kept after the journal has dropped the turn.
+    #[doc(hidden)]
+    fn decision_trace(&self, _effects: &[B::Effect]) -> Option<TraceId> {
+        None
+    }
+
     /// Returns the event that a new incarnation handles before any other.
     fn on_start(&mut self, _me: &Handle<B, Self::Reply>) -> Option<B::Event> {
         None
@@ -231,10 +238,14 @@ impl Running {
             entry.begin_turn(kind, sender.clone(), turn.now);
         }
         let waited = waited.map_or(Duration::ZERO, |(since, taken)| taken.duration_since(since));
-        let metadata = EventMetadata { sender, waited, trace, at_once };
-        let sampled = trace.is_sampled().then(|| JournalEntryView::brief(kind, turn, &metadata));
+        let mut metadata = EventMetadata { sender, waited, trace, at_once };
 
         let decided = catch_unwind(AssertUnwindSafe(|| self.parts.decide(turn, event, true)));
+        if let Ok(Some(decision)) = decided {
+            metadata.trace = decision;
+            context::set_trace(Some(decision));
+        }
+        let sampled = metadata.trace.is_sampled().then(|| JournalEntryView::brief(kind, turn, &metadata));
         if let Err(panic) = decided {
             let error = panic_text(&*panic);
             let before = self.parts.record_failure(self.finished, turn, metadata, &error);

@@ -3,11 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::command::{Command, Outcome};
-use postroad_core::context;
 use postroad_raft::{Consensus, ProposeError};
 
 use super::ControlContext;
-use crate::trace::TraceSpan;
+use crate::{agreement, trace::TraceSpan};
 
 /// Proposes a command to the local Raft member as part of the current trace, and records a span.
 ///
@@ -19,24 +18,7 @@ pub(crate) async fn propose(
     command: Command,
 ) -> Result<(u64, Outcome), ProposeError> {
     let command = Command { at: context.node.wall(), ..command };
-    let doing = context::context();
-    let at = context.node.now();
-    let kind = command.action.kind();
-    let proposed = consensus.propose_in_trace(command, doing.trace).await;
-    if let Some(trace) = doing.trace {
-        let (outcome, failed) = match &proposed {
-            Ok((index, Outcome::Refused(refusal))) => (format!("entry {index}: {}", refusal.code), true),
-            Ok((index, _)) => (format!("entry {index}"), false),
-            // This is not a failure, because the caller then asks that leader.
-            Err(ProposeError::NotLeader { leader: Some(leader) }) => (format!("{leader} leads"), false),
-            Err(error) => (error.to_string(), true),
-        };
-        let by = doing.by.unwrap_or_else(|| "outside".into());
-        let kind = format!("propose {kind}");
-        let took = context.node.now().duration_since(at);
-        context.node.trace_spans.note(TraceSpan { trace, place: "group", kind, by, at, took, outcome, failed });
-    }
-    proposed
+    agreement::propose_in_trace(&context.node, consensus, command).await
 }
 
 /// Records a span for each traced log entry once this member has applied it. Runs for the lifetime of the member.

@@ -2,7 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use postroad_cluster::health::judge::{Agreed, Effect, Event, Judge};
+use postroad_cluster::health::{
+    HealthAction,
+    judge::{Agreed, Effect, Event, Judge},
+};
+use postroad_core::trace::TraceId;
 use postroad_raft::Consensus;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
@@ -36,6 +40,17 @@ impl EffectHandler<Judge> for JudgeHandler {
                 me.set_timer_after(Duration::from_millis(after_ms), 0, Event::VoteTimer);
             }
         }
+    }
+
+    /// Only a changed verdict is traced. Marks change too often on a lossy network.
+    fn decision_trace(&self, effects: &[Effect]) -> Option<TraceId> {
+        let Some(Effect::Propose { action: HealthAction::Judge { results } }) = effects.last() else { return None };
+        let state = self.consensus.state();
+        let changes_verdict = results.iter().any(|(server, judged)| {
+            let before = state.health.servers.get(server).and_then(|record| record.verdict.as_ref());
+            before.map(|record| record.verdict) != judged.verdict.as_ref().map(|(verdict, _)| *verdict)
+        });
+        changes_verdict.then(|| state.health.next_vote_trace())
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {

@@ -1,21 +1,26 @@
-//! Holds the relay assignments of the pairs that this node dials. The periodic checks, `status` and operator commands
-//! share them.
+//! Lists the pairs that this node dials, and reads their relay assignments from the states that their actors publish.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
 
 use postroad_cluster::{
     id::NodeId,
     limits::{REBALANCE_PROBES_MAX, RESTART_GRACE},
-    relays::assignment::{RatedRelay, RelayAssignment},
+    relays::{
+        assignment::RatedRelay,
+        peer::{CompletedMove, Event, Peer},
+    },
 };
-use postroad_core::{collect::Collect, time::MonotonicTime};
-use postroad_runtime::locks::lock;
+use postroad_core::time::MonotonicTime;
+use postroad_runtime::{handle::Handle, locks::lock};
 use postroad_transport::connection::{CloseCode, ClosedBy, Connection};
 use tokio::sync::Semaphore;
 
 #[derive(Debug)]
 pub struct Pairs {
-    assignments: Mutex<BTreeMap<NodeId, RelayAssignment>>,
+    actors: Mutex<BTreeMap<NodeId, Handle<Peer>>>,
     /// When each relay last shut down gracefully.
     stops: Mutex<BTreeMap<NodeId, MonotonicTime>>,
     /// Held by a pair while it probes the relays of a move (RP-16).
@@ -24,48 +29,61 @@ pub struct Pairs {
 
 impl Default for Pairs {
     fn default() -> Self {
-        Self { assignments: Mutex::default(), stops: Mutex::default(), probes: Semaphore::new(REBALANCE_PROBES_MAX) }
+        Self { actors: Mutex::default(), stops: Mutex::default(), probes: Semaphore::new(REBALANCE_PROBES_MAX) }
     }
 }
 
 impl Pairs {
-    /// Gives access to a pair's assignment, creating an empty one if needed.
-    pub(super) fn with<T>(&self, peer: NodeId, act: impl FnOnce(&mut RelayAssignment) -> T) -> T {
-        act(lock(&self.assignments).entry(peer).or_default())
+    pub(super) fn register(&self, peer: NodeId, actor: Handle<Peer>) {
+        lock(&self.actors).insert(peer, actor);
     }
 
-    pub(super) fn forget(&self, peer: NodeId) {
-        lock(&self.assignments).remove(&peer);
-    }
-
-    /// Clears a relay's probation because an operator chose it for a circuit to the peer.
-    pub(super) fn trust(&self, peer: NodeId, relay: NodeId) {
-        if let Some(assignment) = lock(&self.assignments).get_mut(&peer) {
-            assignment.trust(relay);
+    /// Removes a pair, unless its actor has already restarted.
+    pub(super) fn forget_if_stopped(&self, peer: NodeId) {
+        let mut actors = lock(&self.actors);
+        if actors.get(&peer).is_some_and(|actor| !actor.is_up()) {
+            actors.remove(&peer);
         }
     }
 
-    pub(super) fn retry_failed(&self, now: MonotonicTime) {
-        for assignment in lock(&self.assignments).values_mut() {
-            assignment.retry_failed(now);
+    pub(super) fn retry_failed(&self) {
+        for actor in lock(&self.actors).values() {
+            let _ = actor.send(Event::RetryRequested);
         }
+    }
+
+    fn state(&self, peer: NodeId) -> Option<Arc<Peer>> {
+        Some(lock(&self.actors).get(&peer)?.published()?.0)
+    }
+
+    fn states(&self) -> Vec<Arc<Peer>> {
+        lock(&self.actors).values().filter_map(|actor| Some(actor.published()?.0)).collect()
     }
 
     /// The role of each relay for a peer; empty unless this node dials it.
     pub fn ratings(&self, now: MonotonicTime, peer: NodeId) -> Vec<RatedRelay> {
-        lock(&self.assignments).get(&peer).map(|assignment| assignment.ratings(now)).unwrap_or_default()
+        self.state(peer).map(|pair| pair.rebalancing.assignment.ratings(now)).unwrap_or_default()
+    }
+
+    /// The most recent rebalancing moves of the circuits to a peer, oldest first; empty unless this node dials it.
+    #[doc(hidden)]
+    pub fn moves(&self, peer: NodeId) -> Vec<CompletedMove> {
+        self.state(peer).map(|pair| pair.rebalancing.moves.iter().copied().collect()).unwrap_or_default()
     }
 
     /// Returns the relays to which a move has failed, each with one of the affected peers.
     pub fn failed_moves(&self) -> BTreeMap<NodeId, NodeId> {
-        let assignments = lock(&self.assignments);
-        assignments.iter().flat_map(|(peer, assignment)| assignment.failed().map(|relay| (relay, *peer))).collect_map()
+        let mut failed = BTreeMap::new();
+        for pair in self.states() {
+            failed.extend(pair.rebalancing.assignment.failed().map(|relay| (relay, pair.peer)));
+        }
+        failed
     }
 
     /// Returns the relays that are avoided because of failures, each with the highest failure count of any pair.
     pub fn failing_relays(&self, now: MonotonicTime) -> BTreeMap<NodeId, u32> {
         let mut failing = BTreeMap::<NodeId, u32>::new();
-        for (relay, setbacks) in lock(&self.assignments).values().flat_map(RelayAssignment::setbacks) {
+        for (relay, setbacks) in self.states().iter().flat_map(|pair| pair.rebalancing.assignment.setbacks()) {
             if setbacks.has_failed && setbacks.wait_ends > now {
                 let count = failing.entry(relay).or_default();
                 *count = setbacks.count.max(*count);

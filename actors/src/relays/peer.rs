@@ -22,7 +22,7 @@ use postroad_cluster::{
         wire::session::{NodeRequest, NodeResponse},
     },
 };
-use postroad_core::collect::Collect;
+use postroad_core::{collect::Collect, context::ContextGuard, trace::TraceId};
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 use postroad_transport::{
     connection::{CloseCode, Connection},
@@ -40,7 +40,7 @@ use crate::{
         RelaysContext,
         context::RelaySession,
         flow::{closing, target},
-        session,
+        session, setbacks,
     },
 };
 
@@ -60,7 +60,7 @@ pub(crate) struct PeerHandler {
     /// The timers of each circuit, which are canceled with it. Otherwise a peer that keeps opening and closing circuits
     /// would exhaust the actor's timer limit.
     timers: BTreeMap<CircuitId, BTreeSet<Timer>>,
-    check_state: Arc<assignment::CheckState>,
+    ranking: selection::Ranking,
 }
 
 impl PeerHandler {
@@ -72,7 +72,7 @@ impl PeerHandler {
             connections: BTreeMap::new(),
             dials: BTreeMap::new(),
             timers: BTreeMap::new(),
-            check_state: Arc::default(),
+            ranking: selection::Ranking::default(),
         }
     }
 
@@ -242,7 +242,6 @@ impl PeerHandler {
         }
         // The pair assumes that the circuit moved, but the move may have failed. The next check reports its actual
         // relay.
-        self.check_state.again();
         self.context.circuits.recheck();
     }
 
@@ -279,7 +278,11 @@ pub(crate) async fn dispatch_events(
                 let to = named(to);
                 let peer = key.peer;
                 tracing::info!(%peer, %from, %to, %generation, ?reason, replayed, "circuit moved to another relay");
-                (key, Event::Rerouted { circuit: key.circuit })
+                if let Some(actor) = addresses::peer(&context.node.registry, peer) {
+                    let _in_trace = ContextGuard::new(assignment::move_context(key, generation, reason));
+                    let _ = actor.send(Event::Rerouted { circuit: key.circuit });
+                }
+                continue;
             }
             CircuitEvent::Resumed { circuit: key, relay, replayed } => {
                 tracing::info!(peer = %key.peer, %relay, replayed, "circuit recovered on its relay");
@@ -387,6 +390,9 @@ pub(crate) fn accept_circuit(context: &Arc<RelaysContext>, connection: Connectio
     }
 }
 
+/// The key of the timer for the next check. [`timer_key`] practically never returns it.
+const CHECK_TIMER_KEY: u64 = 4;
+
 /// A key for each timer of a pair. Circuit ids are random, so collisions are practically impossible.
 const fn timer_key(timer: Timer) -> u64 {
     match timer {
@@ -440,18 +446,28 @@ impl EffectHandler<Peer> for PeerHandler {
                 };
                 me.set_timer_after(wait, timer_key(timer), Event::Timer(timer));
             }
+            Effect::WatchInputs => self.watch_inputs(me),
+            Effect::CheckAt { at } => me.set_timer(at, CHECK_TIMER_KEY, Event::CheckTimer),
+            Effect::Observe { chosen, known, unless_overloaded } => self.check(&chosen, &known, unless_overloaded, me),
+            Effect::Probe { relays } => self.probe(relays, me),
+            Effect::Rebalance { circuit, relay, reason } => self.rebalance(circuit, relay, Some(reason), me),
+            Effect::ListCircuits => self.list_circuits(me),
+            Effect::StoreSetbacks { setbacks } => setbacks::store(&self.context.node, self.peer, &setbacks),
+            Effect::AwaitChannel { reply, circuit, relay } => self.await_channel(reply, circuit, relay, me),
+            Effect::MoveOnRequest { reply, circuit, relay } => {
+                self.rebalance(circuit, relay, None, me);
+                me.reply(reply, ());
+            }
         }
+    }
+
+    fn decision_trace(&self, effects: &[Effect]) -> Option<TraceId> {
+        self.rebalancing_trace(effects)
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         if self.context.node.me < self.peer {
-            let mut ranking = selection::Ranking::default();
-            if let Some(ranked) = ranking.update(&self.context, self.peer) {
-                let _ = me.send(ranked);
-            }
-            let context = Arc::clone(&self.context);
-            let state = Arc::clone(&self.check_state);
-            me.spawn(assignment::run_checks(context, self.peer, state, ranking, me.clone()));
+            self.start_rebalancing(me);
         }
         for relay in self.context.sessions().into_keys() {
             let _ = me.send(Event::RelayUp { relay });
@@ -462,6 +478,7 @@ impl EffectHandler<Peer> for PeerHandler {
 
 impl Drop for PeerHandler {
     fn drop(&mut self) {
+        self.context.circuits.pairs.forget_if_stopped(self.peer);
         let circuits: Vec<CircuitId> = self.addresses.keys().copied().collect();
         for circuit in circuits {
             self.circuit_remove(circuit, "the circuits to this peer are closing");

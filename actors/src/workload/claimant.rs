@@ -13,10 +13,11 @@ use postroad_cluster::{
             claimant::{Cause, Claimant, Effect, Event},
             keeper::{Deadline, Order},
         },
+        timeline::takeover_trace,
         wire::{LeaseRequest, LeaseRequestKind, LeaseResponse},
     },
 };
-use postroad_core::{codec, level::Level, time::MonotonicTime};
+use postroad_core::{codec, level::Level, time::MonotonicTime, trace::TraceId};
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
 use super::{Workloads, lifecycle::Ending, replicas::RequestedEpoch};
@@ -208,6 +209,15 @@ impl EffectHandler<Claimant> for ClaimantHandler {
             }
             Effect::TimerAfter { number, after } => me.set_timer_after(after, 0, Event::Timer { number }),
         }
+    }
+
+    fn decision_trace(&self, effects: &[Effect]) -> Option<TraceId> {
+        let epoch = effects.iter().find_map(|effect| match effect {
+            Effect::Write { epoch } | Effect::Start { epoch, .. } => Some(*epoch),
+            Effect::Ask { ask, .. } if ask.is_first => Some(ask.epoch),
+            _ => None,
+        })?;
+        Some(takeover_trace(&self.workload, self.workloads.node.me, epoch))
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {

@@ -102,6 +102,10 @@ impl EffectHandler<Planner> for PlannerHandler {
                     handler.propose(steps, &planner);
                 });
             }
+            Effect::Record { observations } => {
+                let action = WorkloadAction::Observe { observations };
+                agreement::propose(&self.node, &self.consensus, me, action, Event::Recorded);
+            }
             Effect::PlanAfter { after } => me.set_timer_after(after, 0, Event::PlanTimer),
         }
     }

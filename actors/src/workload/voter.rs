@@ -14,7 +14,10 @@ use postroad_cluster::{
         wire::{LeaseRequestKind, LeaseResponse},
     },
 };
-use postroad_core::codec;
+use postroad_core::{
+    codec,
+    context::{ContextGuard, context},
+};
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 use postroad_store::{KeyWrite, StoreError, Table};
 
@@ -68,8 +71,11 @@ impl VoterHandler {
         let write = KeyWrite { table: Table::Promise, key: record_key(&self.workload), value };
         let voter = me.clone();
         let workload = self.workload.clone();
+        let origin = context();
         let done = move |stored: Result<(), StoreError>| match stored {
             Ok(()) => {
+                // The vote is sent in this event's turn, so the event belongs to the request's trace.
+                let _in_trace = ContextGuard::new(origin);
                 let _ = voter.send(Event::Stored { number });
             }
             Err(error) => voter.fail(format!("failed to store a promise for {workload}: {error}")),

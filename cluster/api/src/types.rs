@@ -55,6 +55,8 @@ mod secret;
 mod server;
 mod setting;
 pub mod storage;
+#[doc(hidden)]
+pub mod timeline;
 mod token;
 mod update;
 mod workload;

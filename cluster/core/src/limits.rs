@@ -78,9 +78,9 @@ pub const RESTART_STATE_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of permanently failed actors whose state and journal are kept for inspection.
 pub const POST_MORTEMS_MAX: usize = 64;
 
-/// Maximum number of steps from sampled traces that a node keeps in addition to the journals. This covers a few minutes
-/// of continuous tracing.
-pub const TRACE_STEPS_MAX: usize = 1_024;
+/// Maximum number of steps from sampled traces that a node keeps in addition to the journals. This covers the takeovers
+/// of all workloads of a lost host, at about six steps each.
+pub const TRACE_STEPS_MAX: usize = 4_096;
 
 /// Maximum size of a message that a node reads, so that a sender cannot exhaust its memory.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 20;

@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TraceId(u64);
 
-/// The bit that marks a sampled trace. Explicit requests are sampled, and are kept longer than traces started by
-/// timers.
+/// The bit that marks a sampled trace. Explicit requests and rare decisions are sampled, and are kept longer than
+/// routine work.
 const SAMPLED: u64 = 1;
 
 impl TraceId {
@@ -28,7 +28,16 @@ impl TraceId {
         Self(mix_bits(random) | SAMPLED)
     }
 
-    /// Whether the trace belongs to an explicit request.
+    /// Creates a sampled trace ID from the facts that identify a decision. Every node that knows these facts gets the
+    /// same ID, so the computation must not change between releases.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn derived(name: &str, numbers: &[u64]) -> Self {
+        let parts = name.bytes().map(u64::from).chain(numbers.iter().copied());
+        Self::sampled(parts.fold(0, |hash, part| mix_bits(hash ^ part)))
+    }
+
+    /// Whether the trace belongs to an explicit request or a rare decision.
     #[must_use]
     pub const fn is_sampled(self) -> bool {
         self.0 & SAMPLED != 0

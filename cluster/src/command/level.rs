@@ -159,7 +159,8 @@ fn of_workload(action: &WorkloadAction) -> Level {
         {
             Level(3)
         }
-        WorkloadAction::Backup(BackupAction::Repair { .. } | BackupAction::Release { .. })
+        WorkloadAction::Observe { .. }
+        | WorkloadAction::Backup(BackupAction::Repair { .. } | BackupAction::Release { .. })
         | WorkloadAction::Restore {
             action: RestoreAction::BeginOnStandby(..) | RestoreAction::UseRevision(_), ..
         } => Level(5),

@@ -114,7 +114,13 @@ pub(super) fn remove(records: &mut HealthRecords, name: &Name) -> Result<Applied
 }
 
 /// Applies the results of a vote. Results for a server that has changed since the vote are ignored.
-pub(super) fn judge(records: &mut HealthRecords, entry: Entry, results: BTreeMap<Name, Judged>) -> Applied {
+pub(super) fn judge(
+    records: &mut HealthRecords,
+    entry: Entry,
+    results: BTreeMap<Name, Judged>,
+    records_trace: bool,
+) -> Applied {
+    let trace = records_trace.then(|| records.next_vote_trace());
     let mut has_changed = false;
     let mut new_verdicts = BTreeMap::<_, Vec<_>>::new();
     for (name, judged) in results {
@@ -129,7 +135,7 @@ pub(super) fn judge(records: &mut HealthRecords, entry: Entry, results: BTreeMap
         has_changed |= apply_judgement(record, entry, &judged);
         if before != after {
             new_verdicts.entry(after).or_default().push((name.clone(), judged.evidence.clone()));
-            let event = VerdictEvent { at: entry.at, server: name, verdict: after, evidence: judged.evidence };
+            let event = VerdictEvent { at: entry.at, server: name, verdict: after, evidence: judged.evidence, trace };
             records.events.push(event);
         }
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::{
     codec::{Message, Since},
     time::WallTime,
+    trace::TraceId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -222,6 +223,23 @@ pub struct VerdictEvent {
     pub verdict: Option<Verdict>,
     /// The votes, as a sentence.
     pub evidence: String,
+    /// The trace of the vote.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub trace: Option<TraceId>,
+}
+
+impl HealthRecords {
+    /// The trace of the next vote that changes a verdict. It is derived from the previous change, so the leader and the
+    /// rule that applies the vote get the same ID.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_vote_trace(&self) -> TraceId {
+        match self.events.last() {
+            Some(event) => TraceId::derived(event.server.as_str(), &[event.at.0, u64::from(event.verdict.is_some())]),
+            None => TraceId::derived("first vote", &[]),
+        }
+    }
 }
 
 impl ServerRecord {

@@ -46,6 +46,11 @@ pub const SPREAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// does not cause new circuits.
 pub const SPREAD_CHECKS_STABLE: u32 = 3;
 
+/// How many of a pair's most recent rebalancing moves `explain` shows. Automatic rebalancing moves a circuit at most
+/// every 30 s, and far less often if a relay is unstable.
+#[doc(hidden)]
+pub const REBALANCES_KEPT_MAX: usize = 16;
+
 /// How long a new assignment must be stable before it replaces a working relay (RP-16). A relay that failed must work
 /// for the same time before it is assigned again.
 pub const REBALANCE_AFTER: Duration = Duration::from_secs(30);

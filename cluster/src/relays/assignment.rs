@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// One relay, viewed as a path between a pair of nodes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PairRelay {
     /// The round-trip time to the peer through this relay, if the last probe succeeded.
     pub round_trip: Option<Duration>,

@@ -8,6 +8,7 @@
 
 mod circuit;
 mod event;
+mod rebalancing;
 mod selection;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::rebalancing::{CompletedMove, PairCheck, Rebalancing};
 pub use self::{
     circuit::{Channel, ChannelPhase, PairCircuit},
     event::{ChannelTokens, CircuitSummary, Effect, Event, Timer},
@@ -61,6 +64,9 @@ pub struct Peer {
     /// Selects the relays that get channels in a large pool.
     #[serde(default, with = "Since::<2>")]
     pub selection: Selection,
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub rebalancing: Rebalancing,
 }
 
 /// Returns the incarnation of the dialing end that opened a circuit.
@@ -83,6 +89,7 @@ impl Peer {
             last_error: None,
             incarnation: None,
             selection: Selection::default(),
+            rebalancing: Rebalancing::default(),
         }
     }
 
@@ -260,6 +267,19 @@ impl Peer {
         self.open_if_none(turn, effects);
     }
 
+    fn assign(
+        &mut self,
+        turn: Turn,
+        relays: Vec<NodeId>,
+        circuits: BTreeMap<CircuitId, CircuitSummary>,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.assigned_relays = relays;
+        self.reported_circuits = circuits;
+        self.reported_circuits.retain(|circuit, _| self.circuits.contains_key(circuit));
+        self.level(turn, effects);
+    }
+
     /// Keeps one circuit on each relay that takes new connections, and marks unneeded idle circuits as surplus.
     fn level(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         if !self.is_dialer() {
@@ -272,6 +292,7 @@ impl Peer {
             if let Some(circuit) = self.idle_elsewhere() {
                 self.reported_circuits.insert(circuit, CircuitSummary { relay: Some(assigned), busy: false });
                 effects.push(Effect::Move { circuit, relay: assigned });
+                self.rebalancing.apply_again();
             } else if self.circuits.len() < CIRCUITS_OF_A_PAIR_MAX && self.is_usable() {
                 self.open(turn, Some(assigned), effects);
             }
@@ -417,12 +438,7 @@ impl Behavior for Peer {
                     known.stranded = false;
                 }
             }
-            Event::Assigned { relays, circuits } => {
-                self.assigned_relays = relays;
-                self.reported_circuits = circuits;
-                self.reported_circuits.retain(|circuit, _| self.circuits.contains_key(circuit));
-                self.level(turn, effects);
-            }
+            Event::Assigned { relays, circuits } => self.assign(turn, relays, circuits, effects),
             Event::CloseAgreed { circuit } => {
                 if self.circuits.get(&circuit).is_some_and(|known| known.closing) {
                     self.remove(circuit, "it was empty and no relay needed it", effects);
@@ -438,6 +454,20 @@ impl Behavior for Peer {
             Event::Timer(timer) => self.timer(turn, timer, effects),
             Event::Ranked { order, channels } => self.ranked(order, channels, effects),
             Event::ChannelWanted { relay, circuit } => _ = self.selection.requested.insert(circuit, relay),
+            Event::SetbacksLoaded { setbacks } => self.rebalancing.restore(turn.now, setbacks, effects),
+            Event::InputsChanged => self.rebalancing.on_inputs_changed(turn.now, effects),
+            Event::CheckTimer => self.rebalancing.on_timer(turn.now, effects),
+            Event::CheckPostponed => rebalancing::schedule_check(turn.now, effects),
+            Event::Observed { check } => self.on_observed(turn, *check, effects),
+            Event::Probed { results } => self.rebalancing.on_probed(turn.now, results.as_ref(), effects),
+            Event::Rebalanced { completed } => self.rebalancing.on_moved(completed),
+            Event::CircuitsListed { circuits } => self.finish_check(turn, circuits, effects),
+            Event::RetryRequested => self.rebalancing.assignment.retry_failed(turn.now),
+            Event::RelayTrusted { relay } => self.rebalancing.assignment.trust(relay),
+            Event::MoveRequested { reply, circuit, relay } => self.on_move_requested(reply, circuit, relay, effects),
+            Event::ChannelAwaited { reply, circuit, relay } => {
+                effects.push(Effect::MoveOnRequest { reply, circuit, relay });
+            }
         }
         self.select_channels(effects);
     }

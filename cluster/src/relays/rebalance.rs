@@ -13,6 +13,9 @@ use crate::{
     limits::{NEARER_DURATION, NEARER_PERCENT, REBALANCE_MOVES_MAX},
 };
 
+#[doc(hidden)]
+pub mod rebalancer;
+
 /// A circuit, its relay and its load.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitLoad {

@@ -7,7 +7,7 @@ use crate::{
     capabilities::CapabilityAction,
     command::{Action, Command, Outcome},
     id::{NodeId, Role, Version},
-    workload::ingress::Ingress,
+    workload::{WorkloadAction, ingress::Ingress},
 };
 
 /// The last entries that may have changed snapshots. Each control node keeps its own, in memory only.
@@ -47,7 +47,7 @@ fn affected_nodes(action: &Action) -> AffectedNodes {
         | Action::AuditStalePolicy { .. }
         | Action::AuditKeysPinned { .. }
         | Action::RelayOffline { .. }
-        | Action::Capability(CapabilityAction::Alert(_))
+        | Action::Capability(CapabilityAction::Alert(_) | CapabilityAction::Workload(WorkloadAction::Observe { .. }))
         | Action::PolicyLeaseRenew => AffectedNodes::None,
         // Any node may respond to DNS queries for the name in an HTTP address.
         Action::LinkAdd { link, .. } if link.consumers.values().any(|text| Ingress::is_http(text)) => {

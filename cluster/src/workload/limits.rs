@@ -117,6 +117,24 @@ pub const RECORDED_BACKUPS_MAX: usize = 10;
 /// message, and allows two revisions of each workload at [`SPEC_BYTES_OF_ALL_MAX`].
 pub const HISTORY_BYTES_OF_ALL_MAX: usize = 5 * SPEC_BYTES_OF_ALL_MAX / 2;
 
+/// The maximum number of entries in a workload's timeline, not counting deploys. It covers several incidents.
+#[doc(hidden)]
+pub const TIMELINE_ENTRIES_MAX: usize = 50;
+
+/// The maximum total size of the timeline entries of all workloads. It keeps the cluster state within one message, and
+/// allows about five entries for each of [`WORKLOADS_MAX`] workloads.
+#[doc(hidden)]
+pub const TIMELINE_BYTES_OF_ALL_MAX: usize = 256 << 10;
+
+/// Failures of a node's replicas that are less than this far apart share one timeline entry, so that a crash loop does
+/// not fill the timeline.
+#[doc(hidden)]
+pub const TIMELINE_REPEAT_WITHIN: Duration = Duration::from_mins(10);
+
+/// The maximum number of observations for the timelines in one proposal. It keeps the log entry below 200 KiB.
+#[doc(hidden)]
+pub const OBSERVATIONS_PROPOSED_MAX: usize = 512;
+
 /// How long a replica without a lease keeps running while its node's Postroad process is down. This is long enough for
 /// an upgrade or a repair, and ensures that the replicas of a removed node eventually stop.
 pub const OUTLIVES_NODE: Duration = Duration::from_mins(10);

@@ -7,6 +7,7 @@
 //! | The inputs of a concern | `facts`, with `images`, `replicas` and `conditions` |
 //! | The result of a concern, and its human-readable form | `answer`, `reason`, `wording` |
 //! | One planning round over all workloads, and its limits | `round` |
+//! | Observing failovers and restarts for the workloads' timelines | `timeline` |
 //! | Choosing hosts for replicas | `node_choice`, `room`, `ledger` |
 //!
 //! The other files contain the concerns. The leader chooses the nodes for replicas without a lease. It never decides
@@ -70,6 +71,7 @@ mod room;
 mod round;
 mod spares;
 mod stop;
+mod timeline;
 mod voter_changes;
 mod wording;
 
@@ -83,19 +85,22 @@ impl Behavior for Planner {
             Event::LeadershipChanged { term } => self.change_term(turn.now, term, effects),
             Event::StateChanged { agreed } => self.replace_agreed(*agreed),
             Event::Reported { from, report } => self.store_report(turn.now, from, report),
-            Event::PlanTimer => self.plan(turn.now, effects),
+            Event::PlanTimer => self.plan(turn, effects),
             Event::ProposalDone => self.is_proposing = false,
+            Event::Recorded => self.is_recording = false,
         }
     }
 }
 
 impl Planner {
-    fn plan(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+    fn plan(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+        let now = turn.now;
         if self.term.is_none() {
             return;
         }
         effects.push(Effect::PlanAfter { after: PLAN_INTERVAL });
         observation::observe_all(self, now);
+        self.record(turn, effects);
         if self.is_proposing {
             return;
         }
@@ -105,6 +110,18 @@ impl Planner {
         if !steps.is_empty() {
             self.is_proposing = true;
             effects.push(Effect::Propose { steps });
+        }
+    }
+
+    /// Proposes what the timelines are missing. This is independent of planning, so it never delays a step.
+    fn record(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+        if self.is_recording {
+            return;
+        }
+        let observations = timeline::observe_all(self, turn);
+        if !observations.is_empty() {
+            self.is_recording = true;
+            effects.push(Effect::Record { observations });
         }
     }
 

@@ -42,6 +42,9 @@ pub struct WorkloadRecords {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub switched_off: BTreeSet<NodeId>,
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub timelines: BTreeMap<Name, super::timeline::Timeline>,
 }
 
 impl WorkloadRecords {

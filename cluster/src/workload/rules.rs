@@ -41,6 +41,7 @@ pub(super) mod restore;
 pub(super) mod secret;
 mod spares;
 mod spec;
+pub(super) mod timeline;
 
 pub(super) fn add(
     records: &mut WorkloadRecords,

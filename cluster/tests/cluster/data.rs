@@ -10,3 +10,4 @@ mod reasons;
 mod restore;
 mod rules;
 mod successors;
+mod timeline;

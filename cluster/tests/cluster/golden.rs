@@ -304,7 +304,7 @@ fn health(golden: &mut Golden) {
         mark: Some(Mark { since: at, evidence: evidence.clone(), unreached: false, bad_addresses: BTreeMap::new() }),
         hidden: vec![at],
     };
-    let event = VerdictEvent { at, server: name("fra"), verdict: Some(verdict), evidence };
+    let event = VerdictEvent { at, server: name("fra"), verdict: Some(verdict), evidence, trace: None };
     let servers = BTreeMap::from([(name("fra"), record)]);
     golden.check("health.records", &HealthRecords { servers, events: vec![event], ..HealthRecords::default() });
     let target = Target {

@@ -259,7 +259,13 @@ fn the_longest_records_fit_into_one_message() {
         mark: Some(Mark { since: at, evidence: String::new(), unreached: true, bad_addresses: BTreeMap::new() }),
         hidden: vec![at; 5],
     };
-    let event = VerdictEvent { at, server: long(1), verdict: None, evidence: "x".repeat(EVIDENCE_BYTES_MAX) };
+    let event = VerdictEvent {
+        at,
+        server: long(1),
+        verdict: None,
+        evidence: "x".repeat(EVIDENCE_BYTES_MAX),
+        trace: Some(postroad_core::trace::TraceId::sampled(1)),
+    };
     let servers: BTreeMap<_, _> = (0..SERVERS_MAX).map(|number| (long(number), record(number))).collect();
     let bytes =
         codec::encode(&HealthRecords { servers, events: vec![event; EVENTS_MAX], ..HealthRecords::default() }).len();

@@ -221,6 +221,20 @@ fn dead_site_is_removed_from_routes_in_one_change_and_returns() {
     });
 }
 
+#[test]
+fn vote_can_be_traced_across_nodes_ten_minutes_later() {
+    run(|| async {
+        let mut mesh = Mesh::new(103, &["de"; 4], |_| {}).await;
+        mesh.stop(3).await;
+        mesh.hides(&[3], FOUND_WITHIN).await;
+        tokio::time::sleep(seconds(600)).await;
+        let turns = crate::timeline::traced_turns(&mesh.world, mesh.records().events[0].trace.unwrap());
+        for turn in ["ams node/judge vote-timer", "ber node/self snapshot", "cph node/self snapshot"] {
+            assert!(turns.contains(turn), "{turn} is not in {turns:#?}");
+        }
+    });
+}
+
 // Three servers behind one uplink count as one vote, so they cannot hide a server that the uplink no longer reaches.
 // When the uplink goes down, the two other servers hide them.
 #[test]

@@ -280,6 +280,25 @@ fn rebalancing_moves_open_flows_after_30_s_with_two_probes_at_a_time() {
     });
 }
 
+#[test]
+fn automatic_move_can_be_traced_at_both_ends_ten_minutes_later() {
+    run(|| async {
+        let mut fleet = near_and_far(353, 1).await;
+        drain(&fleet, FRA, true).await;
+        let mut flow = fleet.open().await;
+        sleep(seconds(20)).await;
+        drain(&fleet, FRA, false).await;
+        flow.busy(REBALANCE_AFTER + seconds(10)).await;
+        sleep(seconds(600)).await;
+        let moves = fleet.node(fleet.web).relays().circuits.pairs.moves(fleet.id(fleet.db));
+        let last = moves.last().unwrap();
+        assert_eq!((last.to, last.reason), (fleet.id(FRA), Some(MoveReason::Nearer)));
+        let turns = crate::timeline::traced_turns(&fleet.world, last.trace.unwrap());
+        let has = |node: &str, kind: &str| turns.iter().any(|turn| turn.starts_with(node) && turn.ends_with(kind));
+        assert!(has("web node/peers/", " rebalanced") && has("db node/peers/", " rerouted"), "{turns:#?}");
+    });
+}
+
 // The standby would reject every tunnel, but its probes still pass.
 #[test]
 fn rebalancing_moves_link_to_standby() {

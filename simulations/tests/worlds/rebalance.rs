@@ -5,10 +5,7 @@ use postroad_cluster::{
     command::Action,
     id::{CircuitId, NodeId},
     limits::REBALANCE_AFTER,
-    relays::{
-        circuit::MoveReason,
-        rebalance::{self, CircuitLoad, CircuitMove, RelayTopology},
-    },
+    relays::rebalance::{self, CircuitLoad, CircuitMove, RelayTopology},
 };
 use postroad_simulations::network::PathCondition;
 use postroad_transport::node_socket::CircuitKey;
@@ -75,8 +72,7 @@ fn rebalance_spreads_flows_after_drain_and_stays_stable() {
         let chooser = if next.circuit.node == fleet.id(fleet.web) { fleet.web } else { fleet.db };
         let relays = fleet.node(chooser).relays();
         let key = CircuitKey { peer: next.circuit.peer, circuit: next.circuit.circuit };
-        relays.open_channel(key, fra).await;
-        relays.socket.move_to(key, fra, MoveReason::Assigned).unwrap();
+        relays.move_circuit(key, fra).await.unwrap();
         for flow in &mut flows {
             within("each flow goes on", ms(100), flow.echo()).await;
         }
@@ -85,5 +81,7 @@ fn rebalance_spreads_flows_after_drain_and_stays_stable() {
         sleep(2 * REBALANCE_AFTER).await;
         assert_eq!(relays.socket.status(key).unwrap().relay, Some(fra));
         assert_eq!((flows_on(&fleet, ams), flows_on(&fleet, fra), plan(&fleet)), (6, 6, Vec::new()));
+        let recorded = *relays.circuits.pairs.moves(key.peer).last().unwrap();
+        assert_eq!((recorded.from, recorded.to, recorded.reason), (Some(ams), fra, None));
     });
 }

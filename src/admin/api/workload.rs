@@ -22,6 +22,7 @@ use postroad_cluster::{
         data::DataSpec,
         record::{WorkloadRecord, WorkloadSpec},
         revision::Template,
+        timeline::TIMELINE_LEVEL,
     },
 };
 use postroad_core::{collect::Collect as _, level::Level};
@@ -40,6 +41,7 @@ mod comparison;
 mod data;
 mod rehearsal;
 mod restore;
+mod timeline;
 
 pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::WORKLOAD_PAGE.pattern, &ApiState::workload_page),
@@ -161,13 +163,21 @@ impl ApiState {
             uses.all(|used| state.workloads.secrets.of(used).is_some())
         };
         let rollback_target = history.rollback_target().filter(can_run);
+        let rollouts: Vec<RolloutRecord> = rollouts.collect();
+        let entries = state.workloads.timelines.get(name).map(|timeline| &timeline.entries[..]).unwrap_or_default();
+        let preferred = record.spec.on.iter().take(record.spec.policy.replicas as usize);
+        let preferred_nodes: Vec<String> = preferred.map(|node| node_name_or_id(&state, *node)).collect();
         let page = WorkloadHistory {
+            timeline: timeline::events(rollouts.iter().map(|record| &record.rollout), entries),
+            is_timeline_recorded: state.level >= TIMELINE_LEVEL,
+            backup_nodes: timeline::backup_nodes(status.as_ref(), &preferred_nodes),
+            preferred_nodes,
             name: name.clone(),
             now: self.context().wall(),
             current: history.current,
             rollback_target,
             revisions,
-            rollouts: rollouts.collect(),
+            rollouts,
             status,
         };
         Ok(endpoint::WORKLOAD_HISTORY.answer(&page).warn(warnings))
@@ -182,7 +192,7 @@ impl ApiState {
             let hint = format!("List its revisions: postroad workload history {name}");
             return Err(Refusal::new(code::WORKLOAD_NO_PROVEN_REVISION, message, hint).into());
         };
-        self.change_workload(WorkloadAction::Rollback { name: name.clone(), revision }, name).await
+        self.change_workload(call, WorkloadAction::Rollback { name: name.clone(), revision }, name).await
     }
 
     async fn workload_add(&self, call: &ApiRequest) -> ApiResult {
@@ -190,7 +200,7 @@ impl ApiState {
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let (state, _) = self.state().await?;
         let spec = to_stored_spec(&state, wanted.spec)?;
-        self.upsert_workload(&name, spec, None, wanted.definition_base64.as_deref(), wanted.original).await
+        self.upsert_workload(call, &name, spec, None, wanted.definition_base64.as_deref(), wanted.original).await
     }
 
     async fn workload_set(&self, call: &ApiRequest) -> ApiResult {
@@ -198,12 +208,14 @@ impl ApiState {
         let (state, _) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
         let spec = to_stored_spec(&state, wanted.spec)?;
-        self.upsert_workload(name, spec, Some(Version(wanted.changed)), wanted.definition_base64.as_deref(), None).await
+        let changed = Some(Version(wanted.changed));
+        self.upsert_workload(call, name, spec, changed, wanted.definition_base64.as_deref(), None).await
     }
 
     /// Adds or changes a workload. A container definition is encrypted before it is written to the log.
     async fn upsert_workload(
         &self,
+        call: &ApiRequest,
         name: &Name,
         spec: WorkloadSpec,
         changed: Option<Version>,
@@ -219,7 +231,7 @@ impl ApiState {
                 WorkloadAction::Define { name: name.clone(), spec, changed, definition, original }
             }
         };
-        self.change_workload(action, name).await
+        self.change_workload(call, action, name).await
     }
 
     /// Compares a definition with the workload's stored definition. No route ever returns values from a stored
@@ -265,7 +277,7 @@ impl ApiState {
                 ReplicaOrder::MoveTo(node)
             }
         };
-        self.change_workload(WorkloadAction::Order { name: name.clone(), order }, name).await
+        self.change_workload(call, WorkloadAction::Order { name: name.clone(), order }, name).await
     }
 
     /// Rejects releasing an original if the release could not complete. It would stop all other replicas, and cannot be
@@ -345,8 +357,9 @@ impl ApiState {
     }
 
     /// Applies a change and returns the updated workload.
-    async fn change_workload(&self, action: WorkloadAction, name: &Name) -> ApiResult {
-        let outcome = self.propose(Action::Capability(action.into())).await?;
+    async fn change_workload(&self, call: &ApiRequest, action: WorkloadAction, name: &Name) -> ApiResult {
+        let version = |state: &ClusterState| state.workloads.workloads.get(name).map(|record| record.changed.0);
+        let outcome = self.propose_if_unchanged(call, Action::Capability(action.into()), version).await?;
         let entry = if let Outcome::Done { version } = outcome { Some(version.0) } else { None };
         self.workload(name.as_str(), entry).await
     }

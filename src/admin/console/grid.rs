@@ -22,6 +22,8 @@ pub mod overview;
 pub mod rollout;
 mod table;
 mod text;
+#[doc(hidden)]
+pub mod timeline;
 pub mod topology;
 pub mod trace;
 pub mod traffic;

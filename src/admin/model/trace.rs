@@ -41,9 +41,49 @@ pub struct TraceSpan {
     pub failure: Option<String>,
     /// The index of the step that caused this step, if known.
     pub cause: Option<usize>,
+    /// `place` with the name of a node or a link instead of its ID, if it contains one.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place_name: Option<String>,
+    /// The same for `sender`.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sender_name: Option<String>,
+}
+
+/// Replaces the last segment of an actor's path if it is an ID with a known name. `names` maps `n3` to a node's name,
+/// and `link-7` to a link's name.
+fn named_path(path: &str, names: &BTreeMap<String, String>) -> Option<String> {
+    let (supervisor, id) = path.rsplit_once('/')?;
+    let name = match supervisor {
+        "node/links" => names.get(id),
+        "node/peers" => names.get(&format!("n{}", id.strip_prefix("peer-")?)),
+        "node/sessions" => names.get(&format!("n{}", id.strip_prefix("relay-")?)),
+        _ => None,
+    }?;
+    Some(format!("{supervisor}/{name}"))
 }
 
 impl TraceSpan {
+    /// The actor as it is shown.
+    pub(crate) fn shown_place(&self) -> &str {
+        self.place_name.as_deref().unwrap_or(&self.place)
+    }
+
+    pub(crate) fn shown_sender(&self) -> &str {
+        self.sender_name.as_deref().unwrap_or(&self.sender)
+    }
+
+    /// Adds the names that are still missing. The paths are kept, because they identify the actors.
+    pub(crate) fn add_names(&mut self, names: &BTreeMap<String, String>) {
+        if self.place_name.is_none() {
+            self.place_name = named_path(&self.place, names);
+        }
+        if self.sender_name.is_none() {
+            self.sender_name = named_path(&self.sender, names);
+        }
+    }
+
     fn sent_us(&self) -> u64 {
         self.began_us.saturating_sub(self.waited_us)
     }
@@ -151,6 +191,8 @@ pub fn part(
         effects: turn.effects.iter().map(name).collect(),
         failure: turn.failure.clone(),
         cause: None,
+        place_name: None,
+        sender_name: None,
     });
     let own = steps.iter().map(|step| TraceSpan {
         node: node.to_owned(),
@@ -165,6 +207,8 @@ pub fn part(
         effects: vec![step.outcome.clone()],
         failure: step.failed.then(|| step.outcome.clone()),
         cause: None,
+        place_name: None,
+        sender_name: None,
     });
     let mut steps: Vec<TraceSpan> = turns.chain(own).collect();
     steps.stable_sort_by(|one, other| one.order().cmp(&other.order()));
@@ -199,6 +243,7 @@ pub fn trace(
         if let Some(name) = names.get(&step.sender) {
             step.sender.clone_from(name);
         }
+        step.add_names(names);
     }
     steps.stable_sort_by(|one, other| one.order().cmp(&other.order()));
     cut.extend(steps.drain(steps.len().min(TRACE_PAGE_STEPS_MAX)..).map(|step| step.node));
@@ -287,6 +332,8 @@ mod tests {
             effects: Vec::new(),
             failure: None,
             cause: None,
+            place_name: None,
+            sender_name: None,
         }
     }
 
@@ -328,6 +375,24 @@ mod tests {
         assert_eq!((page.silent.len(), page.cut), (1, vec!["web".to_owned()]));
         let nothing = trace(TraceId::unsampled(2), WallTime(2_000), Vec::new(), Vec::new(), &names);
         assert_eq!((nothing.began, nothing.duration_us, nothing.steps.len()), (None, 0, 0));
+    }
+
+    #[test]
+    fn actors_are_shown_by_name_and_keep_their_paths() {
+        let names = BTreeMap::from([("n2", "web"), ("link-9223372081951932417", "shop")]);
+        let names = names.into_iter().map(|(id, name)| (id.to_owned(), name.to_owned())).collect();
+        for (path, shown) in [
+            ("node/peers/peer-2", "node/peers/web"),
+            ("node/sessions/relay-2", "node/sessions/web"),
+            ("node/links/link-9223372081951932417", "node/links/shop"),
+            ("node/peers/peer-3", "node/peers/peer-3"),
+            ("node/voters/peer-2", "node/voters/peer-2"),
+        ] {
+            let part = NodeTrace { steps: vec![step("ams", path, path, 1_000, 0, 5)], cut: false };
+            let page = trace(TraceId::sampled(1), WallTime(2_000), vec![("ams".to_owned(), part)], Vec::new(), &names);
+            let named = &page.steps[0];
+            assert_eq!((named.shown_place(), named.shown_sender(), &*named.place), (shown, shown, path));
+        }
     }
 
     // A compromised node sends too many steps, with other nodes' names and arbitrary times.

@@ -1,4 +1,4 @@
-//! `postroad workload history`: shows a workload's revisions and the results of its rollouts.
+//! `postroad workload history`: shows a workload's revisions, its timeline, and the output of its failed rollouts.
 
 use postroad_admin::{
     api::types::{RolloutRecord, WorkloadHistory, WorkloadRevision},
@@ -12,7 +12,15 @@ use super::text;
 pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
     let change = |revision: &WorkloadRevision| grid::rollout::describe_revision(history, revision);
     let mut lines = vec![grid::rollout::revisions(history, "runs", change).list(style)];
-    for RolloutRecord { rollout, output, .. } in history.rollouts.iter().rev() {
+    // A node of an earlier release sends no timeline, so all its rollouts are listed below.
+    let has_timeline = !history.timeline.is_empty();
+    if has_timeline {
+        let notes = grid::timeline::placement(history).into_iter().chain(grid::timeline::gap(history));
+        let timeline = grid::timeline::timeline(&history.timeline, history.now).lines(notes);
+        lines.push(format!("\n{}", timeline.list(style)));
+    }
+    let listed = history.rollouts.iter().filter(|record| record.rollout.has_failed || !has_timeline);
+    for RolloutRecord { rollout, output, .. } in listed.rev() {
         let started = relative_time(rollout.began, history.now);
         lines.push(printable(&format!("{started}: {}", rollout.summary())).into_owned());
         match output {

@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
-use postroad_core::behavior::{Behavior, Turn};
+use postroad_core::{
+    behavior::{Behavior, Turn},
+    trace::TraceId,
+};
 
 use super::EffectHandler;
 use crate::{
@@ -19,8 +22,8 @@ pub(crate) trait AnyParts: Send {
     /// Binds the handler's handle to this incarnation.
     fn bind(&mut self, incarnation: u64);
     /// Runs the behavior and buffers its effects until [`AnyParts::perform`]. If `is_recorded` is set, the event is
-    /// kept for the journal.
-    fn decide(&mut self, turn: Turn, event: AnyEvent, is_recorded: bool);
+    /// kept for the journal. Returns the [`EffectHandler::decision_trace`] of the effects.
+    fn decide(&mut self, turn: Turn, event: AnyEvent, is_recorded: bool) -> Option<TraceId>;
     /// Writes the turn to the journal. Returns the event's number, and a checkpoint if one was due.
     fn record(
         &mut self,
@@ -74,12 +77,13 @@ impl<B: Behavior, P: EffectHandler<B>> AnyParts for Parts<B, P> {
         self.me = Handle::bound(self.me.entry().clone(), incarnation);
     }
 
-    fn decide(&mut self, turn: Turn, event: AnyEvent, is_recorded: bool) {
+    fn decide(&mut self, turn: Turn, event: AnyEvent, is_recorded: bool) -> Option<TraceId> {
         let event: B::Event = event.into_event();
         if is_recorded {
             self.event = Some(event.clone());
         }
         self.behavior.on(turn, event, &mut self.effects);
+        self.handler.decision_trace(&self.effects)
     }
 
     fn record(

@@ -1,138 +1,47 @@
-//! Periodically checks a pair's relays and circuits at the dialing end, and applies the decisions of its assignment.
+//! Executes a pair's rebalancing effects: it observes the relays and circuits, starts probes, and moves circuits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
 };
 
 use postroad_cluster::{
-    id::{CircuitId, NodeId},
-    limits::{LATE_ASSIGNMENT_PAUSE, OVERLOADED_GRACE, SPREAD_CHECK_INTERVAL, SPREAD_CHECKS_STABLE},
+    id::{CircuitId, Generation, NodeId},
+    limits::{CHANNEL_WANTED_TIMEOUT, OVERLOADED_GRACE, SPREAD_CHECK_INTERVAL},
     relays::{
-        assignment::{Absence, Observation, PairRelay, PlacedCircuit, RelayExclusion, recent_round_trips},
-        peer::{CircuitSummary, Event},
+        assignment::{Absence, Observation, PairRelay, PlacedCircuit, recent_round_trips},
+        circuit::MoveReason,
+        peer::{CircuitSummary, CompletedMove, Effect, Event, PairCheck},
     },
 };
 use postroad_core::{
+    behavior::ReplyId,
     collect::Collect,
-    time::{Clock as _, MonotonicTime},
+    context::{self, TraceContext},
+    time::Clock as _,
+    trace::TraceId,
 };
 use postroad_transport::node_socket::{CircuitKey, CircuitStatus};
 
-use super::{Me, probe, selection::Ranking};
+use super::{Me, PeerHandler, probe};
 use crate::relays::{
     RelaysContext,
     circuits::{Circuit, current_relay},
     setbacks,
 };
 
-/// Whether to report an unchanged state again, since the last report may have had no effect.
-#[derive(Debug, Default)]
-pub(super) struct CheckState(AtomicBool);
+/// The trace of the move that gives a circuit this generation. Both ends derive the same ID, so the packets that
+/// announce the move do not have to carry it.
+fn move_trace(circuit: CircuitId, generation: Generation) -> TraceId {
+    TraceId::derived("circuit move", &[circuit.0, generation.0])
+}
 
-impl CheckState {
-    pub(super) fn again(&self) {
-        self.0.store(true, Ordering::Relaxed);
+/// The context in which a pair learns of a move. A move that the peer made joins the peer's trace.
+pub(super) fn move_context(key: CircuitKey, generation: Generation, reason: MoveReason) -> TraceContext {
+    if reason != MoveReason::Followed {
+        return TraceContext::default();
     }
-}
-
-type CircuitSummaries = BTreeMap<CircuitId, CircuitSummary>;
-
-/// The state of a pair's check loop. Dropping it discards the assignment.
-struct Pair {
-    context: Arc<RelaysContext>,
-    peer: NodeId,
-    ranking: Ranking,
-}
-
-impl Drop for Pair {
-    fn drop(&mut self) {
-        self.context.circuits.pairs.forget(self.peer);
-    }
-}
-
-/// Notifies the pair's actor when its relays or circuits change. Checks run once per second for a while after an input
-/// of the assignment changes or one of its timers expires. Otherwise the task sleeps.
-pub(super) async fn run_checks(
-    context: Arc<RelaysContext>,
-    peer: NodeId,
-    state: Arc<CheckState>,
-    ranking: Ranking,
-    me: Me,
-) {
-    let mut pair = Pair { context: Arc::clone(&context), peer, ranking };
-    let pairs = &context.circuits.pairs;
-    let clock = &*context.node.clock;
-    let mut stored = setbacks::load(&context.node, peer);
-    pairs.with(peer, |assignment| assignment.restore(context.node.now(), stored.clone()));
-    let mut reported: Option<(Vec<NodeId>, CircuitSummaries)> = None;
-    loop {
-        let paths_changed = context.socket.paths_changed();
-        let recheck_requested = context.circuits.recheck_requested();
-        let mut is_refused = false;
-        let latest = context.node.now().saturating_add(LATE_ASSIGNMENT_PAUSE);
-        // Run one more check than must agree, because the first may precede a probe's reply.
-        for _ in 0..=SPREAD_CHECKS_STABLE {
-            loop {
-                clock.sleep_until(next_check(context.node.now())).await;
-                if let Some(ranked) = pair.ranking.update(&context, peer) {
-                    let _ = me.send(ranked);
-                }
-                // Postpone checks during an overload. Failovers need no assignment, and new circuits would add load.
-                if clock.grace() < OVERLOADED_GRACE || context.node.now() >= latest {
-                    break;
-                }
-            }
-            let mut established = pair.established();
-            let seen = pair.observe(&established);
-            is_refused |= seen.paths.values().any(|relay| relay.away == Some(RelayExclusion::Refuses));
-            if pair.rebalance(seen).await {
-                established = pair.established();
-            }
-            let present = pairs.with(peer, |assignment| assignment.setbacks());
-            if present != stored {
-                setbacks::store(&context.node, peer, &present);
-                stored = present;
-            }
-            let circuits = established.iter().map(|(circuit, details)| (*circuit, details.summary()));
-            let now = (pairs.with(peer, |assignment| assignment.chosen().to_vec()), circuits.collect_map());
-            if state.0.swap(false, Ordering::Relaxed) || reported.as_ref() != Some(&now) {
-                let _ = me.send(Event::Assigned { relays: now.0.clone(), circuits: now.1.clone() });
-                reported = Some(now);
-            }
-        }
-        // Keep polling in these cases, because nothing signals the end of a backoff or that a relay has become stale.
-        if !is_refused && !is_revocation_pending(&context) {
-            let due = pairs.with(peer, |assignment| assignment.next_due(context.node.now()));
-            let wait_ended = async {
-                match due {
-                    Some(due) => clock.sleep_until(due).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                biased;
-                () = paths_changed => {}
-                () = recheck_requested => {}
-                () = wait_ended => {}
-            }
-        }
-    }
-}
-
-/// Whether a relay has yet to apply a revocation, and is not stale for it yet.
-fn is_revocation_pending(context: &RelaysContext) -> bool {
-    let now = context.node.clock.wall();
-    context.applied().into_values().any(|applied| context.revoked.with_state(|all| all.outstanding(applied, now).0 > 0))
-}
-
-/// Aligns the checks of all pairs, so that the node wakes up once for them regardless of the number of peers.
-const fn next_check(now: MonotonicTime) -> MonotonicTime {
-    let interval = SPREAD_CHECK_INTERVAL.as_nanos() as u64;
-    MonotonicTime((now.0 / interval + 1) * interval)
+    TraceContext { trace: Some(move_trace(key.circuit, generation)), by: Some(key.peer.to_string().into()) }
 }
 
 /// An established circuit of the pair.
@@ -142,14 +51,118 @@ struct EstablishedCircuit {
     busy: bool,
 }
 
+type Established = BTreeMap<CircuitId, EstablishedCircuit>;
+
 impl EstablishedCircuit {
     fn summary(&self) -> CircuitSummary {
         CircuitSummary { relay: current_relay(&self.status), busy: self.busy }
     }
 }
 
-impl Pair {
-    fn established(&self) -> BTreeMap<CircuitId, EstablishedCircuit> {
+fn summaries(established: &Established) -> BTreeMap<CircuitId, CircuitSummary> {
+    established.iter().map(|(circuit, details)| (*circuit, details.summary())).collect_map()
+}
+
+impl PeerHandler {
+    /// Starts the checks at the dialing end.
+    pub(super) fn start_rebalancing(&mut self, me: &Me) {
+        self.context.circuits.pairs.register(self.peer, me.clone());
+        self.update_ranking(me);
+        let _ = me.send(Event::SetbacksLoaded { setbacks: setbacks::load(&self.context.node, self.peer) });
+    }
+
+    fn update_ranking(&mut self, me: &Me) {
+        if let Some(ranked) = self.ranking.update(&self.context, self.peer) {
+            let _ = me.send(ranked);
+        }
+    }
+
+    /// The trace of a turn that moves circuits automatically.
+    pub(super) fn rebalancing_trace(&self, effects: &[Effect]) -> Option<TraceId> {
+        effects.iter().find_map(|effect| {
+            let Effect::Rebalance { circuit, .. } = effect else { return None };
+            let status = self.context.socket.status(self.key(*circuit)).ok()?;
+            Some(move_trace(*circuit, status.generation.next()))
+        })
+    }
+
+    /// Sends one event when an input of the assignment next changes.
+    pub(super) fn watch_inputs(&self, me: &Me) {
+        let context = Arc::clone(&self.context);
+        let back = me.clone();
+        let watch = async move {
+            tokio::select! {
+                biased;
+                () = context.socket.paths_changed() => {}
+                () = context.circuits.recheck_requested() => {}
+            }
+            let _ = back.send(Event::InputsChanged);
+        };
+        // At its task limit, the pair keeps checking instead.
+        if me.try_spawn_on(&tokio::runtime::Handle::current(), watch).is_err() {
+            let _ = me.send(Event::InputsChanged);
+        }
+    }
+
+    pub(super) fn check(&mut self, chosen: &[NodeId], known: &[NodeId], unless_overloaded: bool, me: &Me) {
+        self.update_ranking(me);
+        if unless_overloaded && self.context.node.clock.grace() >= OVERLOADED_GRACE {
+            let _ = me.send(Event::CheckPostponed);
+            return;
+        }
+        let established = self.established();
+        let observation = self.observe(&established);
+        let relays: BTreeSet<NodeId> = known.iter().chain(observation.paths.keys()).copied().collect_set();
+        let absence = |relay| (relay, self.absence(relay, chosen.contains(&relay)));
+        let check = PairCheck {
+            absences: relays.into_iter().map(absence).collect_map(),
+            observation,
+            circuits: summaries(&established),
+            is_revocation_pending: is_revocation_pending(&self.context),
+        };
+        let _ = me.send(Event::Observed { check: Box::new(check) });
+    }
+
+    pub(super) fn list_circuits(&self, me: &Me) {
+        let _ = me.send(Event::CircuitsListed { circuits: summaries(&self.established()) });
+    }
+
+    pub(super) fn probe(&self, relays: Vec<NodeId>, me: &Me) {
+        // Each relay takes at most two probes. The time of a third is the margin for late timers.
+        let within = SPREAD_CHECK_INTERVAL + CHANNEL_WANTED_TIMEOUT * 3 * relays.len() as u32;
+        let context = Arc::clone(&self.context);
+        let peer = self.peer;
+        me.spawn_for_event(within, Event::Probed { results: None }, async move {
+            Event::Probed { results: probe::probe_all(&context, peer, relays).await }
+        });
+    }
+
+    pub(super) fn await_channel(&self, reply: ReplyId, circuit: CircuitId, relay: NodeId, me: &Me) {
+        let context = Arc::clone(&self.context);
+        let key = self.key(circuit);
+        let done = Event::ChannelAwaited { reply, circuit, relay };
+        me.spawn_for_event(CHANNEL_WANTED_TIMEOUT * 2, done.clone(), async move {
+            context.await_channel(key, relay).await;
+            done
+        });
+    }
+
+    /// Moves a circuit, and tells the pair if it has moved. `reason` is `None` for an operator's move.
+    pub(super) fn rebalance(&self, circuit: CircuitId, relay: NodeId, reason: Option<MoveReason>, me: &Me) {
+        let socket = &self.context.socket;
+        let key = self.key(circuit);
+        let carrier = || socket.status(key).ok().and_then(|status| status.relay);
+        let from = carrier();
+        if let Err(error) = socket.move_to(key, relay, reason.unwrap_or(MoveReason::Assigned)) {
+            tracing::debug!(peer = %self.peer, %circuit, %relay, %error, "a circuit could not be moved");
+        } else if from != Some(relay) && carrier() == Some(relay) {
+            let at = self.context.node.wall();
+            let completed = CompletedMove { at, from, to: relay, reason, trace: context::trace_id() };
+            let _ = me.send(Event::Rebalanced { completed });
+        }
+    }
+
+    fn established(&self) -> Established {
         let circuits = self.context.circuits.of_peer(self.peer).into_iter();
         let details = |circuit: Arc<Circuit>| {
             let status = self.context.socket.status(circuit.key).ok()?;
@@ -158,8 +171,8 @@ impl Pair {
         circuits.filter_map(details).collect_map()
     }
 
-    fn observe(&self, established: &BTreeMap<CircuitId, EstablishedCircuit>) -> Observation {
-        let Self { context, peer, ranking } = self;
+    fn observe(&self, established: &Established) -> Observation {
+        let Self { context, peer, ranking, .. } = self;
         let links = context.peer_links();
         let snapshot = context.node.snapshot();
         let channels = || established.values().flat_map(|circuit| &circuit.status.channels);
@@ -206,32 +219,12 @@ impl Pair {
             Absence::Unexplained
         }
     }
+}
 
-    /// Passes a check's result to the assignment, and runs the probes and moves that it requests. Returns whether there
-    /// were any.
-    async fn rebalance(&self, seen: Observation) -> bool {
-        let context = &*self.context;
-        let peer = self.peer;
-        let pairs = &context.circuits.pairs;
-        let now = context.node.now();
-        let due = pairs.with(peer, |assignment| {
-            let chosen = assignment.chosen().to_vec();
-            assignment.check(now, seen, |relay| self.absence(relay, chosen.contains(&relay)));
-            assignment.probes_due(now)
-        });
-        let has_probes = !due.is_empty();
-        if has_probes && let Some(results) = probe::probe_all(context, peer, due).await {
-            pairs.with(peer, |assignment| assignment.probed(context.node.now(), &results));
-        }
-        let moves = pairs.with(peer, |assignment| assignment.moves(context.node.now()));
-        for (circuit, relay, reason) in moves.iter().copied() {
-            // If the move fails, the next check sees where the circuit is and retries.
-            if let Err(error) = context.socket.move_to(CircuitKey { peer, circuit }, relay, reason) {
-                tracing::debug!(%peer, %circuit, %relay, %error, "a circuit could not be moved");
-            }
-        }
-        has_probes || !moves.is_empty()
-    }
+/// Whether a relay has yet to apply a revocation, and is not stale for it yet.
+fn is_revocation_pending(context: &RelaysContext) -> bool {
+    let now = context.node.clock.wall();
+    context.applied().into_values().any(|applied| context.revoked.with_state(|all| all.outstanding(applied, now).0 > 0))
 }
 
 fn shares(context: &RelaysContext, relay: NodeId) -> BTreeSet<NodeId> {

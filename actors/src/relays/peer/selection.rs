@@ -8,6 +8,7 @@ use postroad_cluster::{
         ranking::{self, RankedRelay},
     },
 };
+use postroad_runtime::handle::AskError;
 use postroad_transport::node_socket::CircuitKey;
 
 use crate::{addresses, ports::sleep, relays::RelaysContext};
@@ -58,14 +59,28 @@ impl Ranking {
 impl RelaysContext {
     /// Retries all failed moves immediately (RP-17).
     pub fn retry_failed_moves(&self) {
-        self.circuits.pairs.retry_failed(self.node.now());
+        self.circuits.pairs.retry_failed();
         self.circuits.recheck();
+    }
+
+    /// Asks a pair to move a circuit for an operator, and returns once the pair has tried. The circuit's status shows
+    /// the result.
+    ///
+    /// # Errors
+    /// Fails if the pair's actor is busy or restarting.
+    #[doc(hidden)]
+    pub async fn move_circuit(&self, key: CircuitKey, relay: NodeId) -> Result<(), AskError> {
+        // Without a pair there is no circuit, which its status also shows.
+        let Some(peer) = addresses::peer(&self.node.registry, key.peer) else { return Ok(()) };
+        peer.ask(CHANNEL_WANTED_TIMEOUT * 3, |reply| Event::MoveRequested { reply, circuit: key.circuit, relay }).await
     }
 
     /// Opens a channel through `relay` for a circuit that this node dialed, so that an operator can move the circuit
     /// there. Returns once a probe on the channel succeeds, or after a timeout.
     pub async fn open_channel(&self, key: CircuitKey, relay: NodeId) {
-        self.circuits.pairs.trust(key.peer, relay);
+        if let Some(peer) = addresses::peer(&self.node.registry, key.peer) {
+            let _ = peer.send(Event::RelayTrusted { relay });
+        }
         self.request_channel(key, relay).await;
     }
 
@@ -74,6 +89,11 @@ impl RelaysContext {
         if let Some(peer) = addresses::peer(&self.node.registry, key.peer) {
             let _ = peer.send(Event::ChannelWanted { relay, circuit: key.circuit });
         }
+        self.await_channel(key, relay).await;
+    }
+
+    /// Returns once a probe succeeds on the circuit's channel through `relay`, or after a timeout.
+    pub(super) async fn await_channel(&self, key: CircuitKey, relay: NodeId) {
         let limit = self.node.now().saturating_add(CHANNEL_WANTED_TIMEOUT);
         let is_missing = || {
             let status = self.socket.status(key);

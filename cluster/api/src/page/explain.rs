@@ -1,7 +1,7 @@
 //! The explain page, which shows which relays carry the circuits of a link or a node, and why.
 
 use postroad_cluster::relays::assignment::{RatedRelay, RelayRole};
-use postroad_core::time::WallTime;
+use postroad_core::{time::WallTime, trace::TraceId};
 use serde::{Deserialize, Serialize};
 
 /// A relay as it is ranked by a circuit's relay selection.
@@ -72,6 +72,24 @@ pub struct CircuitExplanation {
     /// pair at the dialling end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ratings: Vec<RatedRelay>,
+    /// The most recent rebalancing moves of the node pair, oldest first. They are only set for the first circuit of the
+    /// pair at the dialling end.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rebalances: Vec<Rebalanced>,
+}
+
+/// A circuit that was moved by automatic or manual rebalancing.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rebalanced {
+    pub at: WallTime,
+    /// The relay before the move.
+    pub from: Option<String>,
+    /// The relay after the move.
+    pub to: String,
+    pub cause: String,
+    pub trace: Option<TraceId>,
 }
 
 impl CircuitExplanation {

@@ -44,6 +44,7 @@ impl From<Peer> for live::Peer {
             last_error: old.last_error,
             incarnation: old.incarnation,
             selection: live::Selection::default(),
+            rebalancing: live::Rebalancing::default(),
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::{
         record::WorkloadSpec,
         restore::RestoreAction,
         secret::{Sealed, SecretAction},
+        timeline::Observation,
     },
 };
 
@@ -99,6 +100,10 @@ pub(crate) enum Action {
         name: Name,
         action: RestoreAction,
     },
+    /// Never written, likewise.
+    Observe {
+        observations: BTreeMap<Name, Vec<Observation>>,
+    },
 }
 
 impl From<WorkloadAction> for Action {
@@ -126,6 +131,7 @@ impl From<WorkloadAction> for Action {
             WorkloadAction::Data { name, order } => Self::Data { name, order },
             WorkloadAction::Backup(action) => Self::Backup(action),
             WorkloadAction::Restore { name, action } => Self::Restore { name, action },
+            WorkloadAction::Observe { observations } => Self::Observe { observations },
             WorkloadAction::GiveBack { name } => Self::GiveBack { name },
             WorkloadAction::Exec { name, node, command } => Self::Exec { name, node, command },
         }
@@ -158,6 +164,7 @@ impl From<Action> for WorkloadAction {
             Action::Data { name, order } => Self::Data { name, order },
             Action::Backup(action) => Self::Backup(action),
             Action::Restore { name, action } => Self::Restore { name, action },
+            Action::Observe { observations } => Self::Observe { observations },
             Action::GiveBack { name } => Self::GiveBack { name },
             Action::Exec { name, node, command } => Self::Exec { name, node, command },
         }

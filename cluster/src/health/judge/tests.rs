@@ -112,7 +112,7 @@ impl Fleet {
                 let before = self.records.events.len();
                 self.entries += 1;
                 let entry = Entry { version: Version(self.entries), at: WallTime(self.now_s * 1_000) };
-                assert_ne!(rules::judge(&mut self.records, entry, results), Applied::Unchanged, "it was no news");
+                assert_ne!(rules::judge(&mut self.records, entry, results, true), Applied::Unchanged, "it was no news");
                 let names =
                     self.records.events[before..].iter().map(|event| event.server.to_string()).collect::<Vec<_>>();
                 if !names.is_empty() {

@@ -8,6 +8,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
+use serde::{Deserialize, Serialize};
 
 use super::{
     PairRelay, RelayExclusion, assign_relays, is_near_enough,
@@ -20,7 +21,7 @@ use crate::{
 };
 
 /// The state of a pair at one check.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
     /// The relays through which a circuit has a channel.
     pub paths: BTreeMap<NodeId, PairRelay>,
@@ -31,7 +32,7 @@ pub struct Observation {
     pub is_paused: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacedCircuit {
     pub relay: NodeId,
     /// The reason for the circuit's last move.
@@ -39,7 +40,7 @@ pub struct PlacedCircuit {
 }
 
 /// The result of the probe that precedes a move.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProbeResult {
     Answered,
     /// The peer is busy or disconnected, or the relay is restarting.
@@ -50,7 +51,7 @@ pub enum ProbeResult {
 }
 
 /// A planned assignment that will replace the current one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Plan {
     pub(super) relays: Vec<NodeId>,
     pub(super) due: MonotonicTime,
@@ -59,7 +60,7 @@ pub(super) struct Plan {
 }
 
 /// The relays that take a pair's new connections, and any pending changes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelayAssignment {
     pub(super) chosen: Vec<NodeId>,
     pub(super) seen: Observation,
@@ -80,6 +81,11 @@ impl RelayAssignment {
     #[must_use]
     pub fn chosen(&self) -> &[NodeId] {
         &self.chosen
+    }
+
+    /// The relays whose absence [`Self::check`] may ask about, in addition to those in the observation.
+    pub(crate) fn known_relays(&self) -> Vec<NodeId> {
+        self.probations.keys().copied().collect()
     }
 
     /// The relays to which a move has failed.

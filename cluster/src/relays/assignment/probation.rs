@@ -6,11 +6,12 @@
 use core::time::Duration;
 
 use postroad_core::time::MonotonicTime;
+use serde::{Deserialize, Serialize};
 
 use crate::limits::{PROBATION_FORGOTTEN_AFTER, REBALANCE_AFTER, REBALANCE_RETRY_MAX, SPREAD_CHECKS_STABLE};
 
 /// Why a relay may be missing from a pair's paths.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Absence {
     /// There is no known reason, so the relay or a path to it has failed.
     Unexplained,
@@ -31,7 +32,7 @@ pub(super) fn wait_after(setbacks: u32) -> Duration {
 }
 
 /// The failure history of one relay.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setbacks {
     /// How many times the relay failed, or lost its role because it rejected tunnels or its latency rose.
     pub count: u32,
@@ -41,7 +42,7 @@ pub struct Setbacks {
     pub wait_ends: MonotonicTime,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Probation {
     pub(super) setbacks: Setbacks,
     last_stop: Option<MonotonicTime>,
@@ -49,7 +50,7 @@ pub(super) struct Probation {
 }
 
 /// An outage in progress. It is evaluated when it ends, because only then is it known whether the peer itself was down.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Outage {
     checks: u32,
     is_excused: bool,

@@ -2,10 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use postroad_core::behavior::DeliveryClass;
+use postroad_core::{
+    behavior::{DeliveryClass, ReplyId},
+    time::MonotonicTime,
+};
 use serde::{Deserialize, Serialize};
 
-use crate::id::{ChannelToken, CircuitId, NodeId};
+use super::rebalancing::{CompletedMove, PairCheck};
+use crate::{
+    id::{ChannelToken, CircuitId, NodeId},
+    relays::{
+        assignment::{ProbeResult, Setbacks},
+        circuit::MoveReason,
+    },
+};
 
 /// The two tokens of a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +95,8 @@ pub enum Event {
     Rerouted {
         circuit: CircuitId,
     },
-    /// The pair's assigned relays or the placement of its circuits changed.
+    /// Sets the pair's assigned relays and the placement of its circuits. Only recordings of earlier releases and tests
+    /// contain this event, because the pair now runs its own checks.
     Assigned {
         relays: Vec<NodeId>,
         /// The established circuits.
@@ -112,6 +123,62 @@ pub enum Event {
     ChannelWanted {
         relay: NodeId,
         circuit: CircuitId,
+    },
+    /// The dialing end has started, with the relay failures that it stored earlier.
+    #[doc(hidden)]
+    SetbacksLoaded {
+        setbacks: BTreeMap<NodeId, Setbacks>,
+    },
+    /// An input of the assignment has changed since [`Effect::WatchInputs`].
+    #[doc(hidden)]
+    InputsChanged,
+    /// The time of [`Effect::CheckAt`] has come.
+    #[doc(hidden)]
+    CheckTimer,
+    /// The node is overloaded, so [`Effect::Observe`] observed nothing.
+    #[doc(hidden)]
+    CheckPostponed,
+    /// The result of [`Effect::Observe`].
+    #[doc(hidden)]
+    Observed {
+        check: Box<PairCheck>,
+    },
+    /// The result of [`Effect::Probe`], or `None` if the node was too busy to probe.
+    #[doc(hidden)]
+    Probed {
+        results: Option<BTreeMap<NodeId, ProbeResult>>,
+    },
+    /// A circuit was moved by [`Effect::Rebalance`] or [`Effect::MoveOnRequest`].
+    #[doc(hidden)]
+    Rebalanced {
+        completed: CompletedMove,
+    },
+    /// The result of [`Effect::ListCircuits`].
+    #[doc(hidden)]
+    CircuitsListed {
+        circuits: BTreeMap<CircuitId, CircuitSummary>,
+    },
+    /// An operator wants the failed moves to be retried now.
+    #[doc(hidden)]
+    RetryRequested,
+    /// An operator has chosen this relay, which ends its probation.
+    #[doc(hidden)]
+    RelayTrusted {
+        relay: NodeId,
+    },
+    /// An operator wants to move a circuit.
+    #[doc(hidden)]
+    MoveRequested {
+        reply: ReplyId,
+        circuit: CircuitId,
+        relay: NodeId,
+    },
+    /// The channel of [`Effect::AwaitChannel`] works, or the wait has timed out.
+    #[doc(hidden)]
+    ChannelAwaited {
+        reply: ReplyId,
+        circuit: CircuitId,
+        relay: NodeId,
     },
 }
 
@@ -178,6 +245,33 @@ pub enum Effect {
     },
     /// Cancel the pending dial. It still results in [`Event::DialFailed`] or [`Event::Connected`].
     DialCancel { circuit: CircuitId },
+    /// Send [`Event::InputsChanged`] once, when a path, a relay or the snapshot next changes.
+    #[doc(hidden)]
+    WatchInputs,
+    /// Send [`Event::CheckTimer`] at this time, replacing any earlier timer.
+    #[doc(hidden)]
+    CheckAt { at: MonotonicTime },
+    /// Observe the pair's relays and circuits. `known` lists the relays whose absence needs a reason.
+    #[doc(hidden)]
+    Observe { chosen: Vec<NodeId>, known: Vec<NodeId>, unless_overloaded: bool },
+    /// Probe these relays end to end, in sequence.
+    #[doc(hidden)]
+    Probe { relays: Vec<NodeId> },
+    /// Move a circuit and its flows to a better relay.
+    #[doc(hidden)]
+    Rebalance { circuit: CircuitId, relay: NodeId, reason: MoveReason },
+    /// Find out where the circuits are after the probes and moves.
+    #[doc(hidden)]
+    ListCircuits,
+    /// Persist the relays' failures, so that a restart does not end a probation.
+    #[doc(hidden)]
+    StoreSetbacks { setbacks: BTreeMap<NodeId, Setbacks> },
+    /// Wait until a probe succeeds on the circuit's channel through this relay.
+    #[doc(hidden)]
+    AwaitChannel { reply: ReplyId, circuit: CircuitId, relay: NodeId },
+    /// Move a circuit for an operator, and then reply.
+    #[doc(hidden)]
+    MoveOnRequest { reply: ReplyId, circuit: CircuitId, relay: NodeId },
 }
 
 impl postroad_core::behavior::Event for Event {
@@ -200,14 +294,29 @@ impl postroad_core::behavior::Event for Event {
             Self::Timer(_) => "timer",
             Self::Ranked { .. } => "ranked",
             Self::ChannelWanted { .. } => "channel-wanted",
+            Self::SetbacksLoaded { .. } => "setbacks-loaded",
+            Self::InputsChanged => "inputs-changed",
+            Self::CheckTimer => "check-timer",
+            Self::CheckPostponed => "check-postponed",
+            Self::Observed { .. } => "observed",
+            Self::Probed { .. } => "probed",
+            Self::Rebalanced { .. } => "rebalanced",
+            Self::CircuitsListed { .. } => "circuits-listed",
+            Self::RetryRequested => "retry-requested",
+            Self::RelayTrusted { .. } => "relay-trusted",
+            Self::MoveRequested { .. } => "move-requested",
+            Self::ChannelAwaited { .. } => "channel-awaited",
         }
     }
 
     fn class(&self) -> DeliveryClass {
         match self {
-            // Relays and the peer can send any number of these. Treating them as requests applies backpressure to the
-            // relays when too many are queued.
-            Self::ChannelOffered { .. } | Self::ChannelClosed { .. } => DeliveryClass::Request,
+            // Other nodes can send any number of these. Treating them as requests applies backpressure when too many
+            // are queued.
+            Self::ChannelOffered { .. } | Self::ChannelClosed { .. } | Self::MoveRequested { .. } => {
+                DeliveryClass::Request
+            }
+            Self::RetryRequested => DeliveryClass::Latest { key: 0 },
             _ => DeliveryClass::Internal,
         }
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::knowledge::Agreed;
 use crate::{
     id::{Name, NodeId},
-    workload::{change::Step, view::WorkloadReport},
+    workload::{change::Step, timeline::Observation, view::WorkloadReport},
 };
 
 /// An input to the planner.
@@ -30,6 +30,9 @@ pub enum Event {
     PlanTimer,
     /// A proposal has completed, with or without a response.
     ProposalDone,
+    /// The proposal of an [`Effect::Record`] has completed, with or without a response.
+    #[doc(hidden)]
+    Recorded,
 }
 
 /// An action for the actor to perform.
@@ -42,6 +45,9 @@ pub enum Effect {
     },
     /// Send [`Event::PlanTimer`] later.
     PlanAfter { after: Duration },
+    /// Propose additions to the workloads' timelines.
+    #[doc(hidden)]
+    Record { observations: BTreeMap<Name, Vec<Observation>> },
 }
 
 impl postroad_core::behavior::Event for Event {
@@ -52,6 +58,7 @@ impl postroad_core::behavior::Event for Event {
             Self::Reported { .. } => "reported",
             Self::PlanTimer => "plan-timer",
             Self::ProposalDone => "proposal-done",
+            Self::Recorded => "recorded",
         }
     }
 
@@ -60,7 +67,7 @@ impl postroad_core::behavior::Event for Event {
             Self::LeadershipChanged { .. } => DeliveryClass::Latest { key: 0 },
             Self::StateChanged { .. } => DeliveryClass::Latest { key: u64::MAX },
             Self::Reported { from, .. } => DeliveryClass::Latest { key: from.0 },
-            Self::PlanTimer | Self::ProposalDone => DeliveryClass::Internal,
+            Self::PlanTimer | Self::ProposalDone | Self::Recorded => DeliveryClass::Internal,
         }
     }
 }

@@ -3,7 +3,12 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::{codec::Since, collect::StableSort, level::Level, time::MonotonicTime};
+use postroad_core::{
+    codec::Since,
+    collect::{Collect, StableSort},
+    level::Level,
+    time::MonotonicTime,
+};
 use serde::{Deserialize, Serialize};
 
 use super::ledger::Ledger;
@@ -17,6 +22,7 @@ use crate::{
         limits::{REPLACED_AFTER, REPORT_LASTS, VOTERS_MIN},
         record::{WorkloadRecord, WorkloadRecords},
         rollout::RolloutState,
+        timeline::{TIMELINE_LEVEL, TimelineSummary},
         view::{VoteReport, WorkloadReport},
         voters::{self, Relay},
     },
@@ -62,6 +68,10 @@ pub struct Planner {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub unreached_voters: BTreeMap<Name, BTreeMap<NodeId, MonotonicTime>>,
+    /// Whether a proposal for the timelines is awaiting its response.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub is_recording: bool,
     /// Each host's resource usage. It is derived from the other fields, and is valid for one planning round.
     #[doc(hidden)]
     #[serde(skip)]
@@ -114,6 +124,10 @@ pub struct Agreed {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub allows_giving_up: bool,
+    /// What each workload's timeline knows, or `None` if the format level has no timelines.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<5>")]
+    pub timelines: Option<BTreeMap<Name, TimelineSummary>>,
 }
 
 /// The properties of a node that matter for planning.
@@ -210,6 +224,15 @@ impl Agreed {
             if cluster.is_vacant(node) {
                 agreed.vacant.insert(node);
             }
+        }
+        if cluster.check_level(TIMELINE_LEVEL).is_ok() {
+            let find_node = |name: &str| {
+                let is_named = |node: &NodeId| cluster.node_name(*node).is_some_and(|own| own.as_str() == name);
+                agreed.nodes.keys().copied().find(is_named)
+            };
+            let timelines = records.timelines.iter();
+            let summaries = timelines.map(|(name, timeline)| (name.clone(), timeline.summary(find_node))).collect_map();
+            agreed.timelines = Some(summaries);
         }
         agreed
     }

@@ -3,8 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use postroad_api::endpoint;
-use postroad_cluster::id::NodeId;
+use postroad_api::{endpoint, page::explain::Rebalanced};
+use postroad_cluster::{
+    id::NodeId,
+    relays::{circuit::MoveReason, peer::CompletedMove},
+};
 use postroad_core::collect::StableSort;
 use postroad_host::output::errors::Failure;
 use tokio::task::JoinSet;
@@ -40,11 +43,21 @@ impl ApiState {
             over.map(|link| link.name.to_string()).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
         };
         let link = query.get("link");
-        let mut rated = BTreeSet::new();
+        let rebalanced = |moved: CompletedMove| Rebalanced {
+            at: moved.at,
+            from: moved.from.map(name),
+            to: name(moved.to),
+            cause: moved.reason.map_or("an operator rebalanced the relays", MoveReason::describe).to_owned(),
+            trace: moved.trace,
+        };
+        let mut seen_peers = BTreeSet::new();
         let explanation = |key| {
             let (circuit, now) = self.relays().socket.circuit_decision(key).ok()?;
             let status = self.relays().socket.status(key).ok()?;
+            let is_first = seen_peers.insert(key.peer);
+            let moves = if is_first { self.relays().circuits.pairs.moves(key.peer) } else { Vec::new() };
             Some(CircuitExplanation {
+                rebalances: moves.into_iter().map(rebalanced).collect(),
                 node: context.name.to_string(),
                 peer: name(key.peer),
                 links: links(key.peer),
@@ -56,7 +69,7 @@ impl ApiState {
                 moves: circuit.moves(),
                 move_reason: status.reason.map(|reason| reason.describe().to_owned()),
                 choices: explain::choices(&circuit, now, name),
-                ratings: if !link.is_empty() && rated.insert(key.peer) {
+                ratings: if !link.is_empty() && is_first {
                     self.relays().circuits.pairs.ratings(context.now(), key.peer)
                 } else {
                     Vec::new()

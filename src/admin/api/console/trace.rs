@@ -15,6 +15,7 @@ use super::{POLLED_NODES_MAX, fetch_report};
 use crate::{
     api::{
         ApiResult, ApiState,
+        names::NodeNames,
         request::{ApiRequest, data},
     },
     model::{
@@ -49,7 +50,30 @@ impl ApiState {
         let context = self.context();
         let (turns, mut times) = context.registry.traced(trace, TRACE_SHOWN_MAX + 1);
         times.note(context.now(), context.wall());
-        trace::part(context.name.as_str(), &turns, &context.trace_spans.of(trace), &times, TRACE_SHOWN_MAX)
+        let spans = context.trace_spans.of(trace);
+        let mut part = trace::part(context.name.as_str(), &turns, &spans, &times, TRACE_SHOWN_MAX);
+        let names = self.local_names();
+        let node_names = NodeNames::new(self.control());
+        for step in &mut part.steps {
+            step.add_names(&names);
+            for text in step.effects.iter_mut().chain(&mut step.failure) {
+                node_names.replace_ids(text, "");
+            }
+        }
+        part
+    }
+
+    /// The names of the nodes and links in this node's snapshot, by ID. The links of workloads exist only in snapshots.
+    fn local_names(&self) -> BTreeMap<String, String> {
+        let context = self.context();
+        let mut names = BTreeMap::from([(context.me.to_string(), context.name.to_string())]);
+        if let Some(snapshot) = context.snapshot() {
+            let content = &snapshot.content;
+            names.extend(content.relays.iter().map(|(id, relay)| (id.to_string(), relay.name.to_string())));
+            names.extend(content.peers.iter().map(|(id, peer)| (id.to_string(), peer.name.to_string())));
+            names.extend(content.links.iter().map(|(id, link)| (format!("link-{}", id.0), link.name.to_string())));
+        }
+        names
     }
 
     /// Builds the page from all nodes on a control node. Other nodes ask a control node, and fall back to their own
@@ -85,7 +109,7 @@ impl ApiState {
     ) -> (Vec<(String, NodeTrace)>, Vec<UnreachableNode>, BTreeMap<String, String>) {
         let context = self.context();
         let mut parts = vec![(context.name.to_string(), self.local_spans(trace))];
-        let mut names = BTreeMap::from([(context.me.to_string(), context.name.to_string())]);
+        let mut names = self.local_names();
         let (Some(service), Ok(consensus)) = (self.node.service(), self.consensus()) else {
             return (parts, Vec::new(), names);
         };

@@ -145,7 +145,7 @@ impl<'a> Drawing<'a> {
                     continue;
                 }
                 let y = self.height + LANE_HEIGHT / 2.0;
-                let short = step.place.strip_prefix("node/").unwrap_or(&step.place);
+                let short = step.shown_place().strip_prefix("node/").unwrap_or(step.shown_place());
                 let _ = write!(
                     self.ground,
                     "<line class=\"lane\" x1=\"{LEFT}\" x2=\"{RIGHT}\" y1=\"{y:.0}\" y2=\"{y:.0}\"/>\
@@ -243,7 +243,8 @@ impl<'a> Drawing<'a> {
         }
         let class = if step.failure.is_some() { "turn failed" } else { "turn" };
         let took = step.took_us.map_or_else(|| "running".to_owned(), microseconds);
-        let title = format!("{} from {}, waited {}, {took}", step.kind, step.sender, microseconds(step.waited_us));
+        let title =
+            format!("{} from {}, waited {}, {took}", step.kind, step.shown_sender(), microseconds(step.waited_us));
         let bar = format!(
             "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{:.0}\" width=\"{:.1}\" height=\"12\" rx=\"2\"><title>{}</title></rect>",
             y - 6.0,
@@ -310,6 +311,8 @@ mod tests {
             effects: Vec::new(),
             failure: None,
             cause: None,
+            place_name: None,
+            sender_name: None,
         }
     }
 

@@ -12,6 +12,7 @@ pub fn explain(page: &Explanation) -> Vec<Grid> {
     let mut grids = if head.lines.is_empty() { Vec::new() } else { vec![head] };
     grids.extend((!page.assignment.is_empty()).then(|| assignment(page)));
     grids.push(relay_loss(page, ""));
+    grids.extend(super::timeline::rebalances(page));
     grids.extend(page.circuits.iter().map(circuit));
     if !page.silent.is_empty() {
         grids.push(Grid::default().line(format!("no response from {}", page.silent.join(", ")), CellStyle::Warn));

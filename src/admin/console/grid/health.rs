@@ -5,7 +5,7 @@ use postroad_api::page::health::host_line;
 use postroad_core::time::WallTime;
 use postroad_host::output::format::{duration, relative_time, time_of_day};
 
-use super::{CellStyle, Grid, Layout, State, Target, cell};
+use super::{CellStyle, Grid, Layout, State, Target, cell, timeline::trace_link};
 use crate::model::health::{
     Mesh,
     matrix::{self, CellKind, Matrix, Zone},
@@ -82,6 +82,7 @@ pub fn changes(page: &Mesh, limit: usize) -> Grid {
             event.verdict.map_or_else(|| State::Good.named("reached"), |verdict| State::Bad.named(verdict.as_str()))
         })
         .column("votes", |event| cell(&event.evidence).layout(Layout::Wrap))
+        .wide("trace", |event| trace_link(event.trace))
         .rows(|event, row| row.key = Some(format!("event {} {}", event.at.0, event.server)))
         .done()
 }

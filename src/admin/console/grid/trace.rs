@@ -34,7 +34,7 @@ pub fn trace(page: &Trace) -> Grid {
     let depths = depths(&page.steps);
     Grid::new(cell(format!("Trace {}", page.id)).narrow().and(cell("Steps").wide()))
         .about("by the nodes' wall clocks")
-        .empty("No messages found for this trace. Journals only keep each actor's most recent messages.")
+        .empty("No messages found for this trace. Nodes keep only recent traces, and lose them when they restart.")
         .class("steps")
         .lines([cell(page.describe()).dim().narrow()])
         .lines(gaps(page).map(|gap| cell(gap).style(CellStyle::Warn).narrow()))
@@ -42,12 +42,12 @@ pub fn trace(page: &Trace) -> Grid {
         .column(">after", |(_, step)| microseconds(step.after_us))
         .column("node", |(_, step)| cell(&step.node).to(Target::Node(step.node.clone())))
         .narrow("actor and message", |(at, step)| {
-            let place = step.place.strip_prefix("node/").unwrap_or(&step.place);
+            let place = step.shown_place().strip_prefix("node/").unwrap_or(step.shown_place());
             format!("{}{place} {}", " ".repeat(depths[at].min(DEPTH_MAX)), step.kind)
         })
-        .wide("actor", |(_, step)| cell(&step.place).to(event_target(step)).layout(Layout::Path))
+        .wide("actor", |(_, step)| cell(step.shown_place()).to(event_target(step)).layout(Layout::Path))
         .wide("message", |(_, step)| cell(&step.kind).form(&Form::Code))
-        .wide("from", |(_, step)| cell(&step.sender).dim())
+        .wide("from", |(_, step)| cell(step.shown_sender()).dim())
         .column(">waited", |(_, step)| step.event.map(|_| microseconds(step.waited_us)))
         .column(">took", |(_, step)| duration_cell(step))
         .column("led to", |(_, step)| {

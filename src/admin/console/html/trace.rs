@@ -33,9 +33,7 @@ fn render(page: &Trace, query: &Query) -> Markup {
         }
         @if page.steps.is_empty() {
             p.empty {
-                "No messages found for this trace. An actor's journal only keeps its most recent messages, each of \
-                 which "
-                "links to its trace."
+                "No messages found for this trace. Nodes keep only recent traces, and lose them when they restart."
             }
         } @else {
             section {

@@ -214,7 +214,7 @@ fn events(servers: &[ServerHealth]) -> Vec<VerdictEvent> {
         let at = server.since?;
         let server_name = server.name.parse().ok()?;
         let evidence = server.evidence.clone().unwrap_or_default();
-        Some(VerdictEvent { at, server: server_name, verdict: Some(verdict(server.state)?), evidence })
+        Some(VerdictEvent { at, server: server_name, verdict: Some(verdict(server.state)?), evidence, trace: None })
     });
     let earlier = last(servers).and_then(|server| server.name.parse::<Name>().ok()).into_iter().flat_map(|server| {
         let event = |minutes, verdict, evidence: &str| VerdictEvent {
@@ -222,6 +222,7 @@ fn events(servers: &[ServerHealth]) -> Vec<VerdictEvent> {
             server: server.clone(),
             verdict,
             evidence: evidence.to_owned(),
+            trace: None,
         };
         [
             event(61, None, "reached again by fra-1, fra-3, fra-4 and 7 more"),
