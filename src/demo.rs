@@ -76,7 +76,7 @@ pub struct Options {
     pub once: bool,
     /// Keep the directory.
     pub keep: bool,
-    /// Enable the forms on the consoles' Act page.
+    /// Enable the forms on the consoles' Audit page.
     pub act: bool,
     /// The size of the transfer, each way.
     pub transfer_bytes: u64,

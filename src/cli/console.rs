@@ -35,7 +35,7 @@ pub struct Command {
     /// Create a token with this name for the browser console, and print it once
     #[arg(long, value_name = "NAME", conflicts_with = "on")]
     make_token: Option<Name>,
-    /// The token's permissions: read allows viewing from other machines, act adds the forms on the Act page, and
+    /// The token's permissions: read allows viewing from other machines, act adds the forms on the Audit page, and
     /// operate adds logs and all buttons
     #[arg(long, value_enum, value_name = "ROLE", default_value_t = Role::Act, requires = "make_token")]
     role: Role,
@@ -71,7 +71,8 @@ fn make_token(context: &Context, name: &Name, role: Role) -> Result<Output, Fail
     let acting = ActionFiles::within(&config.node.data);
     let token = acting.make_token(name, role)?;
     let file = acting.tokens.display();
-    let off = "the Act page is read-only on this node. To enable its actions, start the node with console.act = \"on\"";
+    let off =
+        "the Audit page is read-only on this node. To enable its actions, start the node with console.act = \"on\"";
     let human = format!(
         "{token}\nThis token will not be shown again. To revoke it, delete the line with its hash from {file}."
     );

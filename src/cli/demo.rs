@@ -44,7 +44,7 @@ pub struct Command {
     /// Keep the demo's directory and logs
     #[arg(long)]
     keep: bool,
-    /// Enable the forms on the Act page, which restart actors. Use the key in the console URL as the token
+    /// Enable the forms on the Audit page, which restart actors. Use the key in the console URL as the token
     #[arg(long)]
     act: bool,
     /// The transfer size in each direction, in MiB

@@ -20,7 +20,7 @@ use postroad_host::output::{
     table::Table,
 };
 
-use super::{Context, describe_domain, host_port, milliseconds, segment, token};
+use super::{Context, describe_domain, from_console, host_port, milliseconds, segment, token};
 
 /// Manage the relays, which carry link traffic
 #[derive(Debug, Args)]
@@ -188,23 +188,30 @@ fn rebalance(context: &Context, dry_run: bool) -> Result<Output, Failure> {
 
 // RP-6: one command with a one-time token, the cluster's address and the authority's fingerprint.
 fn add(context: &Context, name: &Name, advertise: &str, valid_for: Duration) -> Result<Output, Failure> {
+    // The console's dialog is the only guide that its user has, so its command leaves a relay that survives a reboot.
+    let installs_service = from_console::is_run_by_console();
     let request = types::TokenCreate {
         role: Role::Relay,
         valid_seconds: valid_for.as_secs(),
         name: Some(name.clone()),
         advertise: Some(advertise.to_owned()),
-        run: true,
+        run: !installs_service,
     };
     let (mut output, token) = token::relay_add(context, &request)?;
+    let mut command = token.command;
+    let mut then = "runs its node in the foreground";
+    if installs_service {
+        command.push_str(" && postroad service install && systemctl daemon-reload && systemctl enable --now postroad");
+        then = "starts its systemd service. Run it in a root shell";
+    }
     output.human = format!(
         "run this on the host of {name}. The token expires {}:\n\n\
-         {}\n\n\
-         The command joins the host to the cluster and then runs its node in the foreground.\n\
+         {command}\n\n\
+         The command joins the host to the cluster and then {then}.\n\
          Open {advertise} for UDP and TCP. The relay is used once other nodes can reach it: postroad relay show \
          {name}\n\
          To undo: postroad token revoke {}",
         format::relative_time(token.expires, now()),
-        token.command,
         token.id
     );
     Ok(output)

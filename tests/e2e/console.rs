@@ -18,8 +18,9 @@ use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 /// The URL of every page, including the page of a trace.
-const PAGES: [(&str, &str); 15] = [
+const PAGES: [(&str, &str); 16] = [
     ("overview", "/"),
+    ("host", "/hosts/web"),
     ("workload", "/workloads/shop-api"),
     ("topology", "/topology"),
     ("control", "/control"),
@@ -37,8 +38,9 @@ const PAGES: [(&str, &str); 15] = [
 ];
 
 /// The pages to check while one relay is draining and another is unresponsive.
-const HURT: [(&str, &str); 6] = [
+const HURT: [(&str, &str); 7] = [
     ("hurt-overview", "/"),
+    ("hurt-host", "/hosts/par"),
     ("hurt-topology", "/topology"),
     ("hurt-control", "/control"),
     ("hurt-explain", "/explain"),
@@ -100,6 +102,9 @@ fn scripts(fleet: &DemoFleet, console: &str) {
         let page = json(console, path);
         assert_eq!((&page["version"], page["data"].is_object()), (&Value::from(1), true), "{path}: {page}");
     }
+    let host = json(console, "/hosts/web")["data"]["host"].take();
+    assert!(host["heard"]["stats"]["capacity"]["total"]["memory_bytes"].as_u64() > Some(0), "{host}");
+    assert_eq!(request(console, "GET", "/hosts/nobody", "").0, 404);
     let paths = |value: &Value| {
         value["data"]["rows"].as_array().unwrap().iter().map(|row| row["path"].clone()).collect::<Vec<_>>()
     };

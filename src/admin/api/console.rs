@@ -239,8 +239,8 @@ impl ApiState {
         match self.get_page(node, address).await {
             Ok(answer) => {
                 let output = answer?;
-                // Searching a workload's output would fill the cache with large pages that are only read once.
-                if !address.contains("before=") {
+                // Paging through a workload's output would fill the cache with large pages that are only read once.
+                if !["before=", "after=", "search="].iter().any(|key| address.contains(key)) {
                     self.cache.cache_page(address, now, &output.data);
                 }
                 Ok(output)
@@ -320,16 +320,16 @@ impl ApiState {
     }
 
     pub(super) async fn stats(&self) -> NodeStats {
-        let directory = &self.context().registry;
+        let capacity = self.context().settings.resources.as_ref().and_then(|meter| meter.host());
         let stats = node_stats::node_stats(
             &*self.recent_status().await,
             self.context().wall(),
             &self.rows(ROWS_SECONDS),
-            directory.turns(),
+            self.context().registry.turns(),
             self.own_member(),
         );
         let failing = self.relays().circuits.pairs.failing_relays(self.context().now());
-        NodeStats { failing_relays: failing.into_iter().collect(), ..stats }
+        NodeStats { failing_relays: failing.into_iter().collect(), capacity, ..stats }
     }
 
     /// One row per actor, cached for up to a second so that several readers cost no more than one.

@@ -4,10 +4,12 @@ pub mod actions;
 pub mod actor;
 pub mod actors;
 pub(super) mod adoptable;
+mod alerts;
 pub mod control;
 pub mod explain;
 mod frame;
 pub mod health;
+pub(super) mod host;
 mod logs;
 pub mod media;
 pub(super) mod operation;
@@ -28,6 +30,7 @@ use super::page::Page;
 /// All pages. `frame.rs` groups them into the tabs of the navigation bar.
 pub const PAGES: &[Page] = &[
     overview::PAGE,
+    host::PAGE,
     traffic::LINKS,
     traffic::ADDRESSES,
     traffic::BALANCERS,

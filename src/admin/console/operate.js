@@ -116,6 +116,7 @@ async function openForm(address) {
     if (!form) throw new Error("no form");
     dialog.replaceChildren(form);
     form.querySelector(".rights").hidden = operator !== null;
+    hideUnusedFields(form);
     dialog.showModal();
     // Keep the focus off the submit button, so that a stray key press cannot confirm data loss.
     const first = form.querySelector(".inputs :is(input:not([type=hidden]), select)");
@@ -131,6 +132,51 @@ dialog.addEventListener("close", () => {
   // The output may contain a join token.
   if (!dialog.open) dialog.replaceChildren();
 });
+
+// Whether a field applies, given the values of the other fields. The keys are the conditions in labels.rs.
+const CONDITIONS = {
+  "one-replica": (values) => !CONDITIONS["several-replicas"](values),
+  "several-replicas": (values) => Number(values.get("replicas")) > 1,
+  "strict": (values) => CONDITIONS["one-replica"](values) && values.get("mode") !== "available",
+  "not-strict": (values) => !CONDITIONS["strict"](values),
+  "several-nodes": (values) => values.getAll("on").filter(Boolean).length > 1,
+  "preferred-node": (values) => CONDITIONS["several-nodes"](values) && values.get("unordered") !== "on",
+  "no-container": (values) => !values.get("container"),
+  "no-project": (values) => !values.get("project"),
+};
+
+// A field that is set stays visible even if it does not apply, because the command may reject its value.
+function hideUnusedFields(form) {
+  const values = new FormData(form);
+  for (const field of form.querySelectorAll("[data-condition]")) {
+    const input = field.querySelector("[name]");
+    const isSet = input.value !== "" && input.value !== field.dataset.default;
+    field.hidden = !CONDITIONS[field.dataset.condition](values) && !isSet && input !== document.activeElement;
+  }
+}
+
+// Marks the output lines that are commands to run on another host.
+const JOIN_COMMAND = "POSTROAD_JOIN_TOKEN=";
+
+function addCommand(form, text) {
+  const command = form.querySelector(".same .command").cloneNode(true);
+  command.querySelector("code").textContent = text;
+  command.querySelector("button").textContent = "Copy";
+  form.querySelector(".output").append(command);
+}
+
+async function copyCommand(button) {
+  const code = button.previousElementSibling;
+  try {
+    await navigator.clipboard.writeText(code.textContent);
+    button.textContent = "Copied";
+  } catch (error) {
+    // The browser denied access to the clipboard.
+    getSelection().selectAllChildren(code);
+    button.textContent = "Press Ctrl+C";
+  }
+  setTimeout(() => { button.textContent = "Copy"; }, 3000);
+}
 
 function formValues(form, step) {
   return [...new FormData(form), ["step", step]];
@@ -194,7 +240,8 @@ async function followCommand(form, response) {
     for (const event of events) {
       if (event.line !== undefined) {
         output.hidden = false;
-        addLines(output, [event.line]);
+        if (event.line.trim().startsWith(JOIN_COMMAND)) addCommand(form, event.line.trim());
+        else addLines(output, [event.line]);
       }
       if (event.question) ask(form, event.question);
       if (event.waiting) setOutcome(form, "", event.waiting);
@@ -240,6 +287,8 @@ async function run(form, button) {
   setBusy(form, false);
 }
 
+document.querySelectorAll("form.operation").forEach(hideUnusedFields);
+
 function moveRow(form, button) {
   const row = button.closest("li");
   if (button.value === "up" && row.previousElementSibling) row.after(row.previousElementSibling);
@@ -250,6 +299,7 @@ function moveRow(form, button) {
 function press(form, button) {
   switch (button.value) {
     case "up": case "down": moveRow(form, button); break;
+    case "copy": copyCommand(button); break;
     case "confirm": reply(form, true); break;
     case "decline": reply(form, false); break;
     case "close": if (dialog.open) dialog.close(); else location.href = "/"; break;
@@ -276,10 +326,10 @@ document.addEventListener("submit", (event) => {
 
 document.addEventListener("input", (event) => {
   if (event.target.closest(".operation .inputs")) {
+    hideUnusedFields(event.target.form);
     clearTimeout(typing);
     typing = setTimeout(() => showCommand(event.target.form), 200);
   }
-  if (event.target.matches(".log input")) findInLog(event.target.closest(".log"), 0);
 });
 
 document.addEventListener("keydown", (event) => {
@@ -288,59 +338,9 @@ document.addEventListener("keydown", (event) => {
     event.preventDefault();
     reply(event.target.form, true);
   }
-  if (event.target.matches(".log input")) findInLog(event.target.closest(".log"), event.shiftKey ? 1 : -1);
 });
 
 // --- page sections that require a key --------------------------------------------------------------------------------
-
-// The delay before requesting a log again after its command exits or its connection closes.
-const LOG_RETRY_MS = 5000;
-
-// Highlights the lines that match the search, and moves `by` matches from the current one. 0 jumps to the last match.
-function findInLog(log, by) {
-  const text = log.querySelector("input").value.toLowerCase();
-  const pre = log.querySelector("pre");
-  const found = [];
-  for (const row of pre.children) {
-    const isFound = text !== "" && row.textContent.toLowerCase().includes(text);
-    row.classList.toggle("found", isFound);
-    if (isFound) found.push(row);
-  }
-  const before = pre.querySelector(".here");
-  const start = found.indexOf(before);
-  const index = by === 0 || start < 0 ? found.length - 1 : (start + by + found.length) % found.length;
-  if (before) before.classList.remove("here");
-  const count = found.length ? index + 1 + " of " + found.length : "not found";
-  log.querySelector("[role=status]").textContent = text ? count : "";
-  if (!found.length) return;
-  found[index].classList.add("here");
-  pre.scrollTop = found[index].offsetTop - pre.clientHeight / 4;
-}
-
-async function fillLog(log, signal) {
-  const pre = log.querySelector("pre");
-  pre.replaceChildren();
-  while (!signal.aborted) {
-    try {
-      const response = await post(log.dataset.logs, {}, signal);
-      if (response.ok) {
-        // The new stream repeats the old lines, so keep them only until its first chunk arrives.
-        let isFirst = true;
-        await readEvents(response, (events) => {
-          if (isFirst) pre.replaceChildren();
-          isFirst = false;
-          addLines(pre, events.map((event) => event.line));
-        });
-      } else {
-        pre.replaceChildren(formatFailure(await readFailure(response)));
-        if (response.status === 403) return;
-      }
-    } catch (error) {
-      // The header shows when the console is not responding.
-    }
-    await new Promise((resolve) => setTimeout(resolve, LOG_RETRY_MS));
-  }
-}
 
 async function fillFragment(part, signal) {
   part.replaceChildren("Querying the hosts…");

@@ -3,6 +3,7 @@
 //!
 //! - `catalog`: the operations, each with its command and form fields
 //! - `inputs`: derives the form fields from the command-line definitions
+//! - `labels`: the label and help text of each field
 //! - `form`: the form for one subject, and the command built from its values
 //! - `runner`: runs that command as a subprocess, and relays its output and prompts
 //! - [`dialogue`]: the protocol between the console and that subprocess
@@ -11,6 +12,7 @@ pub(super) mod catalog;
 pub mod dialogue;
 pub(super) mod form;
 pub(super) mod inputs;
+mod labels;
 pub(super) mod runner;
 
 pub use self::inputs::{describe_commands_by, missing_arguments};

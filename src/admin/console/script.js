@@ -196,6 +196,51 @@ function slide(input) {
   output.firstChild.nodeValue = input.dataset.time ? time() : "event " + Number(input.value).toLocaleString("en");
 }
 
+// --- chart values ----------------------------------------------------------------------------------------------------
+
+// The index of the point that all charts show, or null.
+let pointed = null;
+
+function showPoint(index) {
+  pointed = index;
+  for (const chart of document.querySelectorAll(".usage-chart")) {
+    const value = index === null ? undefined : chart.dataset.values.split("|")[index];
+    const tip = chart.querySelector(".usage-tip");
+    tip.hidden = value === undefined;
+    chart.querySelector(".cursor").setAttribute("d", tip.hidden ? "" : `M${index + 0.5},0V100`);
+    if (tip.hidden) continue;
+    const { start, interval } = chart.parentElement.dataset;
+    const time = new Date(Number(start) + index * Number(interval)).toISOString().slice(11, 19);
+    tip.textContent = `${value}${/\d$/.test(value) ? chart.dataset.unit : ""} at ${time} UTC`;
+    // Keep the label on the side of the cursor that has more space.
+    const share = (index + 0.5) / chart.querySelector("svg").viewBox.baseVal.width;
+    tip.style.left = share * 100 + "%";
+    tip.classList.toggle("before", share > 0.5);
+  }
+}
+
+function point(event) {
+  const svg = event.target.closest(".usage-chart")?.querySelector("svg");
+  if (!svg) {
+    if (pointed !== null) showPoint(null);
+    return;
+  }
+  const box = svg.getBoundingClientRect();
+  const count = svg.viewBox.baseVal.width;
+  showPoint(Math.max(0, Math.min(count - 1, Math.floor((event.clientX - box.left) / box.width * count))));
+}
+
+document.addEventListener("pointermove", point);
+document.addEventListener("pointerdown", point);
+document.addEventListener("shown", () => showPoint(pointed));
+document.addEventListener("focusout", (event) => { if (event.target.matches(".usage-chart")) showPoint(null); });
+document.addEventListener("keydown", (event) => {
+  const by = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
+  if (!by || event.altKey || !event.target.matches(".usage-chart")) return;
+  const last = event.target.dataset.values.split("|").length - 1;
+  showPoint(pointed === null ? last : Math.max(0, Math.min(last, pointed + by)));
+});
+
 // --- keyboard shortcuts ----------------------------------------------------------------------------------------------
 
 const dialog = document.getElementById("keys");

@@ -5,15 +5,16 @@
 //!
 //! - `pages`: pages as HTML or JSON, recordings, and metrics
 //! - `live`: the stream that updates an open page
-//! - `overview`, `workload`: pages that combine several API responses
+//! - `overview`, `host`, `workload`: pages that combine several API responses
 //! - `operating`: operation forms, and the requests that only operators may make
-//! - `acting`: the forms of the Act page
+//! - `acting`: the forms of the Audit page
 //! - `source`: where the data comes from
 //! - `afar`: the console on an operator's machine
 
 mod acting;
 #[doc(hidden)]
 pub mod afar;
+mod host;
 mod live;
 mod operating;
 mod overview;
@@ -59,12 +60,14 @@ const CONCURRENT_REQUESTS_MAX: usize = 8;
 pub const STYLE: &str = concat!(
     include_str!("style.css"),
     include_str!("style/operate.css"),
+    include_str!("style/logs.css"),
     include_str!("style/workload.css"),
     include_str!("style/usage.css"),
     include_str!("style/fleet.css"),
+    include_str!("style/host.css"),
 );
 const SCRIPT: &str = include_str!("script.js");
-const OPERATE_SCRIPT: &str = include_str!("operate.js");
+const OPERATE_SCRIPT: &str = concat!(include_str!("operate.js"), include_str!("logs.js"));
 pub const ICON: &str = include_str!("icon.svg");
 
 /// The state of the server.

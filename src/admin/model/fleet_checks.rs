@@ -184,6 +184,8 @@ pub(crate) mod tests {
             member: None,
             alerts: Vec::new(),
             failing_relays: Vec::new(),
+            capacity: None,
+            disks: Vec::new(),
         };
         let heard = LastReport { stats: Some(stats), age_ms: Some(age_ms), ..LastReport::default() };
         NodeCard {

@@ -80,6 +80,8 @@ pub fn node_stats(
         member,
         alerts: status.problems.iter().filter(|problem| problem.local).take(ALERTS_MAX).cloned().collect(),
         failing_relays: Vec::new(),
+        capacity: None,
+        disks: status.disks.clone(),
     }
 }
 

@@ -18,7 +18,7 @@ use postroad_core::{collect::StableSort, time::WallTime};
 use super::{
     alerts,
     fleet_checks::lints,
-    incidents::{Incident, incidents},
+    incidents::{Incident, incidents, is_loss},
     survival,
 };
 
@@ -69,9 +69,9 @@ fn headline(worst: &Incident<'_>, problems: &[Problem]) -> String {
         return cause.clone();
     }
     let workloads = problems.iter().filter(|problem| problem.code == "WORKLOAD_DOWN");
-    let links = worst.consequences.iter().filter(|problem| problem.code == "LINK_DOWN");
+    let others = worst.outages().filter(|problem| matches!(problem.code.as_str(), "LINK_DOWN" | "ADDRESS_FAILING"));
     let mut down: Vec<&str> = workloads.map(|problem| problem.subject.as_str()).collect();
-    down.extend(links.map(|problem| problem.subject.as_str()));
+    down.extend(others.map(|problem| problem.subject.as_str()));
     match down.as_slice() {
         [] => cause.clone(),
         [only] => format!("{only} is down; {cause}"),
@@ -101,9 +101,9 @@ pub fn overview(
     let mut cards: Vec<NodeCard> = members
         .into_iter()
         .map(|(id, name, roles)| {
-            let heard = heard(id);
+            let heard = with_known_loss(heard(id), &name, &status.problems);
             let leads = Some(id) == leader;
-            let severity = alerts::own_severity(heard.stats.as_ref(), &status.problems);
+            let severity = node_severity(&heard, &name, &status.problems);
             let workloads = running.remove(name.as_str()).unwrap_or_default();
             let domain = FailureDomain::default();
             NodeCard { id, name, roles, leads, heard, severity, workloads, domain, drained: false }
@@ -144,6 +144,26 @@ pub fn overview(
     }
 }
 
+/// The severity of a node's own alerts, and of the problems that the leader reports about it, such as a full disk.
+fn node_severity(report: &LastReport, node: &str, problems: &[Problem]) -> Severity {
+    let is_about_node = |problem: &&Problem| problem.noun() == "node" && problem.name() == node && !is_loss(problem);
+    let own = alerts::own_severity(report.stats.as_ref(), problems);
+    problems.iter().filter(is_about_node).map(|problem| problem.severity).fold(own, Severity::max)
+}
+
+/// A report that is older than this was not received in the current round of requests.
+const CURRENT_REPORT_MS: u64 = 5_000;
+
+/// Marks a node as unreachable if the leader has lost it and it has not just reported. The first page after a failure
+/// is rendered before the request to that node times out.
+fn with_known_loss(mut report: LastReport, node: &str, problems: &[Problem]) -> LastReport {
+    if report.silence.is_none() && report.age_ms.is_none_or(|age| age > CURRENT_REPORT_MS) {
+        let loss = problems.iter().find(|problem| is_loss(problem) && problem.name() == node);
+        report.silence = loss.map(|problem| problem.message.clone());
+    }
+    report
+}
+
 /// Adds the node details that are only available from the cluster state.
 pub(crate) fn add_records(cards: &mut [NodeCard], state: &postroad_cluster::state::ClusterState) {
     for card in cards {
@@ -162,6 +182,40 @@ fn rank(roles: &[Role]) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn node_with_full_disk_is_not_ok() {
+        let full = [Problem {
+            severity: Severity::Degraded,
+            code: "DISK_SPACE_LOW".into(),
+            subject: "node fra".into(),
+            since: WallTime(0),
+            message: String::new(),
+            hint: String::new(),
+            local: false,
+        }];
+        assert_eq!(node_severity(&LastReport::default(), "fra", &full), Severity::Degraded);
+        assert_eq!(node_severity(&LastReport::default(), "ams", &full), Severity::Ok);
+    }
+
+    #[test]
+    fn lost_node_is_unreachable_before_its_request_times_out() {
+        let lost = [Problem {
+            severity: Severity::Degraded,
+            code: "NODE_SILENT".into(),
+            subject: "node fra".into(),
+            since: WallTime(0),
+            message: String::new(),
+            hint: String::new(),
+            local: false,
+        }];
+        for (node, age_ms, expected) in
+            [("fra", Some(40_000), true), ("fra", None, true), ("fra", Some(100), false), ("ams", Some(40_000), false)]
+        {
+            let report = with_known_loss(LastReport { age_ms, ..LastReport::default() }, node, &lost);
+            assert_eq!(report.silence.is_some(), expected, "{node} {age_ms:?}");
+        }
+    }
 
     #[test]
     fn summary_lists_outages_before_lost_host() {

@@ -13,7 +13,7 @@ const WORKLOADS: usize = 200;
 /// The first is the control node, whose console is measured. The others run the workloads.
 const NODES: [&str; 5] = ["ams-1", "web-1", "web-2", "web-3", "web-4"];
 
-const ADDRESSES: [&str; 3] = ["/", "/workloads", "/workloads/app-77"];
+const ADDRESSES: [&str; 4] = ["/", "/workloads", "/workloads/app-77", "/hosts/web-1"];
 
 /// The slowest response time for each page.
 pub(crate) fn measure() -> Vec<(&'static str, Duration)> {

@@ -188,10 +188,13 @@ impl Operator {
         self.press("run");
         self.await_text("dialog[open] .outcome", &format!("Waiting for you to run the command on the host of {name}"));
         self.assert_fits();
-        let output = self.text_of("dialog[open] .output");
-        let command = output.lines().find(|line| line.contains(" postroad join ")).expect("the dialog has a command");
+        self.keys_at("dialog[open] .output button[value='copy']", "\n");
+        self.await_text("dialog[open] .output button", "Copied");
+        let command = self.text_of("dialog[open] .output code");
+        let (join, service) = command.split_once(" && ").expect("the command does more than join");
+        assert!(service.starts_with("postroad service install && ") && !join.contains("--run"), "{command}");
         // The test environment starts the node itself, so that it can stop it later.
-        hosts.cli(host, &command.replace(" postroad ", " ").replace(" --run", "")).done();
+        hosts.cli(host, &join.replace(" postroad ", " ")).done();
         hosts.start(host);
         self.await_text("dialog[open] .outcome", &format!("The relay {name} is ready"));
         assert!(hosts.cli(0, &format!("relay show {name}")).done().to_string().contains("\"state\":\"ready\""));

@@ -1,6 +1,10 @@
 //! The statistics that a node reports for the overview page.
 
-use postroad_cluster::id::{NodeId, Role};
+use postroad_cluster::{
+    disks::{self, DiskUsage},
+    id::{NodeId, Role},
+    workload::view::Capacity,
+};
 use postroad_core::{level::Level, time::WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -119,6 +123,14 @@ pub struct NodeStats {
     /// The relays that the node avoids because they have failed, each with its failure count.
     #[serde(default)]
     pub failing_relays: Vec<(NodeId, u32)>,
+    /// The host's CPU and memory. Older releases do not report them.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub capacity: Option<Capacity>,
+    /// The disks that the node depends on. Older releases do not report them.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub disks: Vec<DiskUsage>,
 }
 
 impl NodeStats {
@@ -132,6 +144,7 @@ impl NodeStats {
         self.circuits.truncate(SHOWN_MAX);
         self.alerts.truncate(ALERTS_MAX);
         self.failing_relays.truncate(SHOWN_MAX);
+        self.disks = disks::bounded(&self.disks);
         self
     }
 }

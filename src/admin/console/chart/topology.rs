@@ -163,7 +163,7 @@ impl Drawing {
         let name = text(name);
         let _ = write!(
             self.boxes,
-            "<a href=\"/tree?node={name}\"><g class=\"{class}\"><rect x=\"{left:.0}\" y=\"{top:.0}\" width=\"{BOX_WIDTH}\" \
+            "<a href=\"/hosts/{name}\"><g class=\"{class}\"><rect x=\"{left:.0}\" y=\"{top:.0}\" width=\"{BOX_WIDTH}\" \
              height=\"{BOX_HEIGHT}\" rx=\"7\"/><circle cx=\"{:.0}\" cy=\"{:.0}\" r=\"4\"/><text class=\"name\" x=\"{:.0}\" \
              y=\"{:.0}\">{name}</text><text class=\"said\" x=\"{:.0}\" y=\"{:.0}\">{}</text></g></a>",
             left + 14.0,

@@ -1,5 +1,5 @@
-//! Draws the last hour of a workload's usage as up to five small charts. The SVGs stretch with the page, so their
-//! labels are HTML.
+//! Draws the last hour of a workload's usage as up to five charts. The SVGs stretch with the page, so their labels are
+//! HTML. The script shows the values under the pointer.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -79,6 +79,30 @@ impl Metric {
         }
     }
 
+    /// Like [`Self::text`], but a latency is a bucket bound, so it must not look like an exact measurement.
+    fn reading(self, value: f64) -> String {
+        let is_bound = self == Self::Latency && (value as u64) < LATENCY_BEYOND_MS;
+        format!("{}{}", if is_bound { "≤ " } else { "" }, self.text(value))
+    }
+
+    fn describe(self, point: &Point) -> String {
+        match self.value(point) {
+            Some(value) => self.reading(value),
+            None if self == Self::Latency && point.requests_per_second.is_some() => "no requests".to_owned(),
+            None => "no data".to_owned(),
+        }
+    }
+
+    /// The most common unit of its values.
+    const fn usual_unit(self) -> &'static str {
+        match self {
+            Self::Requests | Self::Errors => "/s",
+            Self::Latency => " ms",
+            Self::Cpu => " %",
+            Self::Memory => " MiB",
+        }
+    }
+
     /// The top of the y axis. It is a round value, with a minimum so that an idle workload does not look busy.
     fn top(self, highest: f64) -> f64 {
         match self {
@@ -89,6 +113,11 @@ impl Metric {
             Self::Memory => highest.log2().ceil().max(20.0).exp2(),
         }
     }
+}
+
+/// Formats a p95 latency in milliseconds.
+pub(crate) fn latency(ms: u64) -> String {
+    Metric::Latency.reading(ms as f64)
 }
 
 /// Formats a number, with one decimal if it is below 10.
@@ -127,9 +156,9 @@ pub(crate) fn charts(usage: &Usage, deploys: &[(WallTime, u32)]) -> Markup {
         &[Metric::Cpu, Metric::Memory]
     };
     html! {
-        div class="usage-charts" {
+        div class="usage-charts" data-start=(start.0) data-interval=(INTERVAL.as_millis()) {
             @for metric in metrics {
-                (chart(*metric, points, usage.on.as_deref(), &marks))
+                (chart(*metric, start, points, usage.on.as_deref(), &marks))
             }
         }
         @if !listed.is_empty() {
@@ -141,20 +170,15 @@ pub(crate) fn charts(usage: &Usage, deploys: &[(WallTime, u32)]) -> Markup {
     }
 }
 
-fn chart(metric: Metric, points: &[Point], on: Option<&str>, marks: &str) -> Markup {
+fn chart(metric: Metric, start: WallTime, points: &[Point], on: Option<&str>, marks: &str) -> Markup {
     let values: Vec<Option<f64>> = points.iter().map(|point| metric.value(point)).collect();
     let highest = values.iter().flatten().copied().reduce(f64::max);
     let top = metric.top(highest.unwrap_or(0.0));
-    let newest = points.last().copied().unwrap_or_default();
-    let current = match metric.value(&newest) {
-        // This is a bucket bound, so it must not look like an exact measurement.
-        Some(value) if metric == Metric::Latency && (value as u64) < LATENCY_BEYOND_MS => {
-            format!("≤ {}", metric.text(value))
-        }
-        Some(value) => metric.text(value),
-        None if metric == Metric::Latency && newest.requests_per_second.is_some() => "no requests".to_owned(),
-        None => "no data".to_owned(),
-    };
+    // The page is sent every second, so the usual unit is omitted. The script adds it to values that end in a digit.
+    let unit = metric.usual_unit();
+    let readings: Vec<String> =
+        points.iter().map(|point| metric.describe(point).trim_end_matches(unit).to_owned()).collect();
+    let current = metric.describe(&points.last().copied().unwrap_or_default());
     let name = metric.name();
     let alternative = match highest {
         Some(highest) => format!("{name} in the last hour: at most {}, now {current}", metric.text(highest)),
@@ -163,19 +187,26 @@ fn chart(metric: Metric, points: &[Point], on: Option<&str>, marks: &str) -> Mar
     let has_errors = metric == Metric::Errors && highest.is_some_and(|highest| highest > 0.0);
     let class = if has_errors { "usage-chart usage-failing" } else { "usage-chart" };
     let (line, area) = outline(&values, top);
+    // Half of a latency bound is not a round value, and would be shown truncated.
+    let middle = if metric == Metric::Latency { String::new() } else { metric.text(top / 2.0) };
     let view_box = format!("0 0 {POINTS} {HEIGHT}");
     html! {
-        figure class=(class) {
+        figure class=(class) tabindex="0" data-unit=(unit) data-values=(readings.join("|")) {
             figcaption { span { (name) } " " b { (current) } " " small { (metric.caption(on)) } }
-            div class="usage-scale" aria-hidden="true" { span { (metric.text(top)) } span { "0" } }
+            div class="usage-scale" aria-hidden="true" {
+                span { (metric.text(top)) } span { (middle) } span { "0" }
+            }
             svg viewBox=(view_box) preserveAspectRatio="none" role="img" aria-label=(alternative) {
+                path class="half" d={ "M0," (HEIGHT / 2) "H" (POINTS) } {}
                 path class="area" d=(area) {}
                 path class="deploy" d=(marks) {}
                 path class="line" d=(line) {}
+                path class="cursor" {}
             }
+            output class="usage-tip" hidden {}
             div class="usage-axis" aria-hidden="true" {
-                span { (duration(SPAN)) " ago" }
-                span { (duration(SPAN / 2)) }
+                span { (time_of_day(start)) }
+                span { (time_of_day(start.after(SPAN / 2))) }
                 span { "now" }
             }
         }
@@ -283,6 +314,17 @@ mod tests {
         assert!(page.contains("Deploys: revision 3 at 01:30:00 UTC."), "{page}");
         assert!(page.contains("aria-label=\"Requests in the last hour: at most 119/s, now 119/s\""), "{page}");
         assert!(page.len() < 12_000, "{}", page.len());
+    }
+
+    #[test]
+    fn charts_have_a_value_for_each_point() {
+        let mut usage = busy();
+        usage.points.truncate(3);
+        usage.points[1] = Point::default();
+        let page = charts(&usage, &[]).into_string();
+        for part in ["data-start=\"3600000\"", "data-values=\"0|no data|2\""] {
+            assert!(page.contains(part), "{part} is not in {page}");
+        }
     }
 
     #[test]

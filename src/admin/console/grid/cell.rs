@@ -87,7 +87,7 @@ pub enum Shown {
 /// The page that a row or a link opens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// A node's actors.
+    /// A host's page. The terminal console opens the node's actors instead.
     Node(String),
     /// An actor on the current node.
     Actor(String),
@@ -111,7 +111,7 @@ impl Target {
     pub fn page(&self, query: &Query) -> (String, Query) {
         let of_node = |node| Query::default().with("node", node);
         match self {
-            Self::Node(node) => ("/tree".to_owned(), of_node(node)),
+            Self::Node(node) => (format!("/hosts/{node}"), Query::default()),
             Self::Actor(path) => (format!("/actor/{path}"), query.only(&["node"])),
             Self::Event(event) => (String::new(), query.with("at", &event.to_string())),
             Self::Turn { node, path, event } => {

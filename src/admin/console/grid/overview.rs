@@ -173,7 +173,7 @@ fn describe_relay(relay: &Relay) -> Cell {
     relay_state(relay.state).named(short.wide().and(cell(long).narrow())).tooltip(tooltip)
 }
 
-/// The nodes. Each row links to the Tree and Actors pages, which have the actor statistics.
+/// The nodes. Each row links to the host's page.
 pub fn nodes(cards: &[NodeCard]) -> Grid {
     Grid::new("Nodes")
         .about(cards.len().to_string())

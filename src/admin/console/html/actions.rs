@@ -1,4 +1,4 @@
-//! The Act page: a form for each action, which takes a token and a reason, followed by the audit log.
+//! The Audit page: the audit log, and a form for each action that takes a token and a reason.
 
 use maud::{Markup, html};
 use postroad_actors::relays::status::Relay;
@@ -6,7 +6,7 @@ use postroad_cluster::id::Role;
 use postroad_core::time::WallTime;
 use postroad_host::output::format::relative_time;
 
-use super::table::section;
+use super::table::{body, section};
 use crate::{
     api::types::Audit,
     console::{
@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The page definition. The server renders it, because the API does not know who may act from this console.
-pub const PAGE: Page = Page { path: "/act", name: "Act", key: Some('x'), ..Page::EMPTY };
+pub const PAGE: Page = Page { path: "/act", name: "Audit", key: Some('x'), ..Page::EMPTY };
 
 /// The data that the page shows.
 pub struct Shown<'a> {
@@ -46,14 +46,14 @@ const REMOVAL: &str = "Permanently removes a drained or offline remote relay fro
 pub fn render(page: &Shown<'_>, query: &Query) -> Markup {
     html! {
         (heading())
+        (cluster_audit(page.audit.as_ref(), query))
+        (section(&audit::console(page.node, page.lines, page.now).class("traffic"), query))
         @if page.may { (forms(page, query)) } @else {
             p.note {
                 "This page is read-only. To restart actors here, start the node with " code { "console.act = \"on\"" }
                 " and create a token: " code { "postroad console --make-token NAME" }
             }
         }
-        (section(&audit::console(page.node, page.lines, page.now), query))
-        (cluster_audit(page.audit.as_ref(), query))
     }
 }
 
@@ -61,13 +61,13 @@ pub fn render(page: &Shown<'_>, query: &Query) -> Markup {
 pub(in crate::console) fn render_remote(audit: Option<&Audit>, node_page: &str, query: &Query) -> Markup {
     html! {
         (heading())
-        p.note { "With a token, " a href=(node_page) { "the node's own console" } " can restart actors." }
         (cluster_audit(audit, query))
+        p.note { "With a token, " a href=(node_page) { "the node's own console" } " can restart actors." }
     }
 }
 
 fn heading() -> Markup {
-    html! { div.head { h1 { "Act" small { "buttons appear next to the items they affect, and the audit log records who used them" } } } }
+    html! { div.head { h1 { "Audit log" small { "every change in the cluster, newest first" } } } }
 }
 
 fn cluster_audit(agreed: Option<&Audit>, query: &Query) -> Markup {
@@ -75,7 +75,7 @@ fn cluster_audit(agreed: Option<&Audit>, query: &Query) -> Markup {
         Some(agreed) => audit::cluster(agreed, AUDIT_SHOWN),
         None => Grid::new("Audit").empty("The audit log is unavailable, because no control node is reachable."),
     };
-    section(&grid, query)
+    html! { section { (body(&grid.class("traffic"), query)) } }
 }
 
 fn forms(page: &Shown<'_>, query: &Query) -> Markup {
@@ -84,20 +84,21 @@ fn forms(page: &Shown<'_>, query: &Query) -> Markup {
     let cards = page.overview.map(|overview| overview.cards.as_slice()).unwrap_or_default();
     let control = cards.iter().any(|card| card.name == page.node && card.roles.contains(&Role::Control));
     html! {
+        h2 { "Actions with a token" small { "for tokens with the act role" } }
         @if !control && !cards.is_empty() {
             p.warning { (page.node) " is not a control node, so this console can only restart its own actors. Use the console of a control node for other actions." }
         }
         div.action-forms {
-            (form("drain", "Drain a relay", "New connections use other relays. Open connections move without interruption.", &choice("relay", "what", &relays, query.get("what"))))
-            (form("resume", "Resume a relay", "The relay accepts connections again.", &choice("relay", "what", &relays, query.get("what"))))
+            (form("drain", "Drain a relay", "New connections use other relays. Open connections move without interruption.", &choice("Relay", "what", &relays, query.get("what"))))
+            (form("resume", "Resume a relay", "The relay accepts connections again.", &choice("Relay", "what", &relays, query.get("what"))))
             (form("remove", "Remove a relay", REMOVAL, &removable(page.overview.map_or(&[][..], |overview| &overview.relays.list), page.now)))
             (form("rebalance", "Rebalance the relays", "Circuits move from the busiest relay to others with a similar round trip, without interruption.", &html! {}))
             (form("step-down", "Change the leader", "Another control node becomes the leader within a second.", &html! {}))
             (form("restart", "Restart an actor", "The actor is stopped, and its supervisor starts it again.", &html! {
                 @let names: Vec<&str> = cards.iter().map(|card| card.name.as_str()).collect();
                 @let on = if query.get("on").is_empty() { page.node } else { query.get("on") };
-                @if names.is_empty() { input type="hidden" name="on" value=(page.node); } @else { (choice("node", "on", &names, on)) }
-                label { "path " input name="what" value=(query.get("what")) placeholder="node/control" required; }
+                @if names.is_empty() { input type="hidden" name="on" value=(page.node); } @else { (choice("Node", "on", &names, on)) }
+                label { "Path " input name="what" value=(query.get("what")) placeholder="node/control" required; }
             }))
         }
     }
@@ -110,7 +111,7 @@ fn removable(relays: &[Relay], now: WallTime) -> Markup {
         None if relay.drain.is_none() => Some("drain it first".to_owned()),
         _ => None,
     };
-    html! { label { "relay " select name="what" required {
+    html! { label { "Relay " select name="what" required {
         option value="" { "choose one" }
         @for relay in relays.iter().filter(|relay| !relay.local) {
             @let obstacle = obstacle(relay);
@@ -132,8 +133,8 @@ fn form(action: &str, title: &str, description: &str, what: &Markup) -> Markup {
             p.muted { (description) }
             input type="hidden" name="do" value=(action);
             (what)
-            label { "reason " input name="reason" required minlength="4" maxlength="200" autocomplete="off"; }
-            label { "token " input name="token" type="password" required autocomplete="off"; }
+            label { "Reason " input name="reason" required minlength="4" maxlength="200" autocomplete="off"; }
+            label { "Token " input name="token" type="password" required autocomplete="off"; }
             button { (title) }
         }
     }

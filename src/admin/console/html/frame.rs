@@ -15,15 +15,14 @@ use crate::{
 
 /// The navigation tabs, each with the paths of its pages. A tab opens its first page.
 const TABS: &[(&str, &[&str])] = &[
-    ("Overview", &["/"]),
+    ("Overview", &["/", "/hosts/NAME"]),
     ("Workloads", &["/workloads", "/workloads/NAME", "/rollouts/NAME"]),
     ("Links", &["/links"]),
     ("Addresses", &["/addresses"]),
     ("Balancers", &["/balancers", "/media"]),
     ("Health", &["/health"]),
-    ("Cluster", &["/topology", "/control", "/explain", "/updates"]),
+    ("Cluster", &["/topology", "/control", "/explain", "/updates", "/act"]),
     ("Actors", &["/actors", "/tree", "/actor/PATH", "/trace/ID"]),
-    ("Act", &["/act"]),
 ];
 
 /// The pages that have a keyboard shortcut, with that shortcut.
@@ -123,6 +122,7 @@ pub fn inner(frame: &Frame, main: &Markup) -> Markup {
             p.sentence.(severity_style(*health).class()) role="status" {
                 b { (frame.cluster) }
                 span { (sentence) }
+                @if *health > Severity::Ok && frame.path != "/" { a href="/" { "All alerts" } }
             }
         }
         @for warning in &frame.warnings {

@@ -17,6 +17,12 @@ pub(super) fn button(label: &str, operation: &Operation, of: &str) -> Markup {
     html! { a href=(query.address(&path)) { (label) } }
 }
 
+/// Like [`button`], for the one operation that would help.
+pub(super) fn primary_button(label: &str, operation: &Operation, of: &str) -> Markup {
+    let (path, query) = operation.form_of(of);
+    html! { a.primary href=(query.address(&path)) { (label) } }
+}
+
 /// Renders the form. `nodes` are the choices for node inputs, and `query` can prefill inputs by ID.
 pub(in crate::console) fn render(form: &Form, nodes: &[String], query: &Query) -> Markup {
     let operation = form.operation;
@@ -29,10 +35,13 @@ pub(in crate::console) fn render(form: &Form, nodes: &[String], query: &Query) -
             p.muted { (form.description.about) }
             input type="hidden" name="stamp" value=(form.stamp);
             fieldset.inputs {
-                @for input in &form.description.inputs { (field(input, &values_of(form, input, query), nodes)) }
+                @for input in form.inputs() { (field(input, &values_of(form, input, query), nodes)) }
             }
             @if !operation.loss.is_empty() { p.warning { (operation.loss) } }
-            p.same { span.muted { "Equivalent command" } code { (command.unwrap_or_default()) } }
+            div.same {
+                span.muted { "Equivalent command" }
+                span.command { code { (command.unwrap_or_default()) } button type="button" value="copy" { "Copy" } }
+            }
             div.rights hidden {
                 p { "This session is read-only. Open the address that " code { "postroad console --web" } " prints, or run the command above." }
                 label { "Or enter a token with the operate role " input type="password" autocomplete="off"; }
@@ -69,20 +78,26 @@ fn values_of<'a>(form: &'a Form, input: &Input, query: &'a Query) -> Vec<&'a str
 }
 
 fn field(input: &Input, values: &[&str], nodes: &[String]) -> Markup {
-    let name = input.flag.clone().unwrap_or_else(|| input.value_name.to_lowercase()).replace('-', " ");
+    let label = &input.label;
     let id = format!("input-{}", input.id);
     let help = format!("help-{}", input.id);
+    let condition = Some(label.condition).filter(|condition| !condition.is_empty());
     let choice = |choices: &[String]| {
         html! {
             select id=(id) name=(input.id) required[input.is_required] aria-describedby=(help) {
-                @if values.is_empty() { option value="" { @if input.is_required { "choose one" } @else { "default" } } }
-                @for choice in current_first(values, choices) { option selected[values.contains(&choice)] { (choice) } }
+                @if values.is_empty() {
+                    option value="" { @if input.is_required { "choose one" } @else { (label.placeholder) } }
+                }
+                @for choice in current_first(values, choices) {
+                    option value=(choice) selected[values.contains(&choice)] { (label.choice(choice)) }
+                }
             }
         }
     };
     html! {
-        div.field {
-            @if input.kind == InputKind::Nodes { span id=(id) { (name) } } @else { label for=(id) { (name) } }
+        div.field data-condition=[condition] data-default=[condition.and(Some(label.placeholder))] {
+            @if input.kind == InputKind::Nodes { span id=(id) { (label.text) } }
+            @else { label for=(id) { (label.text) } }
             @match &input.kind {
                 InputKind::Switch => {
                     input id=(id) type="checkbox" name=(input.id) checked[!values.is_empty()] aria-describedby=(help);
@@ -91,12 +106,12 @@ fn field(input: &Input, values: &[&str], nodes: &[String]) -> Markup {
                 InputKind::Node => { (choice(nodes)) }
                 InputKind::Nodes => { (ordered_nodes(input, &id, values, nodes)) }
                 InputKind::Text | InputKind::Words => {
-                    input id=(id) type="text" name=(input.id) value=(values.join(" ")) placeholder=(input.value_name)
+                    input id=(id) type="text" name=(input.id) value=(values.join(" ")) placeholder=(label.placeholder)
                         required[input.is_required] aria-describedby=(help) autocomplete="off" autocapitalize="off"
                         spellcheck="false";
                 }
             }
-            small id=(help) { (input.help) }
+            small id=(help) { (label.help) }
         }
     }
 }

@@ -1,17 +1,14 @@
-//! The Overview page: a diagram of the cluster, its workloads and links, current problems, and the nodes and their
-//! roles.
+//! The Overview page: the alerts, a diagram of the cluster, its workloads and links, and the nodes and their roles.
 
-mod fleet;
-mod picture;
-
-use std::collections::BTreeMap;
+pub(super) mod fleet;
+pub(super) mod picture;
 
 use maud::{Markup, html};
-use postroad_actors::{problem::Problem, workload::status::WorkloadStatus};
-use postroad_core::time::WallTime;
+use postroad_actors::workload::status::WorkloadStatus;
 use postroad_host::output::{errors::Failure, format};
 
 use super::{
+    alerts,
     control::step_down,
     operation::button,
     table::{body, section, section_with_buttons},
@@ -22,13 +19,7 @@ use crate::{
         operate::catalog,
         page::{Page, read},
     },
-    model::{
-        diagnosis,
-        incidents::{Incident, incidents},
-        links::Links,
-        overview::Overview,
-        query::Query,
-    },
+    model::{diagnosis, incidents::incidents, links::Links, overview::Overview, query::Query},
 };
 
 pub const PAGE: Page = Page {
@@ -36,14 +27,13 @@ pub const PAGE: Page = Page {
     name: "Overview",
     key: Some('o'),
     terminal_key: Some('1'),
-    html: Some(|output, query| Ok(("Overview".to_owned(), render(&read(output)?, query)))),
+    html: Some(|output, query| {
+        let overview: Overview = read(output)?;
+        Ok(("Overview".to_owned(), html! { (all_alerts(&overview, &[])) (render(&overview, query)) }))
+    }),
     grids: Some(|output| Ok(grid::overview(&read(output)?))),
     ..Page::EMPTY
 };
-
-/// How many alerts with the same code are shown expanded. More than this suggests a common cause, which they would push
-/// off the screen.
-const SHOWN_PER_CODE: usize = 3;
 
 /// How many workloads and links the overview shows, worst first. Their own pages show all of them.
 const ROWS_SHOWN: usize = 8;
@@ -57,7 +47,16 @@ pub(crate) fn full_page(
 ) -> Markup {
     let carried = links.map(|page| page.links.as_slice()).unwrap_or_default();
     let arranged = fleet::arrange(overview, workloads.unwrap_or_default(), carried);
-    html! { (picture::draw(&arranged)) (running(workloads, links)) (render(overview, query)) }
+    html! {
+        (all_alerts(overview, workloads.unwrap_or_default()))
+        (picture::draw(&arranged))
+        (running(workloads, links))
+        (render(overview, query))
+    }
+}
+
+fn all_alerts(overview: &Overview, workloads: &[WorkloadStatus]) -> Markup {
+    alerts::render(&incidents(&overview.problems), overview, workloads)
 }
 
 fn running(workloads: Result<&[WorkloadStatus], &Failure>, links: Result<&Links, &Failure>) -> Markup {
@@ -101,7 +100,6 @@ fn render(overview: &Overview, query: &Query) -> Markup {
         @if overview.relays.ready > 1 { (button("Rebalance", &catalog::REBALANCE, "")) }
     };
     html! {
-        @if !incidents.is_empty() { (alerts(&incidents, overview.now)) }
         (stats(overview, incidents.len()))
         div id="overview-nodes" { (section(&grid::overview::nodes(&overview.cards), query)) }
         (section_with_buttons("overview-relays", &grid::overview::relays_with_buttons(overview), &relay_buttons, query))
@@ -147,53 +145,8 @@ fn stats(overview: &Overview, alerts: usize) -> Markup {
     }
 }
 
-fn alerts(problems: &[Incident<'_>], now: WallTime) -> Markup {
-    let mut by_code = BTreeMap::<&str, Vec<&Incident<'_>>>::new();
-    let mut shown = Vec::new();
-    for problem in problems {
-        let same = by_code.entry(&problem.cause.code).or_default();
-        same.push(problem);
-        if same.len() <= SHOWN_PER_CODE {
-            shown.push(problem);
-        }
-    }
-    by_code.retain(|_, same| same.len() > SHOWN_PER_CODE);
-    html! {
-        section.alerts id="overview-alerts" aria-labelledby="alerts" {
-            h2 #alerts { "Alerts" small { (problems.len()) } }
-            ol { @for problem in shown { (alert(problem, now)) } }
-            @for (code, same) in by_code {
-                details.note data-keep=(code) {
-                    summary { (same.len() - SHOWN_PER_CODE) " more with the code " (code) }
-                    ol { @for problem in &same[SHOWN_PER_CODE..] { (alert(problem, now)) } }
-                }
-            }
-        }
-    }
-}
-
-fn alert(incident: &Incident<'_>, now: WallTime) -> Markup {
-    let problem = incident.cause;
-    let consequence = |problem: &Problem| html! { p { (problem.message) " " code { (problem.code) } } };
-    html! {
-        li.(severity_style(incident.severity()).class()) {
-            p { b { (problem.subject) } span.muted { " for " (format::duration(now.since(problem.since))) } code { (problem.code) } }
-            p { (problem.message) }
-            p.next { (problem.hint) }
-            @if !incident.consequences.is_empty() {
-                details data-keep=(problem.subject) {
-                    summary { (format::plural(incident.consequences.len() as u64, "consequence")) }
-                    @for problem in &incident.consequences { (consequence(problem)) }
-                }
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use postroad_actors::problem::Severity;
-
     use super::*;
 
     #[test]
@@ -201,23 +154,5 @@ mod tests {
         let figure = tolerated_losses("relays", Some(1)).into_string();
         assert_eq!(figure, "<div><dt>relays</dt><dd>1<small> spare</small></dd></div>");
         assert!(tolerated_losses("relays", Some(0)).into_string().contains("no redundancy left"));
-    }
-
-    #[test]
-    fn repeated_problem_code_is_collapsed_without_hiding_others() {
-        let problem = |code: &str| Problem {
-            severity: Severity::Failing,
-            code: code.to_owned(),
-            subject: String::new(),
-            since: WallTime(0),
-            message: String::new(),
-            hint: String::new(),
-            local: false,
-        };
-        let problems = [vec![problem("LINK_DOWN"); 100], vec![problem("CLOCK_WRONG")]].concat();
-        let page = alerts(&incidents(&problems), WallTime(0)).into_string();
-        let (open, folded) = page.split_once("<details").unwrap();
-        assert_eq!((open.matches("<li").count(), folded.matches("<li").count()), (4, 97));
-        assert!(open.contains("CLOCK_WRONG") && folded.contains("97 more with the code LINK_DOWN"), "{page}");
     }
 }

@@ -2,13 +2,16 @@
 //!
 //! - `detail`: the page for one workload
 //! - `buttons`: the operations available in its current state
+//! - `remedy`: the operation that would help
 //! - `progress`: the operations in progress
 
 mod buttons;
 pub(in crate::console) mod detail;
 mod progress;
+pub(super) mod remedy;
 #[cfg(test)]
 mod tests;
+mod timeline;
 
 use maud::{Markup, html};
 
@@ -45,7 +48,7 @@ pub(super) const DETAIL: Page = Page {
     name: "Workload",
     html: Some(|output, query| {
         let workload: Workload = read(output)?;
-        Ok((workload.name.to_string(), detail::top(&workload, None, None, query)))
+        Ok((workload.name.to_string(), detail::top(&workload, None, None, None, query)))
     }),
     ..Page::EMPTY
 };
@@ -79,6 +82,6 @@ fn adoptable() -> Markup {
 
 fn rollouts(history: &WorkloadHistory, query: &Query) -> Markup {
     let revisions = rollout::revisions(history, "runs", |revision| revision.spec.summary());
-    let grids = [rollout::placements(history), rollout::rollouts(history), revisions];
+    let grids = [rollout::placements(history), rollout::rollouts(history), revisions.class("traffic")];
     html! { @for grid in &grids { (section(grid, query)) } }
 }

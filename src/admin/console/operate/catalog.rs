@@ -1,6 +1,8 @@
 //! The catalog of console operations. It is an allowlist: a browser cannot run any other command or pass any other
 //! argument.
 
+use postroad_cluster::setting;
+
 use crate::model::query::Query;
 
 /// What an operation acts on. The subject's name is the command's first argument, and the `of` parameter in the form's
@@ -14,12 +16,14 @@ pub(crate) enum Subject {
     Server,
     /// The latest update, which has no name.
     Update,
+    /// The cluster setting with this name.
+    Setting(&'static str),
     Nothing,
 }
 
 impl Subject {
     pub(crate) const fn has_name(self) -> bool {
-        !matches!(self, Self::Update | Self::Nothing)
+        !matches!(self, Self::Update | Self::Setting(_) | Self::Nothing)
     }
 }
 
@@ -60,12 +64,12 @@ pub(crate) struct Operation {
     /// The flags that are always passed.
     pub(crate) flags: &'static [&'static str],
     pub(crate) subject: Subject,
-    /// The form's fields, identified by their command-line argument IDs.
+    /// The form's fields, identified by their command-line argument IDs. Each needs an entry in `labels`.
     pub(crate) fields: &'static [&'static str],
     /// The fields that the form requires even though they are optional for the command.
     pub(crate) needs: &'static [&'static str],
-    /// Replacement help texts, for fields whose command-line help talks about repeating a flag.
-    pub(crate) helps: &'static [(&'static str, &'static str)],
+    /// One line that describes the operation. If it is empty, the form uses the command's description.
+    pub(crate) about: &'static str,
     pub(crate) nodes: NodeChoice,
     /// The form's warning. It is empty if nothing is lost, or if the command describes the loss and asks for
     /// confirmation.
@@ -88,7 +92,7 @@ impl Operation {
             subject,
             fields: &[],
             needs: &[],
-            helps: &[],
+            about: "",
             nodes: if matches!(subject, Subject::Workload) { NodeChoice::Candidates } else { NodeChoice::All },
             loss: "",
             preview: None,
@@ -132,6 +136,7 @@ pub(crate) const ROLL_BACK: Operation = Operation {
 
 /// After an automatic rollback, the rollback command only clears the alert.
 pub(crate) const ACCEPT_ROLLBACK: Operation = Operation {
+    about: "Acknowledge the failed rollout and clear its alert. The workload keeps running",
     verb: "Accept",
     ..Operation::new("workload/accept-rollback", "Accept the rollback of", "workload rollback", Subject::Workload)
 };
@@ -157,6 +162,7 @@ pub(crate) const PROMOTE: Operation = Operation {
 };
 
 pub(crate) const RESTORE: Operation = Operation {
+    about: "Replace the workload's data with an earlier copy or a backup",
     fields: &["at"],
     needs: &["at"],
     preview: Some(Preview { label: "List the restore points", command: "workload restore", flags: &[], fields: &[] }),
@@ -176,6 +182,7 @@ pub(crate) const CANCEL_RESTORE: Operation = Operation {
 };
 
 pub(crate) const DISCARD_DATA: Operation = Operation {
+    about: "Delete the data that a former owner kept after a promotion",
     fields: &["discard"],
     needs: &["discard"],
     verb: "Discard",
@@ -189,8 +196,8 @@ pub(crate) const RELEASE_COPIES: Operation = Operation {
 };
 
 const AVAILABILITY_FIELDS: &[&str] = &[
-    "mode",
     "replicas",
+    "mode",
     "on",
     "unordered",
     "failover",
@@ -203,12 +210,8 @@ const AVAILABILITY_FIELDS: &[&str] = &[
 ];
 
 pub(crate) const AVAILABILITY: Operation = Operation {
+    about: "Choose where the workload runs and how it fails over",
     fields: AVAILABILITY_FIELDS,
-    helps: &[(
-        "on",
-        "The nodes that may run the workload, in order of preference. If none is selected, any node may run it. If \
-         the workload has data, a second node is its standby",
-    )],
     nodes: NodeChoice::TakingWorkloads,
     verb: "Save",
     preview: Some(Preview {
@@ -225,11 +228,6 @@ const ADOPT_FIELDS: &[&str] = &["workload", "project", "container", "host", "ser
 
 pub(crate) const ADOPT: Operation = Operation {
     fields: ADOPT_FIELDS,
-    helps: &[(
-        "url",
-        "An address to serve on every ingress node, such as https://shop.example.org. Separate multiple addresses \
-         with spaces. Append #service=NAME or #port=PORT to route to that service or port",
-    )],
     verb: "Adopt",
     preview: Some(Preview { label: "Check", command: "workload check", flags: &[], fields: ADOPT_FIELDS }),
     ..Operation::new("workload/adopt", "Adopt a container or a project", "workload adopt", Subject::Nothing)
@@ -258,6 +256,7 @@ pub(crate) const STEP_DOWN: Operation =
     Operation::new("control/step-down", "Change the leader", "control step-down", Subject::Nothing);
 
 pub(crate) const ADD_RELAY: Operation = Operation {
+    about: "Create a command that joins a host as a relay and installs its service. Run it there as root",
     fields: &["name", "advertise"],
     verb: "Invite",
     awaits_relay: true,
@@ -300,7 +299,6 @@ pub(crate) const PAUSE_UPDATE: Operation =
 
 pub(crate) const RETRY_UPDATE: Operation = Operation {
     fields: &["skip", "force"],
-    helps: &[("skip", "Skip the selected nodes")],
     verb: "Retry",
     ..Operation::new("update/retry", "Retry the update", "update retry", Subject::Update)
 };
@@ -325,11 +323,6 @@ pub(crate) const UNMARK_CHECKER: Operation = Operation {
 
 pub(crate) const ADD_LINK: Operation = Operation {
     fields: &["name", "from", "to", "spread"],
-    helps: &[(
-        "from",
-        "A node that accepts connections, and the address that it listens on. Separate multiple entries with spaces. \
-         With a URL such as https://example.org, the node is an HTTP ingress",
-    )],
     verb: "Add",
     ..Operation::new("link/add", "Add a link", "link add", Subject::Nothing)
 };
@@ -338,6 +331,30 @@ pub(crate) const REMOVE_LINK: Operation = Operation {
     verb: "Remove",
     loss: "Its open connections are closed, and its nodes stop listening.",
     ..Operation::new("link/remove", "Remove the link", "link remove", Subject::Link)
+};
+
+pub(crate) const POLICY_LEASE: Operation = Operation {
+    fields: &["value"],
+    about: "Set how long relays keep working without the control plane",
+    verb: "Save",
+    ..Operation::new(
+        "setting/policy-lease",
+        "Change the policy lease",
+        "setting set",
+        Subject::Setting(setting::POLICY_LEASE_HOURS.name),
+    )
+};
+
+pub(crate) const GRANT_LIFETIME: Operation = Operation {
+    fields: &["value"],
+    about: "Set how long a node may use a relay before it needs a new grant",
+    verb: "Save",
+    ..Operation::new(
+        "setting/grant-lifetime",
+        "Change the grant lifetime",
+        "setting set",
+        Subject::Setting(setting::GRANT_HOURS.name),
+    )
 };
 
 pub(crate) static OPERATIONS: &[Operation] = &[
@@ -369,6 +386,8 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     RENEW_RELAY,
     DISCONNECT_RELAY,
     REBALANCE,
+    POLICY_LEASE,
+    GRANT_LIFETIME,
     PAUSE_UPDATE,
     RETRY_UPDATE,
     ABANDON_UPDATE,

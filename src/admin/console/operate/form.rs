@@ -3,18 +3,21 @@
 use std::collections::BTreeMap;
 
 use postroad_api::types::WorkloadSpec;
-use postroad_client::options::workload::TABLE;
+use postroad_client::options::workload::{TABLE, data::has_data};
 use postroad_cluster::printable::shell_word;
 use postroad_host::output::errors::Failure;
 
 use super::{
-    catalog::{Operation, Preview},
+    catalog::{Operation, Preview, Subject},
     inputs::{Description, Input, InputKind},
 };
 use crate::model::query::decode;
 
 /// The value of `--on` that empties a workload's list of nodes.
 const ANY_NODE: &str = "any";
+
+/// The options that do not apply to a workload with data, because only the data's owner can run it.
+const STATELESS_OPTIONS: [&str; 4] = ["replicas", "mode", "unordered", "failback"];
 
 /// The submitted form values. Unlike a `Query`, they may repeat a key, and empty values are kept.
 #[derive(Debug, Default)]
@@ -91,11 +94,14 @@ pub(crate) struct Form {
     pub(crate) present: BTreeMap<&'static str, Vec<String>>,
 }
 
-/// The current values of a workload's options, as shown in a form.
+/// The current values of a workload's options, as shown in a form. Options that cannot apply are omitted.
 pub(crate) fn present_values(spec: &WorkloadSpec, ids: &[&str]) -> BTreeMap<&'static str, Vec<String>> {
     let mut present = BTreeMap::new();
     for field in TABLE.iter().filter(|field| ids.contains(&field.flag)) {
         let mut values = (field.get)(spec);
+        if values.is_empty() && STATELESS_OPTIONS.contains(&field.flag) && has_data(spec) {
+            continue;
+        }
         if values.is_empty() && !field.default.is_empty() {
             values.push(field.default.to_owned());
         }
@@ -108,6 +114,12 @@ pub(crate) fn present_values(spec: &WorkloadSpec, ids: &[&str]) -> BTreeMap<&'st
 }
 
 impl Form {
+    /// The inputs that apply to the subject.
+    pub(crate) fn inputs(&self) -> impl Iterator<Item = &Input> {
+        let applies = |input: &&Input| !self.operation.edits_workload || self.present.contains_key(input.id);
+        self.description.inputs.iter().filter(applies)
+    }
+
     /// The operation's command for these values.
     pub(crate) fn command(&self, values: &Values) -> Result<Words, Failure> {
         self.words(self.operation.command, self.operation.flags, self.operation.fields, values)
@@ -121,6 +133,8 @@ impl Form {
         let mut words = Words::of_command(command);
         if self.operation.subject.has_name() {
             words.push_positional(&self.of)?;
+        } else if let Subject::Setting(name) = self.operation.subject {
+            words.push_positional(name)?;
         }
         for input in self.description.inputs.iter().filter(|input| fields.contains(&input.id)) {
             if let Some(given) = values.of_input(input) {
@@ -201,6 +215,17 @@ mod tests {
             ("run=%2Fbin%2Fsh&config=x", ""),
         ] {
             assert_eq!(line(&form, sent), Ok(format!("postroad workload set shop{expected}")), "{sent}");
+        }
+    }
+
+    #[test]
+    fn workload_with_data_has_no_inputs_for_replicas() {
+        let mut form = form(&catalog::AVAILABILITY, &["replicas", "mode", "on"].map(|id| (id, true, InputKind::Text)));
+        for (directories, expected) in [(vec![], "replicas mode on"), (vec!["/srv/shop".to_owned()], "on")] {
+            let mut spec = WorkloadSpec::default();
+            spec.data.directories = directories;
+            form.present = present_values(&spec, catalog::AVAILABILITY.fields);
+            assert_eq!(form.inputs().map(|input| input.id).collect::<Vec<_>>().join(" "), expected);
         }
     }
 

@@ -1,12 +1,15 @@
 //! Derives each form's inputs from the command-line definition, which includes the option tables of workloads and
-//! links. A form therefore has the same choices and help texts as its command.
+//! links. A form therefore has the same choices as its command.
 
 use std::{collections::BTreeMap, sync::OnceLock, thread};
 
 use clap::{Arg, ArgAction, Command};
 use postroad_host::output::errors::Failure;
 
-use super::catalog::{OPERATIONS, Operation};
+use super::{
+    catalog::{OPERATIONS, Operation},
+    labels::{self, Label},
+};
 
 /// Builds the command-line definition. It is injected because only the top-level crate knows it.
 static COMMAND_LINE: OnceLock<fn() -> Command> = OnceLock::new();
@@ -30,8 +33,7 @@ pub(crate) struct Input {
     pub(crate) id: &'static str,
     /// `None` for a positional argument.
     pub(crate) flag: Option<String>,
-    pub(crate) value_name: String,
-    pub(crate) help: String,
+    pub(crate) label: Label,
     pub(crate) kind: InputKind,
     pub(crate) is_required: bool,
 }
@@ -102,22 +104,20 @@ fn find_flag<'a>(command: &'a Command, flag: &str) -> Option<&'a Arg> {
 fn description(operation: &Operation, command: &Command) -> Description {
     // If the operation always passes a flag, that flag's help describes it best.
     let of_flag = operation.flags.first().and_then(|flag| find_flag(command, flag)?.get_help());
-    let about = of_flag.or(command.get_about()).map(ToString::to_string).unwrap_or_default();
+    let about = match operation.about {
+        "" => of_flag.or(command.get_about()).map(ToString::to_string).unwrap_or_default(),
+        own => own.to_owned(),
+    };
     let mut inputs = Vec::new();
     for id in operation.fields {
         let Some(argument) = find_argument(command, id) else { continue };
         let value_name = argument.get_value_names().and_then(<[_]>::first).map(ToString::to_string).unwrap_or_default();
-        let help = match operation.helps.iter().find(|(field, _)| field == id) {
-            Some((_, own)) => (*own).to_owned(),
-            None => argument.get_help().map(ToString::to_string).unwrap_or_default(),
-        };
         inputs.push(Input {
             id,
             flag: argument.get_long().map(str::to_owned),
-            help,
+            label: labels::find(operation, id).unwrap_or(Label { text: id, ..Label::default() }),
             kind: kind(argument, &value_name),
             is_required: argument.is_required_set() || operation.needs.contains(id),
-            value_name,
         });
     }
     Description { about, inputs }
@@ -126,7 +126,7 @@ fn description(operation: &Operation, command: &Command) -> Description {
 fn kind(argument: &Arg, value_name: &str) -> InputKind {
     let mut choices = Vec::new();
     for value in argument.get_possible_values() {
-        if !value.is_hide_set() {
+        if !value.is_hide_set() && !value.get_name().is_empty() {
             choices.push(value.get_name().to_owned());
         }
     }

@@ -1,4 +1,4 @@
-//! Handles the forms of the Act page. Each action is validated, recorded in the audit log, and then executed.
+//! Handles the forms of the Audit page. Each action is validated, recorded in the audit log, and then executed.
 
 use axum::{
     body::{Body, to_bytes},

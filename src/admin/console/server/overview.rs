@@ -18,7 +18,7 @@ impl Console {
         Ok(("Overview".to_owned(), html::overview::full_page(&overview, workloads.as_deref(), links.as_ref(), query)))
     }
 
-    async fn workloads(&self) -> Result<Vec<WorkloadStatus>, Failure> {
+    pub(super) async fn workloads(&self) -> Result<Vec<WorkloadStatus>, Failure> {
         if let Source::Node(node) = &self.source {
             let status = node.api.recent_status().await;
             if status.control.is_some() {

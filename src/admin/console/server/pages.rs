@@ -31,6 +31,8 @@ const OPEN_API: &[&str] = &["/api/console/", "/api/health/routes"];
 /// The node's log is only for commands. Every user on the host may read the console, but not the journal.
 const CLOSED_API: &str = "/api/console/log";
 
+const HOST_PAGE: &str = "/hosts/NAME";
+
 /// How long a page waits for one of its parts. The console is needed most when nodes are not responding.
 const PART_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -80,11 +82,13 @@ impl Console {
         let page = html::page_at(path).map_or("", |page| page.path);
         let rendering = async {
             if page == "/act" {
-                return Ok(("Act".to_owned(), self.forms(overview_model.as_ref(), query).await));
+                return Ok(("Audit log".to_owned(), self.forms(overview_model.as_ref(), query).await));
             }
-            let output = if page == "/" { overview } else { self.fetch_page_data(path, query).await }?;
+            let is_from_overview = page == "/" || page == HOST_PAGE;
+            let output = if is_from_overview { overview } else { self.fetch_page_data(path, query).await }?;
             let rendered = match page {
                 "/" => Box::pin(self.overview_page(&output, query)).await?,
+                HOST_PAGE => Box::pin(self.host_page(&output, path)).await?,
                 "/workloads/NAME" => Box::pin(self.workload_page(&output, overview_model.as_ref(), query)).await?,
                 _ => render(path, query, &output)?,
             };
@@ -106,7 +110,7 @@ impl Console {
         response.map_err(|_| Failure::unreachable("no control node responded in time"))?
     }
 
-    /// Renders the Act page: the audit log, and the actions that require a token.
+    /// Renders the Audit page: the audit log, and the actions that require a token.
     async fn forms(&self, overview: Option<&Overview>, query: &Query) -> Markup {
         let audit = self.source.model("/api/console/audit").await.ok();
         let node = match &self.source {
@@ -133,14 +137,18 @@ impl Console {
     }
 
     pub(super) async fn json(&self, path: &str, query: &Query, known: &str) -> Response {
-        match source(path) {
-            Ok(path) => self.source.respond(&query.address(&path), known).await,
-            Err(failure) => plain(
-                postroad_host::api::exchange::status_of(&failure),
-                "application/json",
-                failure.envelope().to_string(),
-            ),
-        }
+        let response = if html::page_at(path).is_some_and(|page| page.path == HOST_PAGE) {
+            let data = Box::pin(self.host_data(path)).await;
+            data.map(|output| plain(StatusCode::OK, "application/json", output.envelope().to_string()))
+        } else {
+            match source(path) {
+                Ok(path) => Ok(self.source.respond(&query.address(&path), known).await),
+                Err(failure) => Err(failure),
+            }
+        };
+        response.unwrap_or_else(|failure| {
+            plain(postroad_host::api::exchange::status_of(&failure), "application/json", failure.envelope().to_string())
+        })
     }
 
     /// Downloads a recording for `simulations replay`.

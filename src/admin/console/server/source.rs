@@ -38,7 +38,7 @@ pub(super) enum Source {
 
 pub(super) struct NodeSide {
     pub(super) api: ConsoleApi,
-    /// The token and audit files. `may_act` controls whether the Act page allows actions.
+    /// The token and audit files. `may_act` controls whether the Audit page allows actions.
     pub(super) actions: ActionFiles,
     pub(super) may_act: bool,
     pub(super) authenticator: Authenticator,
@@ -51,7 +51,7 @@ pub(super) struct RemoteSide {
     pub(super) requests: Semaphore,
     pub(super) user: Name,
     pub(super) key_hash: String,
-    /// The URL at which the node's own console is forwarded, for its metrics and its Act page.
+    /// The URL at which the node's own console is forwarded, for its metrics and its Audit page.
     pub(super) node_url: String,
 }
 

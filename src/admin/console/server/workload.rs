@@ -7,7 +7,7 @@ use postroad_host::output::{errors::Failure, result::Output};
 use super::Console;
 use crate::{
     api::types::{Workload, WorkloadHistory},
-    console::{chart, html::workload::detail, page::read},
+    console::{html::workload::detail, page::read},
     model::{overview::Overview, query::Query, usage::Usage},
 };
 
@@ -25,10 +25,7 @@ impl Console {
         let usage_address = query.only(&["on"]).address(&format!("/api/console/workloads/{name}/usage"));
         let (history, usage) =
             tokio::join!(self.part::<WorkloadHistory>(&history_address), self.part::<Usage>(&usage_address));
-        let charts = usage.map(|usage| chart::usage::charts(&usage, &detail::deploys(&workload)));
-        let leader = overview.and_then(|overview| overview.cards.iter().find(|card| card.leads));
-        let leader = leader.map(|card| card.name.as_str());
-        let main = detail::render(&workload, leader, history.as_ref(), charts.as_ref(), query);
+        let main = detail::render(&workload, overview, history.as_ref(), usage.as_ref(), query);
         Ok((name.to_owned(), main))
     }
 }

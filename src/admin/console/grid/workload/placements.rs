@@ -25,7 +25,7 @@ pub(in crate::console) fn placements(status: &WorkloadStatus, now: WallTime) -> 
         .empty("No replicas are running.")
         .lines(problems(status, now))
         .of(rows)
-        .column("node", |(node, _, replica)| state(replica).named(node))
+        .column("node", |(node, _, replica)| state(replica).named(cell(node).to(Target::Node(node.clone()))))
         .column("replica", |(_, progress, replica)| describe(progress, replica));
     if status.replicas.iter().any(|replica| !replica.services.is_empty()) {
         columns = columns.column("services", |(.., replica)| replica.map(services));

@@ -26,7 +26,7 @@ const RECENT: Duration = Duration::from_mins(1);
 
 /// A workload's state on a host. States that need attention sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Presence {
+pub(in crate::console::html) enum Presence {
     /// It ran on a host that is not responding, and no longer counts as running there.
     Lost,
     Down,
@@ -148,6 +148,18 @@ fn add_chips<'a>(hosts: &mut [Host<'a>], workloads: &'a [WorkloadStatus], now: W
     unplaced
 }
 
+/// The workloads that the diagram shows on one host, with those that need attention first.
+pub(in crate::console::html) fn on_host<'a>(
+    card: &NodeCard,
+    workloads: &'a [WorkloadStatus],
+    now: WallTime,
+) -> Vec<(Presence, &'a WorkloadStatus)> {
+    let mut found: Vec<_> =
+        workloads.iter().filter_map(|workload| Some((presence_on(workload, card, now)?, workload))).collect();
+    found.stable_sort_by_key(|(presence, _)| *presence);
+    found
+}
+
 /// The nodes on which a workload might be drawn. This avoids checking every pair of host and workload.
 fn named_nodes(workload: &WorkloadStatus) -> impl Iterator<Item = &str> {
     let mut nodes: Vec<&String> = workload.replicas.iter().map(|replica| &replica.node).collect();
@@ -264,7 +276,7 @@ fn site_of(card: &NodeCard) -> Option<&str> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(in crate::console::html) mod tests {
     use serde_json::{Value, json};
 
     use super::*;

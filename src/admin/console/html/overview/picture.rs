@@ -9,7 +9,7 @@ use super::fleet::{Chip, Fleet, Host, Presence, Site};
 use crate::{
     console::{
         grid::{
-            State,
+            Cell, State,
             overview::{describe_node, roles},
         },
         html::table::parts,
@@ -55,7 +55,7 @@ fn draw_site(site: &Site<'_>, has_frame: bool) -> Markup {
 }
 
 fn host_address(host: &Host<'_>) -> String {
-    Query::default().with("node", &host.card.name).address("/tree")
+    Query::default().address(&format!("/hosts/{}", host.card.name))
 }
 
 fn draw_host(host: &Host<'_>) -> Markup {
@@ -115,6 +115,18 @@ const fn describe(presence: Presence) -> (&'static str, &'static str) {
         Presence::Standby => ("faint", "standby"),
         Presence::Stopped => ("faint", "stopped"),
     }
+}
+
+/// A chip's label as a table cell.
+pub(in crate::console::html) fn state(presence: Presence) -> Cell {
+    let state = match presence {
+        Presence::Lost | Presence::Down => State::Bad,
+        Presence::Unhealthy | Presence::Stopping => State::Warn,
+        Presence::Starting | Presence::Next => State::Busy,
+        Presence::Started | Presence::Running => State::Good,
+        Presence::Unknown | Presence::Standby | Presence::Stopped => State::Quiet,
+    };
+    state.named(describe(presence).1)
 }
 
 fn draw_chips(chips: &[Chip<'_>]) -> Markup {

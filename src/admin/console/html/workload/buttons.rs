@@ -72,7 +72,7 @@ const fn is_promotion(cause: DataCause) -> bool {
 }
 
 /// Whether the owner is lost. Promotion is rejected while the owner responds and has its data, as a move loses nothing.
-fn has_no_owner(data: &DataStatus) -> bool {
+pub(super) fn has_no_owner(data: &DataStatus) -> bool {
     data.is_unreachable(&data.owner) || data.loss().is_some() || data.is_doubted
 }
 

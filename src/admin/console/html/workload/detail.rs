@@ -1,5 +1,5 @@
-//! The page for one workload. It shows the workload's state and addresses first, then the details behind them, and
-//! finally its restore points and revisions.
+//! The page for one workload. It shows what matters during an incident first: the workload's state, its alerts, and the
+//! operation that would help. Charts and logs follow, and then its fault tolerance, restore points and revisions.
 
 use std::collections::BTreeSet;
 
@@ -9,56 +9,65 @@ use postroad_cluster::{printable::some, workload::container::ContainerKind};
 use postroad_core::{collect::Collect as _, time::WallTime};
 use postroad_host::output::{errors::Failure, format};
 
-use super::{buttons, progress};
+use super::{
+    buttons, progress,
+    remedy::{self, Slowdown},
+};
 use crate::{
     api::types::{Workload, WorkloadHistory, WorkloadPage, WorkloadRevision},
     console::{
+        chart,
         grid::{
             self, Cell,
             workload::placements::{self, actor},
         },
         html::{
-            logs,
-            operation::button,
+            alerts, logs,
+            operation::{button, primary_button},
             table::{body, parts},
         },
         operate::catalog,
     },
-    model::{losses, query::Query, survival},
+    model::{losses, overview::Overview, query::Query, survival, usage::Usage},
 };
 
 /// How many ingress actors are linked. In a large cluster, every node may serve a URL.
 const INGRESSES_SHOWN: usize = 3;
 
-/// Renders the full page. `leader` is the node that runs the planner, if known.
+/// Renders the full page.
 pub(in crate::console) fn render(
     workload: &Workload,
-    leader: Option<&str>,
+    overview: Option<&Overview>,
     history: Result<&WorkloadHistory, &Failure>,
-    charts: Result<&Markup, &Failure>,
+    usage: Result<&Usage, &Failure>,
     query: &Query,
 ) -> Markup {
     let name = workload.name.as_str();
     let now = time_of(history.ok());
-    let replicas = workload.status.iter().flat_map(|status| &status.replicas);
-    let running: Vec<&str> = replicas.map(|replica| replica.node.as_str()).collect();
+    let leader = leader_of(overview);
     let nodes = choices("Placement", "on", nodes_with_output(workload), name, query);
     html! {
-        (top(workload, leader, history.ok(), query))
+        (top(workload, overview, history.ok(), usage.ok(), query))
         section #charts {
             h2 { "Last hour" }
             (nodes)
-            @match charts {
-                Ok(charts) => { (charts) }
+            @match usage {
+                Ok(usage) => { (chart::usage::charts(usage, &deploys(workload))) }
                 Err(failure) => { (unknown(failure)) }
             }
         }
         section #logs {
             h2 { "Logs" }
             div { (nodes) (choices("Service", "service", services(workload), name, query)) }
-            (logs::pane(name, &running, query))
+            (logs::pane(name, query))
         }
-        @if let Some(status) = &workload.status { (copies(status, leader, now, query)) }
+        @if let Some(status) = &workload.status {
+            section #survival {
+                h2 { "Fault tolerance" }
+                ul { @for line in survives(status) { li { (line) } } }
+            }
+            (copies(status, leader, now, query))
+        }
         section #revisions {
             h2 { "Revisions" small { a href={ "/rollouts/" (name) } { "and their rollouts" } } }
             @match history {
@@ -73,8 +82,9 @@ pub(in crate::console) fn render(
 /// Renders the sections above the charts.
 pub(super) fn top(
     workload: &Workload,
-    leader: Option<&str>,
+    overview: Option<&Overview>,
     history: Option<&WorkloadHistory>,
+    usage: Option<&Usage>,
     query: &Query,
 ) -> Markup {
     let name = workload.name.as_str();
@@ -84,6 +94,8 @@ pub(super) fn top(
     let now = time_of(history);
     let state = grid::workload::state(status.state);
     let operations = progress::operations(&workload.spec, status, now);
+    let leader = leader_of(overview);
+    let slowdown = usage.and_then(|usage| remedy::slowdown(status, &usage.points));
     html! {
         section #summary {
             div.head {
@@ -92,25 +104,20 @@ pub(super) fn top(
                     (parts(&state.named(status.state.as_str()), query))
                     small { (status.serving().count()) " of " (format::plural(status.wanted.into(), "replica")) }
                 }
-                p.offered {
-                    @for (label, operation) in buttons::available_operations(workload, status, history) {
-                        (button(label, &operation, name))
-                    }
-                }
+                p.offered { (offered(workload, status, history, slowdown.is_some())) }
             }
             @if let Some(reason) = &status.reason { p.reason.(state.class()) { (reason) } }
-            (addresses(status, query))
+            @if let Some(slowdown) = slowdown { (describe_slowdown(slowdown)) }
+            (addresses(status))
         }
-        section #survival {
-            h2 { "Fault tolerance" }
-            ul { @for line in survives(status) { li { (line) } } }
-        }
+        @if let Some(overview) = overview { (related_alerts(workload, status, overview)) }
         // Keep this section even when empty. Otherwise live updates would move the sections below, and reset the log's
         // scroll position.
         section #progress hidden[operations.is_empty()] {
             @for block in &operations { div.now { (block) } }
             (responsible_actors(planner(leader).into_iter().collect(), query))
         }
+        (super::timeline::section(history, query))
         section #placements {
             h2 { "Where it runs" }
             (body(&placements::placements(status, now), query))
@@ -121,9 +128,52 @@ pub(super) fn top(
                     div { (body(&placements::votes(status), query)) }
                 }
             }
-            (responsible_actors(planner(leader).into_iter().collect(), query))
+            (responsible_actors(planner(leader).into_iter().chain(ingresses(status)).collect(), query))
         }
     }
+}
+
+/// The node that runs the planner.
+fn leader_of(overview: Option<&Overview>) -> Option<&str> {
+    overview?.cards.iter().find(|card| card.leads).map(|card| card.name.as_str())
+}
+
+/// The workload's buttons. The operation that would help comes first and stands out.
+fn offered(workload: &Workload, status: &WorkloadStatus, history: Option<&WorkloadHistory>, is_slow: bool) -> Markup {
+    let name = workload.name.as_str();
+    let helpful = match remedy::choose(status) {
+        Some((_, operation)) => Some(operation.id),
+        None if status.state == WorkloadState::Stopped => Some(catalog::START.id),
+        None => is_slow.then_some(catalog::ROLL_BACK.id),
+    };
+    let available = buttons::available_operations(workload, status, history).into_iter();
+    let (primary, others): (Vec<_>, Vec<_>) = available.partition(|(_, operation)| Some(operation.id) == helpful);
+    html! {
+        @for (label, operation) in &primary { (primary_button(label, operation, name)) }
+        @for (label, operation) in &others { (button(label, operation, name)) }
+    }
+}
+
+fn describe_slowdown(slowdown: Slowdown) -> Markup {
+    html! {
+        p.reason.warn {
+            "p95 latency rose from " (chart::usage::latency(slowdown.before_ms)) " to "
+            (chart::usage::latency(slowdown.after_ms)) " after revision " (slowdown.revision) " was deployed at "
+            (format::time_of_day(slowdown.deployed)) "."
+        }
+    }
+}
+
+/// The alerts about the workload, and about the hosts that run it, have run it, or are listed for it.
+fn related_alerts(workload: &Workload, status: &WorkloadStatus, overview: &Overview) -> Markup {
+    let mut hosts = nodes_with_output(workload);
+    hosts.extend(status.unreached.iter().map(|(node, _)| node.as_str()));
+    let incidents = alerts::select(overview, |problem| {
+        alerts::is_about_workload(problem, status.name.as_str())
+            || (alerts::is_host(problem) && hosts.contains(problem.name()))
+    });
+    // The buttons are already next to the workload's name.
+    alerts::render(&incidents, overview, &[])
 }
 
 /// The current time. Prefers the cluster's clock, because the console may run on another machine.
@@ -154,10 +204,13 @@ fn is_link(address: &str) -> bool {
     (address.starts_with("http://") || address.starts_with("https://")) && !address.contains('*')
 }
 
-fn addresses(status: &WorkloadStatus, query: &Query) -> Markup {
+fn ingresses(status: &WorkloadStatus) -> impl Iterator<Item = Cell> {
     let urls = status.addresses.iter().filter(|(address, _)| address.contains("://"));
-    let ingresses: BTreeSet<&String> = urls.flat_map(|(_, nodes)| nodes).collect_set();
-    let actors = ingresses.into_iter().take(INGRESSES_SHOWN).map(|node| actor_on("ingress", "ingress", node));
+    let nodes: BTreeSet<&String> = urls.flat_map(|(_, nodes)| nodes).collect_set();
+    nodes.into_iter().take(INGRESSES_SHOWN).map(|node| actor_on("ingress", "ingress", node))
+}
+
+fn addresses(status: &WorkloadStatus) -> Markup {
     html! {
         ul.addresses {
             @for (address, nodes) in &status.addresses {
@@ -169,7 +222,6 @@ fn addresses(status: &WorkloadStatus, query: &Query) -> Markup {
             @if status.addresses.is_empty() { li.muted { "It has no address." } }
             @for (node, why) in &status.closed { li.warn { "Not on " (node) " now: " (why) } }
         }
-        (responsible_actors(actors.collect(), query))
     }
 }
 
@@ -284,7 +336,7 @@ fn revisions(history: &WorkloadHistory) -> grid::Grid {
 }
 
 /// When each revision started to replace another, in either a rollout or a rollback.
-pub(in crate::console) fn deploys(workload: &Workload) -> Vec<(WallTime, u32)> {
+pub(super) fn deploys(workload: &Workload) -> Vec<(WallTime, u32)> {
     let mut deploys = Vec::new();
     for rollout in &workload.rollouts {
         if !rollout.is_manual_rollback {

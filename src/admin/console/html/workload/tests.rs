@@ -1,6 +1,5 @@
 //! Tests for the workload detail page.
 
-use maud::Markup;
 use postroad_core::time::WallTime;
 use postroad_host::output::errors::Failure;
 use serde_json::{Value, json};
@@ -8,8 +7,11 @@ use serde_json::{Value, json};
 use super::{buttons, detail};
 use crate::{
     api::types::{Workload, WorkloadHistory},
-    console::html::page_at,
-    model::query::Query,
+    console::html::{alerts::tests::problem, overview::fleet::tests::hosts, page_at},
+    model::{
+        query::Query,
+        usage::{Point, Usage},
+    },
 };
 
 fn replica(node: &str) -> Value {
@@ -47,7 +49,63 @@ fn history() -> WorkloadHistory {
 }
 
 fn page(changes: &Value, query: &Query) -> String {
-    detail::render(&shop(changes), Some("ams"), Ok(&history()), Ok(&Markup::default()), query).into_string()
+    let mut overview = hosts(1);
+    overview.cards[0].name = "ams".to_owned();
+    overview.cards[0].leads = true;
+    detail::render(&shop(changes), Some(&overview), Ok(&history()), Ok(&Usage::default()), query).into_string()
+}
+
+/// The operation whose button stands out, or an empty string.
+fn primary(page: &str) -> &str {
+    let rest = page.split_once("class=\"primary\" href=\"/do/workload/").map_or("", |(_, rest)| rest);
+    rest.split('?').next().unwrap()
+}
+
+#[test]
+fn only_the_operation_that_would_help_stands_out() {
+    let lost = json!({ "owner": "a", "standby": "b", "copy": { "age_seconds": 5 }, "unreachable": ["a"] });
+    let crashed = json!([{ "node": "a", "failure": [0, "it exited"] }]);
+    for (changes, expected) in [
+        (json!({}), ""),
+        (json!({ "candidates": crashed }), ""),
+        (json!({ "state": "stopped" }), "start"),
+        (json!({ "state": "down", "copies": [], "candidates": crashed }), "retry"),
+        (json!({ "state": "down", "copies": [], "data": lost }), "promote"),
+        (json!({ "data": lost }), ""),
+        (json!({ "state": "down", "copies": [], "data": { "owner": "a", "unreachable": ["a"] } }), ""),
+        (json!({ "state": "down", "copies": [], "awaits_restore": true, "backup": {} }), "restore"),
+    ] {
+        assert_eq!(primary(&page(&changes, &Query::default())), expected, "{changes}");
+    }
+}
+
+#[test]
+fn rollback_stands_out_if_latency_rose_after_the_deploy() {
+    let mut deploy = rollout("done");
+    deploy["began"] = json!(70_000);
+    let workload = shop(&json!({ "rollout": deploy }));
+    // The deploy is in the third interval.
+    for (latencies, expected) in [
+        ([10, 10, 1_000, 1_000, 1_000, 1_000], "rollback"),
+        ([10, 10, 1_000, 1_000, 10, 10], ""),
+        ([1, 1, 50, 50, 50, 50], ""),
+        ([500, 500, 1_000, 1_000, 1_000, 1_000], ""),
+    ] {
+        let point = |(index, ms)| Point { at: WallTime(index * 30_000), latency_ms: Some(ms), ..Point::default() };
+        let usage = Usage { points: (0_u64..).zip(latencies).map(point).collect(), ..Usage::default() };
+        let page = detail::render(&workload, None, Ok(&history()), Ok(&usage), &Query::default()).into_string();
+        assert_eq!(primary(&page), expected, "{latencies:?}");
+    }
+}
+
+#[test]
+fn page_shows_alerts_about_the_workload_and_its_hosts() {
+    for (subject, expected) in [("workload shop", true), ("node a", true), ("workload api", false), ("node c", false)] {
+        let mut overview = hosts(1);
+        overview.problems = vec![problem("SOME_CODE", subject)];
+        let page = detail::top(&shop(&json!({})), Some(&overview), None, None, &Query::default()).into_string();
+        assert_eq!(page.contains("SOME_CODE"), expected, "{subject}");
+    }
 }
 
 #[test]
