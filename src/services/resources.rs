@@ -26,6 +26,9 @@ use rustix::{
 /// An average over a longer window does not reflect the current load.
 const CPU_WINDOW_MAX: Duration = Duration::from_secs(30);
 
+/// A health check needs one or two descriptors. The margin covers those that were closed since the check failed.
+const CHECK_DESCRIPTORS: usize = 16;
+
 /// The `memory.stat` fields for the page cache and the dentry and inode caches. These caches eventually fill any limit.
 const CACHES: [&str; 3] = ["active_file", "inactive_file", "slab_reclaimable"];
 
@@ -61,6 +64,11 @@ impl ResourceMeter for SystemResources {
     fn host(&self) -> Option<Capacity> {
         let [meminfo, stat, loadavg] = ["/proc/meminfo", "/proc/stat", "/proc/loadavg"].map(text);
         host(&meminfo, &stat, &loadavg, &[PathBuf::from("/sys/fs/cgroup")])
+    }
+
+    fn is_out_of_descriptors(&self) -> bool {
+        let opened: io::Result<Vec<_>> = (0..CHECK_DESCRIPTORS).map(|_| fs::File::open("/")).collect();
+        opened.is_err_and(|error| matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)))
     }
 
     fn resident_bytes(&self) -> Option<u64> {

@@ -17,6 +17,12 @@ pub trait ResourceMeter: Send + Sync + fmt::Debug + 'static {
         None
     }
 
+    /// Whether the process has too few free file descriptors for a health check.
+    #[doc(hidden)]
+    fn is_out_of_descriptors(&self) -> bool {
+        false
+    }
+
     /// The current resident memory of the process, if known.
     fn resident_bytes(&self) -> Option<u64> {
         None

@@ -50,8 +50,9 @@ pub(super) struct CheckerHandler {
     container_checks: Arc<Semaphore>,
 }
 
-/// Converts a check result into an event. Failures do not count against a replica that the engine has not started.
-fn ended(replica: &RunningReplica, result: Result<(), CheckFailure>) -> Event {
+/// Converts a check result into an event. Failures do not count against a replica that the engine has not started,
+/// or while the node has no file descriptors for its checks.
+fn ended(node: &NodeContext, replica: &RunningReplica, result: Result<(), CheckFailure>) -> Event {
     let epoch = replica.epoch;
     let delay = replica.handle.containers().and_then(ContainerHandle::delay);
     let unanswered =
@@ -72,6 +73,12 @@ fn ended(replica: &RunningReplica, result: Result<(), CheckFailure>) -> Event {
         && let Some(service) = replica.project().and_then(|project| project.project_status().replaced_server)
     {
         return unanswered(format!("its service {service} is being replaced"), true);
+    }
+    if result.is_err() && node.settings.resources.as_ref().is_some_and(|meter| meter.is_out_of_descriptors()) {
+        return unanswered(
+            "it could not be checked: the node has no free file descriptors".to_owned(),
+            delay.is_none(),
+        );
     }
     match (result, delay) {
         (Ok(()), _) => Event::Checked { epoch, failure: None },
@@ -228,7 +235,7 @@ impl CheckerHandler {
                     project.note_passed();
                 }
                 workloads.replicas.note_check(&workload, &replica, is_settled, result.is_ok());
-                let _ = back.send(ended(&replica, result));
+                let _ = back.send(ended(&node, &replica, result));
             };
             match project_status.blocker {
                 Some(StartBlocker::Waiting(why)) => return report_result(Err(CheckFailure::Waiting(why))),
