@@ -117,10 +117,9 @@ fn log_view_finds_an_old_traceback_in_a_browser() {
     operator.await_text(".log pre", "finished");
     // The view keeps 5,000 lines, and the workload wrote four besides the numbered ones.
     assert!(operator.text_of(".log .omitted").starts_with("95,004 "));
-    operator.take_screenshots("log-live");
 
-    let line = operator.find_in_log("Traceback");
-    assert!(line.contains("most recent call last"), "{line}");
+    operator.keys_at(".log input", "traceback");
+    operator.await_text(".log .here", "most recent call last");
     operator.await_text(".log pre", "File app.py, line 7");
     operator.take_screenshots("log-search");
     operator.keys_at(".log .since", "2999-01-01\n");
