@@ -15,6 +15,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 use postroad_cluster::{
     alert::{
         limits::DELIVERY_TIMEOUT,
+        maintenance,
         message::{self, AlertMessage, Consequences, DeliveryError},
         notifier::{Causes, Event, Notifier},
     },
@@ -94,10 +95,14 @@ impl Alerts {
             let own = problem.local.then_some(self.node.name.as_str());
             notifiable(problem, reporter.as_deref().or(own))
         });
-        let problems: Vec<_> = problems.collect();
+        let mut problems: Vec<_> = problems.collect();
         // Level 1 cannot record consequences, so at that level each gets a separate alert.
         let state = self.consensus.as_ref().map(Consensus::state).filter(|state| state.level >= Level(2));
-        let causes = state.map_or_else(Causes::new, |state| causes::find(&problems, &state));
+        let mut causes = Causes::new();
+        if let Some(state) = state {
+            causes = causes::find(&problems, &state);
+            maintenance::withhold(&mut problems, &causes, &state, self.node.wall());
+        }
         let _ = notifier.send(Event::Observed { problems, causes });
     }
 

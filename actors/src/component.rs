@@ -182,6 +182,26 @@ impl<'a> StatusInput<'a> {
         self.present.as_ref().is_some_and(|present| !present.contains(&node))
     }
 
+    /// Whether a node is not reporting, and no other node reaches it either.
+    pub(crate) fn seems_down(&self, node: NodeId) -> bool {
+        let reaches = |report: &FleetReport| {
+            report.relays.get(&node).is_some_and(Result::is_ok)
+                || report.circuits.iter().any(|circuit| circuit.peer == node && circuit.relay.is_some())
+        };
+        self.is_silent(node) && !self.reports.values().any(reaches)
+    }
+
+    /// Whether a node reaches a relay. It counts as reached unless the node reports a failure.
+    pub(crate) fn reaches_relay(&self, node: NodeId, relay: NodeId) -> bool {
+        let session = self.reports.get(&node).and_then(|report| report.relays.get(&relay));
+        node == relay || session.is_none_or(Result::is_ok)
+    }
+
+    /// Whether a relay can connect two nodes.
+    pub(crate) fn has_path(&self, from: NodeId, relay: NodeId, to: NodeId) -> bool {
+        self.reaches_relay(from, relay) && self.reaches_relay(to, relay)
+    }
+
     /// The kind of a problem caused by an unreachable node. The problem starts at the node's last report. If that went
     /// to an earlier leader, the problem is delayed, because the node may be about to report to this leader.
     pub(crate) fn silence(&self, node: NodeId, severity: Severity, code: &'static str) -> Kind {

@@ -34,12 +34,14 @@
 //! On the leader:
 //!
 //! - `leader`: the actor for the leader's duties
+//! - `maintenance`: reports a drained node that is offline as maintenance
 //! - `level`: raises the format level
 //! - `expulsion`: removes revoked members from the Raft group
 //! - `verdicts`: writes the results of the vote on relays to the log
 
 pub mod archives;
 pub(crate) mod backup;
+pub(crate) mod broken_pairs;
 pub(crate) mod certificate;
 pub mod client;
 pub(crate) mod clock;
@@ -54,6 +56,7 @@ mod joining;
 mod leader;
 mod level;
 mod log_trace;
+mod maintenance;
 mod pinning;
 mod poll;
 mod problems;

@@ -65,8 +65,6 @@ use std::{
 
 use postroad_cluster::{
     id::{Name, NodeId},
-    limits::REASON_BYTES_MAX,
-    printable::shortened,
     report::FleetReport,
     snapshot::ActiveSnapshot,
     workload::{
@@ -76,7 +74,7 @@ use postroad_cluster::{
         planner::{Event as PlannerEvent, Planner},
         preparer::{Event as PreparerEvent, Preparer},
         report::ReplicaCondition,
-        view::{ClosedIngress, PlacementReport, PlacementView, ReplicaReport, ReplicaUsage, VoteReport, WorkloadItem},
+        view::{PlacementReport, PlacementView, ReplicaReport, ReplicaUsage, VoteReport, WorkloadItem},
         wire::{LeaseRequest, LeaseRequestKind, LeaseResponse},
     },
 };
@@ -304,12 +302,6 @@ impl Workloads {
         accepted.content.workloads.placements.get(workload).cloned()
     }
 
-    /// The workloads for which this node should accept connections but does not, with the reasons.
-    fn closed(&self) -> BTreeMap<Name, ClosedIngress> {
-        let closed = |reason: &str| ClosedIngress { reason: shortened(reason, REASON_BYTES_MAX) };
-        self.routing.closed().into_iter().map(|(workload, reason)| (workload, closed(&reason))).collect_map()
-    }
-
     /// Whether the lease holder's replica is failing its health check.
     fn is_unready(&self, workload: &Name) -> bool {
         addresses::claimant(&self.node.registry, workload).is_some() && self.replicas.is_unready(workload)
@@ -432,7 +424,9 @@ impl Component for Workloads {
         report.workloads.confirmed = self.confirmed_leases();
         report.workloads.data = self.data_reports();
         report.workloads.archivists = self.archivist_reports();
-        report.workloads.closed = self.closed();
+        report.workloads.closed = self.routing.closed(&report.relays);
+        report.workloads.failing = self.routing.failing_addresses();
+        report.workloads.sockets = self.replicas.listening_sockets();
         report.workloads.commands = self.command_reports();
         if self.replicas.is_host() {
             report.workloads.started = self.commands.started;
@@ -486,6 +480,7 @@ impl Component for Workloads {
 
     fn problems(status: &Vec<WorkloadStatus>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
         problems::find(status, input.now, collector);
+        problems::addresses::find(status, input, collector);
         problems::backups::find(status, status::cluster_backups(input).as_ref(), collector);
     }
 }

@@ -25,8 +25,12 @@ use crate::{
 };
 
 pub mod limits;
+#[doc(hidden)]
+pub mod maintenance;
 pub mod message;
 pub mod notifier;
+#[doc(hidden)]
+pub mod outage;
 pub mod record;
 mod rules;
 

@@ -131,6 +131,10 @@ async fn live(seed: u64) -> Result<Vec<Fault>, String> {
         }
         sleep(RECOVERY).await;
     }
+    if let Some(firewall) = &plan.firewall {
+        fleet::block(&world, firewall);
+        sleep(RECOVERY).await;
+    }
 
     let statuses = owners::statuses(&world)?;
     let mut cases = Vec::new();
@@ -143,12 +147,17 @@ async fn live(seed: u64) -> Result<Vec<Fault>, String> {
             cases.push(Case::new(&plan, workload, status, replicas)?);
         }
     }
+    let mut faults = Vec::new();
+    for case in cases.iter().filter(|_| plan.firewall.is_some()) {
+        if let Err((kind, what)) = case.compare_addresses(&world).await {
+            faults.push(Fault { kind, what: format!("{what}\n{case}") });
+        }
+    }
     for index in plan.victims() {
         world.crash(index);
     }
     watch(&world, &mut cases).await;
 
-    let mut faults = Vec::new();
     for case in &cases {
         if let Err((kind, what)) = case.compare(&world).await {
             faults.push(Fault { kind, what: format!("{what}\n{case}") });

@@ -212,7 +212,7 @@ fn finding(problem: &Problem, status: &Status) -> String {
 }
 
 fn incident(incident: &Incident<'_>, status: &Status, style: Style) -> Vec<String> {
-    let mut lines = wrap(&mark(incident.severity(), style), &finding(incident.cause, status));
+    let mut lines = wrap(&mark(incident.severity(), style), &incident.headline(&finding(incident.cause, status)));
     lines.extend(incident.outages().take(OUTAGES_SHOWN).flat_map(|outage| wrap("  - ", &outage.message)));
     if let more @ 1.. = incident.outages().skip(OUTAGES_SHOWN).count() {
         lines.push(format!("  - and {more} more: postroad status --verbose"));

@@ -80,6 +80,9 @@ fn source(problem: &Problem, ids: &BTreeMap<&str, NodeId>, state: &ClusterState)
             let workload = state.workloads.workloads.get(&named()?)?;
             Source::Path(workload.targets().chain(workload.spec.on.iter().copied()).collect())
         }
+        "ADDRESS_FAILING" if problem.subject.starts_with("workload ") => {
+            Source::Nodes(state.workloads.workloads.get(&named()?)?.spec.consumers.keys().copied().collect())
+        }
         "SERVER_UNREACHABLE" | "SERVER_BLOCKED" | "SERVER_MARKED" => {
             Source::Nodes(vec![state.health.servers.get(&named()?)?.spec.node?])
         }

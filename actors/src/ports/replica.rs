@@ -2,7 +2,7 @@
 //! its deadline even if this node is no longer running.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     future::{Future, ready},
     pin::Pin,
@@ -52,6 +52,12 @@ pub trait ReplicaRunner: Send + Sync + fmt::Debug + 'static {
     #[doc(hidden)]
     fn find_obstacle(&self, _process: ProgramSpec) -> super::data::Pending<Option<String>> {
         Box::pin(ready(None))
+    }
+
+    /// The ID of the socket that listens on each of these TCP ports of the host. Nodes on one host get the same IDs.
+    #[doc(hidden)]
+    fn listening_sockets(&self, _ports: &BTreeSet<u16>) -> BTreeMap<u16, u64> {
+        BTreeMap::new()
     }
 
     /// Starts the keeper of a one-off.

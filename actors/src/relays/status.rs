@@ -1,11 +1,13 @@
 //! Builds the part of `status` that covers a node's relays, links and flows.
 //!
 //! - `pool`: the relays, their independence, and which nodes reach them
+//! - `link_risks`: the hosts whose loss would stop a link
 //! - `local`: this node's sessions, circuits, links and relay service
 //! - `flows`: statistics about this node's flows, rejections and stalls
 
 mod flows;
 mod lanes;
+mod link_risks;
 mod local;
 mod pool;
 

@@ -1,7 +1,10 @@
 //! The replica runner for a host with a container engine. It dispatches to the process or container driver, depending
 //! on the workload's kind.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use postroad_cluster::{id::Name, workload::record::ProgramSpec};
 
@@ -36,6 +39,10 @@ impl ReplicaRunner for KindRunner {
 
     fn find_obstacle(&self, process: ProgramSpec) -> Pending<Option<String>> {
         self.processes.find_obstacle(process)
+    }
+
+    fn listening_sockets(&self, ports: &BTreeSet<u16>) -> BTreeMap<u16, u64> {
+        self.processes.listening_sockets(ports)
     }
 
     fn open_one_off(&self, start: OneOffStart) -> CommandFuture<OneOff> {

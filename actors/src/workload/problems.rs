@@ -1,5 +1,6 @@
 //! Detects the workload problems that `status` and alerts report.
 
+pub(super) mod addresses;
 pub(super) mod backups;
 mod standby;
 
@@ -41,6 +42,13 @@ fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     }
     let name = &workload.name;
     let target = rollout.target();
+    if workload.is_serving_failed_revision() {
+        let message = format!("workload {name} is serving, but revision {target} has not been healthy for long enough");
+        let hint = format!(
+            "This clears once it stays healthy. To see why it failed earlier: postroad workload history {name}"
+        );
+        return Some((immediate(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(rollout.since), message, hint));
+    }
     let message = format!("a rollout of workload {name} failed: {}", rollout.summary());
     let end = if matches!(rollout.state, RolloutState::RollingBack | RolloutState::RolledBack) {
         format!("deploy a fix, or stay on revision {target}: postroad workload rollback {name} {target}")
@@ -252,17 +260,20 @@ fn no_successor(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
 /// Reports that, according to its verdict, losing some host would cost the workload its lease.
 fn few_voters(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let mut places = Vec::new();
+    let mut stops = false;
     for host in &workload.verdict.as_ref()?.hosts {
         if host.ends_lease() {
             places.push(host.place());
+            stops |= host.is_outage();
         }
     }
     if places.is_empty() {
         return None;
     }
     let message = format!(
-        "workload {} would stop if one more host failed, because its lease needs the voters on {} for quorum",
+        "workload {} would {} if one more host failed, because its lease needs the voters on {} for quorum",
         workload.name,
+        if stops { "stop" } else { "have to fail over" },
         some(places)
     );
     Some((persistent(Severity::AtRisk, "WORKLOAD_FEW_VOTERS"), message, inspect_hint(workload)))

@@ -16,6 +16,8 @@
 //! - `places`: which node runs each leased replica
 //! - `loads`: the connection count of each replica
 //! - `answers`: response statistics of replicas on trial
+//! - `outcomes`: detects addresses that keep failing for their clients
+//! - `closed`: detects addresses that cannot work
 //! - `checks`, `check_table`: checks whether HTTP addresses are online
 //! - `peers`: the links and image sources of containers
 //! - `images`: the streams on which this node serves images
@@ -25,6 +27,7 @@ mod answers;
 mod check_table;
 #[doc(hidden)]
 pub mod checks;
+mod closed;
 mod connect;
 mod follow;
 #[doc(hidden)]
@@ -33,8 +36,11 @@ mod guard;
 mod http_route;
 mod images;
 #[doc(hidden)]
+pub mod ingress_load;
+#[doc(hidden)]
 pub mod listeners;
 mod loads;
+mod outcomes;
 pub(super) mod peers;
 mod places;
 pub mod pool;
@@ -63,8 +69,8 @@ use postroad_transport::{
 use tokio::sync::Notify;
 
 use self::{
-    answers::ResponseCounts, check_table::AddressChecks, images::ImageStreams, loads::ReplicaLoads, peers::Peers,
-    places::ReplicaPlaces, requests::HttpRequests,
+    answers::ResponseCounts, check_table::AddressChecks, images::ImageStreams, loads::ReplicaLoads, outcomes::Outcomes,
+    peers::Peers, places::ReplicaPlaces, requests::HttpRequests,
 };
 use super::replicas::{Replicas, Serving};
 use crate::{
@@ -91,12 +97,15 @@ pub struct Routing {
     places: ReplicaPlaces,
     checks: AddressChecks,
     loads: Arc<ReplicaLoads>,
+    outcomes: Outcomes,
     pub(super) answers: Arc<ResponseCounts>,
     /// The HTTP requests that this process proxies to workloads.
     pub requests: HttpRequests,
     /// The host's ingress sets it when it starts.
     #[doc(hidden)]
     pub ingress_setup: OnceLock<IngressSetup>,
+    #[doc(hidden)]
+    pub ingress_load: OnceLock<Box<dyn ingress_load::IngressLoad>>,
 }
 
 impl fmt::Debug for Routing {
@@ -128,9 +137,11 @@ impl Routing {
             places,
             checks: AddressChecks::default(),
             loads,
+            outcomes: Outcomes::default(),
             answers,
             requests,
             ingress_setup: OnceLock::new(),
+            ingress_load: OnceLock::new(),
         });
         let router: Arc<dyn LinkRouter> = routing.clone();
         routing.links.set_router(Arc::downgrade(&router));
@@ -143,15 +154,6 @@ impl Routing {
         self.places.retain(exists);
         self.loads.retain(exists);
         self.forget_checks();
-    }
-
-    /// The workloads for which this node should accept connections but does not, with the reasons.
-    pub(super) fn closed(&self) -> Vec<(Name, String)> {
-        let mut closed = self.links.listen_failures();
-        if let (Some(Err(reason)), Some(accepted)) = (self.http_opened(), self.node.snapshot()) {
-            closed.extend(accepted.content.workloads.routes.keys().map(|workload| (workload.clone(), reason.clone())));
-        }
-        closed
     }
 
     /// The workloads whose containers on this node cannot reach one of their links, each with the reason.
@@ -275,6 +277,6 @@ impl LinkRouter for Routing {
         let accepted = self.node.snapshot()?;
         let view = &accepted.content.workloads;
         let routes = view.routes.values().chain(view.link_routes.values()).find(|routes| routes.own == own)?;
-        Some(SharedListener { addresses: routes.to_string(), opened: self.http_opened() })
+        Some(SharedListener { addresses: routes.to_string(), opened: self.http_accepting() })
     }
 }

@@ -31,6 +31,7 @@ pub(crate) use self::backups::cluster_backups;
 pub use crate::deprecated::in_workload_status::*;
 use crate::{component::StatusInput, problem::ProblemAges};
 
+mod access;
 mod advice;
 mod backups;
 mod containers;
@@ -153,6 +154,7 @@ impl View<'_> {
         if status.replicas.is_empty() {
             status.ran_last = self.ran_last(name, record);
         }
+        self.add_cut_off_consumers(record, &mut status);
         status.data = self.data(name, record, &status);
         self.add_restores(name, record, &mut status);
         self.find_spares(record, &mut status);
@@ -205,6 +207,12 @@ impl View<'_> {
             // Candidates ask in their order.
             let next = status.spares().next().map(str::to_owned);
             status.next = next;
+        }
+        let is_blocked = |candidate: &CandidateStatus| {
+            status.next.as_ref() == Some(&candidate.node) && candidate.obstacle.is_some() && !candidate.is_preparing
+        };
+        if status.candidates.iter().any(is_blocked) {
+            status.next = None;
         }
     }
 
@@ -259,6 +267,11 @@ impl View<'_> {
         let hosts = self.input.reports.iter().filter(|(_, report)| report.workloads.is_host).map(|(node, _)| node);
         let all: BTreeSet<NodeId> = record.placements.keys().chain(hosts).copied().collect();
         all.into_iter().collect()
+    }
+
+    /// Why there is no report from a node.
+    const fn why_unreported(&self) -> &'static str {
+        if self.input.present.is_some() { "it is unreachable" } else { "its state is unknown without a leader" }
     }
 
     /// Whether the node reports, and names no failure of its disk.
@@ -316,7 +329,7 @@ impl View<'_> {
         let is_drained = is_host == Some(true) && self.planner.is_drained(node);
         let obstacle = match is_host {
             None if !self.planner.agreed.nodes.contains_key(&node) => Some(REMOVED),
-            None => Some("it is unreachable"),
+            None => Some(self.why_unreported()),
             Some(false) => Some("it does not run workloads: set run = \"on\" in [workload] of its postroad.toml"),
             Some(true) if is_drained => Some("it is drained"),
             Some(true) if !self.can_write(node) => Some(UNWRITABLE),
@@ -330,6 +343,7 @@ impl View<'_> {
         let unprepared =
             unprepared.and_then(|report| containers::unprepared(report, name, record, record.revision_on(node)));
         let engine = report.and_then(|report| report.engine.as_ref()).filter(|_| record.has_containers());
+        let obstacle = obstacle.map(str::to_owned).or_else(|| Some(unprepared.as_ref()?.reason.clone()));
         CandidateStatus {
             node: self.input.name(node),
             is_preparing: unprepared.as_ref().is_some_and(|unprepared| unprepared.is_preparing),
@@ -337,7 +351,7 @@ impl View<'_> {
             is_reporting: report.is_some_and(|report| report.is_host),
             engine: engine.map(|engine| containers::quoted(&engine.version)).filter(|version| !version.is_empty()),
             engine_problem: engine.and_then(|engine| engine.problem.as_deref()).map(containers::quoted),
-            obstacle: obstacle.map(str::to_owned).or_else(|| Some(unprepared?.reason)),
+            obstacle: obstacle.or_else(|| self.why_no_spare(name, record, node)),
             is_drained,
             is_pending: false,
             capacity: self.planner.ledger.host(name, node).map(|(capacity, _)| capacity),
@@ -349,7 +363,7 @@ impl View<'_> {
         let vote = self.input.reports.get(&voter.relay()).map(|report| report.workloads.votes.get(name));
         let obstacle = match vote {
             None if !self.planner.agreed.nodes.contains_key(&voter.relay()) => Some("it was removed"),
-            None => Some("it is unreachable"),
+            None => Some(self.why_unreported()),
             Some(_) if !self.can_write(voter.relay()) => Some(UNWRITABLE),
             Some(None) => Some("it has not received the workload yet"),
             Some(Some(_)) => None,

@@ -17,7 +17,7 @@ use postroad_api::status::workload::verdict::{Forecast, Outcome, Reason, Replace
 use postroad_cluster::workload::view::Amount;
 
 use self::{
-    facts::{Fleet, Workload},
+    facts::{Fleet, Succession, Workload},
     losses::{Loss, Losses},
     succession::{Decider, Successors},
 };
@@ -78,20 +78,40 @@ fn forecast_one<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>, arri
         outcome: Outcome::KeepsServing,
         ..Forecast::default()
     };
-    if !forecast.replicas.is_empty() {
-        let line = succession::line(fleet, workload, loss);
-        replace_replicas(workload, line, arrivals, &mut forecast);
+    let mut abandoned = abandoned_replicas(fleet, workload, loss);
+    let lost = forecast.replicas.len() + abandoned.len();
+    if lost > 0 {
+        replace_replicas(workload, lost, succession::line(fleet, workload, loss), arrivals, &mut forecast);
+        if let Some(node) = abandoned.first() {
+            forecast.reasons.insert(0, Reason::CutOff { node: (*node).to_owned() });
+        }
     } else if let Some(reason) = end_of_lease(workload, loss) {
         forecast.outcome = Outcome::Stops;
-        forecast.reasons.push(reason);
+        // If only the holder is short of voters, another candidate wins the lease.
+        let line = succession::line(fleet, workload, loss);
+        if line.decider == Decider::LeaseVoters {
+            abandoned = loss.survivors(&workload.replicas);
+            replace_replicas(workload, abandoned.len(), line, arrivals, &mut forecast);
+        }
+        forecast.reasons.insert(0, reason);
     }
     if forecast.outcome != Outcome::Stops
-        && let Some(reason) = why_unreachable(fleet, workload, loss, &forecast.successors)
+        && let Some(reason) = why_unreachable(fleet, workload, loss, &abandoned, &forecast.successors)
     {
         forecast.outcome = Outcome::Unreachable;
         forecast.reasons.insert(0, reason);
     }
     forecast
+}
+
+/// The replicas on healthy hosts that the leader would give up, because their nodes could no longer report to it.
+fn abandoned_replicas<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>) -> Vec<&'a str> {
+    if fleet.missed.is_empty() || !matches!(workload.succession, Succession::ByPlacement { .. }) {
+        return Vec::new();
+    }
+    let mut nodes = loss.survivors(&workload.replicas);
+    nodes.retain(|node| loss.cuts_off_from_leader(fleet, node));
+    nodes
 }
 
 /// A replica on a healthy host stops when too few relays renew its lease.
@@ -107,12 +127,12 @@ fn end_of_lease(workload: &Workload, loss: &Loss<'_>) -> Option<Reason> {
 /// Completes a forecast in which replicas are lost.
 fn replace_replicas<'a>(
     workload: &'a Workload,
+    lost: usize,
     line: Successors<'a>,
     arrivals: &mut Arrivals<'a>,
     forecast: &mut Forecast,
 ) {
     let Successors { mut nodes, decider, reasons } = line;
-    let lost = forecast.replicas.len();
     forecast.reasons = reasons;
 
     let mut has_room = true;
@@ -162,20 +182,49 @@ fn has_capacity_on(workload: &Workload, node: &str, arrivals: &Arrivals<'_>) -> 
 
 /// Why clients could not reach the replicas that are running after a loss. The clients of a plain port are programs on
 /// the same host, so they are lost with it.
-fn why_unreachable(fleet: &Fleet, workload: &Workload, loss: &Loss<'_>, successors: &[String]) -> Option<Reason> {
+fn why_unreachable(
+    fleet: &Fleet,
+    workload: &Workload,
+    loss: &Loss<'_>,
+    abandoned: &[&str],
+    successors: &[String],
+) -> Option<Reason> {
     for (url, nodes) in &workload.urls {
         if loss.takes_all(nodes) {
             return Some(Reason::NoIngress { url: url.clone() });
         }
     }
-    if !loss.takes_all(&fleet.relays) {
+    if fleet.relays.is_empty() || fleet.missed.is_empty() && !loss.takes_all(&fleet.relays) {
         return None;
     }
-    for consumer in &workload.consumers {
-        let has_own_replica = workload.replicas.contains(consumer) || successors.contains(consumer);
-        if !loss.takes(consumer) && !has_own_replica {
+    let relays = loss.survivors(&fleet.relays);
+    let before = loss.survivors(&workload.replicas);
+    let mut after: Vec<&str> = before.iter().copied().filter(|node| !abandoned.contains(node)).collect();
+    after.extend(successors.iter().map(String::as_str));
+    for consumer in loss.survivors(&workload.consumers) {
+        // A consumer learns of a new replica from the voters of the lease, or else from the leader.
+        let is_uninformed = match &workload.lease {
+            Some(lease) => !successors.is_empty() && loss.cuts_off_from_quorum(fleet, consumer, &lease.voters),
+            None => loss.cuts_off_from_leader(fleet, consumer),
+        };
+        let known = match (is_uninformed, &workload.lease) {
+            (false, _) => after.as_slice(),
+            (true, None) => before.as_slice(),
+            (true, Some(_)) => &[],
+        };
+        let has_path = |replica: &&str| {
+            *replica == consumer
+                || relays.iter().any(|relay| fleet.reaches(consumer, relay) && fleet.reaches(replica, relay))
+        };
+        if known.iter().any(has_path) {
+            continue;
+        }
+        if relays.is_empty() {
             return Some(Reason::NoRelay);
         }
+        let reaches_all = relays.iter().all(|relay| fleet.reaches(consumer, relay));
+        let node = known.first().copied().filter(|_| reaches_all).unwrap_or(consumer);
+        return Some(Reason::CutOff { node: node.to_owned() });
     }
     None
 }

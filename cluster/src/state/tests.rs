@@ -1240,7 +1240,13 @@ fn workload_count_errors_report_the_exceeded_limit() {
     fleet.state.level = newest;
     (level_1::WORKLOADS_MAX..LEASED_MAX).for_each(|number| fleet.quick(add(number, 1)));
     assert!(is_refused_by(&mut fleet, add(WORKLOADS_MAX, 1), LEASED_MAX));
-    (LEASED_MAX..WORKLOADS_MAX).for_each(|number| fleet.quick(add(number, 2)));
+    // A strict workload on one node has no lease.
+    let pinned = || workload_add("pinned", Box::new(WorkloadSpec { port: None, ..*workload(1, &[3], &[]) }));
+    fleet.state.level = Level(4);
+    assert!(is_refused_by(&mut fleet, pinned(), LEASED_MAX));
+    fleet.state.level = newest;
+    fleet.quick(pinned());
+    (LEASED_MAX + 1..WORKLOADS_MAX).for_each(|number| fleet.quick(add(number, 2)));
     assert_eq!(fleet.state.workloads.workloads.len(), WORKLOADS_MAX);
     assert!(is_refused_by(&mut fleet, add(WORKLOADS_MAX, 2), WORKLOADS_MAX));
 }

@@ -3,6 +3,7 @@
 pub mod answers;
 pub mod backend;
 pub mod choice;
+pub mod failing;
 pub mod hsts;
 pub mod ingress;
 pub mod links;

@@ -36,6 +36,10 @@ pub(super) struct Case<'a> {
     before: Replicas,
     /// The replicas whose nodes are not affected by the failure.
     survivors: Replicas,
+    /// The consumers whose address `status` already reports as unavailable.
+    closed: Vec<String>,
+    /// The node whose replica the leader gives up. That replica keeps running, but no longer counts.
+    abandoned: Option<&'static str>,
     /// The replicas after the failure, with one entry for each change.
     history: Vec<(Duration, Replicas)>,
 }
@@ -54,8 +58,34 @@ impl<'a> Case<'a> {
         for index in plan.victims() {
             survivors.remove(NAMES[index]);
         }
+        let is_placed = status.voters.is_empty() && status.only_node.is_none() && workload.on.len() != 1;
+        let abandoned = plan.cut_off_node().filter(|_| is_placed).map(|index| NAMES[index]);
+        survivors.retain(|node, _| Some(*node) != abandoned);
+        if let Some(firewall) = &plan.firewall
+            && forecast.ends_lease()
+        {
+            survivors.remove(NAMES[firewall.node]);
+        }
+        let closed = status.closed.iter().map(|(node, _)| node.clone()).collect();
         let sentence = status.describe(&forecast);
-        Ok(Self { workload, forecast, sentence, before, survivors, history: Vec::new() })
+        Ok(Self { workload, forecast, sentence, before, survivors, closed, abandoned, history: Vec::new() })
+    }
+
+    /// Before the failure, `status` must report exactly the consumers that get no response.
+    pub(super) async fn compare_addresses(&self, world: &World) -> Result<(), Mismatch> {
+        for &index in &self.workload.consumers {
+            let name = NAMES[index];
+            match (self.is_closed(index), fleet::gets_response(world, index, self.workload.consumer_port()).await) {
+                (true, true) => return Err((FaultKind::NeedlessWarning, format!("the address on {name} works"))),
+                (false, false) => return Err((FaultKind::FalsePromise, format!("the address on {name} is dead"))),
+                (true, false) | (false, true) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn is_closed(&self, index: usize) -> bool {
+        self.closed.iter().any(|node| node == NAMES[index])
     }
 
     /// Whether the settings allow an automatic promotion and the replica is lost. This does not depend on the verdict.
@@ -63,7 +93,8 @@ impl<'a> Case<'a> {
         self.workload.max_loss_seconds.is_some() && self.survivors.is_empty()
     }
 
-    pub(super) fn note(&mut self, at: Duration, replicas: Replicas) {
+    pub(super) fn note(&mut self, at: Duration, mut replicas: Replicas) {
+        replicas.retain(|node, _| Some(*node) != self.abandoned);
         if self.history.last().is_none_or(|(_, last)| *last != replicas) {
             self.history.push((at, replicas));
         }
@@ -136,7 +167,7 @@ impl<'a> Case<'a> {
     async fn compare_responses(&self, world: &World) -> Result<(), Mismatch> {
         let mut unanswered = Vec::new();
         for &index in &self.workload.consumers {
-            let is_left = world.hosts[index].node.is_some();
+            let is_left = world.hosts[index].node.is_some() && !self.is_closed(index);
             if is_left && !fleet::gets_response(world, index, self.workload.consumer_port()).await {
                 unanswered.push(NAMES[index]);
             }

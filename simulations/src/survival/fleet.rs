@@ -24,9 +24,10 @@ use postroad_cluster::{
 use postroad_transport::network::Network as _;
 use tokio::time::{sleep, timeout};
 
-use super::plan::{Plan, WorkloadPlan};
+use super::plan::{Firewall, Plan, WorkloadPlan};
 use crate::{
     growth::{self, NAMES},
+    network::PathCondition,
     owners,
     replicas::SimProgram,
     world::{World, host},
@@ -142,6 +143,14 @@ fn has_started(workload: &WorkloadStatus) -> bool {
 pub(super) async fn drain(world: &World, index: usize) -> Result<(), String> {
     let drain = WorkloadAction::Drain { node: node_id(world, index)?, is_drained: true };
     growth::propose(world, Action::Capability(drain.into())).await
+}
+
+pub(super) fn block(world: &World, firewall: &Firewall) {
+    for relay in &firewall.blocked {
+        for (from, to) in [(firewall.node, *relay), (*relay, firewall.node)] {
+            world.fabric.set(host(from), host(to), PathCondition { cut: true, ..PathCondition::default() });
+        }
+    }
 }
 
 pub(super) async fn promote(world: &World, standby: &str) -> Result<(), String> {

@@ -33,7 +33,14 @@ pub(super) struct Plan {
     /// Whether plain nodes become relays only once the workloads run, so that voters move to them.
     pub(super) has_late_relays: bool,
     pub(super) earlier: Option<Earlier>,
+    pub(super) firewall: Option<Firewall>,
     pub(super) loss: Loss,
+}
+
+/// A plain node that stops reaching some relays once the workloads run. It still reaches a control node.
+pub(super) struct Firewall {
+    pub(super) node: usize,
+    pub(super) blocked: Vec<usize>,
 }
 
 /// The first three nodes are control nodes, as `setup` makes them.
@@ -94,7 +101,41 @@ impl Plan {
             _ => Loss::Host(chosen.host),
         };
         let has_late_relays = nodes.iter().any(|node| node.becomes_relay) && rng.random_bool(0.5);
-        Self { nodes, workloads, has_late_relays, earlier, loss }
+        let mut plan = Self { nodes, workloads, has_late_relays, earlier, firewall: None, loss };
+        if earlier.is_none() && rng.random_bool(0.5) {
+            plan.draw_firewall(&mut rng);
+        }
+        plan
+    }
+
+    /// Adds a firewall if the fleet has a plain node. That node often becomes a consumer, and the loss often hits a
+    /// relay that it still reaches, because the firewall would otherwise rarely matter.
+    fn draw_firewall(&mut self, rng: &mut StdRng) {
+        let is_relay = |index: &usize| is_control(*index) || self.nodes[*index].becomes_relay;
+        let (mut relays, mut plain): (Vec<usize>, Vec<usize>) = (0..self.nodes.len()).partition(is_relay);
+        plain.shuffle(rng);
+        let Some(&node) = plain.first() else { return };
+        let reached = relays.remove(rng.random_range(0..CONTROLS));
+        relays.shuffle(rng);
+        relays.truncate(rng.random_range(1..=relays.len()));
+        for workload in self.workloads.iter_mut().filter(|workload| !workload.has_data) {
+            if rng.random_bool(0.5) && !workload.consumers.contains(&node) {
+                workload.consumers.push(node);
+            }
+        }
+        if rng.random_bool(0.7) {
+            self.loss = Loss::Host(self.nodes[reached].host);
+        }
+        self.firewall = Some(Firewall { node, blocked: relays });
+    }
+
+    /// Returns the node that the failure cuts off from the control nodes while they keep their quorum.
+    pub(super) fn cut_off_node(&self) -> Option<usize> {
+        let firewall = self.firewall.as_ref()?;
+        let victims = self.victims();
+        let left: Vec<usize> = (0..CONTROLS).filter(|control| !victims.contains(control)).collect();
+        let is_cut_off = left.len() > CONTROLS / 2 && left.iter().all(|control| firewall.blocked.contains(control));
+        is_cut_off.then_some(firewall.node)
     }
 
     /// Returns the running nodes that the failure takes down.
@@ -235,6 +276,9 @@ impl fmt::Display for Plan {
             Some(Earlier::Crash(index)) => writeln!(f, "  earlier, {} has crashed", NAMES[index])?,
             Some(Earlier::Drain(index)) => writeln!(f, "  earlier, {} was drained", NAMES[index])?,
             None => {}
+        }
+        if let Some(Firewall { node, blocked }) = &self.firewall {
+            writeln!(f, "  a firewall keeps {} from reaching {:?}", NAMES[*node], names(blocked))?;
         }
         match self.loss {
             Loss::Host(host) => write!(f, "  the loss: the host {host}")?,

@@ -4,6 +4,7 @@
 //! so it works on a response from any node of any release.
 
 use postroad_actors::problem::{Problem, Severity};
+use postroad_cluster::alert::outage;
 use postroad_core::collect::StableSort;
 
 /// A problem and its consequences.
@@ -17,6 +18,12 @@ impl<'a> Incident<'a> {
     /// The highest severity among the cause and its consequences.
     pub fn severity(&self) -> Severity {
         self.consequences.iter().map(|problem| problem.severity).fold(self.cause.severity, Severity::max)
+    }
+
+    /// Puts the outages among the consequences in front of `cause`, which is the text for the cause.
+    pub fn headline(&self, cause: &str) -> String {
+        let failing = self.consequences.iter().filter(|problem| problem.severity == Severity::Failing);
+        outage::headline(failing.map(|problem| (problem.code.as_str(), problem.subject.as_str())), cause)
     }
 
     /// The consequences that affect clients, which are never hidden.
@@ -65,9 +72,12 @@ fn is_consequence(problem: &Problem, lost: &str, all: &[Problem]) -> bool {
         }
         // This problem does not name a node, and the workload's own line reports the same thing.
         "WORKLOAD_NO_SPARE" => true,
-        "LINK_DOWN" | "WORKLOAD_DOWN" | "WORKLOAD_FEW_COPIES" | "WORKLOAD_UNFENCED" | "MEDIA_BALANCER_SILENT" => {
-            message_names_node(problem, lost)
-        }
+        "ADDRESS_FAILING"
+        | "LINK_DOWN"
+        | "WORKLOAD_DOWN"
+        | "WORKLOAD_FEW_COPIES"
+        | "WORKLOAD_UNFENCED"
+        | "MEDIA_BALANCER_SILENT" => message_names_node(problem, lost),
         _ => false,
     }
 }

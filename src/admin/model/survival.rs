@@ -6,6 +6,7 @@ use postroad_actors::{
     relays::status::{RelayState, Relays},
     workload::status::{Forecast, WorkloadState, WorkloadStatus},
 };
+use postroad_api::status::relays::LinkRisk;
 use postroad_cluster::{id::Name, printable::some};
 
 /// The verdict if the node does not have the leader's reports.
@@ -49,7 +50,7 @@ pub fn verdict(control: &ControlView, relays: &Relays, workloads: &[WorkloadStat
     if workloads.iter().any(WorkloadStatus::is_of_earlier_release) {
         return (false, EARLIER_RELEASE.to_owned());
     }
-    summarize(workloads)
+    summarize(workloads, &relays.link_risks)
 }
 
 /// Whether the control plane would lose quorum if this node's host failed.
@@ -74,7 +75,7 @@ fn host_name<'a>(relays: &'a Relays, node: &'a str) -> &'a str {
 }
 
 /// The verdict when the control plane and the relays can tolerate losing a host. Only running workloads can survive.
-fn summarize(workloads: &[WorkloadStatus]) -> (bool, String) {
+fn summarize(workloads: &[WorkloadStatus], links: &[LinkRisk]) -> (bool, String) {
     let mut down = Vec::new();
     let mut weak = Vec::new();
     let mut running = Vec::new();
@@ -88,20 +89,36 @@ fn summarize(workloads: &[WorkloadStatus]) -> (bool, String) {
             weak.push(workload.name.as_str());
         }
     }
-    let exceptions = match weak[..] {
-        [] => String::new(),
+    let needs = some(links.iter().map(describe_link_risk));
+    let mut exceptions = match weak[..] {
+        [] if links.is_empty() => String::new(),
+        [] => format!(", but {needs}"),
         [name] => format!(", but {name} may not: see its note"),
         _ => format!(", but {} may not: see their notes", some(&weak)),
     };
+    if !weak.is_empty() && !links.is_empty() {
+        exceptions = format!("{exceptions}. Also, {needs}");
+    }
     let sites = warning_about_sites(&running);
     if down.is_empty() {
-        return (weak.is_empty(), format!("The cluster can survive the loss of any one host{exceptions}.{sites}"));
+        return (
+            exceptions.is_empty(),
+            format!("The cluster can survive the loss of any one host{exceptions}.{sites}"),
+        );
     }
     let outage = format!("No healthy replica of {} is known to run", some(down));
     if weak.len() == running.len() {
         return (false, format!("{outage}, even with no further failures."));
     }
     (false, format!("{outage}. Everything else can survive the loss of any one host{exceptions}.{sites}"))
+}
+
+fn describe_link_risk(LinkRisk { node, is_target, link, links }: &LinkRisk) -> String {
+    let role = if *is_target { "only target" } else { "only reachable relay" };
+    match links.saturating_sub(1) {
+        0 => format!("link {link} needs its {role} {node}"),
+        more => format!("link {link} and {more} more need their {role} {node}"),
+    }
 }
 
 /// An extra sentence about workloads that would lose their quorum of voters after one more failure, or an empty string.
@@ -202,6 +219,16 @@ mod tests {
             let (found, sentence) = verdict(&control, &relays, &[workload(&given)]);
             assert!(found == survives && sentence.ends_with(ending), "{given}: {sentence}");
         }
+    }
+
+    #[test]
+    fn the_last_line_names_the_hosts_that_links_need() {
+        let (control, mut relays) = fleet(["a", "b", "c"]);
+        let risk = |node: &str, is_target, links| LinkRisk { node: node.into(), is_target, link: "sql".into(), links };
+        relays.link_risks = vec![risk("a", false, 1), risk("db", true, 3)];
+        let (survives, sentence) = verdict(&control, &relays, &[]);
+        let ending = "but link sql needs its only reachable relay a, link sql and 2 more need their only target db.";
+        assert!(!survives && sentence.ends_with(ending), "{sentence}");
     }
 
     #[test]

@@ -11,7 +11,10 @@ use postroad_actors::{
     start::NodeHandle,
     workload::routing::forward::{self, Connection, Failure, HttpRoute, Request},
 };
-use postroad_cluster::{id::NodeId, workload::request::ReplicaProtocol};
+use postroad_cluster::{
+    id::NodeId,
+    workload::{failing::FailureSymptom, request::ReplicaProtocol},
+};
 use postroad_host::config::http::Http;
 use tokio::time::sleep;
 
@@ -81,8 +84,16 @@ impl Forwarder {
             has_page: self.pages.get(&route.workload).is_some(),
         };
         let send = move |connection, upload| self.send(connection, head, upload, interims, is_http2);
+        let target = head.uri.path_and_query().map_or("", |target| target.as_str());
+        let watched = self.replicas.watch(route, request.method, target);
         let forward::Forwarded { answer: response, node, tries } =
             self.replicas.pass(&request, &mut upload, record_attempt, send).await;
+        match &response {
+            Ok(response) => watched.responded(response.status().as_u16()),
+            Err(Failure::Unreached(_)) => watched.failed(FailureSymptom::Unreached),
+            Err(Failure::Failed(_) | Failure::Late) => watched.failed(FailureSymptom::NoResponse),
+            Err(Failure::Incomplete(_)) => watched.ignore(),
+        }
         let response = response.map_err(|failure| match failure {
             Failure::Unreached(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
             Failure::Failed(reason) => (StatusCode::BAD_GATEWAY, reason),

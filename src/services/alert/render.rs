@@ -1,7 +1,10 @@
 //! Renders an alert message as human-readable text and as JSON.
 
 use postroad_actors::ports::alert::OutgoingAlert;
-use postroad_cluster::alert::message::{AlertItem, AlertKind, Problem};
+use postroad_cluster::alert::{
+    message::{AlertItem, AlertKind, Problem, Severity},
+    outage,
+};
 use postroad_core::time::WallTime;
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -15,19 +18,33 @@ pub(super) fn timestamp(time: WallTime) -> String {
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| "9999-12-31T23:59:59Z".to_owned())
 }
 
-/// Returns a one-line summary of the alert message.
+/// The code and subject of each consequence with the severity `failing`.
+fn failing_consequences(problem: &Problem) -> impl Iterator<Item = (&str, &str)> {
+    let failing = problem.consequences.worst.iter().filter(|consequence| consequence.severity == Severity::Failing);
+    failing.map(|consequence| (consequence.code.as_str(), consequence.subject.as_str()))
+}
+
+/// Whether the problem is an outage, or has caused one.
+fn affects_clients(problem: &Problem) -> bool {
+    problem.severity == Severity::Failing && outage::is_outage(&problem.code)
+        || failing_consequences(problem).any(|(code, _)| outage::is_outage(code))
+}
+
+/// Returns a one-line summary of the alert message. It leads with the effect on clients, if there is one.
 pub(super) fn title(outgoing: &OutgoingAlert) -> String {
     let cluster = &outgoing.cluster;
     let message = &outgoing.message;
-    let Some(AlertItem { problem: worst, .. }) = message.items.first() else {
+    let outage = message.items.iter().find(|item| affects_clients(&item.problem));
+    let Some(AlertItem { problem: worst, .. }) = outage.or_else(|| message.items.first()) else {
         return format!("{cluster}: test alert from {}, no action needed", outgoing.node);
     };
-    let severity = worst.severity.as_str();
+    let severity = if outage.is_some() { Severity::Failing } else { worst.severity }.as_str();
+    let headline = outage::headline(failing_consequences(worst), &worst.message);
     let more = message.count.saturating_sub(1);
     let more = if more == 0 { String::new() } else { format!(", and {more} more") };
     match message.kind {
-        AlertKind::End => format!("{cluster}: resolved: {}{more}", worst.message),
-        _ => format!("{cluster}: {severity}: {}{more}", worst.message),
+        AlertKind::End => format!("{cluster}: resolved: {headline}{more}"),
+        _ => format!("{cluster}: {severity}: {headline}{more}"),
     }
 }
 
@@ -109,7 +126,7 @@ pub(super) fn json(outgoing: &OutgoingAlert) -> Value {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use postroad_cluster::alert::message::{AlertMessage, Consequence, Consequences, Severity};
+    use postroad_cluster::alert::message::{AlertMessage, Consequence, Consequences};
 
     use super::*;
 
@@ -162,6 +179,22 @@ pub(super) mod tests {
         let expected = "on fra-1\n  As a result: link sql carries nothing (LINK_DOWN)\n  and 2 more;";
         assert!(text(&outgoing).contains(expected), "{}", text(&outgoing));
         assert_eq!(json(&outgoing)["problems"][0]["consequences"]["worst"][0]["subject"], "link sql");
+    }
+
+    #[test]
+    fn title_leads_with_the_outage() {
+        let mut outgoing = outgoing(AlertKind::Begin, &[(Severity::Failing, None), (Severity::Degraded, None)]);
+        let down = Consequence {
+            code: "WORKLOAD_DOWN".into(),
+            subject: "workload shop".into(),
+            severity: Severity::Failing,
+            message: String::new(),
+        };
+        outgoing.message.items[1].problem.consequences = Consequences { count: 1, worst: vec![down] };
+        assert_eq!(
+            title(&outgoing),
+            "harbour: failing: workload shop is down; no node reaches relay fra-1, and 1 more"
+        );
     }
 
     #[test]

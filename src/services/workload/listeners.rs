@@ -1,7 +1,7 @@
 //! Uses `/proc` to check that the sockets listening on a replica's port belong to the replica.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::Path,
@@ -13,7 +13,7 @@ use postroad_runtime::locks::lock;
 
 use super::{
     process,
-    tcp_table::{Listener, own_listeners},
+    tcp_table::{Listener, all_own_listeners, own_listeners},
 };
 
 /// Programs whose ports are opened on their behalf by a daemon outside the replica.
@@ -35,6 +35,21 @@ fn reachable_on_loopback(mut all: Vec<Listener>, port: u16) -> Vec<Listener> {
 
 fn listeners(port: u16) -> Vec<Listener> {
     reachable_on_loopback(own_listeners(port), port)
+}
+
+/// Returns the inode of the socket that gets the connections to each of these ports on 127.0.0.1.
+pub(super) fn sockets_on(ports: &BTreeSet<u16>) -> BTreeMap<u16, u64> {
+    let mut by_port = BTreeMap::<u16, Vec<Listener>>::new();
+    for listener in all_own_listeners().into_iter().filter(|listener| ports.contains(&listener.port)) {
+        by_port.entry(listener.port).or_default().push(listener);
+    }
+    let mut sockets = BTreeMap::new();
+    for (port, all) in by_port {
+        if let Some(inode) = reachable_on_loopback(all, port).iter().map(|listener| listener.inode).min() {
+            sockets.insert(port, inode);
+        }
+    }
+    sockets
 }
 
 /// Returns whether a process has the socket open, or `None` if its file descriptors cannot be read.
@@ -127,6 +142,13 @@ mod tests {
             );
             assert_eq!(reachable_on_loopback(all, 81), []);
         }
+    }
+
+    #[test]
+    fn finds_the_sockets_on_the_given_ports_only() {
+        let sockets = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let port = sockets[0].local_addr().unwrap().port();
+        assert_eq!(sockets_on(&[0, port].into()), [(port, listeners(port)[0].inode)].into());
     }
 
     #[test]

@@ -1,6 +1,11 @@
 //! Implements the node's replica port for process workloads, using this host's keepers.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use postroad_actors::ports::{
     command::{CommandFuture, CommandRequest, StartedCommand},
@@ -270,6 +275,10 @@ impl ReplicaRunner for SystemReplicaRunner {
         let allowed = self.allowed_users.clone();
         let find = move || prerequisites::find_obstacle(&process, allowed.as_deref());
         Box::pin(async move { tokio::task::spawn_blocking(find).await.ok()? })
+    }
+
+    fn listening_sockets(&self, ports: &BTreeSet<u16>) -> BTreeMap<u16, u64> {
+        super::listeners::sockets_on(ports)
     }
 
     fn open_one_off(&self, OneOffStart { mut own, epoch, request, .. }: OneOffStart) -> CommandFuture<OneOff> {

@@ -34,6 +34,12 @@ pub(super) fn own_listeners(port: u16) -> Vec<Listener> {
     })
 }
 
+/// Lists the listeners on all ports of this host, with the same fallback.
+pub(super) fn all_own_listeners() -> Vec<Listener> {
+    // To the kernel, port 0 means any port.
+    diagnosis::listeners_on(0).unwrap_or_else(|_| read_tables("/proc/self/net"))
+}
+
 fn read_tables(directory: &str) -> Vec<Listener> {
     let mut listeners = Vec::new();
     for name in ["tcp", "tcp6"] {

@@ -76,7 +76,8 @@ pub(super) fn relays(context: &RelaysContext, input: &StatusInput<'_>) -> Relays
             ..Relay::agreed(id, &relay)
         }
     });
-    Relays { circuits: circuits(input), ..summed(list.collect()) }
+    let list: Vec<Relay> = list.collect();
+    Relays { circuits: circuits(input), link_risks: super::link_risks::find(&list, input), ..summed(list) }
 }
 
 /// Counts the revocations that a relay has not applied, based on what it reported to the leader and on its sessions.
@@ -135,6 +136,7 @@ fn summed(list: Vec<Relay>) -> Relays {
         shared,
         list,
         circuits: Vec::new(),
+        link_risks: Vec::new(),
     }
 }
 

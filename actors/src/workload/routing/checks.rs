@@ -144,7 +144,7 @@ impl Routing {
         });
     }
 
-    async fn check(&self, CheckedAddress { key: (own, _), address, protocol }: &CheckedAddress) -> Verdict {
+    pub(super) async fn check(&self, CheckedAddress { key: (own, _), address, protocol }: &CheckedAddress) -> Verdict {
         let _turn = self.checks.turns.acquire().await;
         let clock = &*self.node.clock;
         let nobody = BTreeSet::new();

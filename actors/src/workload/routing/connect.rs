@@ -76,6 +76,7 @@ pub(super) async fn carry(
     counters: Arc<FlowCounters>,
 ) -> Result<FlowEnd, String> {
     let nobody = BTreeSet::new();
+    let arrived = routing.node.now();
     // Keep waiting even if the client closes or resets, because it may have sent data before that.
     let reached = loop {
         tokio::select! {
@@ -87,9 +88,10 @@ pub(super) async fn carry(
         let Some(returned) = flow.set_aside(tcp).await else { return Ok(FlowEnd::Finished) };
         tcp = returned;
     };
+    routing.note_connection(own.id, arrived, reached.is_some());
     let Some((node, reached)) = reached else {
         tcp.write.reset();
-        return Err(format!("{} is not running on any node; see why: postroad workload show {0}", own.name));
+        return Err(format!("this node cannot reach a replica of {}; see why: postroad workload show {0}", own.name));
     };
     let _counted = routing.loads.count(own.id, node);
     match reached {

@@ -21,12 +21,12 @@ use postroad_cluster::{
 };
 use postroad_runtime::locks::lock;
 
-pub use super::http_route::HttpRoute;
 use super::{
     Routing,
     pool::{ReplicaPool, Reusable},
     stream::{ReplicaStream, Tried},
 };
+pub use super::{http_route::HttpRoute, outcomes::WatchedRequest};
 use crate::ports::sleep;
 
 /// Forwards requests to replicas. `H` is an HTTP/2 connection.
@@ -128,6 +128,13 @@ impl<H: Reusable> Forwarder<H> {
             outages: Mutex::default(),
             repeats_writes,
         }
+    }
+
+    /// Starts to watch a client's request, whose outcome shows whether its address works. `target` is the request's
+    /// path and query.
+    #[must_use]
+    pub fn watch(&self, route: &HttpRoute, method: &str, target: &str) -> WatchedRequest<'_> {
+        WatchedRequest::new(&self.routing, route, method, target)
     }
 
     /// Closes the idle connections.

@@ -3,8 +3,9 @@
 use postroad_cluster::{
     id::{BackendId, LinkId, Name},
     workload::{
+        failing::Digest,
         hsts::Hsts,
-        ingress::RoutesView,
+        ingress::{HttpAddress, RoutesView},
         request::ReplicaProtocol,
         route::{self, Route},
         view::WorkloadView,
@@ -19,6 +20,8 @@ pub struct HttpRoute {
     pub workload: Name,
     /// The link, or for a workload this node's link with itself.
     pub own: LinkId,
+    /// Distinguishes the address from the other addresses of its workload or link.
+    pub address: Digest,
     pub backend: BackendId,
     pub protocol: ReplicaProtocol,
     /// The size up to which the workload wants every request body buffered first.
@@ -36,6 +39,7 @@ impl HttpRoute {
         Self {
             workload: found.name.clone(),
             own,
+            address: address_digest(found.address),
             backend: found.address.backend.id(),
             protocol,
             request_buffer_bytes,
@@ -43,4 +47,8 @@ impl HttpRoute {
             predecessor,
         }
     }
+}
+
+pub(super) fn address_digest(address: &HttpAddress) -> Digest {
+    Digest::new(address.host.as_deref().unwrap_or_default(), &address.path)
 }

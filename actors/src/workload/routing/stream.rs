@@ -121,7 +121,7 @@ impl Routing {
                 Some(link) if requests_for.is_some_and(|backend| backend != BackendId::MAIN) => {
                     format!("no replica of {} accepts connections on the service and port of this address", link.name)
                 }
-                Some(link) if own.leads_to_replica() => format!("{} is not running on any node", link.name),
+                Some(link) if own.leads_to_replica() => format!("this node cannot reach a replica of {}", link.name),
                 Some(link) => format!("the target of link {} is unreachable", link.name),
                 None => NOT_FORWARDED.to_owned(),
             })
@@ -180,7 +180,7 @@ impl Routing {
     }
 
     /// Whether the workload is supposed to be stopped.
-    fn is_stopped(&self, own: LinkId) -> bool {
+    pub(super) fn is_stopped(&self, own: LinkId) -> bool {
         let Some(link) = self.links.own_link(own) else { return true };
         let Some(accepted) = self.node.snapshot() else { return true };
         let workloads = &accepted.content.workloads;

@@ -59,11 +59,15 @@ impl View<'_> {
         let mut nodes = BTreeMap::new();
         let mut control_nodes = Vec::new();
         let mut relays = Vec::new();
+        let mut missed = BTreeMap::new();
         for (id, node) in &state.nodes {
-            if !self.input.reports.contains_key(id) {
-                continue;
-            }
+            let Some(report) = self.input.reports.get(id) else { continue };
             let name = self.input.name(*id);
+            let unreached =
+                self.reporting(report.relays.keys().copied().filter(|to| !self.input.reaches_relay(*id, *to)));
+            if !unreached.is_empty() {
+                missed.insert(name.clone(), unreached);
+            }
             if node.roles.contains(&Role::Control) {
                 control_nodes.push(name.clone());
             }
@@ -74,7 +78,7 @@ impl View<'_> {
         }
         let voters = &self.input.control_voters;
         let control_voters = Voters { all: voters.len(), working: self.able_to_vote(voters.iter().copied()) };
-        Fleet { nodes, control_nodes, control_voters, relays }
+        Fleet { nodes, control_nodes, control_voters, relays, missed }
     }
 
     /// Returns `None` for a workload that is stopped, or that no reachable node runs or is about to run.
@@ -181,10 +185,10 @@ impl View<'_> {
         let first = status.candidates.iter().find(|candidate| free.ready.first() == Some(&candidate.node));
         let has_room = first.and_then(|first| first.capacity).is_none_or(|capacity| capacity.holds(status.need));
         let prefers_room = record.spec.order().is_empty() && has_room;
-        Succession::ByPlacement { free, prefers_room, spares: self.spare_facts(record) }
+        Succession::ByPlacement { free, prefers_room, spares: self.spare_facts(record, status) }
     }
 
-    fn spare_facts(&self, record: &WorkloadRecord) -> Result<Spares, Reason> {
+    fn spare_facts(&self, record: &WorkloadRecord, status: &WorkloadStatus) -> Result<Spares, Reason> {
         let agreed = &self.planner.agreed;
         if !agreed.allows_strict_placement {
             return Err(Reason::LevelTooLow);
@@ -196,7 +200,7 @@ impl View<'_> {
         let mut nodes = Vec::new();
         for spare in &record.spares.nodes {
             let knows_it = self.input.reports.get(&spare.node).is_some_and(|report| report.snapshot >= spare.named);
-            if knows_it && record.may_step_in(spare) {
+            if knows_it && record.may_step_in(spare) && self.why_no_spare(&status.name, record, spare.node).is_none() {
                 nodes.push(self.input.name(spare.node));
             }
         }
@@ -266,6 +270,10 @@ fn fill_host_fields(fleet: &Fleet, verdict: &Verdict, status: &mut WorkloadStatu
             status.no_room_without.extend_from_slice(&forecast.replicas);
         }
         let Some(reason) = forecast.reasons.iter().find(|reason| reason.is_lost_majority()) else { continue };
+        // Only the holder would lose its quorum, and another node would take over.
+        if forecast.ends_lease() && forecast.outcome != Outcome::Stops {
+            continue;
+        }
         let left = status.describe_reason(reason);
         let mut nodes = forecast.replicas.clone();
         if nodes.is_empty() {

@@ -25,6 +25,7 @@ use postroad_core::{level::Level, time::WallTime};
 use super::*;
 use crate::problem::ProblemAges;
 
+mod access;
 mod containers;
 mod restores;
 

@@ -17,9 +17,16 @@ pub(crate) struct Fleet {
     pub(crate) control_voters: Voters,
     /// The relays that take new connections.
     pub(crate) relays: Vec<String>,
+    /// The running relays that each node fails to reach. Nodes that reach all of them are omitted.
+    pub(crate) missed: BTreeMap<String, Vec<String>>,
 }
 
 impl Fleet {
+    /// Whether a node reaches a relay. A control node's relay has the same port as its control service.
+    pub(crate) fn reaches(&self, node: &str, relay: &str) -> bool {
+        self.missed.get(node).is_none_or(|missed| missed.iter().all(|other| other != relay))
+    }
+
     /// The name of a node's host. A node that declares none has a host of its own.
     pub(crate) fn host_name<'a>(&'a self, node: &'a str) -> &'a str {
         let declared = self.nodes.get(node).and_then(|domain| domain.host.as_ref());

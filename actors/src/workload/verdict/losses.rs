@@ -34,6 +34,25 @@ impl<'a> Loss<'a> {
         nodes.iter().map(String::as_str).filter(|node| !self.takes(node)).collect()
     }
 
+    /// Whether the relays that a node fails to reach would leave it with fewer than `needed` of these.
+    fn cuts_off(&self, fleet: &Fleet, node: &str, relays: &[String], needed: usize) -> bool {
+        if !fleet.missed.contains_key(node) {
+            return false;
+        }
+        let left = self.survivors(relays);
+        left.len() >= needed && left.iter().filter(|relay| fleet.reaches(node, relay)).count() < needed
+    }
+
+    /// Whether a quorum of the voters would remain, but a node could not reach one.
+    pub(super) fn cuts_off_from_quorum(&self, fleet: &Fleet, node: &str, voters: &Voters) -> bool {
+        self.cuts_off(fleet, node, &voters.working, voters.all / 2 + 1)
+    }
+
+    /// Whether a leader would remain, but a node could neither report to it nor receive changes.
+    pub(super) fn cuts_off_from_leader(&self, fleet: &Fleet, node: &str) -> bool {
+        self.cuts_off(fleet, node, &fleet.control_nodes, 1) && self.minority_left(&fleet.control_voters).is_none()
+    }
+
     /// The number of voters that would remain, if they are not a quorum.
     pub(super) fn minority_left(&self, voters: &Voters) -> Option<usize> {
         let mut left = voters.working.iter().filter(|voter| !self.takes(voter)).count();

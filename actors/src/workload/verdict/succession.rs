@@ -46,9 +46,31 @@ impl Successors<'_> {
     const fn blocked(reasons: Vec<Reason>) -> Self {
         Self { nodes: Vec::new(), decider: Decider::Operator, reasons }
     }
+
+    /// Removes the nodes that could not reach those who decide.
+    fn without(mut self, is_cut_off: impl Fn(&str) -> bool) -> Self {
+        let Some(first) = self.nodes.first().copied() else { return self };
+        self.nodes.retain(|node| !is_cut_off(node));
+        if self.nodes.is_empty() { Self::blocked(vec![Reason::CutOff { node: first.to_owned() }]) } else { self }
+    }
 }
 
 pub(super) fn line<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>) -> Successors<'a> {
+    let line = line_if_connected(fleet, workload, loss);
+    let misses_leader = |node: &str| loss.cuts_off_from_leader(fleet, node);
+    let misses_voters =
+        |node: &str| workload.lease.as_ref().is_some_and(|lease| loss.cuts_off_from_quorum(fleet, node, &lease.voters));
+    match (line.decider, &workload.succession) {
+        (Decider::LeaseVoters, _) => line.without(misses_voters),
+        (Decider::SpareVoters, Succession::ByPlacement { spares: Ok(spares), .. }) => {
+            line.without(|node| loss.cuts_off_from_quorum(fleet, node, &spares.voters))
+        }
+        _ => line.without(|node| misses_leader(node) || misses_voters(node)),
+    }
+}
+
+/// The line of succession if every node reached every relay.
+fn line_if_connected<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>) -> Successors<'a> {
     match &workload.succession {
         Succession::Never(reason) => Successors::blocked(vec![reason.clone()]),
         Succession::ByLease(free) => by_lease(workload, free, loss),

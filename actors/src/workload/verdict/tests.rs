@@ -23,6 +23,7 @@ fn fleet(controls: &str, relays: &str) -> Fleet {
         control_nodes: nodes(controls),
         control_voters: voters(controls),
         relays: nodes(relays),
+        missed: BTreeMap::new(),
     }
 }
 
@@ -122,7 +123,28 @@ fn lease_failover_needs_another_candidate_and_a_voter_quorum() {
 fn voter_that_does_not_support_the_holder_does_not_count_for_its_lease() {
     let lease = Lease { voters: voters("abc"), supporters: voters("ab-") };
     let cut_off = Workload { lease: Some(lease), ..strict("a", "d", "abc") };
-    assert_hosts(&fleet("abc", "abc"), cut_off, &["a: TakenOver d", "b: Stops TooFewVoters { left: 1, all: 3 }"]);
+    assert_hosts(&fleet("abc", "abc"), cut_off, &["a: TakenOver d", "b: TakenOver d TooFewVoters { left: 1, all: 3 }"]);
+}
+
+#[test]
+fn forecast_uses_only_the_paths_that_work() {
+    let behind_firewall =
+        |relays: &str| Fleet { missed: [("g".to_owned(), nodes(relays))].into(), ..fleet("abc", "abc") };
+    let used_by_g = |workload: Workload| Workload { consumers: nodes("g"), ..workload };
+    let cut_off = "CutOff { node: \"g\" }";
+    for (missed, workload, lost, expected) in [
+        ("bc", used_by_g(placed("d", "e", "abc")), "a", Some(format!("Unreachable {cut_off}"))),
+        ("bc", used_by_g(placed("d", "e", "abc")), "b", None),
+        ("c", used_by_g(strict("d", "e", "abc")), "a", None),
+        ("c", used_by_g(strict("a", "e", "abc")), "a", Some(format!("Unreachable e {cut_off}"))),
+        ("c", strict("a", "g", "abc"), "a", Some(format!("Stops {cut_off}"))),
+        ("c", strict("a", "ge", "abc"), "a", Some("TakenOver e".to_owned())),
+        ("bc", placed("a", "g", "abc"), "a", Some(format!("Stops {cut_off}"))),
+        ("bc", placed("g", "e", "abc"), "a", Some(format!("TakenOver e {cut_off}"))),
+    ] {
+        let verdict = verdict_on(&behind_firewall(missed), workload);
+        assert_eq!(verdict.hosts.iter().find(|forecast| forecast.name == lost).map(line), expected);
+    }
 }
 
 #[test]

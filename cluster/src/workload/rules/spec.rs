@@ -240,11 +240,17 @@ fn check_conflicts(
     let has_many_addresses = spec.http_consumers().any(|(_, addresses)| addresses.are_too_many_for_level_1());
     let is_past_level_1 = count > level_1::WORKLOADS_MAX || has_many_addresses;
     let sum = |of: fn(&WorkloadSpec) -> usize| of(spec) + others().map(|(_, known)| of(known)).sum::<usize>();
+    // Below level 5, a strict workload on one node counts too, because entries must keep their original result.
+    let leases = if cluster.check_level(Level(5)).is_ok() {
+        sum(|spec| (spec.policy.has_lease() && spec.only_node().is_none()).into())
+    } else {
+        sum(|spec| spec.policy.has_lease().into())
+    };
     for (found, limit, what) in [
         (sum(placed_count), REPLICAS_OF_ALL_MAX as usize, "replicas without a lease"),
         (sum(routed_count), REPLICAS_REACHED_MAX as usize, "replicas without a lease that are reached through --from"),
         (sum(program_bytes), SPEC_BYTES_OF_ALL_MAX, "bytes of commands and variables"),
-        (sum(|spec| spec.policy.mode().needs_lease().into()), LEASED_MAX, "leases (one per workload in strict mode)"),
+        (leases, LEASED_MAX, "leases (one per strict workload that may run on several nodes)"),
         // Level 1 has no such rule, and its entries must keep their original result.
         (if is_past_level_1 { sum(address_bytes) } else { 0 }, ADDRESS_BYTES_OF_ALL_MAX, "bytes of addresses"),
     ] {

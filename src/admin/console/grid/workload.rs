@@ -173,14 +173,10 @@ fn notes_cell(workload: &WorkloadStatus) -> Option<Cell> {
 
 /// Describes how losing a host would affect the workload, and any open rollout.
 fn notes(workload: &WorkloadStatus) -> Option<Cell> {
-    let rollout = workload.open_rollout().filter(|_| workload.is_wanted()).map(|open| {
-        let text = if open.has_failed {
-            format!("revision {} failed", open.revision)
-        } else {
-            format!("rolling out revision {}", open.target())
-        };
-        cell(text).style(rollout::state(open).style())
-    });
+    let rollout = workload
+        .open_rollout()
+        .filter(|_| workload.is_wanted())
+        .map(|open| cell(workload.rollout_note()).style(rollout::state(open).style()));
     let weakness = workload.weakness();
     match (weakness, rollout) {
         // The verdict below the table refers to the weakness, so a rollout must not hide it.

@@ -76,6 +76,23 @@ pub struct Relays {
     pub list: Vec<Relay>,
     /// A size-limited list of the cluster's circuits, busiest first. Only set on control nodes.
     pub circuits: Vec<CircuitLoad>,
+    /// A size-limited list of the nodes whose loss would stop a link. Only set on control nodes.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub link_risks: Vec<LinkRisk>,
+}
+
+/// A node whose loss would stop some links.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkRisk {
+    pub node: String,
+    /// Whether the node is their target. Otherwise, it is the only relay that both of their ends reach.
+    pub is_target: bool,
+    /// The name of one of these links.
+    pub link: String,
+    /// The number of these links.
+    pub links: usize,
 }
 
 impl Relays {

@@ -180,6 +180,34 @@ impl WorkloadStatus {
         self.rollout.as_ref().filter(|rollout| rollout.has_failed && !rollout.is_dismissed)
     }
 
+    /// Whether the latest rollout failed with nothing to roll back to, and every replica now serves that revision. The
+    /// rollout completes once the revision is proven.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_serving_failed_revision(&self) -> bool {
+        let Some(rollout) = self.failed_rollout().filter(|rollout| rollout.state == RolloutState::Failed) else {
+            return false;
+        };
+        let serving = self.serving().filter(|replica| replica.revision == Some(rollout.revision));
+        serving.count() >= self.wanted.max(1) as usize
+    }
+
+    /// Describes the open rollout, briefly enough for a table cell. It never calls the revision that serves failed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rollout_note(&self) -> Option<String> {
+        let rollout = self.open_rollout()?;
+        let target = rollout.target();
+        let still_serves = self.serving().any(|replica| replica.revision == Some(rollout.revision));
+        Some(match rollout.state {
+            _ if !rollout.has_failed => format!("rolling out revision {target}"),
+            RolloutState::RollbackFailed => format!("the rollback to revision {target} failed"),
+            RolloutState::RollingBack if still_serves => format!("rolling back to revision {target}"),
+            _ if self.is_serving_failed_revision() => format!("revision {target} is back on trial"),
+            _ => format!("revision {} failed", rollout.revision),
+        })
+    }
+
     /// Returns the latest rollout if it is in progress or needs attention. A rollout with a single replica is finished
     /// once that replica is proven, because there are no others to wait for.
     #[must_use]
@@ -187,5 +215,38 @@ impl WorkloadStatus {
         let is_open =
             |state: RolloutState| state.is_under_way() && (state != RolloutState::Replacing || self.wanted > 1);
         self.rollout.as_ref().filter(|rollout| is_open(rollout.state)).or_else(|| self.failed_rollout())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::view::ReplicaUsage;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn note_does_not_call_the_serving_revision_failed() {
+        for (state, fallback, serving, expected) in [
+            ("rolled-back", Some(4), Some(4), "revision 5 failed"),
+            ("failed", None, None, "revision 5 failed"),
+            ("failed", None, Some(5), "revision 5 is back on trial"),
+            ("rolling-back", Some(4), Some(5), "rolling back to revision 4"),
+            ("rollback-failed", Some(4), Some(5), "the rollback to revision 4 failed"),
+        ] {
+            let usage = ReplicaUsage::default();
+            let replica = |revision: u32| json!({ "node": "a", "epoch": 1, "since": 0, "is_old": false, "usage": usage, "revision": revision });
+            let replicas: Vec<_> = serving.into_iter().map(replica).collect();
+            let rollout = json!({
+                "id": 1, "state": state, "revision": 5, "fallback": fallback, "is_manual_rollback": false, "began": 0,
+                "since": 0, "rollback_began": fallback, "has_failed": true, "is_dismissed": false,
+            });
+            let status = json!({
+                "name": "api", "state": "running", "copies": replicas, "wanted": 1, "failover": "fast",
+                "candidates": [], "voters": [], "rollout": rollout,
+            });
+            let status: WorkloadStatus = serde_json::from_value(status).unwrap();
+            assert_eq!(status.rollout_note().as_deref(), Some(expected), "{state}");
+        }
     }
 }

@@ -153,6 +153,7 @@ impl WorkloadStatus {
             Reason::NoRoom => "no other node has enough capacity".to_owned(),
             Reason::NoIngress { url } => format!("no remaining node would serve {url}"),
             Reason::NoRelay => "no relay would be left to carry their connections".to_owned(),
+            Reason::CutOff { node } => format!("{node} cannot reach enough of the remaining relays"),
             Reason::Unknown => "the reason is unknown to this release".to_owned(),
         }
     }
@@ -182,6 +183,7 @@ impl WorkloadStatus {
             Reason::TooFewControlNodes { .. } => format!("control plane loses quorum if {place} fails"),
             Reason::NoIngress { .. } => format!("only {place} serves its URL"),
             Reason::NoRelay => format!("its clients need the relay on {place}"),
+            Reason::CutOff { node } => format!("{node} is cut off if {place} fails"),
             other => self.describe_reason(other),
         }
     }

@@ -1,0 +1,83 @@
+//! Finds the nodes that a firewall or another program keeps from running a workload, or from reaching it.
+
+use postroad_api::status::workload::WorkloadStatus;
+use postroad_cluster::{
+    id::{Name, NodeId, Role},
+    workload::record::WorkloadRecord,
+};
+
+use super::View;
+
+impl View<'_> {
+    /// Why a node without a replica could not take over, even though it is online.
+    pub(super) fn why_no_spare(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> Option<String> {
+        if self.report(name, node).is_some_and(|report| report.running.is_some()) {
+            return None;
+        }
+        self.missed_voters(record, node).or_else(|| self.taken_port(name, record, node))
+    }
+
+    /// A node cannot win a lease without a quorum of the voters. If too few voters work at all, no node is to blame.
+    fn missed_voters(&self, record: &WorkloadRecord, node: NodeId) -> Option<String> {
+        let voters = record.lease.voters.iter().map(|voter| voter.relay());
+        let working: Vec<NodeId> = voters.filter(|relay| self.can_write(*relay)).collect();
+        let reached = working.iter().filter(|relay| self.input.reaches_relay(node, **relay)).count();
+        let needed = record.lease.majority();
+        if working.len() < needed || reached >= needed {
+            return None;
+        }
+        Some(format!(
+            "it reaches only {reached} of the {} voting relays, and needs {needed}",
+            record.lease.voters.len()
+        ))
+    }
+
+    /// Nodes that share a host see the same socket, and the replica frees that socket before its successor starts. A
+    /// socket therefore belongs to another program only if it differs from the socket of every running replica.
+    fn taken_port(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> Option<String> {
+        let port = record.spec.host_port()?;
+        let socket_on = |node: NodeId| self.input.reports.get(&node)?.workloads.sockets.get(&port);
+        let socket = socket_on(node)?;
+        let mut is_foreign = false;
+        for other in record.targets() {
+            let Some(running) = self.report(name, other).and_then(|report| report.running.as_ref()) else { continue };
+            // A report from before the replica started may show the socket of its predecessor.
+            let is_current = self.input.heard.get(&node).is_some_and(|heard| *heard > running.since);
+            if !is_current || socket_on(other)? == socket {
+                return None;
+            }
+            is_foreign = true;
+        }
+        is_foreign.then(|| format!("another program listens on its port {port}"))
+    }
+
+    /// Adds the consumers that have no relay in common with any serving replica to `closed`.
+    pub(super) fn add_cut_off_consumers(&self, record: &WorkloadRecord, status: &mut WorkloadStatus) {
+        let input = self.input;
+        let Some(state) = &input.agreed else { return };
+        if record.spec.consumers.is_empty() {
+            return;
+        }
+        let is_serving = |node: &NodeId| {
+            let name = input.name(*node);
+            status.serving().any(|replica| replica.node == name)
+        };
+        let serving: Vec<NodeId> = record.targets().filter(is_serving).collect();
+        let relays = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Relay));
+        let relays: Vec<NodeId> = relays.map(|(relay, _)| *relay).collect();
+        let Some(first) = serving.first().filter(|_| !relays.is_empty()) else { return };
+        for consumer in record.spec.consumers.keys().filter(|node| input.reports.contains_key(node)) {
+            let has_path = |replica: &NodeId| {
+                replica == consumer || relays.iter().any(|relay| input.has_path(*consumer, *relay, *replica))
+            };
+            if serving.iter().any(has_path) {
+                continue;
+            }
+            let name = input.name(*consumer);
+            if status.closed.iter().all(|(closed, _)| *closed != name) {
+                let reason = format!("it reaches no relay that {} reaches; check their firewalls", input.name(*first));
+                status.closed.push((name, reason));
+            }
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! Decides whether an address is failing for its clients, from the outcomes of their requests and connections.
+//!
+//! Errors alone prove little, because a scanner can provoke them on a healthy site. A run of errors is therefore
+//! reported only with one of these confirmations:
+//!
+//! - No replica could be reached.
+//! - The errors are on pages that worked earlier.
+//! - The node's own request to the address fails too.
+
+use core::time::Duration;
+
+use postroad_core::time::MonotonicTime;
+use serde::{Deserialize, Serialize};
+
+use crate::id::Name;
+
+/// The maximum number of failing addresses in one report. More than this have a common cause.
+pub const REPORTED_MAX: usize = 32;
+
+/// How long an address must fail before it is reported. The leader then has the report within a minute.
+const REPORTED_AFTER: Duration = Duration::from_secs(50);
+
+/// The minimum time between the first and the last failure, so that a single burst is not reported.
+const SPAN_MIN: Duration = Duration::from_secs(30);
+
+/// Fewer failures could all come from one unlucky client.
+const FAILURES_MIN: u32 = 5;
+
+/// How many failures an unreached replica counts for. The client has waited so long that it sends few requests.
+const UNREACHED_WEIGHT: u32 = 3;
+
+/// Each failure adds this to a run's balance, and each success subtracts 1. A run therefore lasts while more than a
+/// third of the requests fail.
+const FAILURE_POINTS: u32 = 2;
+
+/// The limit of the balance, which is also the maximum number of successes that it takes to end a run.
+const BALANCE_MAX: u32 = 100;
+
+/// After this long without a failure, a single success ends a run.
+const QUIET: Duration = Duration::from_secs(15);
+
+/// How long a run is remembered after its last failure if nothing shows that the address has recovered.
+const REMEMBERED: Duration = Duration::from_mins(2);
+
+/// Like [`REMEMBERED`], while the node's own requests keep failing. Clients may have given up by then.
+const REMEMBERED_IF_CONFIRMED: Duration = Duration::from_mins(15);
+
+/// How long a run lasts before the node sends its own requests. A failover is over by then.
+const CHECKED_AFTER: Duration = Duration::from_secs(20);
+
+/// The minimum interval between the node's own requests.
+const CHECK_PAUSE: Duration = Duration::from_secs(3);
+
+/// How many recently served pages are remembered for each address.
+const PAGES_MAX: usize = 64;
+
+/// How a request or connection failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailureSymptom {
+    /// No replica accepted a connection in time.
+    Unreached,
+    /// The replica closed the connection or timed out, or the client stopped waiting.
+    NoResponse,
+    /// The replica responded with this 5xx status.
+    Status(u16),
+}
+
+/// An address that has been failing on the reporting node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailingAddress {
+    /// The workload or link that owns the address.
+    pub name: Name,
+    pub is_link: bool,
+    /// `None` for the workload's TCP port on that node.
+    pub url: Option<String>,
+    /// How long it has been failing.
+    pub seconds: u64,
+    /// The symptom of the latest failure.
+    pub symptom: FailureSymptom,
+}
+
+/// A hash of an address or of a page. It is computed for every request, and a collision is harmless, so it is FNV-1a.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Digest(u32);
+
+impl Digest {
+    #[must_use]
+    pub fn new(first: &str, second: &str) -> Self {
+        let bytes = first.bytes().chain(second.bytes());
+        Self(bytes.fold(0x811C_9DC5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)))
+    }
+
+    const fn slot(self) -> usize {
+        self.0 as usize % PAGES_MAX
+    }
+}
+
+/// The recent outcomes at one address of one node.
+#[derive(Debug)]
+pub struct AddressHistory {
+    served: [Digest; PAGES_MAX],
+    run: Option<FailureRun>,
+    /// When the node may send its next request. This is never while a request is in flight.
+    next_check: MonotonicTime,
+}
+
+#[derive(Debug)]
+struct FailureRun {
+    first: MonotonicTime,
+    last: MonotonicTime,
+    symptom: FailureSymptom,
+    failures: u32,
+    /// The failures that a scanner cannot have provoked.
+    conclusive: u32,
+    balance: u32,
+    has_failed_check: bool,
+}
+
+impl Default for AddressHistory {
+    fn default() -> Self {
+        Self { served: [Digest::default(); PAGES_MAX], run: None, next_check: MonotonicTime::ZERO }
+    }
+}
+
+impl FailureRun {
+    fn is_quiet(&self, now: MonotonicTime) -> bool {
+        now.duration_since(self.last) >= QUIET
+    }
+
+    /// Whether one success shows that the address has recovered.
+    fn ends_with_success(&self, now: MonotonicTime) -> bool {
+        self.symptom == FailureSymptom::Unreached || self.is_quiet(now)
+    }
+
+    fn has_expired(&self, now: MonotonicTime) -> bool {
+        let limit = if self.has_failed_check { REMEMBERED_IF_CONFIRMED } else { REMEMBERED };
+        now.duration_since(self.last) > limit
+    }
+}
+
+impl AddressHistory {
+    /// Records a success.
+    pub fn served(&mut self, now: MonotonicTime, page: Digest) {
+        self.served[page.slot()] = page;
+        let Some(run) = &mut self.run else { return };
+        run.balance -= 1;
+        if run.balance == 0 || run.ends_with_success(now) {
+            self.run = None;
+        }
+    }
+
+    /// Records a replica's response. A 4xx status is the client's fault, and 501 and 505 reject an unusual method or
+    /// protocol. These count neither way, so that a scanner can neither raise an alert nor hide an outage.
+    pub fn responded(&mut self, began: MonotonicTime, now: MonotonicTime, page: Digest, status: u16) {
+        match status {
+            ..400 => self.served(now, page),
+            400..=499 | 501 | 505 => {}
+            _ => self.failed(began, now, page, FailureSymptom::Status(status)),
+        }
+    }
+
+    /// Records the failure of a request or connection that arrived at `began`.
+    pub fn failed(&mut self, began: MonotonicTime, now: MonotonicTime, page: Digest, symptom: FailureSymptom) {
+        self.run.take_if(|run| run.has_expired(now));
+        let is_conclusive = match symptom {
+            FailureSymptom::Unreached => true,
+            FailureSymptom::Status(_) => self.served[page.slot()] == page,
+            // A long poll gets no response on a healthy site either.
+            FailureSymptom::NoResponse => false,
+        };
+        let weight = if symptom == FailureSymptom::Unreached { UNREACHED_WEIGHT } else { 1 };
+        let run = self.run.get_or_insert(FailureRun {
+            first: began,
+            last: now,
+            symptom,
+            failures: 0,
+            conclusive: 0,
+            balance: 0,
+            has_failed_check: false,
+        });
+        run.last = now;
+        run.symptom = symptom;
+        run.failures = run.failures.saturating_add(weight);
+        run.balance = BALANCE_MAX.min(run.balance + FAILURE_POINTS);
+        if is_conclusive {
+            run.conclusive = run.conclusive.saturating_add(weight);
+        }
+    }
+
+    /// Whether the node should now send its own request, and pass the result to [`Self::checked`].
+    pub fn starts_check(&mut self, now: MonotonicTime) -> bool {
+        let is_suspect = |run: &FailureRun| {
+            run.failures >= FAILURES_MIN && now.duration_since(run.first) >= CHECKED_AFTER && !run.has_expired(now)
+        };
+        let is_due = now >= self.next_check && self.run.as_ref().is_some_and(is_suspect);
+        if is_due {
+            self.next_check = MonotonicTime::NEVER;
+        }
+        is_due
+    }
+
+    pub fn checked(&mut self, now: MonotonicTime, has_passed: bool) {
+        self.next_check = now.saturating_add(CHECK_PAUSE);
+        let Some(run) = &mut self.run else { return };
+        run.has_failed_check = !has_passed;
+        if has_passed && run.ends_with_success(now) {
+            self.run = None;
+        }
+    }
+
+    /// Records that the node has a path to a replica. This replaces the check for a TCP port, because a database counts
+    /// a connection without a login as an error.
+    pub fn found_path(&mut self, now: MonotonicTime) {
+        self.run.take_if(|run| run.is_quiet(now));
+    }
+
+    /// Whether there are recent failures, however few.
+    #[must_use]
+    pub fn has_failures(&self, now: MonotonicTime) -> bool {
+        self.run.as_ref().is_some_and(|run| !run.has_expired(now))
+    }
+
+    /// Forgets the failures, because the workload was stopped on purpose.
+    pub const fn clear(&mut self) {
+        self.run = None;
+    }
+
+    /// For how long and how the address has been failing, if it is.
+    #[must_use]
+    pub fn failing(&self, now: MonotonicTime) -> Option<(Duration, FailureSymptom)> {
+        let run = self.run.as_ref().filter(|run| !run.has_expired(now))?;
+        let age = now.duration_since(run.first);
+        let has_lasted = age >= REPORTED_AFTER && run.last.duration_since(run.first) >= SPAN_MIN;
+        let confirmed = if run.has_failed_check { run.failures } else { run.conclusive };
+        (has_lasted && confirmed >= FAILURES_MIN).then_some((age, run.symptom))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Plays one step every 2 s, and returns whether the address is failing afterward. Each part of the script has its
+    /// steps, how often they repeat, and whether the node's own requests pass meanwhile.
+    ///
+    /// `+` and `!` are a 200 and a 500 on the shop's page, `4` and `5` are a scanner's 404 and 500, `?` is an abandoned
+    /// request, `u` is an unreached replica, and `.` is no request.
+    fn is_failing(script: &[(&str, usize, bool)]) -> bool {
+        let shop = Digest::new("GET", "/cart");
+        let probe = Digest::new("GET", "/.env");
+        let mut history = AddressHistory::default();
+        let mut now = MonotonicTime::ZERO;
+        for (steps, times, passes) in script {
+            for step in steps.repeat(*times).chars() {
+                now = now.saturating_add(Duration::from_secs(2));
+                match step {
+                    '+' => history.responded(now, now, shop, 200),
+                    '!' => history.responded(now, now, shop, 500),
+                    '4' => history.responded(now, now, probe, 404),
+                    '5' => history.responded(now, now, probe, 500),
+                    '?' => history.failed(now, now, shop, FailureSymptom::NoResponse),
+                    'u' => history.failed(now, now, shop, FailureSymptom::Unreached),
+                    _ => {}
+                }
+                if history.starts_check(now) {
+                    history.checked(now, *passes);
+                }
+            }
+        }
+        history.failing(now).is_some()
+    }
+
+    #[test]
+    fn lasting_failures_are_reported() {
+        for (what, script) in [
+            ("every request fails", &[("!", 27, false)][..]),
+            ("a page that worked fails, but the front page works", &[("+", 1, true), ("!", 27, true)]),
+            ("half of the requests fail", &[("+!", 15, true)]),
+            ("a scanner gets 404 meanwhile", &[("!444", 8, false)]),
+            ("clients stop waiting", &[("?", 27, false)]),
+            ("one client waits for a replica", &[("u..............", 2, false)]),
+            ("clients have given up", &[("!", 27, false), (".", 200, false)]),
+        ] {
+            assert!(is_failing(script), "{what}");
+        }
+    }
+
+    #[test]
+    fn noise_and_past_failures_are_not_reported() {
+        for (what, script) in [
+            ("less than a minute", &[("!", 20, false)][..]),
+            ("a few errors on an idle site", &[("!.......", 4, false)]),
+            ("one burst", &[("!", 10, false), (".", 30, false)]),
+            ("a quarter of the requests", &[("+++!", 50, true)]),
+            ("a scanner gets 404", &[("4", 100, false)]),
+            ("a scanner provokes errors", &[("+", 1, true), ("5", 100, true)]),
+            ("long polls", &[("+", 1, true), ("?", 100, true)]),
+            ("clients are served again", &[("!", 100, false), ("+", 8, true)]),
+            ("a replica is reached again", &[("u", 100, false), ("+", 1, false)]),
+            ("it recovers without clients", &[("!", 100, false), (".", 10, true)]),
+            ("no client for a long time", &[("!", 100, false), (".", 460, false)]),
+        ] {
+            assert!(!is_failing(script), "{what}");
+        }
+    }
+}
