@@ -237,7 +237,8 @@ impl FailureCause {
             }
             Self::Validation => {
                 "Check that every DNS record for the name points to one of its ingress nodes, and that port 80 is \
-                 reachable"
+                 reachable. If a CDN in front redirects HTTP to HTTPS, exempt /.well-known/acme-challenge/ from that \
+                 redirect"
             }
             Self::RateLimit => {
                 "Wait for the CA's rate limit to reset, or install a certificate file on the ingress nodes"

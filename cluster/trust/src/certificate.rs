@@ -166,9 +166,15 @@ impl CertificateTemplate<'_> {
 /// Creates a self-signed certificate for `localhost` and its key, both in DER, for demonstrations. Browsers accept a
 /// certificate by its hash only if it has a P-256 key and is valid for less than 14 days.
 pub fn browser_certificate(wall: WallTime) -> Result<(Vec<u8>, Vec<u8>), TrustError> {
+    self_signed_certificate("localhost", wall)
+}
+
+/// Like [`browser_certificate`], for any host name.
+#[doc(hidden)]
+pub fn self_signed_certificate(host: &str, wall: WallTime) -> Result<(Vec<u8>, Vec<u8>), TrustError> {
     let validity = ValidityPeriod::issued(wall, Duration::from_hours(13 * 24));
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| unwritable(&error))?;
-    let mut params = CertificateParams::new(["localhost".to_owned()]).map_err(|error| unwritable(&error))?;
+    let mut params = CertificateParams::new([host.to_owned()]).map_err(|error| unwritable(&error))?;
     params.not_before = date(validity.starts)?;
     params.not_after = date(validity.expires)?;
     let certificate = params.self_signed(&key).map_err(|error| unwritable(&error))?;

@@ -41,6 +41,7 @@ pub use certificate::{
     browser_certificate,
     foreign::{is_signed_with, server_names, verify_foreign_chain},
     read::certificate_ends,
+    self_signed_certificate,
 };
 pub use error::TrustError;
 pub use grant::{sign_grant, verify_grant};

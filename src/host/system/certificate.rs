@@ -142,6 +142,16 @@ pub fn from_pem(pem: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     key.map(Arc::new).map_err(|error| error.to_string())
 }
 
+/// Loads a certificate and its PKCS #8 key from DER.
+///
+/// # Errors
+/// Fails if the key is unusable or does not match the certificate.
+#[doc(hidden)]
+pub fn from_der(certificate: Vec<u8>, key: Vec<u8>) -> Result<Arc<CertifiedKey>, Error> {
+    let key = PrivateKeyDer::Pkcs8(key.into());
+    CertifiedKey::from_der(vec![certificate.into()], key, &crypto::ring::default_provider()).map(Arc::new)
+}
+
 /// Whether the path is a named pipe. Every read of such a pipe would block a thread that forwards packets. The pipe
 /// from `<(command)` does not count, because it is anonymous and a read reaches EOF.
 fn is_named_pipe(path: &Path) -> bool {

@@ -2,13 +2,15 @@
 //!
 //! - `files` loads the certificate files.
 //! - `table` selects the certificate for a client.
+//! - `temporary` provides a self-signed certificate during a name's first ACME challenge.
 
 mod files;
 mod table;
+mod temporary;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, RwLock},
+    sync::{Arc, Mutex, RwLock, Weak},
 };
 
 use postroad_actors::start::NodeHandle;
@@ -25,13 +27,13 @@ use postroad_cluster::{
 use postroad_host::{
     config::http::Http,
     output::{errors::Failure, format::now},
-    system::certificate::{self, TlsAcceptor},
+    system::certificate::{self, CertifiedKey, TlsAcceptor},
 };
 use postroad_runtime::locks::{lock, read, write};
 use tokio::task::spawn_blocking;
 
 pub(crate) use self::table::LoadedCertificate;
-use self::{files::Files, table::Table};
+use self::{files::Files, table::Table, temporary::TemporaryCertificate};
 
 /// Validates the files in the same way as at startup.
 pub(crate) fn check(config: &Http) -> Result<(), Failure> {
@@ -41,17 +43,28 @@ pub(crate) fn check(config: &Http) -> Result<(), Failure> {
 
 /// Selects each client's certificate by the server name that it requests.
 #[derive(Debug)]
-pub(crate) struct Certificates(RwLock<Result<Table, Failure>>);
+pub(crate) struct Certificates {
+    table: RwLock<Result<Table, Failure>>,
+    temporary: TemporaryCertificate,
+    node: Weak<NodeHandle>,
+}
 
 impl Certificates {
     /// Returns a TLS acceptor for these ALPN protocols. Fails if a configuration error keeps the port closed.
     pub(crate) fn acceptor(self: &Arc<Self>, protocols: &[&str]) -> Result<TlsAcceptor, Failure> {
-        read(&self.0).as_ref().map_err(Failure::clone)?;
+        read(&self.table).as_ref().map_err(Failure::clone)?;
         let served = Arc::clone(self);
-        certificate::acceptor(protocols, move |name| {
-            read(&served.0).as_ref().ok()?.for_client(name, now()).map(|loaded| Arc::clone(&loaded.key))
-        })
-        .map_err(|error| Failure::refused("HTTP_CERTIFICATE", error.to_string()))
+        certificate::acceptor(protocols, move |name| served.for_client(name))
+            .map_err(|error| Failure::refused("HTTP_CERTIFICATE", error.to_string()))
+    }
+
+    fn for_client(&self, requested: Option<&str>) -> Option<Arc<CertifiedKey>> {
+        if let Some(loaded) = read(&self.table).as_ref().ok()?.for_client(requested, now()) {
+            return Some(Arc::clone(&loaded.key));
+        }
+        // Read the snapshot directly, because the node may confirm a challenge before the table is next updated.
+        let snapshot = self.node.upgrade()?.context().snapshot()?;
+        self.temporary.for_client(requested, snapshot.content.certificates.order.as_deref()?)
     }
 }
 
@@ -75,7 +88,11 @@ impl CertificateWatcher {
         let without_tls = if has_proxy { Source::Proxy } else { Source::NoListener };
         let follower = Self {
             node: Arc::clone(node),
-            served: Arc::new(Certificates(RwLock::new(Ok(Table::default())))),
+            served: Arc::new(Certificates {
+                table: RwLock::new(Ok(Table::default())),
+                temporary: TemporaryCertificate::default(),
+                node: Arc::downgrade(node),
+            }),
             files: Mutex::new(Files::from_config(config).read()),
             ordered: Mutex::default(),
             without_tls: config.listen_tls.is_none().then_some(without_tls),
@@ -118,7 +135,7 @@ impl CertificateWatcher {
         let ends = report.hosts.values().filter_map(|shown| Some(shown.validity?.expires));
         let expires_in = ends.filter(|end| *end > now).min().map(|end| end.since(now));
         // The order matters. The status must not show a certificate before clients receive it.
-        *write(&self.served.0) = files.blocking_error().cloned().map_or(Ok(table), Err);
+        *write(&self.served.table) = files.blocking_error().cloned().map_or(Ok(table), Err);
         self.node.components().certificates.note_shown(report);
         Served { is_blocked: files.blocking_error().is_some(), lacks_key: !is_complete, expires_in }
     }
