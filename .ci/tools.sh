@@ -31,6 +31,7 @@ needed=(
     'curl curl'
     'nghttp nghttp2-client'
     'pebble pebble'
+    'dpkg-scanpackages dpkg-dev'
     'wrk wrk'
     '/usr/share/doc/python3-grpcio python3-grpcio'
     'socat socat'

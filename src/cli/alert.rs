@@ -1,9 +1,11 @@
-//! `postroad alert list|test`: lists open alerts and tests their delivery.
+//! `postroad alert set|list|test`: sets up alerts, lists open alerts and tests their delivery.
+
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use postroad_api::{
     endpoint,
-    status::alert::{AlertDetails, Alerts, OmittedProblems, TestResult},
+    status::alert::{AlertDetails, Alerts, OmittedProblems},
 };
 use postroad_cluster::refusal::Kind;
 use postroad_host::output::{
@@ -13,21 +15,38 @@ use postroad_host::output::{
     table::Table,
 };
 
-use super::Context;
+use super::{
+    Context,
+    setup::alerts::{self, describe_test},
+};
 
-/// List open alerts and test alert delivery
+/// Set up alerts, list open alerts and test their delivery
 #[derive(Debug, Args)]
-#[command(after_help = "Example: postroad alert test\n\n\
-                        Alerts can be sent to a webhook, a program or email addresses. Configure these integrations \
-                        under [alert] in the postroad.toml of every control node. For a description of the keys, \
-                        run: postroad config example")]
+#[command(after_help = "Example: postroad alert set\n\n\
+                        Alerts can be sent to a webhook, a program or email addresses. The settings are stored under \
+                        [alert] in the postroad.toml of every control node. For a description of the keys, run: \
+                        postroad config example")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
 }
 
-#[derive(Clone, Copy, Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 enum Verb {
+    /// Configure alerts on every control node over SSH, and send a test message from each
+    #[command(after_help = "Example: postroad alert set --file alerts.toml\n\n\
+                            On a terminal, the command prompts for a webhook URL and a heartbeat URL. To set other \
+                            keys, or in a script, pass a file such as this one:\n\n  \
+                            [alert]\n  \
+                            webhook = \"https://hooks.slack.com/services/…\"\n  \
+                            format = \"slack\"\n  \
+                            heartbeat = \"https://hc-ping.com/UUID\"\n\n\
+                            Keys that you omit keep their values. The control nodes are reloaded one at a time.")]
+    Set {
+        /// A TOML file with the alert section [default: prompt on a terminal, otherwise read standard input]
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
     /// List open alerts with their start time, notification time and failed deliveries
     #[command(after_help = "Example: postroad alert list")]
     List,
@@ -42,7 +61,8 @@ impl Command {
     /// # Errors
     /// Fails if no control node is reachable, or if this node has no integration configured.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        match self.verb {
+        match &self.verb {
+            Verb::Set { file } => alerts::set(context, file.as_deref()),
             Verb::List => {
                 let (alerts, mut output) = context.call(endpoint::ALERTS_PAGE.request())?;
                 output.human = list(&alerts, context.style);
@@ -50,19 +70,12 @@ impl Command {
             }
             Verb::Test => {
                 let (tests, mut output) = context.call(endpoint::ALERT_TEST.request())?;
-                output.human = tests.iter().map(|test| result(test, context.style)).collect::<Vec<_>>().join("\n");
+                output.human =
+                    tests.iter().map(|test| describe_test(test, context.style)).collect::<Vec<_>>().join("\n");
                 output.exit = tests.iter().any(|test| test.error.is_some()).then_some(Kind::Failed);
                 Ok(output)
             }
         }
-    }
-}
-
-fn result(test: &TestResult, style: Style) -> String {
-    let integration = test.integration;
-    match &test.error {
-        None => format!("{integration}: {} in {} ms", style.good("delivered"), test.took_ms),
-        Some(error) => format!("{integration}: {}: {error}", style.bad("failed")),
     }
 }
 
@@ -105,7 +118,8 @@ fn list(alerts: &Alerts, style: Style) -> String {
     }
     if alerts.integrations.as_ref().is_some_and(std::collections::BTreeSet::is_empty) {
         lines.push(
-            "No notifications are sent, because the leader has no [alert] section in its postroad.toml".to_owned(),
+            "No notifications are sent, because the leader has no [alert] section. To set it up: postroad alert set"
+                .to_owned(),
         );
     }
     lines.join("\n")

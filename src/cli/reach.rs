@@ -34,7 +34,7 @@ pub enum Reach {
 /// The scope of every command, as `(scope, noun, verbs)`. `-` stands for the noun without a verb.
 pub const COMMANDS: &[(Reach, &str, &str)] = &[
     (Cluster, "address", "list"),
-    (Cluster, "alert", "list"),
+    (Cluster, "alert", "list set"),
     (Cluster, "apply", "-"),
     (Cluster, "audit", "-"),
     (Cluster, "backup", "-"),

@@ -3,6 +3,7 @@
 pub(super) mod advice;
 pub(super) mod inspect;
 mod installed;
+pub(super) mod needrestart;
 mod paths;
 mod plan;
 pub(super) mod probe;
@@ -217,6 +218,7 @@ fn install(context: &Context, place: &UnitOptions, target: &Target) -> Result<Ou
         let own: Vec<PathBuf> = [target.path()].into_iter().filter(|path| path.exists()).collect();
         let mut lines = vec![format!("the packaged unit already matches this configuration: {PACKAGED}")];
         lines.extend(remove_files(&[own, target.keeper_files()].concat())?);
+        lines.extend(needrestart::add_exemption(&target.units)?);
         lines.push(restart_advice(name));
         data["path"] = PACKAGED.into();
         return Ok(Output::new(data, lines.join("\n")).warn(plan.warnings.clone()));
@@ -233,6 +235,7 @@ fn install(context: &Context, place: &UnitOptions, target: &Target) -> Result<Ou
     let mut unused = target.keeper_files();
     unused.retain(|path| files.iter().all(|(name, _)| target.units.join(name) != *path));
     lines.extend(remove_files(&unused)?);
+    lines.extend(needrestart::add_exemption(&target.units)?);
     lines.extend(plan.make_directories()?.iter().map(|path| format!("created {}", path.display())));
     let balancer = target.balancer.as_ref().map(|config| config.display().to_string());
     let removal = target.command("remove", vec![("--database-balancer", balancer)])?;
@@ -318,6 +321,7 @@ fn remove(context: &Context, place: &UnitOptions, target: &Target, yes: bool) ->
     let undo = chain_commands(&[&target.install_command()?]);
     let unit = Installed::read(&path);
     let mut lines = remove_files(&files)?;
+    lines.extend(needrestart::remove_exemption(&target.units)?);
     lines.extend(fallback.map(str::to_owned));
     let is_node_gone = target.balancer.is_none() && fallback.is_none();
     let warning = if is_node_gone { release_volumes(context, &unit)? } else { None };

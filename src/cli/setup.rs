@@ -2,6 +2,7 @@
 //!
 //! Both commands inspect each host (`look.sh`), plan the missing steps, show the plan, and run the steps (`steps.sh`).
 
+pub(super) mod alerts;
 mod configuration;
 mod docker;
 mod facts;
@@ -9,6 +10,7 @@ mod firewall;
 mod fitness;
 pub(super) mod host_program;
 mod inputs;
+mod needrestart;
 mod plan;
 mod ports;
 mod program;
@@ -17,6 +19,7 @@ mod records;
 #[doc(hidden)]
 pub mod recover;
 mod restic;
+mod shared_settings;
 mod shell;
 mod show;
 mod steps;
@@ -28,6 +31,7 @@ pub mod upgrade;
 use std::path::PathBuf;
 
 use clap::Args;
+use postroad_admin::console::prose::wrap;
 use postroad_api::endpoint;
 use postroad_client::{Client, LastChange, ssh::Target};
 use postroad_cluster::id::{Name, Role};
@@ -39,6 +43,7 @@ use self::{
     plan::{Host, Step},
     program::Program,
     records::LocalFiles,
+    shared_settings::SharedSettings,
     shell::print_progress,
     steps::PlanExecutor,
 };
@@ -50,7 +55,9 @@ Next:
   postroad status
       shows whether the cluster is healthy
   postroad workload add shop --compose compose.yaml --service web --port 80 --url https://shop.example.org
-      runs a Compose project, with a certificate";
+      runs a Compose project, with a certificate
+  postroad alert set
+      notifies you of problems";
 
 /// Set up a cluster on your servers from this machine, over SSH
 #[derive(Debug, Args)]
@@ -243,9 +250,13 @@ impl Hosts {
         let cluster = &desired.cluster;
         let records = LocalFiles::plan(cluster, name, saved, self.authority.as_deref(), &plan, &inspected)?;
         let here = records.describe();
+        let shared_settings = SharedSettings::find(&plan, Host::is_new);
         let changes = plan.has(|_| true) || !here.is_empty();
         if changes {
             print_progress(&format!("\n{}", show::plan(&desired, &plan, &here, context.style)));
+            for sentence in shared_settings.describe() {
+                print_progress(&format!("{}\n", wrap("", &sentence).join("\n")));
+            }
             confirm(self.yes, "the changes in this plan will be applied to the hosts")?;
         }
         let authority = records.open(cluster, &plan, self.passphrase_file.as_deref())?;
@@ -261,8 +272,9 @@ impl Hosts {
             authority: authority.as_ref(),
             client: &client,
         };
-        let warnings = work.prepare()?;
+        let mut warnings = work.prepare()?;
         records.save()?;
+        warnings.extend(shared_settings.apply());
         work.complete()?;
         // A node that was stopped can report its existing address only now that it is running.
         if plan.named().any(Host::keeps_unknown_address) {

@@ -29,7 +29,7 @@ use tokio::{
 };
 
 use self::memory::HostCache;
-use crate::ssh::{Target, last_words, sudo};
+use crate::ssh::{Target, login_message, sudo};
 
 /// The prefix of the first line that `postroad connect` writes. The rest of the line is an API envelope, with data if
 /// the connection to the node follows, and with an error otherwise.
@@ -377,11 +377,12 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
     let mut login = Login { index, greeting: Value::Null, child: Some(child) };
     // If ssh has already exited, its stderr explains why.
     let _ = stream.write_all(&launch.first_input).await;
+    let mut stdout = Vec::new();
     let mut stderr = Vec::new();
     let may_be_slow = io::stderr().is_terminal() || target.has_jump_host();
     let patience = if may_be_slow { INTERACTIVE_LOGIN_TIMEOUT } else { LOGIN_TIMEOUT };
     let greeted = {
-        let greeted = timeout(patience, greeting(&mut stream));
+        let greeted = timeout(patience, greeting(&mut stream, &mut stdout));
         tokio::pin!(greeted);
         tokio::select! {
             biased;
@@ -402,7 +403,7 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
             if let Some(lost) = status.and_then(|status| target.lost(status, &stderr)) {
                 return Err(lost);
             }
-            let message = format!("postroad connect failed on {target}: {}", last_words(&stderr));
+            let message = format!("postroad connect failed on {target}: {}", login_message(&stdout, &stderr));
             let failure = Failure::unreachable(message).hint(match status.and_then(|status| status.code()) {
                 Some(NOT_FOUND | UNKNOWN_WORDS) => {
                     "Install this release of postroad on that host, in the SSH user's PATH"
@@ -413,19 +414,23 @@ async fn log_in(target: &Target, launch: &sudo::Launch, index: usize) -> Result<
         }
         Err(_) => {
             let seconds = patience.as_secs();
-            let why = last_words(&stderr);
+            let why = login_message(&stdout, &stderr);
             Err(Failure::unreachable(format!("{target} did not respond within {seconds} s: {why}")).hint(check))
         }
     }
 }
 
 /// Reads the greeting, if there is one. The node sends nothing before a request, so buffering cannot consume its data.
-async fn greeting(stream: &mut UnixStream) -> Option<Result<Value, Failure>> {
+/// The lines before the greeting are added to `noise`.
+async fn greeting(stream: &mut UnixStream, noise: &mut Vec<u8>) -> Option<Result<Value, Failure>> {
     let mut lines = BufReader::new(stream.take(NOISE_BYTES_MAX)).split(b'\n');
     loop {
-        if let Some(rest) = lines.next_segment().await.ok()??.strip_prefix(GREETING.as_bytes()) {
+        let line = lines.next_segment().await.ok()??;
+        if let Some(rest) = line.strip_prefix(GREETING.as_bytes()) {
             return Some(envelope::parse(200, rest).map(|output| output.data));
         }
+        noise.extend(line);
+        noise.push(b'\n');
     }
 }
 

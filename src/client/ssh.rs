@@ -295,9 +295,35 @@ pub fn last_words(stderr: &[u8]) -> String {
     }
 }
 
+/// Like [`last_words`], for a login that did not run the command. A forced command usually explains itself on stdout,
+/// such as the one with which a cloud image rejects root.
+#[doc(hidden)]
+pub fn login_message(stdout: &[u8], stderr: &[u8]) -> String {
+    // If sudo failed, the command was started, and stdout has only the output of login scripts.
+    if stdout.trim_ascii().is_empty() || sudo::has_failed(stderr) {
+        last_words(stderr)
+    } else if stderr.trim_ascii().is_empty() {
+        last_words(stdout)
+    } else {
+        format!("{}; {}", last_words(stdout), last_words(stderr))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn login_message_includes_the_output_of_a_forced_command() {
+        for (stdout, stderr, expected) in [
+            ("Please login as the user \"ubuntu\".\n\n", "", "Please login as the user \"ubuntu\""),
+            ("Use admin\n", "Warning: Permanently added\n", "Use admin; Warning: Permanently added"),
+            ("Welcome\n", "sudo: a password is required\n", "sudo: a password is required"),
+            ("\n", "", "no error message"),
+        ] {
+            assert_eq!(login_message(stdout.as_bytes(), stderr.as_bytes()), expected);
+        }
+    }
 
     #[test]
     fn failed_login_proves_host_is_up_only_if_that_host_responded() {

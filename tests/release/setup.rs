@@ -3,6 +3,7 @@
 
 mod deploy_key;
 mod django;
+mod first_day;
 mod interrupted;
 mod recover;
 mod refused;

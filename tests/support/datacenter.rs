@@ -14,7 +14,7 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{engines::engine::compose_tool, paths, programs, skip::skip};
+use super::{debian, engines::engine::compose_tool, paths, programs, skip::skip};
 
 pub const LAPTOP: &str = "laptop";
 
@@ -61,6 +61,16 @@ impl Datacenter {
     /// Starts this many servers, and a laptop with the project `~/shop` and the file `~/passphrase`. Returns `None` if
     /// this machine does not support it.
     pub fn start(count: usize) -> Option<Self> {
+        Self::start_with(count, None)
+    }
+
+    /// Like [`Self::start`], with servers that run Debian 13. They have needrestart, but no Docker yet.
+    pub fn start_debian_13(count: usize) -> Option<Self> {
+        programs::find(&["mmdebstrap", "dpkg-scanpackages"])?;
+        Self::start_with(count, Some("trixie"))
+    }
+
+    fn start_with(count: usize, suite: Option<&str>) -> Option<Self> {
         programs::find(&["sshd", "ssh", "sudo", "ufw", "systemctl", "poweroff", "dbus-daemon", "dockerd", "busybox"])?;
         programs::find(&["pebble", "nginx", "curl", "openssl", "ip", "script", "strip"])?;
         compose_tool()?;
@@ -72,6 +82,9 @@ impl Datacenter {
         let directory = tempfile::tempdir_in(paths::cache()).unwrap();
         let mut command = Command::new(paths::repository().join("tests/support/datacenter.sh"));
         command.arg("start").arg(directory.path().join("hosts")).args([paths::program(), &count.to_string()]);
+        if let Some(suite) = suite {
+            command.env("POSTROAD_SERVER_ROOT", debian::server_root(suite));
+        }
         let mut script = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(script.stdout.take().unwrap()).read_line(&mut line).unwrap();

@@ -8,6 +8,9 @@
 # admin (sudo), careful (sudo with the password "careful") and guest (no sudo). Pebble responds under the host name of
 # Let's Encrypt, and shop.example.org resolves to the first three servers. There is no route to the outside.
 #
+# The hosts run this machine's system. If POSTROAD_SERVER_ROOT is a directory from .ci/server-root, the servers run that
+# system instead, and have no Docker until `postroad setup` installs it.
+#
 # The script prints "up", and runs until its standard input is closed. It removes everything when it exits or is killed.
 # On this machine, it changes only one cgroup and DIRECTORY, which must not exist yet. While it runs:
 #
@@ -67,6 +70,7 @@ start() {
     here=$(realpath "$1")
     group=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET)/postroad-test-$(mktemp -u XXXXXXXXXX)
     echo "$group" >"$here/group"
+    realpath -e "${POSTROAD_SERVER_ROOT:-/}" >"$here/server-root"
     # The remover runs in its own session, so it survives signals to our process group. It acts when the pipe closes.
     exec 9> >(exec setsid "$here/ctl" remove >&2)
     remover=$!
@@ -263,8 +267,9 @@ on() {
 
 # A disk exposes only this machine's system files: no home directories, no checkout, and no package sources.
 make_disk() {
-    local disk=$1 path
+    local disk=$1 system=$2 path
     mkdir "$disk/upper" "$disk/work" "$disk/root" "$disk/docker" "$disk/containerd"
+    [ "$system" = / ] || return 0
     for path in /* /.dockerenv /usr/local /usr/sbin/policy-rc.d /var/{backups,cache,log,tmp} /var/lib/{containerd,docker} \
         /etc/{docker,environment,hostname,hosts,machine-id,profile.d,resolv.conf,sudoers.d} /etc/ssh/{ssh_host_*,*_config.d} \
         /etc/apt/{apt.conf.d,auth.conf,auth.conf.d,sources.list,sources.list.d} /var/lib/apt/lists; do
@@ -276,7 +281,7 @@ make_disk() {
 }
 
 be_host() {
-    local host=$1 disk=$here/$1 root=$here/$1/root own switch is_new=
+    local host=$1 disk=$here/$1 root=$here/$1/root system=/ own switch is_new=
     [ "$$" -eq 1 ] || fail 'this is only for boot'
     own=$(address "$host")
     switch=/proc/$(cat "$here/switch/pid")/ns/net
@@ -287,8 +292,9 @@ be_host() {
     ip address add "$own/24" dev eth0
     ip route add default via "$network.1"
 
-    [ -d "$root" ] || { make_disk "$disk" && is_new=yes; }
-    mount -t overlay disk -o "lowerdir=/,upperdir=$disk/upper,workdir=$disk/work" "$root"
+    [ "$host" = laptop ] || system=$(cat "$here/server-root")
+    [ -d "$root" ] || { make_disk "$disk" "$system" && is_new=yes; }
+    mount -t overlay disk -o "lowerdir=$system,upperdir=$disk/upper,workdir=$disk/work" "$root"
     mkdir -p "$root"/{dev,mnt,proc,run,sys,var/lib/{containerd,docker},usr/libexec/docker/cli-plugins}
     # Docker's own overlays cannot be stored on an overlay.
     mount --bind "$disk/docker" "$root/var/lib/docker"
@@ -320,8 +326,8 @@ install_system() {
     remove_services
     mkdir -p /home /opt /srv /usr/local/{bin,sbin} /var/{cache,log,lib/apt/lists} /etc/{docker,sudoers.d} \
         /etc/ssh/ssh{,d}_config.d /etc/apt/{apt.conf.d,sources.list.d}
-    mkdir -m 1777 /tmp /var/tmp
-    mkdir -m 700 /root
+    install -d -m 1777 /tmp /var/tmp
+    install -d -m 700 /root
     touch /etc/environment
     echo "$1" >/etc/hostname
     tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id
@@ -329,10 +335,13 @@ install_system() {
     { printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$1" && grep -v " $1$" /run/shared/hosts; } >/etc/hosts
     echo "nameserver $network.1" >/etc/resolv.conf
     cat /run/shared/roots.pem >>/etc/ssl/certs/ca-certificates.crt
-    cp /run/shared/docker-compose /usr/libexec/docker/cli-plugins/
     # A systemd user manager for each login would cost more than everything else.
     sed -i /pam_systemd/d /etc/pam.d/common-session
-    systemctl --quiet --root / add-wants multi-user.target systemd-journald.service dbus.socket docker.service
+    systemctl --quiet --root / add-wants multi-user.target systemd-journald.service dbus.socket
+    if command -v dockerd >/dev/null; then
+        cp /run/shared/docker-compose /usr/libexec/docker/cli-plugins/
+        systemctl --quiet --root / add-wants multi-user.target docker.service
+    fi
 }
 
 install_laptop() {

@@ -30,6 +30,22 @@ pub fn debian_root(included: &str) -> PathBuf {
     archive
 }
 
+/// Builds the disk of an empty server that runs this Debian release. The directory is cached between runs.
+pub fn server_root(suite: &str) -> PathBuf {
+    let name = format!("server-{suite}");
+    let root = paths::cache().join(&name);
+    let turn = File::create(root.with_extension("lock")).unwrap();
+    turn.lock().unwrap();
+    if !root.exists() {
+        let script = paths::repository().join(".ci/server-root");
+        run(&format!(
+            "rm -rf --one-file-system {name}.partial; '{}' {suite} {name}.partial; mv {name}.partial {name}",
+            script.display()
+        ));
+    }
+    root
+}
+
 /// Runs a shell script in the cache directory and returns its output.
 fn run(script: &str) -> String {
     let mut command = Command::new("timeout");

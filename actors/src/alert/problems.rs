@@ -49,8 +49,7 @@ fn missing_integrations(status: &AlertSummary, input: &StatusInput<'_>, collecto
             "{missing} alerts are not sent while {node} is the leader, because its [alert] section is missing settings \
              that other control nodes have"
         );
-        let hint =
-            format!("Copy the [alert] section to postroad.toml on {node}, then reload that node: postroad node reload");
+        let hint = format!("Give {node} the same [alert] section as the other control nodes: postroad alert set");
         collector.add(immediate(Severity::AtRisk, "ALERT_MUTE"), format!("alarms of {node}"), message, hint);
     }
 }

@@ -73,10 +73,8 @@ impl ApiState {
         let tests = self.node.components().alert.test().await;
         if tests.is_empty() {
             let message = format!("{} has no alert integration configured", self.context().name);
-            return Err(Failure::refused("ALERT_NOT_CONFIGURED", message).hint(
-                "Configure one under [alert] in its postroad.toml and reload the node. For the keys: postroad config \
-                 example",
-            ));
+            return Err(Failure::refused("ALERT_NOT_CONFIGURED", message)
+                .hint("Set up alerts from your own machine: postroad alert set"));
         }
         Ok(endpoint::ALERT_TEST.answer(&tests))
     }

@@ -3,7 +3,7 @@
 use std::{io, process::Stdio, time::Duration};
 
 use data_encoding::BASE64;
-use postroad_client::ssh::{Target, last_words};
+use postroad_client::ssh::{Target, last_words, login_message};
 use postroad_cluster::printable::shell_word;
 use postroad_host::output::errors::Failure;
 use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
@@ -67,7 +67,10 @@ fn run(target: &Target, step: &[&str], input: &[u8]) -> Result<String, Failure> 
     let Some((_, rest)) = stdout.split_once(START_MARKER) else {
         return Err(Failure::refused(
             "HOST_FORCES_COMMAND",
-            format!("this login is not allowed to run commands on {target}"),
+            format!(
+                "this login is not allowed to run commands on {target}: {}",
+                login_message(&ended.stdout, &ended.stderr)
+            ),
         )
         .hint("Log in with a key that has no forced command in authorized_keys"));
     };

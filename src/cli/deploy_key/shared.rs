@@ -1,5 +1,7 @@
 //! Finds the deploy keys that existing hosts have in common, and installs them on a new host.
 
+use std::collections::BTreeSet;
+
 use postroad_client::ssh::Target;
 use postroad_cluster::id::Name;
 use postroad_host::output::errors::Failure;
@@ -7,7 +9,7 @@ use postroad_host::output::errors::Failure;
 use super::{files, lines};
 
 /// A line that allows a key to deploy and nothing else.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::cli) struct SharedKey {
     /// The key type and the base64 data.
     pub(super) key: String,
@@ -23,18 +25,28 @@ impl SharedKey {
     }
 }
 
-/// Returns the deploy keys that all of these logins have.
-pub(in crate::cli) fn find(logins: &[&Target]) -> Result<Vec<SharedKey>, Failure> {
-    let mut shared: Option<Vec<SharedKey>> = None;
+/// The deploy keys of several logins.
+#[derive(Default)]
+pub(in crate::cli) struct FoundKeys {
+    pub(in crate::cli) on_all: Vec<SharedKey>,
+    /// The names of the keys that are missing or different for some logins.
+    pub(in crate::cli) on_some: BTreeSet<Name>,
+}
+
+pub(in crate::cli) fn find(logins: &[&Target]) -> Result<FoundKeys, Failure> {
+    let mut keys_by_login: Vec<Vec<SharedKey>> = Vec::new();
     for login in logins {
-        let own: Vec<SharedKey> =
-            files::read(login)?.iter().flat_map(|file| lines::deploy_keys(&file.content)).collect();
-        match &mut shared {
-            Some(shared) => shared.retain(|key| own.contains(key)),
-            None => shared = Some(own),
+        keys_by_login.push(files::read(login)?.iter().flat_map(|file| lines::deploy_keys(&file.content)).collect());
+    }
+    let mut found = FoundKeys::default();
+    for key in keys_by_login.iter().flatten() {
+        if !keys_by_login.iter().all(|keys| keys.contains(key)) {
+            found.on_some.insert(key.name.clone());
+        } else if !found.on_all.contains(key) {
+            found.on_all.push(key.clone());
         }
     }
-    Ok(shared.unwrap_or_default())
+    Ok(found)
 }
 
 /// Adds each key that the login does not have in any form.

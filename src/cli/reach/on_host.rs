@@ -11,7 +11,7 @@ use std::{
 
 use clap::ArgMatches;
 use nix::unistd::Uid;
-use postroad_client::ssh::{Target, last_words, sudo};
+use postroad_client::ssh::{Target, last_words, login_message, sudo};
 use postroad_cluster::printable::plain_text;
 use postroad_host::{
     input,
@@ -105,7 +105,10 @@ fn run_once(target: &Target, launch: &sudo::Launch, input: &str) -> Result<proce
         (None, Some(stdout)) => Ok(process::Output { status: ended.status, stdout, stderr }),
         (None, None) => Err(Failure::refused(
             "HOST_FORCES_COMMAND",
-            format!("this SSH key is not allowed to run commands on {target}"),
+            format!(
+                "this SSH key is not allowed to run commands on {target}: {}",
+                login_message(&ended.stdout, &stderr)
+            ),
         )
         .hint("Use a key without a forced command in authorized_keys")),
     }

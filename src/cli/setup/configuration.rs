@@ -46,11 +46,26 @@ pub(super) struct Configuration {
 impl Configuration {
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, ParseError> {
         let text = input::decode(bytes).map_err(ParseError::Encoding)?;
-        let content = file::read(&keys::NODE, Path::new(PATH), &text);
+        Self::parse_file(Path::new(PATH), &text)
+    }
+
+    /// Parses the text of another file in the same format. `path` is only used in errors.
+    pub(super) fn parse_file(path: &Path, text: &str) -> Result<Self, ParseError> {
+        let content = file::read(&keys::NODE, path, text);
         if let Some(error) = content.errors.first() {
             return Err(ParseError::Invalid(Box::new(error.clone())));
         }
         Ok(Self { document: text.parse().map_err(|_| ParseError::Syntax)?, content })
+    }
+
+    /// Returns the keys that the file sets.
+    pub(super) fn keys(&self) -> Vec<&'static keys::Key> {
+        keys::KEYS.iter().filter(|key| self.content.values.contains_key(&(key.section, key.name))).collect()
+    }
+
+    /// Returns the sections that the file has, even if they are empty.
+    pub(super) fn sections(&self) -> impl Iterator<Item = &str> {
+        self.document.iter().map(|(section, _)| section)
     }
 
     pub(super) fn get(&self, key: &str) -> Option<String> {
@@ -60,30 +75,40 @@ impl Configuration {
     }
 
     /// Returns the file's text, with the values of these keys copied from another host.
-    pub(super) fn with_keys_from(mut self, other: &Self, keys: &[&keys::Key]) -> String {
+    pub(super) fn with_keys_from(self, other: &Self, keys: &[&keys::Key]) -> String {
+        let mut values = Vec::new();
         for key in keys {
-            let Some(mut value) =
+            let Some(value) =
                 other.document.get(key.section).and_then(|section| section.get(key.name)?.as_value().cloned())
             else {
                 continue;
             };
-            value.decor_mut().clear();
-            self.document.entry(key.section).or_insert_with(toml_edit::table)[key.name] = Item::Value(value);
+            values.push((key.section, key.name, value));
         }
-        self.document.to_string()
+        self.with_values(values)
     }
 
     /// Returns the file's text with these edits applied.
-    pub(super) fn with(mut self, edits: &[Edit]) -> String {
-        // If the file contains only comments, as the packaged file does, add the new sections below them.
-        let comments =
-            if self.document.is_empty() { std::mem::take(&mut self.document).to_string() } else { String::new() };
+    pub(super) fn with(self, edits: &[Edit]) -> String {
+        let mut values = Vec::new();
         for Edit { key, value, .. } in edits {
             let (section, name) = key.split_once('.').unwrap_or_default();
-            let mut value = match *key {
+            let value = match *key {
                 "update.keys" => value.split(',').map(str::trim).collect::<Value>(),
                 _ => value.into(),
             };
+            values.push((section, name, value));
+        }
+        self.with_values(values)
+    }
+
+    /// Sets each `(section, name, value)`. A comment after a replaced value is kept.
+    fn with_values(mut self, values: Vec<(&str, &str, Value)>) -> String {
+        // If the file contains only comments, as the packaged file does, add the new sections below them.
+        let comments =
+            if self.document.is_empty() { std::mem::take(&mut self.document).to_string() } else { String::new() };
+        for (section, name, mut value) in values {
+            value.decor_mut().clear();
             let item = &mut self.document.entry(section).or_insert_with(toml_edit::table)[name];
             if let Some(before) = item.as_value() {
                 *value.decor_mut() = before.decor().clone();

@@ -1,5 +1,7 @@
 //! Determines whether a host can run containers, and which distribution packages it needs for that.
 
+use postroad_services::workload::docker::fence;
+
 use super::facts::Facts;
 
 const DOCKER_OLDEST: (u32, u32) = (20, 10);
@@ -25,6 +27,20 @@ fn packages(facts: &Facts) -> (&'static [&'static str], Option<&'static str>) {
         ("fedora", Some(41..)) => (&["moby-engine", "docker-cli"], Some("docker-compose")),
         _ => (&[], None),
     }
+}
+
+/// Returns a note if no container could start on the host, even with a running engine.
+pub(super) fn obstacle(facts: &Facts, uses_docker: bool) -> Option<String> {
+    // Setup runs the node as root.
+    if let Some((why, remedy)) = fence::obstacle(true, facts.has("cgroup2"), &facts.text("kernel")) {
+        return Some(format!("no image or Compose project can run: {why}. {remedy}, and run this command again"));
+    }
+    (uses_docker && facts.has("docker-snap")).then(|| {
+        "no image or Compose project can run, because Docker is installed as a snap, which cannot access the node's \
+         files. To switch to the distribution's Docker, run snap disable docker, and then this command again. That \
+         stops the snap's containers, and keeps their data in /var/snap/docker"
+            .to_owned()
+    })
 }
 
 pub(super) fn plan(facts: &Facts, may_install: bool) -> Docker {

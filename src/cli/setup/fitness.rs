@@ -2,7 +2,7 @@
 
 use postroad_host::output::errors::Failure;
 
-use super::{configuration::PATH, inputs::InspectedHost, program::Program};
+use super::{inputs::InspectedHost, program::Program};
 
 pub(super) fn unsuitable_host(host: &InspectedHost, why: &str, hint: &str) -> Failure {
     Failure::refused("HOST_UNFIT", format!("{} {why}", host.target)).hint(hint)
@@ -34,8 +34,8 @@ pub(super) fn check_system(host: &InspectedHost) -> Result<(), Failure> {
                     node";
         return Err(unsuitable_host(host, "does not use systemd", hint));
     }
-    let unit = facts.text("unit").replace(&format!(" --config {PATH} "), " ");
-    if unit.contains(" --") {
+    if host.has_custom_paths() {
+        let unit = facts.text("unit");
         let hint = "Setup only supports the default paths. Join this host manually, or run this on it: \
                     postroad service remove";
         return Err(unsuitable_host(host, &format!("has a unit that runs {unit}"), hint));
@@ -97,7 +97,7 @@ pub(super) fn check_program(host: &InspectedHost, program: &Program) -> Result<(
     }
     if program.is_debian_package && facts.has("program") && facts.text("program") != program.path() {
         let why = format!("has {}, which would shadow the package's binary", facts.text("program"));
-        return Err(unsuitable_host(host, &why, "Remove that file, or pass the tarball with --package"));
+        return Err(unsuitable_host(host, &why, "Pass the tarball with --package, or move that file away"));
     }
     Ok(())
 }

@@ -64,6 +64,17 @@ impl Roster {
 }
 
 impl InspectedHost {
+    /// Whether the host claims to be this node of the cluster.
+    pub(super) fn is_host_of(&self, roster: &Roster, node: &str) -> bool {
+        let Ok(Some(member)) = self.facts.membership() else { return false };
+        member.fingerprint == roster.fingerprint && member.name.as_str() == node
+    }
+
+    /// Whether the node's unit overrides the default configuration file or data directory.
+    pub(super) fn has_custom_paths(&self) -> bool {
+        self.facts.text("unit").replace(&format!(" --config {} ", super::configuration::PATH), " ").contains(" --")
+    }
+
     /// Returns the host's membership, if it belongs to a cluster with this name.
     pub(super) fn membership_in(&self, cluster: &Name) -> Option<Membership> {
         self.facts.membership().ok()?.filter(|member| member.cluster == *cluster)

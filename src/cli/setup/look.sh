@@ -15,6 +15,8 @@ if [ -e /run/postroad-setup.lock ] && has flock; then flock -w 600 /run/postroad
 
 fact system "$(uname -s)"
 fact machine "$(uname -m)"
+fact kernel "$(uname -r)"
+grep -qs ' - cgroup2 ' /proc/self/mountinfo && fact cgroup2
 fact hostname "$(uname -n)"
 fact boot "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
 fact processes "$(readlink /proc/self/ns/pid 2>/dev/null)"
@@ -71,6 +73,14 @@ if [ -S /run/docker.sock ] &&
     { ! systemctl cat docker >/dev/null 2>&1 || systemctl is-active --quiet docker.socket docker.service; }; then
     fact docker-socket
 fi
+# The snap's engine is running, or it is the only engine that is installed.
+if systemctl is-active --quiet snap.docker.dockerd 2>/dev/null; then fact docker-snap; fi
+for process in $(pidof dockerd 2>/dev/null); do
+    case $(readlink "/proc/$process/exe") in /snap/* | /var/lib/snapd/*) fact docker-snap ;; esac
+done
+case $(command -v dockerd) in
+"" | */snap/bin/*) if [ -e /snap/bin/docker ] || [ -e /var/lib/snapd/snap/bin/docker ]; then fact docker-snap; fi ;;
+esac
 [ "$(getenforce 2>/dev/null)" = Enforcing ] && fact selinux
 has dockerd && fact dockerd "$(dockerd --version 2>/dev/null)"
 for package in docker.io docker-ce moby-engine; do
@@ -87,6 +97,8 @@ done
 has restic && fact restic "$(restic version 2>/dev/null)"
 
 [ -e /etc/postroad/postroad.toml ] && fact configuration "$(hex </etc/postroad/postroad.toml)"
+[ -n "$(find -L /etc/postroad /etc/postroad/postroad.toml -maxdepth 0 ! -perm -004 2>&1)" ] || fact configuration-public
+[ -e /etc/needrestart/conf.d/postroad.conf ] || fact lacks-exemption
 [ -e /etc/postroad/setup.pending ] && fact pending
 [ -s /etc/postroad/setup.token ] && fact token
 [ -n "$(ls -A /var/lib/postroad 2>/dev/null)" ] && fact data

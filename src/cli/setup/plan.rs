@@ -4,6 +4,7 @@
 //! from any point.
 
 mod address;
+mod containers;
 mod edits;
 #[cfg(test)]
 pub(super) mod tests;
@@ -18,9 +19,9 @@ use postroad_host::output::errors::Failure;
 use self::edits::Edits;
 use super::{
     configuration::{Configuration, Edit},
-    docker,
     fitness::{self, unsuitable_host},
     inputs::{DesiredCluster, EnrolledNode, InspectedHost, Roster, highest, split},
+    needrestart,
     restic::{self, Restic},
 };
 use crate::cli::service::inspect::Membership;
@@ -34,6 +35,8 @@ const CLUSTER_PORT: u16 = 9443;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Program,
+    /// Exempts the node and its keepers from needrestart.
+    Exempt,
     /// Installs these packages, and starts the engine.
     Docker(Vec<&'static str>),
     Restic,
@@ -308,8 +311,10 @@ fn place(
     let takes_place = desired.replaces.contains(&name);
     if member.is_none() && enrolled.is_some() && !facts.has("token") && !takes_place {
         let cluster = &desired.cluster;
-        let hint =
-            format!("Add {rename}. If this host replaces that node: postroad recover {cluster} --off {name}={target}");
+        let hint = format!(
+            "Add {rename}. If that node's host is lost, replace it and give up any data that only it has: postroad \
+             recover {cluster} --off {name}={target}"
+        );
         return taken(
             format!("{} already has a node named {name}, and {target} is a different host", desired.cluster),
             hint,
@@ -350,6 +355,7 @@ fn plan_installation(
         fitness::choose_program(&inspected, &desired.program)?.path().clone_into(&mut host.program);
         steps.push(Step::Program);
     }
+    steps.extend(needrestart::is_missing(&inspected).then_some(Step::Exempt));
 
     if is_new {
         edits.set("node.name", host.name.to_string());
@@ -384,25 +390,8 @@ fn plan_installation(
         host.has_workloads = edits.fill("workload.run", "on") == "on";
         ingress(host, &mut edits, is_running);
     }
-    let limits_users = configuration.get("workload.users").is_some_and(|users| !users.is_empty());
-    if host.has_workloads && limits_users && configuration.get("workload.engine").is_none() {
-        host.notes.push(
-            "containers are disabled, because workload.users would not restrict them. To allow them, set \
-             workload.engine"
-                .to_owned(),
-        );
-    } else if host.has_workloads {
-        let docker = docker::plan(facts, desired.installs_docker);
-        let engine = configuration.get("workload.engine");
-        host.has_compose = docker.has_compose || configuration.get("workload.compose").is_some();
-        host.has_engine = docker.has_engine || engine.is_some();
-        if engine.is_none_or(|engine| engine.ends_with("/run/docker.sock")) {
-            steps.extend(docker.install.map(Step::Docker));
-            host.notes.extend(docker.note.filter(|_| !host.has_compose || !docker.has_engine));
-        }
-        if host.has_engine {
-            edits.fill("workload.engine", "/run/docker.sock");
-        }
+    if host.has_workloads {
+        steps.extend(containers::plan(host, &mut edits, desired.installs_docker));
     }
     // Control nodes need restic too, because they back up the cluster state.
     if host.has_workloads || host.role == Role::Control {

@@ -9,7 +9,6 @@ mod clash;
 mod dns;
 pub(super) mod level;
 mod plan;
-mod shared_settings;
 mod workloads;
 
 use std::{path::PathBuf, thread, time::Instant};
@@ -34,7 +33,6 @@ use self::{
     backup::BackupSource,
     dns::DnsReport,
     plan::{ClusterView, LostNode, RecoveryPlan, Strategy, list},
-    shared_settings::SharedSettings,
     workloads::{Outcome, Workloads},
 };
 use super::{
@@ -44,6 +42,7 @@ use super::{
     inputs::{self, DesiredCluster, InspectedHost, Site, highest},
     plan::{Plan, Step},
     records::LocalFiles,
+    shared_settings::SharedSettings,
     shell::{self, RESUME_HINT, map_parallel, print_progress},
     show,
     steps::{self, PlanExecutor, retry},
@@ -122,7 +121,7 @@ impl Command {
         let context_names: Vec<&Name> = saved.iter().flat_map(|saved| &saved.hosts).map(|host| &host.node).collect();
         let recovery = RecoveryPlan::find(cluster, &self.off, &view, &inspected, &context_names)?;
         let plan = recovery.plan_hosts(&mut desired, &view, &inspected)?;
-        let shared_settings = SharedSettings::find(&plan);
+        let shared_settings = SharedSettings::find(&plan, |host| host.steps.contains(&Step::Start));
         let mut records =
             LocalFiles::plan(cluster, Some(cluster.clone()), saved, self.authority.as_deref(), &plan, &inspected)?;
         if let Some(after) = &mut records.after {
@@ -277,7 +276,8 @@ impl Command {
             warnings.push(format!(
                 "these nodes have no host: {}. Remove them from your DNS records.\n\
                  To replace a host: postroad recover {cluster} --off {first}=TARGET\n\
-                 To remove the node instead: postroad node remove {first} --force",
+                 To remove the node instead, with its links and any workloads that only it can run: postroad node \
+                 remove {first} --force",
                 list(&recovery.unreplaced)
             ));
         }

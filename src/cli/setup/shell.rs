@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use postroad_client::ssh::{Target, last_words, sudo};
+use postroad_client::ssh::{Target, last_words, login_message, sudo};
 use postroad_cluster::printable::{plain_line, plain_text, some};
 use postroad_host::output::errors::Failure;
 
@@ -62,6 +62,12 @@ pub(super) fn inspect(target: &Target, program: &Program, is_named: bool) -> Res
         output = finish(target, spawn_as_root(target, &words)?, &[])?;
     }
     let facts = Facts::parse(&String::from_utf8_lossy(&output.stdout));
+    if !facts.has("uid") && !sudo::has_failed(&output.stderr) {
+        let message = format!("{target} did not run the command: {}", login_message(&output.stdout, &output.stderr));
+        let hint = "Log in as a user that can run commands as root or with sudo. On a cloud server, that is usually \
+                    the image's default user, such as ubuntu or admin";
+        return Err(needs_root(message).hint(hint));
+    }
     if facts.text("uid") != "0" {
         let why = last_words(&output.stderr);
         return Err(needs_root(format!("{target} cannot run commands as root: {why}")));

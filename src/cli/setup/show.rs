@@ -9,6 +9,7 @@ use super::{
     configuration::{self, Edit},
     firewall, fitness,
     inputs::DesiredCluster,
+    needrestart,
     plan::{Host, Plan, Step},
     ports,
 };
@@ -54,6 +55,7 @@ fn describe(desired: &DesiredCluster, host: &Host, step: &Step) -> String {
             let replaced = if facts.text("program") == host.program { ", replacing the existing binary" } else { "" };
             format!("install {} as {}{replaced}", program.title, host.program)
         }
+        Step::Exempt => needrestart::describe(),
         Step::Docker(packages) if packages.is_empty() => "start Docker, now and at boot".to_owned(),
         Step::Docker(packages) => format!("install the packages {} and their dependencies", packages.join(", ")),
         Step::Restic => "install the restic package, for backups".to_owned(),

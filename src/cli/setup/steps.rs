@@ -19,6 +19,7 @@ use super::{
     configuration::{Configuration, Edit},
     fitness, host_program,
     inputs::{EnrolledNode, Roster, highest},
+    needrestart,
     plan::{Host, Plan, Step},
     ports,
     program::Program,
@@ -75,7 +76,9 @@ impl PlanExecutor<'_> {
             print_progress("checking the ports from the other hosts");
             warnings = ports::check(self.plan)?;
         }
-        self.run_in_parallel(|_, step| matches!(step, Step::Docker(_) | Step::Configure(_) | Step::CreateCluster))?;
+        self.run_in_parallel(|_, step| {
+            matches!(step, Step::Exempt | Step::Docker(_) | Step::Configure(_) | Step::CreateCluster)
+        })?;
         warnings.extend(map_parallel(&self.plan.hosts, |host| self.install_restic(host)).into_iter().flatten());
         Ok(warnings)
     }
@@ -129,6 +132,7 @@ impl PlanExecutor<'_> {
                 begin("installing the binary");
                 host_program::install(target, fitness::choose_program(&host.inspected, self.program)?, self.bytes)?;
             }
+            Step::Exempt => needrestart::add_exemption(&host.inspected)?,
             Step::Docker(packages) => {
                 begin(if packages.is_empty() { "starting Docker" } else { "installing Docker" });
                 shell::run(target, "set up Docker", &[&["docker"], &packages[..]].concat(), &[])?;

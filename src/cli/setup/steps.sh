@@ -32,6 +32,17 @@ receive() {
 # Captures the output, because a package manager must not write to a connection that may be closed.
 quietly() { output=$("$@" 2>&1 </dev/null 9>&-) || fail "$(echo "$output" | tail -n 8)"; }
 
+# Receives $2 bytes into $new, the replacement for the configuration in $file, and checks it with the binary $1.
+receive_configuration() {
+    mkdir -p /etc/postroad
+    file=$(readlink -f $configuration)
+    new=$file.new
+    # Preserve the file's owner and mode. Make a new file private, because passwords may be added to it.
+    if [ -e "$file" ]; then cp -p "$file" "$new"; else (umask 077; : >"$new"); fi
+    receive "$2"
+    quietly "$1" --config "$new" config check
+}
+
 apt_install() {
     quietly apt-get install --yes --no-remove -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold "$@"
 }
@@ -77,19 +88,34 @@ restic)
     if command -v apt-get >/dev/null; then set -- --no-install-recommends; fi
     install_packages "$@" restic
     ;;
+exempt)
+    # The package may have installed the file since the plan was made.
+    [ ! -e "$1" ] || exit 0
+    mkdir -p "${1%/*}"
+    new=$1.new
+    receive "$2"
+    mv -f "$new" "$1"
+    ;;
 read)
     printf '\n@postroad configuration %s\n' "$([ ! -e $configuration ] || od -An -v -tx1 <$configuration | tr -d ' \n')"
     ;;
 configure)
-    mkdir -p /etc/postroad
-    file=$(readlink -f $configuration)
-    new=$file.new
-    # Preserve the file's owner and mode. Make a new file private, because passwords may be added to it.
-    if [ -e "$file" ]; then cp -p "$file" "$new"; else (umask 077; : >"$new"); fi
-    receive "$2"
-    quietly "$1" --config "$new" config check
+    receive_configuration "$1" "$2"
     : >$pending
     mv -f "$new" "$file"
+    ;;
+reconfigure)
+    # Changes the configuration of a running node, and restores the previous file if the reload fails.
+    receive_configuration "$1" "$2"
+    if [ -e "$file" ]; then
+        ln -f "$file" "$file.before-reload"
+        trap 'mv -f "$file.before-reload" "$file"' EXIT
+    else
+        trap 'rm -f "$file"' EXIT
+    fi
+    mv -f "$new" "$file"
+    quietly "$1" node reload
+    trap 'rm -f "$file.before-reload"' EXIT
     ;;
 token)
     mkdir -p /etc/postroad

@@ -147,7 +147,8 @@ fn with_recovery_hint(failure: Failure, cluster: &Name, node: &Name) -> Failure 
     }
     failure.hint(format!(
         "Every host must be reachable, or a project could end up running twice.\n\
-         If {node} is lost, power it off permanently and run: postroad node remove {node} --force\n\
+         Bring {node} back if you can. If it is lost, power it off permanently, and give up any data that only it \
+         has: postroad node remove {node} --force\n\
          If other nodes are already uninstalled: postroad context remove {cluster} {node}"
     ))
 }

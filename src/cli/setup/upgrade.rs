@@ -39,6 +39,7 @@ use self::members::{Member, Members};
 use super::{
     configuration::Edit,
     host_program::{self, Replacements, host_release, node_release},
+    needrestart,
     program::{self, Program, unusable},
     shell::{self, RESUME_HINT, print_progress},
     steps::{self, retry},
@@ -103,12 +104,15 @@ impl Command {
         let members = Members::find(&roster, &inspected, &self.skip, &programs, release)?;
         let update = choose_update(status.run.as_ref(), &members, release)?;
         let planned = replacements(&members, &[], &programs, release);
-        let changes = update != Update::Nothing || planned.describe().is_some();
+        let changes = update != Update::Nothing || planned.describe().is_some() || !unexempted(&members).is_empty();
         if changes {
             print_progress(&describe(&members, update, &planned, status.run.as_ref(), release, context.style));
             confirm(self.yes, "the changes in this plan will be applied to the hosts")?;
         }
 
+        for member in unexempted(&members) {
+            needrestart::add_exemption(member.host)?;
+        }
         let followed = match update {
             Update::Start => Some(start(context, &members, &programs, &bytes)?),
             Update::Resume => Some(own_release::resume(context)?),
@@ -139,6 +143,11 @@ impl Command {
         let data = json!({ "release": release, "changed": changes, "nodes": nodes });
         Ok(Output::new(data, human).warn(warnings).warn(replaced.notes).warn(members.notes.clone()))
     }
+}
+
+/// Returns the members whose nodes needrestart would restart.
+fn unexempted<'a>(members: &'a Members<'a>) -> Vec<&'a Member<'a>> {
+    members.all.iter().filter(|member| needrestart::is_missing(member.host)).collect()
 }
 
 fn choose_update(latest: Option<&RunStatus>, members: &Members<'_>, release: &str) -> Result<Update, Failure> {
@@ -178,6 +187,10 @@ fn describe(
         table.row([(*name).to_owned(), host.target.to_string(), node_release(host), host_release(host)]);
     }
     let mut steps = Vec::new();
+    let unexempted: Vec<&str> = unexempted(members).iter().map(|member| member.name).collect();
+    if !unexempted.is_empty() {
+        steps.push(format!("on {}: {}", some(&unexempted), needrestart::describe()));
+    }
     match update {
         Update::Start => {
             let reloaded = some(members.nodes_needing_key().iter().map(|member| member.name));

@@ -54,6 +54,17 @@ fn follow(datacenter: &Datacenter, commands: &str, shown: &str) {
 #[test]
 fn tutorial_covers_deploy_rollback_and_server_loss() {
     let Some(datacenter) = Datacenter::start(3) else { return };
+    follow_tutorial(&datacenter);
+}
+
+#[test]
+fn tutorial_works_on_empty_debian_13_servers() {
+    let Some(datacenter) = Datacenter::start_debian_13(3) else { return };
+    assert!(datacenter.run("ams-1", "! command -v dockerd && cat /etc/debian_version").starts_with("13."));
+    follow_tutorial(&datacenter);
+}
+
+fn follow_tutorial(datacenter: &Datacenter) {
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/getting-started.md")).unwrap();
     let blocks: Vec<(&str, &str)> =
         page.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap()).collect();
@@ -75,7 +86,7 @@ fn tutorial_covers_deploy_rollback_and_server_loss() {
             let server = datacenter.server_of("shop");
             commands = datacenter.servers().iter().fold(commands, |commands, named| commands.replace(named, server));
         }
-        follow(&datacenter, &commands, shown);
+        follow(datacenter, &commands, shown);
         if step == Some("poweroff") {
             let server = datacenter.servers().iter().find(|server| commands.contains(**server)).unwrap();
             datacenter.until(LAPTOP, &format!("! ssh -o ConnectTimeout=5 root@{server} true"), |_| true);
@@ -83,7 +94,7 @@ fn tutorial_covers_deploy_rollback_and_server_loss() {
                 .until_json(LAPTOP, "workload show shop", |shown| shown["status"]["copies"][0]["node"] != *server);
         }
         if let Some(step) = step {
-            until_served(&datacenter, None, if step == "workload set" { "version 2" } else { "version 1" });
+            until_served(datacenter, None, if step == "workload set" { "version 2" } else { "version 1" });
             done.push(step);
         }
     }

@@ -7,7 +7,7 @@ use super::*;
 use crate::cli::setup::{facts::Facts, program::Program};
 
 const EMPTY: &str = "system Linux;machine x86_64;glibc glibc 2.36;systemd;authorities;address 192.0.2.7;docker-socket;\
-                     compose 2.26.1;restic restic 0.14.0";
+                     compose 2.26.1;restic restic 0.14.0;kernel 6.1.0-18-amd64;cgroup2";
 
 const PROGRAM: &str = "program /usr/local/bin/postroad;digest 0123 -";
 
@@ -282,4 +282,28 @@ fn engine_is_not_enabled_by_default_on_host_that_restricts_users() {
     let host = &plan.hosts[0];
     assert!(!host.has_engine && host.edits().iter().all(|edit| edit.key != "workload.engine"), "{plan:?}");
     assert!(host.notes.concat().contains("containers are disabled"), "{plan:?}");
+}
+
+#[test]
+fn host_that_cannot_run_containers_is_noted_in_the_plan() {
+    let podman = configured("[workload]\nengine = \"/run/podman/podman.sock\"");
+    for (facts, note) in [
+        ("docker-snap".to_owned(), Some("snap")),
+        ("kernel 5.4.0-216-generic".to_owned(), Some("5.4.0-216-generic")),
+        (format!("kernel 5.10.0;{podman}"), Some("5.10.0")),
+        (format!("docker-snap;{podman}"), None),
+        ("kernel 5.14.0-427.el9.x86_64".to_owned(), None),
+    ] {
+        let plan = plan(&desired(), &[host("a", &facts)], None).unwrap();
+        let host = &plan.hosts[0];
+        assert_eq!(host.has_engine, note.is_none(), "{facts}");
+        assert!(note.is_none_or(|note| host.notes.concat().contains(note)), "{facts}: {:?}", host.notes);
+        assert!(host.has_engine || host.edits().iter().all(|edit| edit.key != "workload.engine"), "{facts}");
+    }
+}
+
+#[test]
+fn running_member_gets_the_needrestart_exemption_without_a_restart() {
+    let hosts = [host("a", &format!("{};lacks-exemption", member("a", 1, "ff", true)))];
+    assert_eq!(summary(&plan(&desired(), &hosts, Some(&roster(&[("a", true)]))).unwrap()), "a control Exempt");
 }

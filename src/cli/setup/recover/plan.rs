@@ -308,7 +308,9 @@ impl RecoveryPlan {
                 " If two of them boot, they can form a second cluster that runs every workload a second time.",
             );
         }
-        sentences.push(format!("{danger} Keep these hosts powered off, or erase their disks."));
+        sentences.push(format!(
+            "{danger} Keep these hosts powered off. Their disks may hold the only copy of the latest writes."
+        ));
         sentences
     }
 
@@ -339,8 +341,8 @@ fn has_replaced(cluster: &Name, host: &InspectedHost, node: &Name, view: &Cluste
         return Ok(false);
     };
     if view.node_ids.get(node.as_str()).is_some_and(|number| *number != member.id) {
-        let hint = "Reinstall the host. Alternatively, stop its node and move away its data directory and its \
-                    workloads' data";
+        let hint = "Stop its node, and move away its data directory and its workloads' data, which may hold the only \
+                    copy of the latest writes. Reinstalling the host also works, but erases that data";
         return Err(refused(
             format!("{} is the former host of {node}, and the cluster has revoked it", host.target),
             hint,
@@ -385,7 +387,11 @@ fn strategy_with_survivors(
         "the surviving control nodes do not form a quorum, and recovery can continue from only one of them: {}",
         some(left)
     );
-    Err(refused(message, "Reinstall all but one of them, and add --off NODE=TARGET for each reinstalled host"))
+    Err(refused(
+        message,
+        "Start more control nodes if you can. Otherwise, on all but one of them, stop the node and move away its \
+         data directory and its workloads' data. Then add --off NODE=TARGET for each of those hosts",
+    ))
 }
 
 fn strategy_from_backup(
@@ -402,7 +408,7 @@ fn strategy_from_backup(
     if !unnamed.is_empty() {
         let message = format!("a restore revokes every control node, but --off does not list {}", some(unnamed));
         let hint = "If one of them is a voter, start its node, because that loses fewer changes. Otherwise, power it \
-                    off or reinstall it, and list it with --off too";
+                    off, and list it with --off too";
         return Err(refused(message, hint));
     }
     let replaced: Vec<&LostNode> =

@@ -133,7 +133,10 @@ pub(super) fn plan<'a>(hosts: &'a [Host], cluster: Option<&'a Cluster>) -> Resul
 
 /// Checks that the node can be removed. Otherwise it would keep running its last known workloads alongside Compose.
 fn check_node(hosts: &[Host], node: &str, is_alive: bool) -> Result<(), Failure> {
-    let if_lost = format!("If it is lost, power it off permanently and run: postroad node remove {node} --force");
+    let if_lost = format!(
+        "If it is lost, power it off permanently, and give up any data that only it has: postroad node remove {node} \
+         --force"
+    );
     let Some(host) = hosts.iter().find(|host| host.node.as_str() == node) else {
         let message = format!("{node} is not in the context, and could keep running workloads");
         let hint = format!("Add it: postroad context add NAME TARGET. {if_lost}");

@@ -104,6 +104,12 @@ remove)
         fi
         rm -f /usr/local/bin/postroad /usr/bin/postroad /usr/local/lib/postroad/before-*
         rmdir /usr/local/lib/postroad 2>/dev/null || true
+        # The package's copy is left to `apt purge`, because dpkg does not reinstall a deleted configuration file.
+        exemption=/etc/needrestart/conf.d/postroad.conf
+        if [ -e $exemption ] && ! dpkg -S $exemption >/dev/null 2>&1; then
+            rm $exemption
+            rmdir /etc/needrestart/conf.d /etc/needrestart 2>/dev/null || true
+        fi
     fi
     quietly systemctl daemon-reload
     rm -rf $marks $leaving

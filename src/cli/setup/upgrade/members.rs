@@ -31,11 +31,6 @@ pub(super) struct Members<'a> {
     pub(super) notes: Vec<String>,
 }
 
-pub(super) fn is_host_of(host: &InspectedHost, roster: &Roster, node: &str) -> bool {
-    let Ok(Some(member)) = host.facts.membership() else { return false };
-    member.fingerprint == roster.fingerprint && member.name.as_str() == node
-}
-
 impl<'a> Members<'a> {
     pub(super) fn find(
         roster: &'a Roster,
@@ -55,7 +50,7 @@ impl<'a> Members<'a> {
             if skip.iter().any(|skipped| skipped.as_str() == name) {
                 continue;
             }
-            let Some(host) = inspected.iter().find(|host| is_host_of(host, roster, name)) else {
+            let Some(host) = inspected.iter().find(|host| host.is_host_of(roster, name)) else {
                 missing.push(name);
                 continue;
             };

@@ -10,7 +10,6 @@ use postroad_cluster::{
 };
 use postroad_host::output::errors::Failure;
 
-use super::members::is_host_of;
 use crate::cli::setup::{
     host_program::node_release,
     inputs::{InspectedHost, Roster},
@@ -32,7 +31,7 @@ pub(super) fn check(
         let name = voter.name.as_str();
         let is_skipped = skip.iter().any(|skipped| skipped.as_str() == name);
         // During an election no node counts as alive, so a running service is enough.
-        match inspected.iter().find(|host| is_host_of(host, roster, name) && host.facts.has("active")) {
+        match inspected.iter().find(|host| host.is_host_of(roster, name) && host.facts.has("active")) {
             Some(host) => has_outdated |= !is_skipped && node_release(host) != release,
             None if voter.is_alive => {}
             None => dead.push(name),

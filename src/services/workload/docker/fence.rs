@@ -88,7 +88,8 @@ pub(crate) fn original_groups(data: &Path, workload: &Name) -> Result<Vec<PathBu
 }
 
 /// Returns a reason and a hint if the host cannot fence containers.
-fn obstacle(is_root: bool, has_cgroups: bool, kernel: &str) -> Option<(String, &'static str)> {
+#[doc(hidden)]
+pub fn obstacle(is_root: bool, has_cgroups: bool, kernel: &str) -> Option<(String, &'static str)> {
     let mut numbers = kernel.split(|letter: char| !letter.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
     let version: (u32, u32) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
     if !is_root {

@@ -1,25 +1,23 @@
-//! Copies settings and deploy keys from the surviving hosts to a new host.
+//! Copies settings and deploy keys from the cluster's running hosts to a new host.
 //!
-//! Any one survivor may be compromised, so only what all of them agree on is copied, and the plan shows it.
+//! Any one host may be compromised, so only what all of them agree on is copied, and the plan shows it.
 
 use std::net::SocketAddr;
 
 use postroad_client::ssh::Target;
-use postroad_cluster::id::Role;
+use postroad_cluster::{id::Role, printable::some};
 use postroad_host::{
     config::keys::{KEYS, Key, Kind},
     output::errors::Failure,
 };
 
-use crate::cli::{
-    deploy_key::shared::{self, SharedKey},
-    setup::{
-        configuration::{Configuration, PATH},
-        plan::{Host, Plan, Step},
-        shell::{self, print_progress},
-        steps,
-    },
+use super::{
+    configuration::{Configuration, PATH},
+    plan::{Host, Plan, Step},
+    shell::{self, print_progress},
+    steps,
 };
+use crate::cli::deploy_key::shared::{self, SharedKey};
 
 /// The sections that are not specific to one machine. `[update]` is excluded, because no host may add a release key.
 const SECTIONS: [&str; 6] = ["alert", "console", "health", "http", "link", "log"];
@@ -55,25 +53,49 @@ fn shared_keys(references: &[Configuration], own: &Configuration) -> Vec<&'stati
     KEYS.iter().filter(is_shared).collect()
 }
 
+/// Returns the `[alert]` keys that do not have the same value in all of these files.
+pub(super) fn differing_alert_keys(configurations: &[Configuration]) -> Vec<String> {
+    let paths = KEYS.iter().filter(|key| key.section == "alert").map(Key::path);
+    paths.filter(|path| configurations.windows(2).any(|pair| pair[0].get(path) != pair[1].get(path))).collect()
+}
+
 impl<'a> SharedSettings<'a> {
-    pub(super) fn find(plan: &'a Plan) -> Self {
+    pub(super) fn find(plan: &'a Plan, is_recipient: impl Fn(&Host) -> bool) -> Self {
         let mut shared_settings = Self { recipients: Vec::new(), deploy_keys: Vec::new(), warnings: Vec::new() };
-        let survivors: Vec<&Host> = plan.hosts.iter().filter(|host| !host.inspected.is_named).collect();
+        let is_running = |host: &&Host| !host.is_new() && !host.steps.contains(&Step::Start);
+        let sources: Vec<&Host> = plan.hosts.iter().filter(is_running).collect();
         let parse = |host: &Host| Configuration::parse(&host.inspected.facts.configuration()).ok();
-        for host in plan.named().filter(|host| host.steps.contains(&Step::Start)) {
-            // Only control nodes need `[alert]`, so copy from survivors with the same role, if there are any.
-            let has_peers = survivors.iter().any(|other| other.role == host.role);
-            let peers = survivors.iter().filter(|other| other.role == host.role || !has_peers);
+        for host in plan.named().filter(|host| is_recipient(host)) {
+            // Only control nodes need `[alert]`, so copy from hosts with the same role, if there are any.
+            let has_peers = sources.iter().any(|other| other.role == host.role);
+            let peers = sources.iter().filter(|other| other.role == host.role || !has_peers);
             let mut references: Vec<Configuration> = peers.filter_map(|other| parse(other)).collect();
             let keys = parse(host).map(|own| shared_keys(&references, &own)).unwrap_or_default();
+            let differing = differing_alert_keys(&references);
+            if host.role == Role::Control && !differing.is_empty() {
+                shared_settings.warnings.push(format!(
+                    "{} did not get {}, because the other hosts disagree. To configure every control node: postroad \
+                     alert set",
+                    host.name,
+                    some(differing)
+                ));
+            }
             shared_settings.recipients.push(Recipient { host, reference: references.pop(), keys });
         }
         if shared_settings.recipients.is_empty() {
             return shared_settings;
         }
-        let logins: Vec<&Target> = survivors.iter().map(|host| host.target()).collect();
+        let logins: Vec<&Target> = sources.iter().map(|host| host.target()).collect();
         match shared::find(&logins) {
-            Ok(keys) => shared_settings.deploy_keys = keys,
+            Ok(found) => {
+                shared_settings.deploy_keys = found.on_all;
+                shared_settings.warnings.extend(found.on_some.iter().map(|name| {
+                    format!(
+                        "the deploy key {name} was not copied, because it is missing or different on some hosts. If it \
+                         is still in use, install it again: postroad deploy-key FILE --workload NAME --install"
+                    )
+                }));
+            }
             Err(failure) => {
                 shared_settings.warnings.push(format!("could not copy the deploy keys: {}", failure.message));
             }
@@ -124,7 +146,7 @@ impl<'a> SharedSettings<'a> {
         }
         let mut missing = Vec::new();
         if copied_keys.iter().all(|key| key.section != "alert") {
-            missing.push("[alert]: without it, nobody is notified of problems");
+            missing.push("[alert]: without it, nobody is notified of problems. Run: postroad alert set");
         }
         if copied_keys.iter().all(|key| key.path() != "health.dns_command") {
             missing.push("health.dns_command and its script: without them, DNS records are not updated automatically");
@@ -205,5 +227,7 @@ mod tests {
         assert_eq!(written.get("alert.webhook").as_deref(), Some("https://hooks.invalid/secret"));
         assert_eq!(written.get("alert.begins_after_seconds").as_deref(), Some("5"));
         assert_eq!(written.get("log.format").as_deref(), Some("human"));
+        assert!(differing_alert_keys(&references).is_empty());
+        assert_eq!(differing_alert_keys(&[written, parse("alert.begins_after_seconds = 5")]), ["alert.webhook"]);
     }
 }
