@@ -8,7 +8,7 @@ if [ "$1" = purge ]; then
     fi
     dpkg-statoverride --quiet --remove /etc/postroad/postroad.toml || true
     for data in /var/lib/postroad /var/lib/postroad-balancer*; do
-        [ ! -d "$data" ] || echo "Kept the keys and data in $data. Delete the directory if you no longer need them."
+        [ ! -d "$data" ] || echo "Kept the keys and data in $data. Your projects may have files in its mounts/."
     done
     for unit in /etc/systemd/system/postroad*.service /etc/systemd/system/postroad*.socket; do
         [ ! -f "$unit" ] || echo "Kept $unit, which does not belong to the package."

@@ -25,7 +25,12 @@ use postroad_trust::{Authority, ControlKeys};
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::{Context, confirm, init, own_peer, passphrase, read, restore, segment, service::advice::Advice};
+use super::{
+    Context, confirm, init, own_peer, passphrase, read,
+    removal::{REJOIN_ADVICE, Removal},
+    restore, segment,
+    service::advice::Advice,
+};
 use crate::boot::{self, OpenedNode};
 
 /// Manage the control nodes, which store the cluster state
@@ -139,12 +144,13 @@ impl Command {
                 Ok(output)
             }
             Verb::Remove { name, yes } => {
-                confirm(
+                Removal::new("control", name).confirm(
+                    context,
                     *yes,
                     &format!("{name} will be permanently removed from the cluster, including its vote and its relay"),
                 )?;
                 let mut output = context.send(endpoint::CONTROL_REMOVE.request(segment(name)?))?;
-                output.human = format!("removed {name}. To rejoin, it must start from an empty data directory");
+                output.human = format!("removed {name}. {REJOIN_ADVICE}");
                 Ok(output)
             }
             Verb::Recover { lost, yes } => recover(context, lost, *yes),

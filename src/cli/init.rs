@@ -81,7 +81,7 @@ impl Command {
             let authority = self.authority.display();
             let data = quoted_path(&config.node.data);
             Failure::failed("AUTHORITY_UNWRITTEN", format!("could not write the authority to {authority}: {error}"))
-                .hint(format!("The cluster is unusable without it. Delete {data} and create the cluster again"))
+                .hint(format!("The cluster is unusable without it. Move {data} away and create the cluster again"))
         })?;
         Ok(self.output(context, &config, &created, &name))
     }

@@ -7,7 +7,7 @@ use postroad_host::output::{errors::Failure, result::Output};
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::{Context, confirm};
+use super::{Context, confirm, removal::REJOIN_ADVICE};
 use crate::boot;
 
 /// Remove this node from its cluster
@@ -42,7 +42,7 @@ impl Command {
         let node = &output.data["node"];
         let cluster = &output.data["cluster"];
         output.human = format!(
-            "{} left {} and is stopping. To rejoin, it must start from an empty data directory",
+            "{} left {} and is stopping. {REJOIN_ADVICE}",
             node.as_str().unwrap_or_default(),
             cluster.as_str().unwrap_or_default()
         );

@@ -27,7 +27,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::{Context, confirm, contexts::forget_removed_node, read, segment, service::advice::Advice};
+use super::{Context, contexts::forget_removed_node, read, removal::Removal, segment, service::advice::Advice};
 use crate::boot;
 
 #[derive(Debug, Args)]
@@ -139,7 +139,7 @@ pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output,
     let others = context.avoiding(name)?;
     if !yes {
         let (planned, _) = others.call(endpoint::FORCED_REMOVAL_SHOW.request(name))?;
-        confirm(false, &describe_planned_removal(name, &planned))?;
+        Removal::new("node", name).forced(true).confirm(&others, false, &describe_planned_removal(name, &planned))?;
     }
     let (removal, mut output) = others.call(endpoint::FORCED_REMOVAL.request(name))?;
     output.human = describe_removal(name, &removal);

@@ -18,7 +18,12 @@ use postroad_host::output::{
     table::Table,
 };
 
-use super::{Context, confirm, describe_domain, segment, workload::drain};
+use super::{
+    Context, confirm, describe_domain,
+    removal::{REJOIN_ADVICE, Removal},
+    segment,
+    workload::drain,
+};
 
 /// Run or reload this node, or manage the cluster's nodes
 #[derive(Debug, Args)]
@@ -145,14 +150,15 @@ impl Command {
             Some(Verb::ReEnroll(arguments)) => arguments.run(context),
             Some(Verb::Remove { name, yes, force: true }) => super::lost_host::remove(context, name, *yes),
             Some(Verb::Remove { name, yes, force: false }) => {
-                confirm(
+                Removal::new("node", name).confirm(
+                    context,
                     *yes,
                     &format!(
                         "{name} will be permanently removed from the cluster, and its certificates will be revoked"
                     ),
                 )?;
                 let mut output = context.send(endpoint::NODE_REMOVE.request(segment(name)?))?;
-                output.human = format!("removed {name}. To rejoin, it must start from an empty data directory");
+                output.human = format!("removed {name}. {REJOIN_ADVICE}");
                 Ok(output.warn(super::contexts::forget_removed_node(context, name)))
             }
         }

@@ -29,7 +29,8 @@ use postroad_trust::SecretValue;
 use serde_json::{Value, json};
 
 use super::{
-    Context, confirm, read,
+    Context, read,
+    removal::Removal,
     workload::{Following, follow_all},
 };
 
@@ -90,7 +91,11 @@ impl Command {
             Verb::Set { name, file, following, .. } => set(context, name, file.as_deref(), following),
             Verb::List => list(context),
             Verb::Remove { name, yes } => {
-                confirm(*yes, &format!("the value of secret {name} will be permanently deleted"))?;
+                Removal::new("secret", name.as_str()).confirm(
+                    context,
+                    *yes,
+                    &format!("the value of secret {name} will be permanently deleted"),
+                )?;
                 let mut output = context.send(endpoint::SECRET_REMOVE.request(name))?;
                 output.human = format!("removed secret {name}");
                 Ok(output)

@@ -173,6 +173,7 @@ endpoints! {
     ROLE_HERE: Fixed, POST "role", RoleChange => Value;
     FORCED_REMOVAL_SHOW: Named, GET "nodes/{name}/forced-removal", () => ForcedRemoval;
     FORCED_REMOVAL: Named, POST "nodes/{name}/forced-removal", () => ForcedRemoval;
+    REMOVAL_CHECK: Named, GET "removals/{name}", () => Value;
     LEVEL_RAISE: Fixed, POST "level/raise", () => LevelRaised;
     TIME_RESET: Fixed, POST "time/reset", () => TimeReset;
 

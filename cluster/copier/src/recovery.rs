@@ -49,8 +49,12 @@ pub(crate) async fn recover(work: &Work<'_>) -> Result<Option<State>, Error> {
 }
 
 fn apply(disk: &Disk, state: &mut State) -> Result<(), Error> {
-    let advise =
-        |why: &str| format!("the last copy has not been applied yet: {why}. If this persists, discard the copy");
+    let advise = |why: &str| {
+        format!(
+            "the last copy has not been applied yet: {why}. If this persists and the owner's data is intact, discard \
+             the copy, which deletes it"
+        )
+    };
     loop {
         // Work on a clone, because a failed attempt may change the state in memory without storing it.
         let mut next = state.clone();

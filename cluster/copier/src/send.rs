@@ -166,7 +166,9 @@ pub(crate) async fn receive_listing(work: &Work<'_>, wire: &mut Wire<'_>, most: 
         weight += 1 + operations.iter().map(Operation::weight).sum::<u64>();
         if weight > most {
             return Err(Error::Occupied(
-                "the standby has far more files than the owner. Discard the standby's data".into(),
+                "the standby has far more files than the owner. Check that the owner has not lost any files. Only \
+                 then discard the standby's data, which deletes that copy"
+                    .into(),
             ));
         }
         for operation in &operations {

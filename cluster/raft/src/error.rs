@@ -52,7 +52,8 @@ impl fmt::Display for ConsensusError {
             Self::Corrupt { found } => write!(
                 f,
                 "the control plane's log and state on this disk are inconsistent: {found}. Remove this control node \
-                 using another control node, then join it again with an empty data directory"
+                 using another control node, move its data directory away to keep its projects' files, and join it \
+                 again"
             ),
             Self::AlreadyFounded => {
                 f.write_str("this node already belongs to a cluster. Use a different data directory for a new cluster")

@@ -137,7 +137,8 @@ pub fn name_behind(state: &ClusterState, announced: &Announcements, message: &st
 pub fn replacement_hint(cluster: &str, unreachable: &[&str]) -> String {
     let flags: String = unreachable.iter().take(NAMED_MAX).flat_map(|node| [" --off ", node, "=TARGET"]).collect();
     format!(
-        "Start {}. If a host is permanently lost, replace it first: postroad recover {cluster}{flags}",
+        "Start {}. If a host is permanently lost, replace it first, which loses any data that only it has: postroad \
+         recover {cluster}{flags}",
         some(unreachable)
     )
 }

@@ -105,8 +105,8 @@ impl ClusterState {
                 code::KEY_TAKEN,
                 format!("{} has joined with this key already", record.name),
                 format!(
-                    "Two hosts must not share a data directory. Join with an empty data directory, or remove that node \
-                     if it no longer exists: postroad node remove {}",
+                    "Two hosts must not share a data directory. Move this host's copy away and join again, or remove \
+                     that node if it no longer exists: postroad node remove {}",
                     record.name
                 ),
             ));
@@ -250,7 +250,7 @@ impl ClusterState {
             return Err(Refusal::new(
                 code::KEY_TAKEN,
                 format!("the snapshot key for {name} belongs to another control node"),
-                "Each control node must generate its own keys. Join with an empty data directory",
+                "Each control node must generate its own keys. Move the data directory away and join again",
             ));
         }
         self.node_mut(node)?.awaits_promotion = false;

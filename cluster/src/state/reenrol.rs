@@ -36,8 +36,8 @@ impl ClusterState {
                 code::REENROLL_CONTROL,
                 format!("{name} is a control node, and re-enrolling a control node requires format level 3 or higher"),
                 format!(
-                    "If its host is lost, remove the node and everything that depends on it, then add it again: \
-                     postroad node remove {name} --force"
+                    "Start its node if you can. If its host is lost, remove the node with its links and any data \
+                     that only it has, then add it again: postroad node remove {name} --force"
                 ),
             ));
         }

@@ -27,7 +27,8 @@ impl ClusterState {
             return Err(Refusal::new(
                 code::LAST_CONTROL,
                 "this would leave no control node that can certify and sign",
-                "If all of them are lost, restore a backup: postroad recover CLUSTER --off NODE=TARGET --backups FILE",
+                "Start one of them if you can. If all of them are lost, restore a backup, which loses all later \
+                 changes: postroad recover CLUSTER --off NODE=TARGET --backups FILE",
             ));
         }
         let last_removal = self.revocations.last_of_a_node();

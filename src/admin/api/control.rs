@@ -6,13 +6,12 @@ use std::time::Duration;
 use postroad_actors::control::secret_keys;
 use postroad_api::endpoint;
 use postroad_cluster::{
-    command::{Action, Command, Outcome},
+    command::Action,
     control::wire::control::{ControlRequest, ControlResponse},
     id::{NodeId, Role},
     refusal::{Code, Refusal, code},
     state::{ClusterState, NodeRecord},
 };
-use postroad_core::time::Clock as _;
 use postroad_host::{api::exchange, output::errors::Failure};
 use postroad_raft::ChangeError;
 use serde_json::json;
@@ -179,7 +178,7 @@ impl ApiState {
     async fn control_remove(&self, call: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
         let (node, record) = subject(&state, call, true)?;
-        check_control(record, &format!("To remove it from the cluster: postroad node remove {}", record.name))?;
+        check_removable_control(record)?;
         if call.filters().get("force") == "yes" {
             self.remove_control_forced(call, node).await?;
         } else {
@@ -261,13 +260,7 @@ impl ApiState {
     /// 3. Remove it as a learner.
     async fn remove_here(&self, node: NodeId, action: Action) -> Result<(), Failure> {
         let consensus = self.consensus()?;
-        let mut trial = (*consensus.state()).clone();
-        let at = self.context().clock.wall();
-        let proposer = self.context().me;
-        let command = Command { at, proposer, expected: None, action: action.clone() };
-        if let Outcome::Refused(refused) = trial.apply(trial.version.0 + 1, command) {
-            return Err(refused.into());
-        }
+        self.rehearse(&consensus.state(), action.clone())?;
         if consensus.status().voters.contains_key(&node) {
             consensus.demote(node).await.map_err(change_failure)?;
         }
@@ -334,6 +327,10 @@ pub(super) fn implies_removed(failure: &Failure) -> bool {
     [code::NODE_UNKNOWN, code::CERTIFICATE_REVOKED].contains(&Code::from_word(&failure.code))
 }
 
+pub(super) fn check_removable_control(record: &NodeRecord) -> Result<(), Failure> {
+    check_control(record, &format!("To remove it from the cluster: postroad node remove {}", record.name))
+}
+
 fn check_control(record: &NodeRecord, hint: &str) -> Result<(), Failure> {
     if record.roles.contains(&Role::Control) {
         return Ok(());
@@ -349,7 +346,7 @@ fn not_leader() -> Failure {
     ))
 }
 
-fn change_failure(error: ChangeError) -> Failure {
+pub(super) fn change_failure(error: ChangeError) -> Failure {
     match error {
         ChangeError::Refused(refused) => refused.into(),
         ChangeError::NotLeader { .. } => not_leader(),

@@ -10,6 +10,7 @@ use postroad_cluster::{
     command::Action,
     id::{NodeId, Role},
     refusal::{Refusal, code},
+    state::ClusterState,
 };
 use postroad_host::{api::exchange, output::errors::Failure};
 use serde_json::json;
@@ -111,6 +112,12 @@ impl ApiState {
     async fn relay_remove(&self, call: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let (id, record) = node_of(&state, &call.parameter)?;
+        self.check_removable_relay(&state, id).await?;
+        self.propose(Action::NodeRemove { node: id }).await?;
+        Ok(data(json!({ "name": record.name, "id": id })).warn(warnings))
+    }
+
+    pub(super) async fn check_removable_relay(&self, state: &ClusterState, id: NodeId) -> Result<(), Failure> {
         let Some(facts) = self.settled_facts().await else {
             let message = "cannot get the relay's traffic, because the leader did not respond";
             return Err(Refusal::new(
@@ -129,9 +136,7 @@ impl ApiState {
                 _ => json!(null),
             };
             Failure::from(refusal).details(details)
-        })?;
-        self.propose(Action::NodeRemove { node: id }).await?;
-        Ok(data(json!({ "name": record.name, "id": id })).warn(warnings))
+        })
     }
 
     // RP-57. A relay with an expired certificate cannot connect to anyone, so this also works on the relay's own host.

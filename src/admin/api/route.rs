@@ -32,6 +32,7 @@ const ROUTES: &[&[Route]] = &[
     super::process::ROUTES,
     super::relays::ROUTES,
     super::releases::ROUTES,
+    super::removal::ROUTES,
     super::roles::ROUTES,
     super::secrets::ROUTES,
     super::settings::ROUTES,

@@ -77,15 +77,19 @@ impl ApiState {
 
     async fn secret_remove(&self, call: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
-        let names = || state.workloads.secrets.0.keys();
-        let Some(name) = names().find(|name| name.as_str() == call.parameter) else {
-            let hint = "List the secrets: postroad secret list";
-            return Err(unknown("SECRET_UNKNOWN", "secret", &call.parameter, names().map(Name::as_str), hint));
-        };
-        let action = WorkloadAction::Secret(SecretAction::Remove { name: name.clone() });
-        self.propose(Action::Capability(action.into())).await?;
-        Ok(data(json!({ "name": name })))
+        self.propose(removal(&state, &call.parameter)?).await?;
+        Ok(data(json!({ "name": call.parameter })))
     }
+}
+
+/// Returns the action that removes a secret, or an error if there is no such secret.
+pub(super) fn removal(state: &ClusterState, text: &str) -> Result<Action, Failure> {
+    let names = || state.workloads.secrets.0.keys();
+    let Some(name) = names().find(|name| name.as_str() == text) else {
+        let hint = "List the secrets: postroad secret list";
+        return Err(unknown("SECRET_UNKNOWN", "secret", text, names().map(Name::as_str), hint));
+    };
+    Ok(Action::Capability(WorkloadAction::Secret(SecretAction::Remove { name: name.clone() }).into()))
 }
 
 /// The oldest version of a secret that a workload's spec references.

@@ -20,9 +20,10 @@ use postroad_host::output::{
 
 use super::text;
 use crate::cli::{
-    Context, confirm,
+    Context,
     options::{self as arguments, Parsed, verbs},
     read,
+    removal::Removal,
 };
 
 /// `add`
@@ -152,7 +153,8 @@ pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
 }
 
 pub(super) fn remove(context: &Context, name: &Name, yes: bool) -> Result<Output, Failure> {
-    confirm(
+    Removal::new("balancer", name.as_str()).confirm(
+        context,
         yes,
         &format!("{name} will be removed, which closes its ports and connections on every node that runs it"),
     )?;

@@ -214,7 +214,7 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
 
 fn unreadable(path: &Path, why: &str) -> Failure {
     Failure::failed("CONTEXT_FILE", format!("could not read {}: {}", path.display(), why.trim_end()))
-        .hint("Fix the file, or delete it and run postroad context add")
+        .hint("Fix the file, or move it away and run postroad context add")
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {

@@ -19,9 +19,10 @@ use postroad_host::output::{
 };
 
 use crate::cli::{
-    Context, confirm,
+    Context,
     options::{self as arguments, Parsed, verbs},
     read,
+    removal::Removal,
 };
 
 /// Manage health-checked servers
@@ -209,7 +210,11 @@ fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
 }
 
 fn remove(context: &Context, name: &Name, yes: bool) -> Result<Output, Failure> {
-    confirm(yes, &format!("server {name} will be removed, and its routes will no longer send clients to it"))?;
+    Removal::new("server", name.as_str()).confirm(
+        context,
+        yes,
+        &format!("server {name} will be removed, and its routes will no longer send clients to it"),
+    )?;
     let mut output = context.change(Wanted::NoServer(name))?;
     let server: Server = read(&output)?;
     output.human = format!(

@@ -7,11 +7,15 @@ use postroad_host::output::{
     result::Output,
 };
 
-use crate::cli::{Context, confirm, contexts::forget_removed_node, segment};
+use crate::cli::{Context, contexts::forget_removed_node, removal::Removal, segment};
 
 pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output, Failure> {
     let request = endpoint::RELAY_REMOVE.request(segment(name)?);
-    confirm(yes, &format!("{name} will be permanently removed, and its certificates will be revoked"))?;
+    Removal::new("relay", name).confirm(
+        context,
+        yes,
+        &format!("{name} will be permanently removed, and its certificates will be revoked"),
+    )?;
     let mut output = context.send(request)?;
     // RP-49
     output.human = format!(

@@ -167,9 +167,7 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
     }
     for problem in &data.troubles {
         line("problem", style.warning(format!("{}: {}", problem.node, problem.reason)));
-        if data.is_set_back && problem.node == data.owner {
-            line("next", format!("To accept its older files: postroad workload promote {name} {}", data.owner));
-        } else if problem.kind == DataFault::Lost && problem.node == data.owner {
+        if !data.is_set_back && problem.kind == DataFault::Lost && problem.node == data.owner {
             line(
                 "next",
                 "If the disk is not mounted, mount it. The workload will then start with no data loss".to_owned(),
@@ -187,12 +185,28 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
             if data.is_set_back { "the standby's newer copy" } else { "the standby's copy and lose all newer writes" };
         line("next", format!("To continue from {promotion_source}: postroad workload promote {name}"));
     }
+    if data.is_set_back && data.trouble_of(&data.owner).is_some() {
+        line(
+            "next",
+            format!(
+                "To accept its older files and lose all later writes: postroad workload promote {name} {}",
+                data.owner
+            ),
+        );
+    }
     for old in data.replaced.iter().filter(|old| !data.discarding.contains(&old.node)) {
         let since = relative_time(old.since, now());
         line("replaced", format!("{} was the owner until {since}, and still has its data", old.node));
         // If the owner's data is unavailable, a former owner may have the newest remaining data.
         if !data.is_doubted && data.loss().is_none() && !data.is_unreachable(&data.owner) {
-            line("next", format!("To delete that data: postroad workload data {name} --discard {}", old.node));
+            line(
+                "next",
+                format!(
+                    "To delete that data, including any writes that were never copied: postroad workload data {name} \
+                     --discard {}",
+                    old.node
+                ),
+            );
         }
     }
     for discarding in &data.discarding {

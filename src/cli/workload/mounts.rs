@@ -341,8 +341,8 @@ impl Provider<'_> {
                 mount.storage()
             );
             let hint = format!(
-                "To adopt it: postroad workload adopt {}. Otherwise, remove that container, or allow both to write \
-                 there with --mount {}=host",
+                "To adopt it: postroad workload adopt {}. Otherwise, remove that container after saving any files \
+                 inside it, or allow both to write there with --mount {}=host",
                 if project.is_empty() { container } else { project },
                 mount.word()
             );

@@ -17,7 +17,7 @@ use super::{
     text,
     wait::{undelivered_warnings, wait},
 };
-use crate::cli::{Context, confirm, read};
+use crate::cli::{Context, read, removal::Removal};
 
 pub(super) fn move_to(context: &Context, name: &Name, to: &str, detach: bool) -> Result<Output, Failure> {
     let (before, response) = present::workload(&context.client()?, name)?;
@@ -81,7 +81,7 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
     } else {
         format!("workload {name} will be removed")
     };
-    confirm(yes, &what)?;
+    Removal::new("workload", name.as_str()).forced(force).confirm(context, yes, &what)?;
     let warnings = if force { stop_first(context, name)? } else { Vec::new() };
     let request = endpoint::WORKLOAD_REMOVE.request(name).query("vouched", if force { "1" } else { "0" });
     let (mut workload, mut output) = context.call(request)?;

@@ -80,8 +80,8 @@ pub(super) fn recovery_options(status: &WorkloadStatus) -> Option<String> {
         .filter(|original| original.state != AdoptionState::Adopted && original.obstacle.is_some())?;
     Some(format!(
         "Bring back {} and its engine, and the operation resumes automatically. If that host is permanently lost, \
-         remove the workload, then add it again with --image or --compose. To remove it: postroad workload remove {} \
-         --force",
+         remove the workload and its settings, then add it again with --image or --compose. To remove it: postroad \
+         workload remove {} --force",
         original.node, status.name
     ))
 }

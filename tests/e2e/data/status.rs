@@ -89,7 +89,8 @@ fn workload_waiting_for_data_reports_reason_and_hint() {
     let change = |cause, step| json!({ "cause": cause, "step": step, "to": "b", "waits_for": "x" });
     let outcome = |ended: u64| json!({ "cause": "move", "step": "stopping", "to": "a", "ended": ended });
     let automatic = |loss: u32| json!({ "unreachable": ["a"], "promote_after_seconds": 120, "max_loss_seconds": loss });
-    let by_hand = "3 min old. To fail over to that copy and lose all later writes: postroad workload promote shop";
+    let by_hand =
+        "back if you can. To fail over to that copy and lose all later writes: postroad workload promote shop";
     for (data, is_move, expected) in [
         (json!({}), false, "it is about to start on a, which has its data"),
         (json!({ "unreachable": ["a"] }), false, by_hand),
@@ -100,10 +101,10 @@ fn workload_waiting_for_data_reports_reason_and_hint() {
         (
             json!({ "troubles": trouble("a", "lost") }),
             false,
-            "remount its disk, or continue from that copy: postroad workload promote shop;",
+            "remount its disk, or continue from that copy and lose all later writes: postroad workload promote shop;",
         ),
         (json!({ "troubles": trouble("a", "lost"), "copy": null }), false, "postroad workload promote shop a"),
-        (json!({ "is_doubted": true, "unreachable": ["b"] }), false, "unreachable: b. If those hosts are lost"),
+        (json!({ "is_doubted": true, "unreachable": ["b"] }), false, "unreachable: b. Bring those hosts back"),
         (json!({ "change": change("move", "stopping") }), true, "it is moving to b with its data: x"),
         (json!({ "change": change("move", "stopping"), "unreachable": ["a"] }), false, "it is moving to b"),
         (json!({ "change": change("promotion", "closing") }), false, "b is being promoted: x"),

@@ -214,8 +214,8 @@ async fn stop_new_containers(host: &Host, workload: &Name, original: &Original) 
     Ok((!names.is_empty()).then(|| {
         let names = names.join(" ");
         format!(
-            "a container was started outside Postroad in place of the original and has been stopped. Remove it on its \
-             host: docker rm {names}"
+            "a container was started outside Postroad in place of the original and has been stopped. Save any files \
+             that exist only inside it, then remove it on its host: docker rm {names}"
         )
     }))
 }

@@ -99,9 +99,10 @@ fn deleted_data(workload: &WorkloadStatus) -> Option<Finding> {
     let first = if workload.when_deletion_was_undone(copy.taken, copy.taken).is_some() {
         "The data was restored to a point before the deletion, and the copy is still held".to_owned()
     } else {
-        format!("To restore that copy: postroad workload restore {name} --at {id}")
+        format!("To restore that copy, which undoes all later writes: postroad workload restore {name} --at {id}")
     };
-    let hint = format!("{first}. When you no longer need it: postroad workload data {name} --release");
+    let hint =
+        format!("{first}. When you no longer need it, delete the held copies: postroad workload data {name} --release");
     Some((immediate(Severity::AtRisk, "WORKLOAD_DATA_DELETED"), message, hint))
 }
 

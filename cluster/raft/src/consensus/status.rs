@@ -143,6 +143,15 @@ impl Consensus {
         }
     }
 
+    /// Checks whether the group could do without `node` now, and changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::remove`].
+    #[doc(hidden)]
+    pub fn check_removal(&self, node: NodeId) -> Result<(), ChangeError> {
+        self.leader_view()?.check_removal(node).map_err(ChangeError::Refused)
+    }
+
     /// Returns the membership, or an error if this member is not the leader.
     pub(super) fn leader_view(&self) -> Result<MembershipView, ChangeError> {
         let metrics = self.metrics();

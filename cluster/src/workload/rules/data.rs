@@ -257,8 +257,8 @@ pub(super) fn check_removal(workload: &Name, known: &WorkloadRecord, node: NodeI
         code::NODE_HAS_WORKLOADS,
         format!("{name} still has data of workload {workload}"),
         format!(
-            "Delete the data first: postroad workload data {workload} --discard {name}. If that host is gone for good: \
-             postroad node remove {name} --force"
+            "Save anything that you need from that data, then delete it: postroad workload data {workload} --discard \
+             {name}. If that host is gone for good, give up its data: postroad node remove {name} --force"
         ),
     ))
 }

@@ -51,7 +51,10 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
             return Err(Refusal::new(
                 code::NODE_HAS_WORKLOADS,
                 format!("workload {workload} is still taking over or giving back its original on {name}"),
-                format!("If that host is gone for good: postroad workload remove {workload} --force"),
+                format!(
+                    "Bring {name} back, and let that finish. If its host is gone for good, give up the workload and \
+                     its settings: postroad workload remove {workload} --force"
+                ),
             ));
         }
         if record.spec.on.contains(&node) {

@@ -100,8 +100,9 @@ fn without_host(name: &Name, known: &WorkloadRecord) -> Refusal {
             code::DATA_OWNER_UNCERTAIN,
             format!("the node that had the data of {name} was removed from the cluster"),
             format!(
-                "Promote a copy first: postroad workload promote {name}. If there is no copy, remove the workload and \
-                 add it again under the same name, which keeps its backups"
+                "Promote a copy first, which gives up the writes that followed it: postroad workload promote {name}. \
+                 If there is no copy, remove the workload and add it again under the same name, which keeps its \
+                 backups"
             ),
         ),
     }

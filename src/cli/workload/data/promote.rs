@@ -97,8 +97,9 @@ pub(in crate::cli::workload) fn promote(
 pub(in crate::cli::workload) fn require_leader(response: &Output, effect: &str) -> Result<(), Failure> {
     let Some(warning) = response.warnings.first() else { return Ok(()) };
     let message = format!("{effect}, because the control plane has no leader or has lost quorum: {warning}");
-    let hint = "If an election is in progress, try again in a few seconds. If hosts are permanently lost, list each of \
-        them: postroad recover CLUSTER --off NODE";
+    let hint = "If an election is in progress, try again in a few seconds. Start any control nodes that are down. If \
+                hosts are permanently lost, list each of them, which gives up any data that only they have: postroad \
+                recover CLUSTER --off NODE";
     Err(Refusal::new(code::NO_LEADER, message, hint).into())
 }
 

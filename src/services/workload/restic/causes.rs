@@ -112,7 +112,7 @@ const KNOWN_FAILURES: &[KnownFailure] = &[
         phrases: &["is damaged: ciphertext verification failed", "repository already contains keys"],
         cause: BackupCause::Other,
         what: "the repository is damaged, or was never fully initialized",
-        advice: "If it has no backups yet, delete it; otherwise run restic check on it",
+        advice: "Run restic check on it. Only if no backup has ever been written to it, delete it",
     },
     KnownFailure {
         phrases: &["no matching id found"],

@@ -100,7 +100,8 @@ impl Restic {
         }
         let what = "that backup is damaged, because the storage has lost or corrupted some of its data";
         let advice = format!(
-            "Restore an older backup. Afterwards, remove the damaged ones: postroad backups repair {}",
+            "Restore an older backup, which loses the writes in between. Afterwards, delete the damaged ones: \
+             postroad backups repair {}",
             self.host
         );
         Err(failure(BackupCause::Other, what, &advice))

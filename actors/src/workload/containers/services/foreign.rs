@@ -70,7 +70,7 @@ impl Foreign {
         if let Some(ForeignContainer { id, name, state, .. }) = shown.next() {
             let name = if name.len() <= NAME_BYTES_MAX { name } else { id.get(..SHORT_ID).unwrap_or(id) };
             return Some(if *state == ForeignState::Blocked {
-                format!("remove a container that Postroad did not create: docker rm {name}")
+                format!("delete, with its files, a container that Postroad did not create: docker rm {name}")
             } else {
                 format!("Postroad did not create the container {name}, and has not blocked it yet")
             });

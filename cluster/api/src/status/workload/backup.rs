@@ -227,8 +227,9 @@ impl HeldBackupStatus {
             );
         }
         format!(
-            "If a disk is not mounted, mount it. If the loss was intended: postroad workload data {workload} --release; \
-             otherwise restore the data: postroad workload restore {workload} --at {}",
+            "If a disk is not mounted, mount it. If the loss was intended, delete the held copies: postroad workload \
+             data {workload} --release; otherwise restore the data, which undoes all later writes: postroad workload \
+             restore {workload} --at {}",
             self.id()
         )
     }

@@ -66,8 +66,8 @@ impl WorkloadStatus {
             return Some(match &data.unreachable[..] {
                 [] => clause.to_owned(),
                 unreachable_node => format!(
-                    "{clause}; unreachable: {}. If those hosts are lost, choose the node whose data to use: postroad \
-                     workload promote {name} NODE",
+                    "{clause}; unreachable: {}. Bring those hosts back. If they are lost, choose the node whose data \
+                     to use, which gives up any newer writes on them: postroad workload promote {name} NODE",
                     some(unreachable_node)
                 ),
             });
@@ -85,13 +85,14 @@ impl WorkloadStatus {
                 (None, _) => format!("{waits}, so bring {owner} back"),
                 (Some(_), Some(seconds)) => format!(
                     "{waits}. The standby is promoted automatically after {} without contact, if the data loss is \
-                     within --max-loss. To promote it now: postroad workload promote {name}",
+                     within --max-loss. To promote it now and lose all writes since that copy: postroad workload \
+                     promote {name}",
                     format::duration(Duration::from_secs(seconds.into()))
                 ),
                 (Some(_), None) => {
                     format!(
-                        "{waits}. To fail over to that copy and lose all later writes: postroad workload promote \
-                         {name}"
+                        "{waits}. Bring {owner} back if you can. To fail over to that copy and lose all later \
+                         writes: postroad workload promote {name}"
                     )
                 }
             });
@@ -138,7 +139,10 @@ impl WorkloadStatus {
             format!("put the correct files on {owner} and accept them: postroad workload promote {name} {owner}");
         let hint = match data.promotable() {
             Some(_) => {
-                format!("Remount its disk, or continue from that copy: postroad workload promote {name}; or {accept}")
+                format!(
+                    "Remount its disk, or continue from that copy and lose all later writes: postroad workload \
+                     promote {name}; or {accept}"
+                )
             }
             None => format!("Remount its disk, or {accept}"),
         };
@@ -193,7 +197,7 @@ impl WorkloadStatus {
         let replaced = others().find(|candidate| data.replaced.iter().any(|replaced| replaced.node == candidate.node));
         Some(match (replaced, others().find(|candidate| candidate.is_drained)) {
             (Some(replaced), _) => format!(
-                "If you no longer need the old data on {0}, discard it so that the node can receive copies: postroad \
+                "If you no longer need the old data on {0}, delete it so that the node can receive copies: postroad \
                  workload data {name} --discard {0}; or {another}",
                 replaced.node
             ),

@@ -87,12 +87,15 @@ impl WorkloadStatus {
             let instead = if !self.has_data {
                 "try again in a minute, after another node has taken over".to_owned()
             } else if self.data.as_ref().is_some_and(|data| data.promotable().is_some()) {
-                format!("promote the standby: postroad workload promote {name}, or restore without --to")
+                format!(
+                    "promote the standby, which loses all writes since its copy: postroad workload promote {name}, \
+                     or restore without --to"
+                )
             } else {
                 format!(
-                    "replace its host, which also restores the data: postroad recover CLUSTER --off {host}=TARGET. If \
-                     you have no new host, remove the workload with --force and add it on another node under the same \
-                     name, which keeps its backups"
+                    "bring its host back. If it is lost, replace it, which restores the last backup and loses all \
+                     later writes: postroad recover CLUSTER --off {host}=TARGET. If you have no new host, remove the \
+                     workload with --force and add it on another node under the same name, which keeps its backups"
                 )
             };
             return refuse("is unreachable", format!("Bring {host} back, or {instead}"));
@@ -156,7 +159,7 @@ impl WorkloadStatus {
         if self.kept_copies.is_empty() && self.backup.is_none() {
             return String::new();
         }
-        format!("; or restore a copy or a backup: postroad workload restore {}", self.name)
+        format!("; or list the older copies and backups: postroad workload restore {}", self.name)
     }
 
     /// The message and hint for an owner whose disk the standby found to be rolled back. The hint offers the two ways
@@ -167,8 +170,8 @@ impl WorkloadStatus {
         let owner = &data.owner;
         let message = format!("its data on {owner} is outdated: {}; {}", data.loss()?.reason, data.copy_summary());
         let hint = format!(
-            "Continue from the standby's newer copy: postroad workload promote {name}; or accept the older files: \
-             postroad workload promote {name} {owner}{}",
+            "Continue from the standby's newer copy: postroad workload promote {name}; or accept the older files and \
+             lose all later writes: postroad workload promote {name} {owner}{}",
             self.restore_advice()
         );
         Some((message, hint))

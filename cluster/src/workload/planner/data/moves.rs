@@ -137,7 +137,8 @@ pub(in crate::workload::planner) fn drain_obstacle(
     if !owned.is_owner_healthy() {
         let owner = name_of(ownership.owner);
         return Some(format!(
-            "{owner} is unreachable or has lost the data; to continue from a copy: postroad workload promote {name}"
+            "{owner} is unreachable or has lost the data; bring it back, or continue from a copy and lose all later \
+             writes: postroad workload promote {name}"
         ));
     }
     if owned.successor().is_none() {

@@ -193,8 +193,8 @@ fn check_promotion(
                 "two replicas of {name} could run at the same time, because {owner} has not confirmed its lease yet"
             ),
             format!(
-                "If {owner} is reachable, move the data instead: postroad workload move {name} {to}. If it is gone for \
-                 good: postroad node remove {owner} --force"
+                "If {owner} is reachable, move the data instead: postroad workload move {name} {to}. If it is gone \
+                 for good, give up the writes that only it has: postroad node remove {owner} --force"
             ),
         ));
     }
@@ -208,7 +208,7 @@ fn check_certain(name: &Name, known: &WorkloadRecord, ownership: &Ownership) -> 
         (found, format!("See which host has not reported: postroad workload data {name}"))
     } else if !known.spec.on.contains(&ownership.owner) {
         let found = format!("the node that owned the data of {name} was removed from the cluster");
-        (found, format!("Continue from a copy: postroad workload promote {name}"))
+        (found, format!("Continue from a copy, without the writes that followed it: postroad workload promote {name}"))
     } else {
         return Ok(());
     };

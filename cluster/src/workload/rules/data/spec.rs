@@ -161,8 +161,8 @@ fn check_owned(
             code::DATA_IN_THE_WAY,
             format!("{owner} must stay in the node list of {name}, because it owns the data"),
             format!(
-                "Move the data first: postroad workload move {name} NODE. If {owner} is lost: postroad workload \
-                 promote {name}"
+                "Move the data first: postroad workload move {name} NODE. If {owner} is lost, give up all writes \
+                 since the last copy: postroad workload promote {name}"
             ),
         ));
     }

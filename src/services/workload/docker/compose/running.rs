@@ -270,7 +270,8 @@ impl Comparison<'_> {
             }
             (false, false) => {
                 let hint = format!(
-                    "Start it or remove it. If it is meant to exit, add {ONE_OFF}=true to {}",
+                    "Start it, or remove it if you no longer need the files inside it. If it is meant to exit, add \
+                     {ONE_OFF}=true to {}",
                     self.lines.place(service, "labels")
                 );
                 found.add_obstacle(NOT_RUNNING, format!("{name} is not running"), hint);

@@ -158,8 +158,8 @@ async fn listed_project(client: &Client, project: &str, setup: &Setup<'_>) -> Re
 
 fn foreign_container_error(name: &str) -> EngineError {
     EngineError::refused(format!(
-        "the replica needs the name {name}, which is taken by a container that this node did not create. Rename or \
-         remove that container"
+        "the replica needs the name {name}, which is taken by a container that this node did not create. Rename that \
+         container with docker rename"
     ))
 }
 

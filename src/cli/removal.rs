@@ -1,0 +1,50 @@
+//! Confirms a removal, after checking that the cluster would accept it.
+
+use postroad_api::endpoint;
+use postroad_cluster::refusal::Kind;
+use postroad_host::output::errors::Failure;
+
+use super::{Context, confirm, passphrase, segment};
+
+/// What to do with the host of a node that is no longer a member.
+pub(super) const REJOIN_ADVICE: &str = "To rejoin, move its data directory away first. Do not delete it, because its \
+                                        mounts/ may hold the only copy of your projects' data";
+
+/// Something that a command is about to remove.
+#[derive(Clone, Copy)]
+pub(super) struct Removal<'a> {
+    /// The command's noun, such as `node`.
+    kind: &'static str,
+    name: &'a str,
+    is_forced: bool,
+}
+
+impl<'a> Removal<'a> {
+    pub(super) const fn new(kind: &'static str, name: &'a str) -> Self {
+        Self { kind, name, is_forced: false }
+    }
+
+    pub(super) const fn forced(self, is_forced: bool) -> Self {
+        Self { is_forced, ..self }
+    }
+
+    /// Asks the user to confirm `what`, unless `yes` is set or the removal would be rejected.
+    pub(super) fn confirm(self, context: &Context, yes: bool, what: &str) -> Result<(), Failure> {
+        if yes {
+            return Ok(());
+        }
+        let request = endpoint::REMOVAL_CHECK.request(segment(self.name)?).query("kind", self.kind);
+        match context.send(request.query("force", if self.is_forced { "yes" } else { "no" })) {
+            Ok(_) => confirm(false, what),
+            // Older nodes do not have this route. They check the removal when they receive it.
+            Err(failure) if failure.kind == Kind::Usage => confirm(false, what),
+            Err(failure) if passphrase::is_interactive() => Err(failure),
+            // Scripts rely on this code whenever --yes is missing.
+            Err(failure) => {
+                let Failure { code, message, hint, .. } = failure;
+                let message = format!("{} cannot be removed, even with --yes ({code}): {message}", self.name);
+                Err(Failure { hint, ..Failure::refused("NOT_CONFIRMED", message) })
+            }
+        }
+    }
+}
