@@ -12,7 +12,7 @@ const LOG_LINES_MAX = 5000;
 const LOG_RENDER_MS = 200;
 
 // How much of the log is shown around a match.
-const LOG_CONTEXT = { before: 200, after: 1000, beforeMs: 60000 };
+const LOG_CONTEXT = { before: 200, after: 1000, beforeMs: 10000 };
 
 // The number of matches that the console requests from each node.
 const LOG_MATCHES_MAX = 1000;
@@ -102,11 +102,9 @@ async function showLogContext(log, match, text, controller) {
     return row;
   });
   pre.replaceChildren();
-  const placeholder = addRows([match])[0];
-  if (match.time === null) {
-    placeholder.classList.add("here");
-    return;
-  }
+  // Show the match itself immediately, because its context may take seconds to arrive from a busy log.
+  addRows([match])[0].classList.add("here");
+  if (match.time === null) return;
   // With several nodes, each line starts with its node's name, and the set of nodes may have changed since the search.
   const isMatch = (event) => event.time === match.time && event.line.endsWith(match.line);
   let before = [];
