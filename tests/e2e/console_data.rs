@@ -174,7 +174,7 @@ fn exactly_one_of_two_concurrent_saves_succeeds() {
 #[test]
 fn dead_control_node_does_not_hide_the_usage_of_the_others() {
     let mut cluster = cluster(3);
-    cluster.add("api", "/bin/sleep 600", "--mode available --replicas 3 --drain 0");
+    cluster.add("api", "/bin/sleep 600", "--replicas 3 --drain 0");
     let consoles = [0, 1].map(|host| Caller::at(&operator_url(&cluster.0, host)));
     let silent = |console: &Caller| {
         // The overview polls the dead node too, as it does for every open page.

@@ -67,7 +67,7 @@ function startLogTail(pre, signal) {
     queued = [];
     for (let excess = pre.childElementCount - 1 - LOG_LINES_MAX; excess > 0; excess--) note.nextSibling.remove();
     const omitted = received - LOG_LINES_MAX;
-    if (omitted > 0) note.textContent = `${omitted.toLocaleString("en")} earlier lines are not shown. Search includes them.`;
+    if (omitted > 0) note.textContent = `${omitted.toLocaleString("en")} earlier lines are not shown.`;
     if (isAtEnd) pre.scrollTop = pre.scrollHeight;
   };
   return (events) => {
@@ -129,7 +129,8 @@ async function showLogContext(log, match, text, controller) {
     remaining -= addRows(events.slice(0, remaining)).length;
     if (here) pre.scrollTop = here.offsetTop - pre.clientHeight / 4;
     if (remaining > 0) return;
-    addRows([{ time: null, line: "Later lines are not shown. Clear the search to return to the live log." }])[0].className = "omitted";
+    const line = "Later lines are not shown. Clear the search to return to the live log.";
+    addRows([{ time: null, line }])[0].className = "omitted";
     controller.abort();
   });
   if (failure) setLogStatus(log, controller.signal, failure);
@@ -141,8 +142,8 @@ async function searchLog(log, search, since, signal) {
   const notes = [];
   const failure = await readLog(log, { search, since }, signal, (events) => {
     for (const event of events) {
-      const isMatch = event.time !== null || event.line.toLowerCase().includes(search.toLowerCase()) && !event.line.startsWith("warning: ");
-      if (isMatch) matches.push(event);
+      // The command's own messages have no time, but neither do lines that an older release recorded.
+      if (event.time !== null || event.line.toLowerCase().includes(search.toLowerCase())) matches.push(event);
       else if (event.line) notes.push(event.line);
     }
   });
