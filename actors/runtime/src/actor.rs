@@ -41,8 +41,8 @@ pub trait EffectHandler<B: Behavior>: Send + 'static {
     /// Performs one effect. A panic here fails the actor, just like a panic in the behavior.
     fn handle_effect(&mut self, effect: B::Effect, me: &Handle<B, Self::Reply>);
 
-    /// Returns a sampled trace for a turn whose effects are a rare decision, such as a takeover. The turn and everything
-    /// that it causes then belong to that trace, which is kept after the journal has dropped the turn.
+    /// Returns a sampled trace for a turn whose effects are a rare decision, such as a takeover. The turn and
+    /// everything that it causes then belong to that trace, which is kept after the journal has dropped the turn.
     #[doc(hidden)]
     fn decision_trace(&self, _effects: &[B::Effect]) -> Option<TraceId> {
         None

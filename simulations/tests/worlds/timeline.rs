@@ -217,10 +217,10 @@ fn node_that_only_lost_the_leader_leaves_no_failover() {
 fn steady_workload_adds_nothing_to_the_log() {
     run(|| async {
         let world = running(910).await;
-        sleep(SETTLED).await;
-        let consensus = world.hosts[AMS].node.as_ref().unwrap().control().consensus.clone().unwrap();
-        let version = consensus.state().version;
-        sleep(seconds(120)).await;
-        assert_eq!(consensus.state().version, version);
+        sleep(seconds(30)).await;
+        let registry = world.hosts[AMS].node.as_ref().unwrap().registry();
+        let journal = registry.journal("node/planner", 256).unwrap();
+        let recorded = journal.iter().rfind(|turn| turn.kind == "recorded").expect("the first replica was recorded");
+        assert!(wall(&world, AMS).since(WallTime(recorded.wall_ms)) > seconds(20), "{recorded:?}");
     });
 }

@@ -213,7 +213,7 @@ impl Recorder<'_> {
     }
 
     /// Reopens the entry of this node's previous failure, so that a crash loop does not displace the other entries.
-    /// Returns false if that failure is old, if it led to a successful failover, or if anything else has happened since.
+    /// Returns false if that failure is old, led to a successful failover, or was followed by another kind of event.
     fn count_repeated_failure(&mut self, node: NodeId, at: WallTime, new_reason: &str) -> bool {
         let node = Some(self.node_name(node));
         for known in self.timeline.entries.iter_mut().rev() {
