@@ -27,6 +27,7 @@
 #[doc(hidden)]
 pub mod courtesy;
 pub mod pairing;
+mod path_delay;
 mod queue_limit;
 pub mod receiver;
 pub mod sender;

@@ -242,6 +242,15 @@ impl CircuitController {
         }
     }
 
+    /// Starts like a new circuit if the path has become much longer, because the window has collapsed in the meantime.
+    fn check_path(&mut self, now: Instant, round_trip: Duration) {
+        let is_new_path = self.queue_delay.expire_base(now, round_trip, self.in_flight);
+        if is_new_path && self.cubic.window() < CIRCUIT_FIRST_WINDOW_BYTES {
+            self.random_loss = RandomLoss::new();
+            self.cubic = Cubic::new(Arc::clone(&self.config), now, self.mtu);
+        }
+    }
+
     /// Whether one packet may exceed the window to acknowledge a packet from the peer. This is allowed only just after
     /// a move, including a move that the controller has not noticed yet because it has sent nothing since.
     fn may_exceed_window(&self) -> bool {
@@ -274,6 +283,8 @@ impl Controller for CircuitController {
         self.feedback.acknowledged.fetch_add(1, Ordering::AcqRel);
         if !self.is_from_before_move(sent) {
             self.check_delay(now, sent);
+            // Unlike the packet's own time, the smoothed time excludes the peer's delay of the acknowledgment.
+            self.check_path(now, rtt.get().min(now.saturating_duration_since(sent)));
             self.random_loss.acknowledged(bytes, self.cubic.window(), (rtt.get(), self.queue_delay.base()));
             if bytes < u64::from(self.mtu / 2) {
                 self.feedback.on_message(rtt.get(), self.queue_delay.base());

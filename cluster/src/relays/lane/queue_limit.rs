@@ -32,6 +32,10 @@ impl QueueLimit {
         Self { delay_max: round_trip + LANE_QUEUE_DELAY_MAX, in_flight_max: LANE_IN_FLIGHT_BYTES_MIN, timed: None }
     }
 
+    pub(super) fn set_round_trip(&mut self, round_trip: Duration) {
+        self.delay_max = round_trip + LANE_QUEUE_DELAY_MAX;
+    }
+
     /// Lifts the initial limit once the receiver starts reading the lane.
     pub(super) const fn start(&mut self) {
         self.in_flight_max = u64::MAX;

@@ -11,6 +11,7 @@ use postroad_core::time::MonotonicTime;
 use super::{
     LaneEnd, Message, Violation,
     courtesy::{Messages, WindowThrottle},
+    path_delay::PathDelay,
     queue_limit::QueueLimit,
 };
 use crate::limits::{
@@ -118,6 +119,7 @@ pub struct Sender {
     sealed: u64,
     acknowledged: u64,
     record_bytes: usize,
+    path_delay: PathDelay,
     queue_limit: QueueLimit,
     courtesy: WindowThrottle,
     /// Whether the receiver has started on the lane. Until then it is still reading the flow's stream, which may take
@@ -164,6 +166,7 @@ impl Sender {
             sealed: offset,
             acknowledged: offset,
             record_bytes: LANE_RECORD_BYTES_MIN,
+            path_delay: PathDelay::default(),
             queue_limit: QueueLimit::new(round_trip),
             courtesy: WindowThrottle::new(),
             has_started: false,
@@ -208,12 +211,13 @@ impl Sender {
     /// Updates the round-trip time from the circuit's current measurement through the relay.
     ///
     /// A lane that opened during an overload must not keep the long timeouts from that period. Only a drop of more than
-    /// half is applied: a smaller drop is jitter, and an increase may come from the lane's own queue.
+    /// half is applied: a smaller drop is jitter. An increase may come from the lane's own queue, so it is checked first.
     #[doc(hidden)]
     pub fn measured(&mut self, round_trip: Duration) {
         if round_trip < self.round_trip / 2 {
             self.round_trip = round_trip;
         }
+        self.path_delay.compare(self.round_trip, round_trip);
     }
 
     /// Updates the counts of small messages between the lane's two nodes.
@@ -225,7 +229,9 @@ impl Sender {
     /// Returns the maximum size of the next record, or `None` if too much is in flight or the lane is closed.
     #[must_use]
     pub fn record_bytes(&self) -> Option<usize> {
-        (self.end.is_none() && self.queue_limit.allows(self.sealed - self.acknowledged)).then_some(self.record_bytes)
+        let in_flight = self.sealed - self.acknowledged;
+        let is_draining = self.path_delay.is_draining() && in_flight > 0;
+        (self.end.is_none() && !is_draining && self.queue_limit.allows(in_flight)).then_some(self.record_bytes)
     }
 
     /// Returns why the lane ended, or `None` until the flow can continue on its stream.
@@ -255,6 +261,7 @@ impl Sender {
                 self.sealed += bytes as u64;
                 self.queue_limit.sealed(now, self.sealed, self.acknowledged);
                 if was_idle {
+                    self.path_delay.sealed_first(now);
                     self.restart_timeouts(now);
                 }
             }
@@ -323,6 +330,10 @@ impl Sender {
         self.probed = None;
         if offset >= self.milestone.offset {
             self.restart_timeouts(now);
+        }
+        if let Some(longer) = self.path_delay.acknowledged(now).filter(|found| *found > self.round_trip) {
+            self.round_trip = longer;
+            self.queue_limit.set_round_trip(longer);
         }
         self.queue_limit.acknowledged(now, offset);
         effects.push(Effect::Release(offset));

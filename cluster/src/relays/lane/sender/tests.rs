@@ -74,6 +74,31 @@ fn lane_opened_under_overload_uses_the_measured_round_trip_to_close() {
 }
 
 #[test]
+fn window_follows_a_longer_path_but_not_the_lanes_own_queue() {
+    for (what, empty_lane_ms, expected) in [("a longer path", 175, 10 * MIB), ("its own queue", 26, 2 * MIB)] {
+        let mut sender = sending(MIB);
+        sender.measured(Duration::from_millis(150));
+        assert_eq!(sender.record_bytes(), None, "{what}: the lane drains");
+        on(&mut sender, 150, Acknowledged(MIB as u64));
+        assert!(sender.record_bytes().is_some(), "{what}");
+        on(&mut sender, 150, Sealed(MIB));
+        on(&mut sender, 150 + empty_lane_ms, Acknowledged(2 * MIB as u64));
+        let mut window = 0;
+        // From here on, 4 MiB arrive every 150 ms.
+        for round in 3..12 {
+            on(&mut sender, 150 * round, Sealed(4 * MIB));
+            let sealed = sender.sealed;
+            for effect in on(&mut sender, 150 * (round + 1), Acknowledged(sealed)) {
+                if let Effect::Resize(bytes) = effect {
+                    window = bytes;
+                }
+            }
+        }
+        assert_eq!(window / MIB, expected / MIB, "{what}");
+    }
+}
+
+#[test]
 fn grace_period_keeps_only_lanes_with_pending_work_open() {
     type Step = fn(&mut Sender, u64);
     let cases: [(&str, Step, _); 4] = [
