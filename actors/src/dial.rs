@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, OnceLock},
 };
 
@@ -51,7 +52,35 @@ impl DialError {
     }
 }
 
+/// Whether a dial is meant for this node's own control service or relay.
+fn is_own(context: &NodeContext, address: &str, expect: ExpectedPeer) -> bool {
+    if let Some(node) = expect.node {
+        return node == context.me;
+    }
+    let snapshot = context.snapshot();
+    snapshot.is_some_and(|active| active.content.relays.get(&context.me).is_some_and(|own| own.address == address))
+}
+
+/// Returns the address at which a socket that is bound to `outbound` reaches the listener on the same host. Returns
+/// `None` if the two have no address family in common. A socket that is bound to `[::]` has both families.
+fn local_address(listen: SocketAddr, outbound: IpAddr) -> Option<SocketAddr> {
+    let ip = if !listen.ip().is_unspecified() {
+        listen.ip()
+    } else if outbound.is_unspecified() {
+        Ipv4Addr::LOCALHOST.into()
+    } else {
+        outbound
+    };
+    let supports = |bound: IpAddr| bound.is_ipv4() == ip.is_ipv4() || (bound.is_ipv6() && bound.is_unspecified());
+    let mut address = listen;
+    address.set_ip(ip);
+    (supports(listen.ip()) && supports(outbound) && listen.port() != 0).then_some(address)
+}
+
 /// Dials `host:port` from the node's outbound socket; the caller bounds the wait.
+///
+/// A node reaches itself locally. Behind NAT, its advertised address leads through a firewall that may admit only the
+/// other hosts.
 ///
 /// # Errors
 /// See [`DialError`].
@@ -65,8 +94,10 @@ pub(crate) async fn dial(
     if context.settings.blocked_relays.contains(address) {
         return Err(DialError::Blocked(address.to_owned()));
     }
-    let found =
-        context.network.resolve(address).await.map_err(|error| DialError::Resolve(address.to_owned(), error))?;
+    let found = match local_address(context.settings.listen, context.settings.outbound.ip()) {
+        Some(local) if is_own(context, address, expect) => vec![local],
+        _ => context.network.resolve(address).await.map_err(|error| DialError::Resolve(address.to_owned(), error))?,
+    };
     // A rejection may report that this node was removed. A timeout on another address must not mask that.
     let refusal = OnceLock::new();
     let attempt = |found| {
@@ -84,4 +115,27 @@ pub(crate) async fn dial(
     raced.map_err(|first| {
         refusal.into_inner().or(first).map_or_else(|| DialError::NoAddress(address.to_owned()), DialError::Connect)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_address_suits_both_sockets() {
+        for (listen, outbound, expected) in [
+            ("0.0.0.0:9443", "0.0.0.0", Some("127.0.0.1:9443")),
+            ("[::]:9443", "::", Some("127.0.0.1:9443")),
+            ("[::]:9443", "0.0.0.0", Some("127.0.0.1:9443")),
+            ("[::]:9443", "2001:db8::7", Some("[2001:db8::7]:9443")),
+            ("0.0.0.0:9443", "10.0.0.7", Some("10.0.0.7:9443")),
+            ("10.0.0.8:443", "::", Some("10.0.0.8:443")),
+            ("[2001:db8::7]:9443", "::", Some("[2001:db8::7]:9443")),
+            ("[2001:db8::7]:9443", "0.0.0.0", None),
+            ("0.0.0.0:9443", "2001:db8::7", None),
+        ] {
+            let found = local_address(listen.parse().unwrap(), outbound.parse().unwrap());
+            assert_eq!(found, expected.map(|address| address.parse().unwrap()), "{listen} from {outbound}");
+        }
+    }
 }
