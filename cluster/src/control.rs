@@ -2,6 +2,8 @@
 
 pub mod connections;
 pub mod leader;
+#[doc(hidden)]
+pub mod pairs;
 pub mod releases;
 pub mod update;
 pub mod wire;

@@ -16,7 +16,7 @@ use postroad_core::{
 use postroad_raft::Consensus;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
-use crate::control::{ControlContext, expulsion, forward, level, log_trace, verdicts};
+use crate::control::{ControlContext, broken_pairs, expulsion, forward, level, log_trace, verdicts};
 
 type Me = Handle<Leader>;
 
@@ -149,6 +149,7 @@ impl EffectHandler<Leader> for LeaderHandler {
         me.spawn(level::raise_when_due(Arc::clone(&self.context), self.consensus.clone()));
         me.spawn(expulsion::expel_revoked(Arc::clone(&self.context), self.consensus.clone()));
         me.spawn(verdicts::record(Arc::clone(&self.context), self.consensus.clone(), me.clone()));
+        me.spawn(broken_pairs::move_leadership(Arc::clone(&self.context), self.consensus.clone(), me.clone()));
         me.spawn(forward::forward_reports(Arc::clone(&self.context), self.consensus.clone()));
         let consensus = self.consensus.clone();
         let back = me.clone();

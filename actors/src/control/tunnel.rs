@@ -20,7 +20,7 @@ use tokio::{
     sync::OwnedSemaphorePermit,
 };
 
-use super::{ControlContext, context::TUNNELS_MAX, inbound::InboundConnections, remote};
+use super::{ControlContext, broken_pairs, context::TUNNELS_MAX, inbound::InboundConnections, remote};
 use crate::ports::{links::PeerStream, sleep};
 
 /// The buffer size for each direction of a tunnel, in addition to the windows of its connections.
@@ -121,6 +121,13 @@ async fn open_remote(
 ) -> Result<Box<dyn PeerStream>, Refusal> {
     let controls = context.consensus.as_ref().map(|consensus| consensus.state().controls()).unwrap_or_default();
     if controls.contains_key(&node) {
+        if !is_passed_on && !broken_pairs::is_reachable(&context.node, node) {
+            for third in broken_pairs::reachable_controls(context) {
+                if let Ok(stream) = through_control(context, third, node).await {
+                    return Ok(stream);
+                }
+            }
+        }
         return through_control(context, node, node).await;
     }
     if let Some(connection) = inbound.get(node) {

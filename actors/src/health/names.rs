@@ -54,7 +54,8 @@ pub(super) fn find_problems(input: &StatusInput<'_>, collector: &mut ProblemColl
     for id in state.nodes.keys().filter(|id| names.values().any(|serving| serving.contains_key(*id))) {
         let node = input.name(*id);
         let advice = if is_automatic { None } else { removal_advice(state, &names, *id, &node) };
-        if let Some(advice) = &advice {
+        // A control node that has only lost its path to the leader still serves its clients.
+        if let Some(advice) = advice.as_ref().filter(|_| input.is_silent(*id)) {
             collector.prepend_hint("NODE_SILENT", &format!("node {node}"), advice);
             collector.prepend_hint("CONTROL_SILENT", &format!("control {node}"), advice);
         }

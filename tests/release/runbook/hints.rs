@@ -80,6 +80,8 @@ fn hints_recover_workload_after_host_reinstall_and_quorum_loss() {
 
     hosts.cli(0, "node re-enroll ams-2 --force").failed(3, "REENROLL_CONTROL");
     lose(&mut hosts, 1);
+    // The advice to replace a node appears only once it has also stopped reporting.
+    hosts.until(0, "status", |status| status["problems"].to_string().contains("node re-enroll"));
     let line = advice(&hint(&hosts, "CONTROL_SILENT"), "node re-enroll");
     for (name, code) in [("ams-2", "NAME_TAKEN"), ("other", "ADDRESS_TAKEN")] {
         let join = format!("{} --advertise {}", Hosts::join(&hosts.token("control"), name), hosts.address(1));

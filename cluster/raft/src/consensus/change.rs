@@ -98,8 +98,26 @@ impl Consensus {
     /// Rejected with `CONTROL_NO_SUCCESSOR` if no other voter responds. The outcome is unknown if no voter took over in
     /// time. In that case the members hold an election, which this member may win again.
     pub async fn step_down(&self) -> Result<NodeId, ChangeError> {
+        self.transfer(MembershipView::transfer_target).await
+    }
+
+    /// Like [`Consensus::step_down`], with `successor` as the only candidate.
+    #[doc(hidden)]
+    pub async fn transfer_leadership(&self, successor: NodeId) -> Result<NodeId, ChangeError> {
+        self.transfer(|view| {
+            let mut view = view.clone();
+            view.voters.retain(|voter| *voter == successor);
+            view.transfer_target()
+        })
+        .await
+    }
+
+    async fn transfer(
+        &self,
+        choose: impl Fn(&MembershipView) -> Result<NodeId, Refusal>,
+    ) -> Result<NodeId, ChangeError> {
         let _changing = self.0.changing.try_lock().map_err(|_| in_progress())?;
-        let (_, successor) = self.retry_while_unresponsive(MembershipView::transfer_target).await?;
+        let (_, successor) = self.retry_while_unresponsive(choose).await?;
         let mut leadership = self.leadership();
         let asked = self.0.raft.trigger().transfer_leader(successor.0).await;
         asked.map_err(|fatal| ChangeError::Stopped { why: stop_reason(&fatal) })?;
