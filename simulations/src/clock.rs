@@ -115,6 +115,10 @@ impl Clock for SimClock {
         WallTime((WORLD_BEGINS.0 + elapsed_ms).saturating_add_signed(ahead_ms))
     }
 
+    fn was_just_paused(&self) -> bool {
+        self.paused_until().is_some_and(|end| Instant::now() < end + Duration::from_secs(5))
+    }
+
     fn sleep_until(&self, deadline: MonotonicTime) -> Timer {
         let clock = self.clone();
         Box::pin(async move {

@@ -82,6 +82,12 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     #[doc(hidden)]
     fn note_wakeup(&self, _late: Duration) {}
 
+    /// Whether this process was frozen or its host was suspended until a few seconds ago.
+    #[doc(hidden)]
+    fn was_just_paused(&self) -> bool {
+        false
+    }
+
     /// Returns a response timeout that completes after `wait` plus the grace period.
     #[doc(hidden)]
     fn timeout(&self, wait: Duration) -> Timer {

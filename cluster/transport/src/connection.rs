@@ -129,12 +129,12 @@ impl Connection {
     /// Waits until the connection is closed.
     pub async fn closed(&self) -> CloseReason {
         let error = self.quinn().closed().await;
-        self.link().closed_for(&error)
+        self.closed_for(&error)
     }
 
     /// Returns the close reason, or `None` if the connection is still open.
     pub fn close_reason(&self) -> Option<CloseReason> {
-        self.quinn().close_reason().map(|error| self.link().closed_for(&error))
+        self.quinn().close_reason().map(|error| self.closed_for(&error))
     }
 
     /// Closes the connection. The peer receives the code and reason unless the packet is lost. Only the first close has
@@ -166,6 +166,15 @@ impl Connection {
     /// unidirectional streams are reserved for certificate renewal proofs.
     pub fn quinn(&self) -> &quinn::Connection {
         &self.link().quinn
+    }
+
+    fn closed_for(&self, error: &quinn::ConnectionError) -> CloseReason {
+        match (error, self.link().closed_here.get()) {
+            (quinn::ConnectionError::LocallyClosed, Some(closed)) => closed.clone(),
+            // A peer that has timed out the connection sends the same reset as one that has restarted.
+            (quinn::ConnectionError::Reset, _) if self.clock().was_just_paused() => CloseReason::after_pause(),
+            _ => CloseReason::from_error(error),
+        }
     }
 
     fn link(&self) -> &ConnectionCore {
@@ -228,13 +237,6 @@ impl ConnectionCore {
         }
         let _ = self.closed_here.set(CloseReason::local(word, reason));
         closed::close(&self.quinn, word, code, reason);
-    }
-
-    fn closed_for(&self, error: &quinn::ConnectionError) -> CloseReason {
-        match (error, self.closed_here.get()) {
-            (quinn::ConnectionError::LocallyClosed, Some(closed)) => closed.clone(),
-            _ => CloseReason::from_error(error),
-        }
     }
 
     fn exporter(&self, label: &str, context: &[u8]) -> [u8; 32] {

@@ -198,6 +198,10 @@ impl<C: Clock> Clock for NodeClock<C> {
         self.clock.wall()
     }
 
+    fn was_just_paused(&self) -> bool {
+        self.clock.was_just_paused()
+    }
+
     fn sleep_until(&self, deadline: MonotonicTime) -> Timer {
         let timer = self.clock.sleep_until(deadline);
         // The caller is already running. Otherwise, a loop that resets its timer for each packet would never see it

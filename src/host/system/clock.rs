@@ -7,6 +7,7 @@ use std::{
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use postroad_core::time::{Clock, MonotonicTime, Timer, WallTime};
@@ -17,6 +18,12 @@ use rustix::time::{
 use tokio::{io::unix::AsyncFd, task::JoinHandle};
 
 use crate::output::errors::Failure;
+
+/// A timer that fires this late shows that the process did not run. Peers tolerate a shorter pause.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+
+/// How long a pause counts as recent. By then, every connection has sent a packet and received the peer's response.
+const PAUSE_RECENT: Duration = Duration::from_secs(5);
 
 /// This host's clock, which is used to measure leases. Unlike `std::time::Instant` and tokio's timers, it keeps running
 /// while the host is suspended.
@@ -41,6 +48,14 @@ struct Queue {
     next: u64,
     /// The timerfd's current deadline. It is never later than the first entry of `waiting`.
     armed: MonotonicTime,
+    /// Until when the last pause counts as recent.
+    paused_until: MonotonicTime,
+}
+
+impl Queue {
+    fn is_overdue(&self, now: MonotonicTime) -> bool {
+        now.duration_since(self.armed) >= PAUSE_MIN
+    }
 }
 
 impl BootClock {
@@ -50,7 +65,8 @@ impl BootClock {
     /// Fails if a timerfd cannot be created.
     pub fn start() -> io::Result<Self> {
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        let queue = Queue { waiting: BTreeMap::new(), next: 0, armed: MonotonicTime::NEVER };
+        let queue =
+            Queue { waiting: BTreeMap::new(), next: 0, armed: MonotonicTime::NEVER, paused_until: MonotonicTime::ZERO };
         // The replacement is unsafe because some types can give up their descriptor, but an `OwnedFd` never does.
         #[allow(deprecated, reason = "safe for an OwnedFd, while the replacement needs an unsafe block")]
         let timer = AsyncFd::new(timer)?;
@@ -72,6 +88,13 @@ impl Clock for BootClock {
 
     fn sleep_until(&self, deadline: MonotonicTime) -> Timer {
         Box::pin(Sleep { clock: Arc::clone(&self.0), deadline, number: None })
+    }
+
+    fn was_just_paused(&self) -> bool {
+        let now = boot_now();
+        let queue = self.0.sleepers.lock();
+        // The caller may run before the task that wakes the sleepers.
+        now < queue.paused_until || queue.is_overdue(now)
     }
 }
 
@@ -112,7 +135,11 @@ impl Sleepers {
     fn wake_due(&self) {
         let due = {
             let mut queue = self.lock();
-            let later = queue.waiting.split_off(&(MonotonicTime(boot_now().0.saturating_add(1)), 0));
+            let now = boot_now();
+            if queue.is_overdue(now) {
+                queue.paused_until = now.saturating_add(PAUSE_RECENT);
+            }
+            let later = queue.waiting.split_off(&(MonotonicTime(now.0.saturating_add(1)), 0));
             let due = std::mem::replace(&mut queue.waiting, later);
             let first = queue.waiting.keys().next().map_or(MonotonicTime::NEVER, |(deadline, _)| *deadline);
             self.arm(&mut queue, first);

@@ -81,7 +81,7 @@ impl CallFailure {
                 Self::Malformed("the peer could not decode the request".to_owned())
             }
             FrameError::Aborted(_) => Self::Failed,
-            FrameError::Lost(error) => Self::Closed(connection.link().closed_for(&error)),
+            FrameError::Lost(error) => Self::Closed(connection.closed_for(&error)),
         }
     }
 }

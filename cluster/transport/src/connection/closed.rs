@@ -78,6 +78,11 @@ impl CloseReason {
         Self { by: ClosedBy::Network, code: code.to_owned(), reason: reason.into() }
     }
 
+    /// The peer dropped the connection while this process was frozen.
+    pub(crate) fn after_pause() -> Self {
+        Self::network("SILENT", "the connection timed out while this node was paused")
+    }
+
     /// Extracts the reason from a connection error.
     pub(crate) fn from_error(error: &ConnectionError) -> Self {
         match error {

@@ -85,7 +85,7 @@ impl Connection {
             let place = Arc::clone(&places).acquire_owned().await.expect("the semaphore is never closed");
             let stream = match self.quinn().accept_bi().await {
                 Ok(halves) => Stream::new(halves, StreamCode::Failed),
-                Err(error) => return self.link().closed_for(&error),
+                Err(error) => return self.closed_for(&error),
             };
             tokio::spawn(respond(Arc::clone(&server), stream, place));
         }
