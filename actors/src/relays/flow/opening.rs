@@ -259,6 +259,7 @@ impl OpenRequest<'_> {
         let over = || OpenError::Ended(FlowEnd::Finished);
         let Some((send, _)) = stream.halves() else { return Err(over()) };
         let stopped = send.stopped();
+        let is_for_application = client.is_some();
         let early_data = async {
             match client {
                 Some(EarlyClient { tcp, ahead, counters }) => ahead.run(tcp, send, counters).await,
@@ -272,7 +273,7 @@ impl OpenRequest<'_> {
                 Ok(None) => over(),
                 Err(error) => OpenError::Ended(error.into()),
             }),
-            response = self.admit(guard.circuit().key, relay, tunnel, tried) => Ok(response),
+            response = self.admit(guard.circuit().key, relay, tunnel, tried, is_for_application) => Ok(response),
             end = early_data => Err(OpenError::Ended(end)),
         }
     }
@@ -300,12 +301,16 @@ impl OpenRequest<'_> {
     /// The circuit's own relay is asked first. If it rejects the tunnel, another circuit is tried if there is one. If a
     /// relay dies during the request, the next relay is asked for the same tunnel. If the only relay is in backoff, an
     /// occasional tunnel tries it, and the others wait as if they had been rejected.
+    ///
+    /// While the target node is down, an application's connection waits as long as an open flow would. Other callers
+    /// get the rejection sooner, because they can try another node.
     async fn admit(
         &self,
         key: CircuitKey,
         own: Option<NodeId>,
         tunnel: TunnelId,
         tried: &BTreeSet<CircuitId>,
+        is_for_application: bool,
     ) -> AdmissionResponse {
         // Without any session, the tunnel waits as long as an open flow would. Once a relay has responded, a shorter
         // timeout applies.
@@ -332,6 +337,12 @@ impl OpenRequest<'_> {
                     }
                     None => {}
                 }
+            }
+            // No relay is asked during this wait, because the requests would use up the sessions' capacity.
+            let is_target_down = || is_for_application && self.context.socket.usable_channels(key).is_empty();
+            while self.context.node.now() < give_up && is_target_down() {
+                answered_by = None;
+                sleep(&*self.context.node.clock, ADMIT_PAUSE).await;
             }
             let limit = answered_by.map_or(give_up, |since| since.saturating_add(ADMISSION_TIMEOUT).min(give_up));
             if self.context.node.now() >= limit {
