@@ -235,8 +235,10 @@ mod tests {
             ("rollback-failed", Some(4), Some(5), "the rollback to revision 4 failed"),
         ] {
             let usage = ReplicaUsage::default();
-            let replica = |revision: u32| json!({ "node": "a", "epoch": 1, "since": 0, "is_old": false, "usage": usage, "revision": revision });
-            let replicas: Vec<_> = serving.into_iter().map(replica).collect();
+            let replica = json!({
+                "node": "a", "epoch": 1, "since": 0, "is_old": false, "usage": usage, "revision": serving,
+            });
+            let replicas = if serving.is_some() { vec![replica] } else { Vec::new() };
             let rollout = json!({
                 "id": 1, "state": state, "revision": 5, "fallback": fallback, "is_manual_rollback": false, "began": 0,
                 "since": 0, "rollback_began": fallback, "has_failed": true, "is_dismissed": false,
