@@ -11,13 +11,13 @@ checks=(simulation engines packages fuzz interface newcomer weigh)
 options=(--workspace --locked --profile optimized)
 built=$target/optimized
 
-# Builds the program of an earlier commit, once. Hardly more than its cryptography is optimized, since the tests mostly wait.
+# Builds an earlier commit's binary, once. Little besides its cryptography is optimized, because the tests mostly wait.
 build_release() {
     local commit=$1 source=$target/releases/source
     [ -x "$POSTROAD_RELEASES/postroad-$commit" ] && return
     rm -rf "$source"
     mkdir -p "$source" "$POSTROAD_RELEASES"
-    # With the time of now, since cargo would take files that are older than its last build for unchanged.
+    # Use the current time as the mtime, because cargo treats files older than its last build as unchanged.
     git archive "$commit" | tar --extract --touch --directory "$source"
     CARGO_INCREMENTAL=0 cargo build --manifest-path "$source/Cargo.toml" --target-dir "$target/releases/build" --locked --quiet \
         --bin postroad --config 'profile.dev.debug=false' --config 'profile.dev.package."*".opt-level=0' \
@@ -59,7 +59,7 @@ prepare_tests() {
     cargo test "${options[@]}" --no-run --quiet "${slow_programs[@]}"
 }
 
-# Runs the tests that one program has in `$area`. Further arguments go to the test harness.
+# Runs the tests that one test binary has in `$area`. Further arguments go to the test harness.
 run_area_tests() {
     local program=$1 modules names
     modules=$(awk -v area="$area" -v program="$program" \
@@ -111,7 +111,7 @@ release_simulation() {
     "$built/simulations" scale
 }
 
-# Repeats the tests of containers on the newest Docker. Those of `images` choose their engines themselves.
+# Repeats the container tests on the newest Docker. The `images` tests choose their own engines.
 release_engines() {
     local modules
     mapfile -t modules < <(git grep -l EngineBed -- tests/release ':!tests/release/images*' | cut -d / -f 3 | sed 's/\.rs$//; s/$/::/' | sort -u)
@@ -122,14 +122,14 @@ release_engines() {
 }
 
 # It needs an idle machine. QEMU translates each new worker's code anew, so on two slow cores a reload takes most of the
-# 5 s for which the demonstration lets a flow stall.
+# 5 s for which the demo lets a flow stall.
 demonstrate_on_arm64() {
     local log=$target/demo-arm64.log
     step 'the demonstration on arm64, under emulation'
     tar --extract --to-stdout --wildcards --file "$POSTROAD_PACKAGES"/*-aarch64-linux.tar.gz '*/bin/postroad' |
         install /dev/stdin "$target/postroad-arm64"
     .ci/packaging/emulate.sh "$target/postroad-arm64" demo --once --transfer-mib 32 --flows 10 2>&1 | tee "$log"
-    # The demonstration goes on without its workload where none can run, and still succeeds.
+    # On a host that cannot run workloads, the demo skips its workload and still succeeds.
     if grep --text --quiet 'no workload is shown' "$log"; then
         echo 'no workload has started on arm64' >&2
         return 1

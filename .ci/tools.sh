@@ -67,7 +67,7 @@ install_packages() {
     apt-get install -q -y --no-install-recommends "${missing[@]}"
 }
 
-# The toolchain is the machine's: which one is said in Cargo.toml.
+# Uses the machine's toolchain. Cargo.toml specifies the required version.
 check_rust() {
     export PATH="$HOME/.cargo/bin:$PATH"
     if ! cargo fmt --version >/dev/null 2>&1 || ! cargo clippy --version >/dev/null 2>&1; then
@@ -99,7 +99,7 @@ provide_rust_target() {
     export "${variables}_RUSTFLAGS=--sysroot=$own"
 }
 
-# It gets a sysroot of its own. So it is optimized for speed as rustup's is, and Postroad needs no unstable flag.
+# It gets its own sysroot, so that it is optimized for speed like rustup's, and Postroad needs no unstable flag.
 build_standard_library() {
     local triple=$1 version=$2 own=$3
     if [ ! -d "$own/lib/rustlib/src" ]; then
@@ -114,7 +114,7 @@ build_standard_library() {
     rm -r "$own/build"
 }
 
-# The relays and clients that the tests of media install need Python 3.12, which Debian 12 does not have.
+# The relays and clients that the media tests install need Python 3.12, which Debian 12 does not have.
 provide_python() {
     local own=$HOME/.cache/postroad-python python
     for python in python3 python3.12 "${PYENV_ROOT:-$HOME/.pyenv}"/versions/3.12*/bin/python3 "$own/bin/python3"; do
@@ -156,7 +156,7 @@ provide_compose() {
     micromamba create --yes --quiet --prefix "$own" --channel conda-forge docker-compose=5
 }
 
-# Debian has no server for S3, and its restic is old. This puts `weed` of SeaweedFS and `restic-newest` on the PATH.
+# Debian has no S3 server, and its restic is old. This puts SeaweedFS's `weed` and `restic-newest` on the PATH.
 provide_backup_tools() {
     local own=$HOME/.cache/postroad-backup-tools
     # Not the prefix's own `bin`, where a second `restic` could be taken for the host's.
@@ -186,7 +186,7 @@ provide_traefik() {
     micromamba create --yes --quiet --prefix "$own" --channel conda-forge traefik
 }
 
-# Only the first time: it stays in the user's home. It runs for a second and builds for minutes, so a built one is preferred.
+# Installed once, in the user's home. It runs for a second but takes minutes to build, so prefer a prebuilt binary.
 provide_cargo_deny() {
     local own=$HOME/.cache/postroad-cargo-deny
     export PATH="$PATH:$own/bin"

@@ -1,16 +1,16 @@
-//! Names the release that is built: its version, and its commit where that is known. It also keeps the program from
-//! needing a newer glibc than 2.35, whichever one it is built with.
+//! Embeds the release's version, and its commit if known. Also keeps the binary from requiring a glibc newer than 2.35,
+//! regardless of the glibc that it is built with.
 
 use std::{env, path::Path, process::Command};
 
 /// For builds from a source archive, which has no repository.
 const COMMIT: &str = "POSTROAD_COMMIT";
 
-/// The functions that glibc has got after 2.35, and that the program would use if the linker found them. It would then
-/// refuse to start with an older glibc. `.ci/packaging/glibc.sh` fails when one is missing here.
+/// The functions added to glibc after 2.35 that the binary would use if the linker found them. The binary would then
+/// fail to start with an older glibc. `.ci/packaging/glibc.sh` fails when one is missing here.
 ///
 /// The linker looks for `__wrap_NAME` in place of each. The standard library refers to the first three weakly, so it
-/// finds nothing, and does without them as with an older glibc. `src/main.rs` defines the last one.
+/// finds nothing, and falls back as it does with an older glibc. `src/main.rs` defines the last one.
 const NEWER_FUNCTIONS: [&str; 4] =
     ["pidfd_getpid", "pidfd_spawnp", "posix_spawn_file_actions_addchdir", "__isoc23_strtol"];
 
@@ -30,7 +30,7 @@ fn main() {
 }
 
 fn commit_of_checkout() -> Option<String> {
-    // An archive may be unpacked inside the repository of something else.
+    // An archive may be unpacked inside an unrelated repository.
     Path::new(".git").exists().then_some(())?;
     // Git appends to the log of HEAD whenever HEAD moves to another commit. Only existing files are watched, because
     // Cargo would treat a missing one as changed in every build.

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Runs a static arm64 program under QEMU, and so all that it starts. It needs root, mmdebstrap, and Linux 6.7 or later.
+# Runs a static arm64 program and its child processes under QEMU. It needs root, mmdebstrap, and Linux 6.7 or later.
 #
 #   .ci/packaging/emulate.sh PROGRAM [ARGUMENT...]
 set -euo pipefail
 
-# That of Debian 13, since the QEMU of Debian 12 lacks calls that a node needs.
+# Use Debian 13's QEMU, because Debian 12's is missing system calls that a node needs.
 emulator=$HOME/.cache/postroad-qemu-aarch64
 if [ ! -x "$emulator" ]; then
     work=$(mktemp --directory /var/tmp/postroad-qemu.XXXXXX)
@@ -21,9 +21,9 @@ fi
 # The processor of common arm64 servers. QEMU's default has every extension, and takes longer to emulate.
 export QEMU_CPU=neoverse-n1
 
-# The kernel knows such a program by the number of its processor at byte 18. The rule holds only in this user
-# namespace, so the machine stays as it is. With O it opens the program for QEMU: a supervisor starts its worker from a
-# descriptor that is closed by then.
+# The kernel recognizes such a program by the machine type at byte 18. The rule applies only in this user namespace, so
+# the host is unchanged. The O flag makes the kernel open the program for QEMU, because a supervisor starts its worker
+# from a descriptor that is closed by then.
 rule=":arm64:M:18:\\xb7\\x00::$emulator:OF"
 # shellcheck disable=SC2016 # The inner shell expands these.
 unshare --map-root-user --mount bash -ec 'mount -t binfmt_misc none /proc/sys/fs/binfmt_misc

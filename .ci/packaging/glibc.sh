@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Fails if a program needs more than Ubuntu 22.04 has, or would if it were built with a newer glibc. src/build.rs mends that.
+# Fails if a program needs more than Ubuntu 22.04 has, or would if it were built with a newer glibc. src/build.rs
+# prevents that.
 #
 #   .ci/packaging/glibc.sh PROGRAM [DIRECTORY]    DIRECTORY has libc.so.6 and libm.so.6 of a newer glibc
 set -euo pipefail

@@ -219,7 +219,8 @@ pub enum StartError {
 
 /// Starts a standalone balancer and adopts the connections that the previous worker left in `handover`.
 ///
-/// # Errors See [`StartError`]. If a port cannot be opened, the connections stay in `handover` for another worker.
+/// # Errors
+/// See [`StartError`]. If a port cannot be opened, the connections stay in `handover` for another worker.
 pub async fn start_after(options: Options, handover: &dyn Handover) -> Result<BalancerHandle, StartError> {
     let clock = Arc::clone(&options.clock);
     let network = Arc::clone(&options.network);
@@ -395,7 +396,8 @@ impl BalancerHandle {
 
     /// Replaces the node list without closing any connection (DB-44).
     ///
-    /// # Errors Fails if the balancer has stopped.
+    /// # Errors
+    /// Fails if the balancer has stopped.
     pub fn set_nodes(&self, nodes: Nodes) -> Result<(), SendError> {
         self.database().ok_or_else(|| self.down())?.send(Event::Nodes { nodes })
     }
@@ -419,7 +421,8 @@ impl BalancerHandle {
 
     /// Returns the balancer's status.
     ///
-    /// # Errors Fails if the `database` actor does not reply.
+    /// # Errors
+    /// Fails if the `database` actor does not reply.
     pub async fn status(&self) -> Result<BalancerStatus, AskError> {
         let database = self.database().ok_or_else(|| self.down())?;
         let report = database.ask(CALL_TIMEOUT, |reply| Event::Asked { reply }).await?;

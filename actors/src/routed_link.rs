@@ -188,7 +188,7 @@ pub(crate) trait LinkRouter: Send + Sync {
     /// Keeps track of the targets. It runs for as long as the link exists.
     fn follow(self: Arc<Self>, own: LinkId) -> BoxFuture<'static, ()>;
 
-    /// The nodes to which the link's connections go, as far as that is known.
+    /// The nodes to which the link's connections go, if known.
     fn targets(&self, own: LinkId) -> Vec<NodeId>;
 
     /// Returns `None` for a link that has its own port, or that accepts no connections on this node.

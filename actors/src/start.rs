@@ -356,7 +356,7 @@ impl fmt::Debug for NodeHandle {
 }
 
 impl NodeHandle {
-    /// What all capabilities of the node share.
+    /// The context shared by all of the node's capabilities.
     pub fn context(&self) -> &Arc<NodeContext> {
         &self.components.control.node
     }
@@ -366,12 +366,12 @@ impl NodeHandle {
         &self.components
     }
 
-    /// What the actors of relays, links and circuits share.
+    /// The context shared by the relay, link and circuit actors.
     pub fn relays(&self) -> &Arc<RelaysContext> {
         &self.components.relays
     }
 
-    /// What the actors of the control plane share.
+    /// The context shared by the control plane actors.
     pub fn control(&self) -> &Arc<ControlContext> {
         &self.components.control
     }

@@ -30,7 +30,7 @@ use self::world::World;
 /// A mistake that is built into a world, which the checks must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Defect {
-    /// The holder counts a promise from when the answer came.
+    /// The holder counts a promise from when the response arrived.
     CountedFromAnswer,
     /// It counts the newest response instead of a majority's.
     NewestAnswer,

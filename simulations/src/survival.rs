@@ -140,7 +140,7 @@ async fn live(seed: u64) -> Result<Vec<Fault>, String> {
     let mut cases = Vec::new();
     for workload in &plan.workloads {
         let status = statuses.iter().find(|status| status.name == workload.name);
-        let status = status.ok_or_else(|| format!("the status lacks {}", workload.name))?;
+        let status = status.ok_or_else(|| format!("the status is missing {}", workload.name))?;
         let replicas = fleet::replicas(&world, &workload.name);
         // A workload that the earlier event already stopped has nothing left to lose.
         if !replicas.is_empty() {

@@ -20,7 +20,8 @@ pub(super) struct Host {
 impl Host {
     /// Returns the host of a request. Only HTTP/1.0 may omit it (RFC 9112, 3.2).
     ///
-    /// # Errors Fails if the host is missing, repeated or invalid, because the next hop could interpret it differently.
+    /// # Errors
+    /// Fails if the host is missing, repeated or invalid, because the next hop could interpret it differently.
     pub(super) fn from_request(head: &Parts) -> Result<Option<Self>, &'static str> {
         let mut lines = head.headers.get_all(header::HOST).iter();
         let line = lines.next();

@@ -70,7 +70,8 @@ const STOP_GRACE: Grace = Grace { streams: Duration::ZERO, requests: Duration::f
 
 /// Validates the ingress configuration and the files that it refers to, without opening a port.
 ///
-/// # Errors Fails if a certificate or an error page is unusable, or if both ports have the same address.
+/// # Errors
+/// Fails if a certificate or an error page is unusable, or if both ports have the same address.
 pub fn check(config: &Http) -> Result<(), Failure> {
     if config.listen.is_some() && config.listen == config.listen_tls {
         let message = "http.listen and http.listen_tls are the same address";

@@ -24,8 +24,8 @@ pub(super) struct RequestPath<'a> {
 }
 
 impl<'a> RequestPath<'a> {
-    /// # Errors Fails if the input is not a path, escapes the root, or has a `..` that only some applications would
-    /// resolve.
+    /// # Errors
+    /// Fails if the input is not a path, escapes the root, or has a `..` that only some applications would resolve.
     pub(super) fn parse(path: &'a str) -> Result<Self, &'static str> {
         if !path.starts_with('/') && path != "*" {
             return Err("the request target is not a path");

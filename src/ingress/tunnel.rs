@@ -154,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    /// Frames with a length of each size, an empty one, and a message in two fragments.
+    /// One frame for each length encoding, an empty frame, and a message in two fragments.
     fn frames() -> Vec<Vec<u8>> {
         let frame = |header: &[u8], length: usize| [header, &vec![0x88; length]].concat();
         vec![
@@ -165,7 +165,8 @@ mod tests {
         ]
     }
 
-    /// What the client and the replica get if streams are closed between these two parts of the replica's bytes.
+    /// Closes streams after the replica sends `before` and before it sends `after`. Returns the bytes that the client
+    /// and the replica receive.
     async fn closed_between(before: &[u8], after: &[u8]) -> (Vec<u8>, Vec<u8>) {
         let (mut client, near) = duplex(1 << 20);
         let (mut replica, far) = duplex(1 << 20);

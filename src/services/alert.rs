@@ -38,7 +38,8 @@ pub struct SystemAlertSender {
 impl SystemAlertSender {
     /// Validates the `[alert]` section and sets up its integrations.
     ///
-    /// # Errors Fails if an integration is only partly configured, or if an address is invalid.
+    /// # Errors
+    /// Fails if an integration is only partly configured, or if an address is invalid.
     pub fn new(config: &Alert) -> Result<Self, Failure> {
         if config.secret_file.is_some() && config.webhook.is_none() {
             return Err(Failure::refused("ALERT_INCOMPLETE", "alert.secret_file has no effect without alert.webhook")

@@ -65,7 +65,8 @@ fn password() -> Option<String> {
 /// Loads the balancer configuration at `path`, using the password from the environment. `list` says where the node list
 /// comes from.
 ///
-/// # Errors Fails if the file is unreadable or invalid.
+/// # Errors
+/// Fails if the file is unreadable or invalid.
 pub fn load_with(path: &Path, list: NodeSource) -> Result<Config, Failure> {
     config::load(path, list, password())
 }
@@ -73,7 +74,8 @@ pub fn load_with(path: &Path, list: NodeSource) -> Result<Config, Failure> {
 /// Loads the balancer configuration at `path` and checks the paths that the balancer would write to, without creating
 /// anything. A missing permission is only a warning, because the balancer may run as a different user.
 ///
-/// # Errors Fails if the file is unreadable or invalid, or if the balancer could not start with it.
+/// # Errors
+/// Fails if the file is unreadable or invalid, or if the balancer could not start with it.
 pub fn check(path: &Path, list: NodeSource) -> Result<Config, Failure> {
     let mut config = load_with(path, list)?;
     if list == NodeSource::Cluster {
@@ -123,7 +125,8 @@ fn setup(config: Config, probes: SystemProbes, capacity: usize) -> BalancerConfi
 
 /// Runs the balancer configured at `path` in the foreground until it receives a signal. `log` overrides `log_file`.
 ///
-/// # Errors Fails if the balancer cannot start or exits unexpectedly.
+/// # Errors
+/// Fails if the balancer cannot start or exits unexpectedly.
 pub fn run(path: &Path, log: Option<&PathBuf>) -> Result<(), Failure> {
     let config = load_with(path, NodeSource::Own)?;
     let file = log.or(config.log_file.as_ref());

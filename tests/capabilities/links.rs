@@ -42,7 +42,7 @@ fn open_connection_survives_relay_failure() {
             until(&hosts, end, "status", can_use_both_relays);
         }
         hosts.signal(killed, Signal::KILL);
-        assert!(echo::works(&connection), "the connection has ended with {}", RELAYS[killed]);
+        assert!(echo::works(&connection), "the connection ended with {}", RELAYS[killed]);
         until(&hosts, WEB, "status", |status| circuit_in_use(status)["relay_name"] == RELAYS[survivor]);
         hosts.start(killed);
     }

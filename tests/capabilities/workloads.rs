@@ -64,5 +64,5 @@ fn a_workload_fails_over_when_its_node_is_killed() {
     assert!(epoch_of(&after) > epoch_of(&before), "{before}\n{after}");
 
     let epochs = written_epochs(hosts);
-    assert!(epochs.is_sorted(), "a replica has written after the next one had begun: {epochs:?}");
+    assert!(epochs.is_sorted(), "a replica wrote after its successor started: {epochs:?}");
 }

@@ -205,7 +205,7 @@ fn problem_and_resolution_are_sent_through_every_integration() {
     assert!(tests.as_array().unwrap().iter().all(|test| test["error"].is_null()), "{tests}");
     let test = web.got().into_iter().find(|request| request.line.starts_with("POST /hook?key=7 ")).unwrap();
     assert_eq!((&signed(&test)["event"], &signed(&test)["cluster"]), (&"test".into(), &"harbour".into()));
-    until("the node sends heartbeats by itself", || {
+    until("the node sends heartbeats automatically", || {
         let heartbeats = web.got().iter().filter(|request| request.line.starts_with("GET /heartbeat ")).count();
         (heartbeats >= 2).then_some(())
     });

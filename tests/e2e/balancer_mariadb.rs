@@ -57,7 +57,7 @@ fn session(port: u16) -> Child {
 }
 
 // DB-6, DB-7, DB-12, DB-13, DB-23, DB-31, DB-34
-// DB-17 takes two tests: MariaDB's privileges and the source address of probes (here); `pg_monitor`.
+// DB-17 is covered by two tests: MariaDB's privileges and the source address of probes (here); `pg_monitor`.
 #[test]
 fn mariadb_sees_client_address_and_balancer_follows_failover_by_epoch() {
     let Some(mut cluster) = Mariadb::start(1) else { return };
@@ -154,7 +154,7 @@ fn two_writable_nodes_are_refused_until_one_has_a_higher_epoch(cluster: &Mariadb
     assert_eq!(line, "1\n");
 
     cluster.ask(1, "STOP SLAVE; SET GLOBAL read_only = 0");
-    until("the refusal of writes", || {
+    until("writes are rejected", || {
         let output = application(balancer.rw, &[], "SELECT 1");
         String::from_utf8_lossy(&output.stderr).contains("9043").then_some(())
     });

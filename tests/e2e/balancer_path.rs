@@ -115,7 +115,7 @@ fn assert_refused(port: u16, bytes: &[u8]) {
 }
 
 // Sends every kind of valid and invalid PROXY header, from a trusted and an untrusted address.
-// DB-34 takes two tests: the rejection (here); a direct session when `source` is set.
+// DB-34 is covered by two tests: the rejection (here); a direct session when `source` is set.
 #[test]
 fn proxy_headers_are_required_from_trusted_addresses_and_not_parsed_from_others() {
     let node = MysqlNode::start("n1", "NONE", "");
@@ -318,7 +318,7 @@ fn random_gigabyte_is_echoed_unchanged_and_balancer_returns_to_idle() {
 }
 
 // The chosen replica first refuses connections, and later silently drops them.
-// DB-6 takes three tests: the next node (here); MySQL's error in both languages; PostgreSQL's error.
+// DB-6 is covered by three tests: the next node (here); MySQL's error in both languages; PostgreSQL's error.
 #[test]
 fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {
     let primary = MysqlNode::start("n1", "PRIMARY", "n2,n3");

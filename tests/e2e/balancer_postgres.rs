@@ -114,11 +114,10 @@ impl Session {
 
 // Starts with a healthy cluster, and then covers an idle primary, paused replay, a read-only primary, an unresponsive
 // primary, and lost nodes. DB-13, DB-22, DB-41
-// DB-12 takes two tests: PostgreSQL (here); MariaDB.
-// DB-23 takes two tests: a connection that stays open (here); one that is closed.
-// DB-42 takes three tests: the start, closed writes and ordinary connections (here); a node that fails and returns;
-// roles and epochs.
-// DB-46 takes two tests: the status (here); loopback.
+// DB-12 is covered by two tests: PostgreSQL (here); MariaDB.
+// DB-23 is covered by two tests: a connection that stays open (here); one that is closed.
+// DB-42 is covered by three tests: the start, closed writes and ordinary connections (here); a node that fails and
+// returns; roles and epochs. DB-46 is covered by two tests: the status (here); loopback.
 #[test]
 fn handles_paused_replay_read_only_primary_and_node_failures() {
     let Some(mut cluster) = PostgresCluster::start(2, false) else { return };
@@ -258,7 +257,7 @@ fn read_only_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     // psql prints the error, which the balancer sends in the PostgreSQL protocol.
     let refused = reached(balancer.rw).unwrap_err();
     assert!(refused.contains("FATAL:  no node available for RW connections"), "{refused}");
-    assert_eq!(reached(balancer.ro).map(|node| node != "db-1"), Ok(true), "reads go on");
+    assert_eq!(reached(balancer.ro).map(|node| node != "db-1"), Ok(true), "reads continue");
     assert!(balancer.status()["no_primary"].as_str().unwrap().contains("db-1 does not accept writes"));
     until("the kept connection is counted", || (keeping.status()["old_write_connections"] == 1).then_some(()));
     let error = until("the server's own error", || {
@@ -300,7 +299,7 @@ fn two_of_three_down(cluster: &mut PostgresCluster, balancer: &Balancer) {
 }
 
 // DB-20: a failover, followed by two standbys that are promoted to the same timeline.
-// DB-1 takes two tests: writes, and a read connection that stays open (here); the choice of node for reads.
+// DB-1 is covered by two tests: writes, and a read connection that stays open (here); the choice of node for reads.
 // DB-16, with `handles_paused_replay_read_only_primary_and_node_failures` and
 // `mariadb_sees_client_address_and_balancer_follows_failover_by_epoch`.
 #[test]
@@ -319,7 +318,7 @@ fn follows_failovers_and_rejects_writes_with_two_primaries() {
     assert!(closed < Duration::from_millis(PERIOD_MS + TIMEOUT_MS) + SLACK, "{closed:?}");
     until("db-2 as primary", || (balancer.primary().as_deref() == Some("db-2")).then_some(()));
     assert_eq!(reached(balancer.rw).as_deref(), Ok("db-2"), "the old primary still runs, of timeline 1");
-    assert!(reader.is_open() && reader.node().is_some(), "open reads go on");
+    assert!(reader.is_open() && reader.node().is_some(), "open reads continue");
     let status = until("the end of the old write connections", || {
         Some(balancer.status()).filter(|status| status["old_write_connections"] == 0)
     });
@@ -486,7 +485,7 @@ fn partitioned_primary_is_excluded_within_the_time_limit() {
 }
 
 // DB-40: TLS passes through unchanged from client to server, SCRAM channel binding works, and probes verify the CA.
-// DB-13 takes four tests: TLS and authentication (here); TCP; the source; the handshake.
+// DB-13 is covered by four tests: TLS and authentication (here); TCP; the source; the handshake.
 #[test]
 fn tls_is_end_to_end_and_scram_channel_binding_works() {
     let Some(cluster) = PostgresCluster::start(0, true) else { return };

@@ -23,7 +23,7 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
     let hint = |name| named(&page, name)["hint"].as_str().unwrap_or_default();
     assert!(hint("shop.test").contains("certificate enable") && hint("a.files.test").is_empty(), "{page}");
     assert!(hint("*.wild.test").contains("http.certificates"), "{page}");
-    assert!(site.chain(1, "shop.test").is_err(), "no certificate of another name is shown");
+    assert!(site.chain(1, "shop.test").is_err(), "no other name's certificate is served");
     hosts.cli(0, "certificate renew shop.test").failed(3, "ACME_IMPOSSIBLE");
     assert_eq!(hosts.cli(0, &site.enable_line()).exit, 2);
     assert!(!site.authority_log().contains("GET /dir"), "{}", site.authority_log());
@@ -80,6 +80,6 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
     }
     assert!(site.chain(2, "a.files.test").is_ok());
     for host in 0..3 {
-        assert!(!site.hosts.log(host).contains("PRIVATE KEY"), "host {host} has logged a key");
+        assert!(!site.hosts.log(host).contains("PRIVATE KEY"), "host {host} logged a key");
     }
 }

@@ -37,7 +37,7 @@ fn av10_each_kind_supports_adoption_failover_rollback_and_disable() {
         assert_eq!(site.cli(&env, "show", "").done()["status"]["original"]["state"], "adopted");
     });
     env.power_on(PRIMARY);
-    assert_eq!(env.engine(PRIMARY).running(), [""; 0], "an original has started beside its successor");
+    assert_eq!(env.engine(PRIMARY).running(), [""; 0], "an original started alongside its successor");
     env.hosts.start(PRIMARY);
 
     side_by_side(&SITES, |site| {
@@ -57,7 +57,7 @@ fn is_adopted_as_it_runs(env: &EngineEnv, site: ContainerSite) {
         let mistyped = site.cli(env, "adopt", "--on any --service wbe --yes");
         assert!(mistyped.text.contains("--service web") && mistyped.text.contains("cache, web"), "{}", mistyped.text);
     }
-    assert_eq!(site.original(env)["HostConfig"], before["HostConfig"], "a refused adoption has changed it");
+    assert_eq!(site.original(env)["HostConfig"], before["HostConfig"], "a refused adoption changed it");
 
     // The longer lease survives stalls on a busy machine, and the deployment's failover takes just as long.
     let adopted = site.cli(env, "adopt", &format!("{} --failover normal --yes", site.placement())).done();

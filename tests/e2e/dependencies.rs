@@ -128,7 +128,7 @@ fn node_without_free_descriptors_keeps_its_connections_and_replicas_and_recovers
     limit_descriptors(worker, 3);
     let waiting = TcpStream::connect(listen).unwrap();
     let mut request = site.send(1, GET);
-    // Three attempts take 4 s, in which the replica cannot be checked either.
+    // Three attempts take 4 s. The replica's health check cannot run during that time either.
     eventually("both listeners fail", || {
         let log = site.hosts.log(0);
         log.contains("cannot accept a connection") && log.matches("could not accept an HTTP connection").count() >= 3

@@ -51,7 +51,7 @@ fn bundle_includes_logs_of_affected_nodes_and_works_when_node_is_down() {
     hosts.signal(FRA, Signal::TERM);
 
     let has = |log: &Value, words: &str| log["lines"].to_string().contains(words);
-    eventually("the bundle has the log of the node that misses the relay", || {
+    eventually("the bundle has the log of the node that lost the relay", || {
         let logs = bundle(&hosts, AMS).1["logs"].take();
         println!("{logs}");
         has(&logs["ams-1"], "node joined")
@@ -60,7 +60,7 @@ fn bundle_includes_logs_of_affected_nodes_and_works_when_node_is_down() {
     });
     let (_, of_plain_node) = bundle(&hosts, WEB);
     assert!(has(&of_plain_node["logs"]["web-1"], "connected to a control node"), "{}", of_plain_node["logs"]);
-    assert!(of_plain_node["logs"]["ams-1"]["lines"].is_null(), "a plain node has read the log of another");
+    assert!(of_plain_node["logs"]["ams-1"]["lines"].is_null(), "a plain node read another node's log");
 
     let (exit, of_host) = bundle(&hosts, FRA);
     assert_eq!(exit, Some(4), "{of_host}");

@@ -257,7 +257,7 @@ fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
     let mut number = 0;
     thread::scope(|scope| {
         let mut waiting = None;
-        eventually("the hung replica has got a request", || {
+        eventually("the hung replica receives a request", || {
             number += 1;
             let path = format!("/get/{number}");
             let request = format!("GET {path}");
@@ -274,7 +274,7 @@ fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
         fs::remove_file(hosts.path("hangs-1")).unwrap();
         let (request, response) = waiting.unwrap();
         assert_eq!(response.join().unwrap().0, 200);
-        assert_eq!(arrived(&request), ["1"], "it has stayed with its replica");
+        assert_eq!(arrived(&request), ["1"], "it stayed with its replica");
     });
     fs::write(hosts.path("hangs-1"), "").unwrap();
     eventually("the hung replica gets a POST, which no other replica gets", || {

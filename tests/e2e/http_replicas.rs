@@ -308,7 +308,7 @@ fn forwards_early_hints_and_cancelled_responses_from_http2_replica() {
     let cut = ask(port, "POST /", "Content-Length: 3\r\n\r\ncut");
     assert!(!cut.ends_with("0\r\n\r\n") || !cut.contains("cut\r\n"), "a part does not look like the whole: {cut}");
     let is_logged = |line: &str| line.contains("cut_off=true") && line.contains("the replica");
-    eventually("the log says who has ended the answer", || hosts.log(0).lines().any(is_logged));
+    eventually("the log says who ended the response", || hosts.log(0).lines().any(is_logged));
     hosts.cli(0, "workload stop api");
 }
 
@@ -330,18 +330,18 @@ fn reuses_replica_connections_and_forwards_responses_faithfully() {
     // The close often reaches the ingress together with the preceding data, but not always.
     for _ in 0..50 {
         let cut = get("/cut");
-        assert!(cut.starts_with("http/1.1 200"), "the client learns what the replica has answered: {cut}");
+        assert!(cut.starts_with("http/1.1 200"), "the client receives the replica's response: {cut}");
         assert!(cut.ends_with("2\r\nab\r\n"), "a part arrives, and does not look like the whole: {cut}");
     }
     let is_logged = |line: &str| line.contains("/cut") && line.contains("the replica");
-    eventually("the log says who has ended the answer", || hosts.log(0).lines().any(is_logged));
+    eventually("the log says who ended the response", || hosts.log(0).lines().any(is_logged));
     let call = ["--http2-prior-knowledge", "--header", "Content-Type: application/grpc"];
     eventually("the log names a replica's wrong protocol", || {
         curl(&found[0], port, "/call", &call);
         hosts.log(0).lines().any(|line| line.contains("/call") && line.contains("may not support HTTP/2"))
     });
     let large = get("/large");
-    assert!(large.ends_with(&"0123456789".repeat(400_000)), "{} bytes have come\n{}", large.len(), hosts.log(0));
+    assert!(large.ends_with(&"0123456789".repeat(400_000)), "received {} bytes\n{}", large.len(), hosts.log(0));
 
     let mut head = Command::new(&found[0]);
     head.args(["--noproxy", "*", "--http2-prior-knowledge", "--head", "--path-as-is", "--max-time", "40"]);

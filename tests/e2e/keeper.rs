@@ -221,7 +221,7 @@ async fn forking_replica_that_ignores_sigterm_is_killed_before_lease_expires() {
         wait_until("all run", || host.running().len() >= STUBBORN_PROCESSES).await;
         assert_eq!(replica.ended().await, ReplicaEnd::Expired);
         let left = Duration::from_nanos(spec.deadline.until.0).checked_sub(Duration::from_nanos(now().0));
-        let left = left.expect("the replica has outlived its lease");
+        let left = left.expect("the replica outlived its lease");
         eprintln!(
             "{kind}: proved gone {} ms after it was first killed",
             spec.deadline.kill.saturating_sub(left).as_millis()
@@ -355,7 +355,7 @@ async fn replica_is_killed_before_lease_expires_even_if_keeper_is_suspended() {
             kill_process(keeper, Signal::KILL).unwrap();
         }
         assert_eq!(end, Ok(ReplicaEnd::KeeperLost));
-        assert!(now() < deadline.until, "the replica has outlived its lease");
+        assert!(now() < deadline.until, "the replica outlived its lease");
         host.assert_clean().await;
     }
 }
@@ -542,7 +542,7 @@ async fn a_replica_stops_in_time_when_its_node_is_dead() {
         wait_until("all run", || host.running().len() >= STUBBORN_PROCESSES).await;
         node.kill();
         sleep(ms(200)).await;
-        assert!(host.running().len() >= STUBBORN_PROCESSES, "the replica has stopped with its node");
+        assert!(host.running().len() >= STUBBORN_PROCESSES, "the replica stopped with its node");
         // The keeper removes its record once it has verified that nothing is left.
         wait_until("proved gone", || !host.record_file().exists()).await;
         // The node read the clock slightly later than this test did.

@@ -34,7 +34,7 @@ fn receive(mut tcp: TcpStream) -> usize {
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
     while let count @ 1.. = tcp.read(&mut bytes[length % PART..]).unwrap() {
         let range = length % PART..length % PART + count;
-        assert!(bytes[range.clone()] == expected[range], "what follows byte {length} has changed");
+        assert!(bytes[range.clone()] == expected[range], "the data after byte {length} is corrupt");
         length += count;
     }
     length

@@ -226,7 +226,7 @@ fn read(mut tcp: &TcpStream, enough: usize, mut before_read: impl FnMut()) -> Re
             Err(error) => end = Err(error.kind()),
         }
     }
-    assert!(got == content(got.len()), "other bytes have arrived");
+    assert!(got == content(got.len()), "the received bytes differ");
     (got.len(), end)
 }
 

@@ -117,7 +117,7 @@ fn long_command_does_not_block_ping_and_can_be_cancelled() {
     writeln!(input, "{}", json!({ "method": "notifications/cancelled", "params": { "requestId": "stop api" } }))
         .unwrap();
     asked.set_read_timeout(Some(PATIENCE)).unwrap();
-    std::io::copy(&mut asked, &mut std::io::sink()).expect("the command has ended");
+    std::io::copy(&mut asked, &mut std::io::sink()).expect("the command ended");
     drop(input);
     assert!(output.next().is_none() && server.wait().unwrap().success());
 }

@@ -71,7 +71,7 @@ fn lose_relay(site: &MediaSite, viewer: &Process, take: impl FnOnce()) -> usize 
     viewer.watch();
     let last = viewer.objects().last().unwrap().1;
     viewer.watch();
-    assert!(!viewer.has_printed("ended") && !viewer.has_printed("goaway"), "the viewer has noticed");
+    assert!(!viewer.has_printed("ended") && !viewer.has_printed("goaway"), "the viewer noticed");
     let objects = viewer.objects();
     let numbers: BTreeSet<_> = objects.iter().map(|(_, number)| *number).collect();
     let lost = (objects[before].1..last).filter(|number| !numbers.contains(number)).count();
@@ -80,7 +80,7 @@ fn lose_relay(site: &MediaSite, viewer: &Process, take: impl FnOnce()) -> usize 
     let mut seen = BTreeSet::new();
     let repeated: BTreeSet<u64> =
         objects.iter().filter(|(_, number)| !seen.insert(*number)).map(|(_, number)| number / 5).collect();
-    assert!(repeated.len() <= 1, "more than the group that was broken off has come twice: {repeated:?}");
+    assert!(repeated.len() <= 1, "groups besides the interrupted one were received twice: {repeated:?}");
     lost
 }
 
@@ -98,7 +98,7 @@ fn matrix(stack: &str, signal: Signal) {
 }
 
 // CA-11
-// CA-14 takes two tests: one third-party relay (here); the other.
+// CA-14 is covered by two tests: one third-party relay (here); the other.
 #[test]
 fn event_survives_loss_of_moq_net_relay() {
     matrix(MOQ_NET, Signal::KILL);
@@ -134,7 +134,7 @@ fn viewers_of_a_killed_balancer_are_reset_by_the_next_one() {
         viewer.wait_for("ended");
         println!("a viewer has ended after {:?}", killed.elapsed());
     }
-    assert!(killed.elapsed() < Duration::from_secs(10), "they have waited for their timeouts");
+    assert!(killed.elapsed() < Duration::from_secs(10), "they waited for their timeouts");
 }
 
 // CA-11: make before break.
@@ -193,7 +193,7 @@ fn fetch_and_track_status_requests_reach_relay() {
     }
 }
 
-// CA-12 takes two tests: real clients (here); whose health counts.
+// CA-12 is covered by two tests: real clients (here); whose health counts.
 #[test]
 fn clients_are_redirected_to_the_relay_of_their_namespace() {
     let Some(_) = media_peers::python() else { return };
@@ -210,7 +210,7 @@ fn clients_are_redirected_to_the_relay_of_their_namespace() {
 }
 
 // CA-5
-// CA-13 takes three tests: a stale table (here); no relay; a rejection by the relay.
+// CA-13 is covered by three tests: a stale table (here); no relay; a rejection by the relay.
 #[test]
 fn balancer_without_control_plane_rejects_new_viewers_and_keeps_existing_ones() {
     let Some(_) = media_peers::python() else { return };

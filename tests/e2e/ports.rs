@@ -270,7 +270,7 @@ async fn invalid_packet_is_rejected_before_reaching_kernel() {
         let transmit = Transmit { destination, ecn: None, contents: &contents, segment_size, src_ip: None };
         assert_eq!(soon(send(&*socket, &transmit)).await.unwrap_err().kind(), io::ErrorKind::InvalidInput);
     }
-    assert_eq!(socket.send_segments_max(), segments, "the refusal did not cost the segmentation offload");
+    assert_eq!(socket.send_segments_max(), segments, "segmentation offload stays on after the send error");
 }
 
 /// Returns a channel with the payloads that future ICMP errors quote.

@@ -96,7 +96,7 @@ fn role_changes_keep_connections_and_replicas_running() {
     let changes = [(1, "relay"), (1, "node"), (1, "control"), (1, "relay"), (1, "control"), (1, "control")];
     for (host, role) in changes.into_iter().chain([(0, "node")]) {
         change(&hosts, 0, host, role);
-        assert!(echo::works(&open), "the connection has ended when {host} became {role}");
+        assert!(echo::works(&open), "the connection ended when {host} became {role}");
         assert_eq!(ask(port), epoch, "the replica has restarted when {host} became {role}");
     }
     hosts.cli(0, "node list").failed(3, "NOT_CONTROL");

@@ -169,7 +169,7 @@ fn node_runs_as_configured_and_restarts_automatically() {
     host.run("test ! -e /injected; test ! -e /home/kim/injected");
 }
 
-// DB-48 takes two tests: the service (here); two side by side.
+// DB-48 is covered by two tests: the service (here); two side by side.
 #[test]
 fn each_balancer_has_a_unit_of_its_own() {
     let Some(host) = Systemd::boot() else { return };

@@ -159,7 +159,7 @@ async fn repeatedly_suspended_path_loses_no_data_or_eof() {
     });
     assert_eq!(spliced.await.end, SpliceEnd::Finished);
     answering.join().unwrap();
-    assert!(reading.join().unwrap() == expected, "other bytes have arrived");
+    assert!(reading.join().unwrap() == expected, "the received bytes differ");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,7 +170,7 @@ async fn data_and_eof_pass_in_both_directions_independently() {
     path.client.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_to_end(&path.node).unwrap(), b"", "the client's end reaches the node");
     path.node.write_all(b"answer").unwrap();
-    assert_eq!(read_exact(&path.client, 6), b"answer", "and the other direction goes on");
+    assert_eq!(read_exact(&path.client, 6), b"answer", "and the other direction continues");
     assert!(!path.spliced.is_finished());
     path.node.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_to_end(&path.client).unwrap(), b"");

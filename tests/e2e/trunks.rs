@@ -152,13 +152,13 @@ impl Clients {
 
     /// Returns the number of completed exchanges.
     fn count(&self) -> u64 {
-        assert!(!self.threads.iter().any(JoinHandle::is_finished), "a client has failed");
+        assert!(!self.threads.iter().any(JoinHandle::is_finished), "a client failed");
         self.progress.exchanges.load(Ordering::Relaxed)
     }
 
     fn until_more(&self, exchanges: u64) {
         let wanted = self.count() + exchanges;
-        eventually("the clients go on", || self.count() >= wanted);
+        eventually("the clients continue", || self.count() >= wanted);
     }
 
     /// Waits until lanes have carried most of the bytes, even though there were far fewer lanes than connections.

@@ -125,7 +125,7 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
     let after = hosts.cli(0, "workload show api").done();
     assert_eq!(after["spec"], before["spec"]);
     let revision = |workload: &Value| workload["status"]["revision"].as_u64().unwrap();
-    assert_eq!(revision(&after), revision(&before), "no rollout has begun: {after}");
+    assert_eq!(revision(&after), revision(&before), "no rollout started: {after}");
 
     let changed = hosts.cli(0, "workload set api --env GREETING=again").done();
     assert_eq!(node_of(&changed), "ams-1", "another program starts where the old one was");
@@ -153,7 +153,7 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
     hosts.cli(0, "workload remove api --yes").done();
 
     let doubles = fs::read_to_string(hosts.path("doubles")).unwrap_or_default();
-    assert_eq!(doubles, "", "two replicas ran at once");
+    assert_eq!(doubles, "", "two replicas ran concurrently");
 }
 
 /// A program that takes as many seconds to save as the file `needs` specifies, and holds a lock until it is done.
@@ -303,7 +303,7 @@ fn several_replicas_share_the_work() {
     let ended = |host| {
         let until = Instant::now() + PATIENCE;
         while networks.on(host, || ask(8_080)).is_some() {
-            assert!(Instant::now() < until, "the replica on host {host} goes on");
+            assert!(Instant::now() < until, "the replica on host {host} continues");
             std::thread::sleep(Duration::from_millis(200));
         }
     };

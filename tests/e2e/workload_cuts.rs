@@ -1,8 +1,7 @@
 //! Partitions hosts at random while the replicas of a workload write to one file. Two replicas must never write at the
 //! same time.
 //!
-//! `POSTROAD_CUTS=100` takes half an hour, and finds bugs that need more failures than a run for every change can
-//! afford.
+//! `POSTROAD_CUTS=100` takes half an hour, and finds bugs that need more failures than a regular CI run has time for.
 
 use std::{fs, thread::sleep, time::Duration};
 
@@ -83,14 +82,14 @@ fn two_replicas_never_write_concurrently() {
     }
     hosts.until(0, "workload show api", |workload| workload["status"]["state"] == "running");
     let read = || fs::read_to_string(hosts.path("epochs")).unwrap();
-    eventually("a second replica has written", || {
+    eventually("a second replica writes", || {
         let written = read();
         written.lines().any(|line| Some(line) != written.lines().next())
     });
     let written = read();
     let mut epochs: Vec<u64> = written.lines().map(|line| line.parse().unwrap()).collect();
     let lines = epochs.len();
-    assert!(epochs.is_sorted(), "a replica has written after the next one had begun: {written}");
+    assert!(epochs.is_sorted(), "a replica wrote after its successor started: {written}");
     epochs.dedup();
     println!("{} replicas wrote {lines} lines during {cuts} cuts", epochs.len());
     assert!(epochs.len() > 1);

@@ -137,7 +137,7 @@ fn mysql_works_with_documented_privileges_or_reports_missing_setting() {
     }
 
     drop(primary);
-    until("the refusal of writes", || balancer.status()["no_primary"].as_str()?.contains("replicates").then_some(()));
+    until("writes are rejected", || balancer.status()["no_primary"].as_str()?.contains("replicates").then_some(()));
     replica.ask("STOP REPLICA");
     balancer.settle("2", &[]);
 }

@@ -22,7 +22,7 @@ fn patroni_is_queried_over_tls_and_its_tag_excludes_node_from_reads() {
         balancer.settle("db-1", &[]);
     }
     let doubting = trusting("own.crt");
-    until("the refusal of the certificate", || {
+    until("the certificate is rejected", || {
         doubting.status()["no_primary"].as_str()?.contains("not issued by any of the configured CAs").then_some(())
     });
 }

@@ -112,12 +112,12 @@ fn pooler_that_queues_or_rejects_sessions_is_healthy_unless_it_has_no_server() {
         std::thread::sleep(std::time::Duration::from_secs(6));
         balancer.settle("db-1", &[]);
         let clients = String::from_utf8(psql(poolers[0].port, "pgbouncer", "SHOW CLIENTS").stdout).unwrap();
-        assert!(clients.matches("|monitor|").count() <= 3, "each probe has left a client behind: {clients}");
+        assert!(clients.matches("|monitor|").count() <= 3, "each probe leaked a client connection: {clients}");
         for pooler in &poolers {
             pooler.order(&format!("{cure} shop"));
         }
         balancer.settle("db-1", &["db-2"]);
-        assert_eq!(balancer.status()["generation"], 1, "{trouble} has closed the write connections");
+        assert_eq!(balancer.status()["generation"], 1, "{trouble} closed the write connections");
     }
     cluster.stop(0);
     balancer.reported("db-1", "aside", "consecutive probes failed");

@@ -81,7 +81,7 @@ fn certificates_renew_through_either_node_and_survive_ca_outage() {
     if !has_answered(&site, 2) {
         next_certificate(&site, 0, &shop);
     }
-    assert!(has_answered(&site, 2), "par-1 has answered no challenge: {}", site.hosts.log(2));
+    assert!(has_answered(&site, 2), "par-1 answered no challenge: {}", site.hosts.log(2));
 
     site.pebble = None;
     let is_absent =

@@ -81,7 +81,7 @@ fn a_deployment_drains_its_old_slot_and_loses_no_request(env: &EngineEnv) {
     assert!(requests > 0 && lost.is_empty(), "of {requests} requests, these were lost: {lost:?}");
     assert_eq!(site.settled(env), host);
     let has_own_signal = || site.cli(env, "logs", "").text.contains("stopped by its own signal");
-    env.eventually("the log has the stop signal", has_own_signal);
+    env.eventually("the log shows the stop signal", has_own_signal);
 }
 
 fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(env: &EngineEnv) {
@@ -188,7 +188,7 @@ fn each_kind_fails_over_to_pruned_standby_in_alternate_mode() {
         site.epoch(&env).unwrap()
     });
     env.engine(PRIMARY).hang();
-    env.eventually("the status has the engine", || env.hosts.cli(FRONT, "status").text.contains("WORKLOAD_ENGINE"));
+    env.eventually("the status shows the engine", || env.hosts.cli(FRONT, "status").text.contains("WORKLOAD_ENGINE"));
     env.power_off(PRIMARY);
     for (site, before) in SITES.into_iter().zip(before) {
         site.until(&env, "runs on the backup", |status| {

@@ -56,7 +56,7 @@ fn drained_host_and_dead_leader_are_removed_from_bind_dns() {
     let owner = datacenter.server_of("shop");
     let drained = *datacenter.servers().iter().find(|server| **server != owner).unwrap();
     println!("{}", datacenter.run(LAPTOP, &format!("postroad node drain {drained} 2>&1")));
-    assert!(lacks_only(drained)(&datacenter.run(LAPTOP, RECORDS)), "the drain has ended before the record was gone");
+    assert!(lacks_only(drained)(&datacenter.run(LAPTOP, RECORDS)), "the drain ended before the record was gone");
     datacenter.run(LAPTOP, &format!("postroad node resume {drained}"));
     datacenter.until(LAPTOP, RECORDS, lacks_only(""));
 

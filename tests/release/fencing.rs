@@ -104,6 +104,6 @@ fn two_containers_never_run_concurrently_while_engines_hang() {
     });
     let mut epochs: Vec<u64> = seen.lock().unwrap().iter().map(|replica| replica.epoch).collect();
     epochs.dedup();
-    assert!(epochs.is_sorted(), "a replica ran after the next one had begun: {epochs:?}\n{}", env.logs());
+    assert!(epochs.is_sorted(), "a replica ran after its successor started: {epochs:?}\n{}", env.logs());
     assert!(epochs.len() > cuts, "{epochs:?}");
 }

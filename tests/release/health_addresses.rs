@@ -17,7 +17,7 @@ use postroad_test_support::{
     skip::skip,
 };
 
-/// A claim takes three probes, 10 s apart.
+/// Reporting an address as down takes three probes, 10 s apart.
 const FOUND_WITHIN: Duration = Duration::from_mins(2);
 
 #[track_caller]

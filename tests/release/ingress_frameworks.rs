@@ -68,7 +68,7 @@ fn has_modules(modules: &str) -> bool {
     let has_them = Command::new(PYTHON).args(["-c", &format!("import {modules}")]).output();
     let has_them = has_them.is_ok_and(|output| output.status.success());
     if !has_them {
-        skip(format!("{PYTHON} lacks {modules}"));
+        skip(format!("{PYTHON} is missing {modules}"));
     }
     has_them
 }

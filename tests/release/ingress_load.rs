@@ -124,7 +124,7 @@ fn no_safe_request_fails_under_load_when_one_replica_is_drained_and_another_kill
     until_busy(&hosts, 2);
     let connections = count(&hosts, "connections", 1);
     let requests = count(&hosts, "requests", 1);
-    assert!(connections * 4 < requests, "{requests} requests have come on {connections} connections");
+    assert!(connections * 4 < requests, "{requests} requests arrived on {connections} connections");
     hosts.cli(0, "node drain web-1").done();
     until(&hosts, "the drained replica stops", || has_stopped(&hosts, 1));
     until_busy(&hosts, 3);

@@ -66,7 +66,7 @@ fn mark(env: &EngineEnv, host: usize, word: &str) {
 fn assert_marks(env: &EngineEnv, host: usize, words: &str) {
     let script = "for it in files place cache bound; do echo $(cat /$it/mark); done; cat /motd; wget -qO- db";
     assert_eq!(inside(env, host, "web", script), format!("{}hello\ndb:1", format!("{words}\n").repeat(4)));
-    assert_eq!(inside(env, host, "db", "echo $(cat /db/*)"), words, "the image has not filled the volume again");
+    assert_eq!(inside(env, host, "db", "echo $(cat /db/*)"), words, "the image did not fill the volume again");
     assert_eq!(env.engine(host).run("docker ps --format {{.Ports}} | grep -c :8080"), "1");
 }
 

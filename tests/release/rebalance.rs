@@ -51,7 +51,7 @@ fn relay_rebalance_retries_failed_move_immediately() {
         }
         failed
     });
-    assert!(failed, "no move has failed: {}", hosts.log(WEB));
+    assert!(failed, "no move failed: {}", hosts.log(WEB));
 
     assert_eq!(hosts.cli(AMS, "relay rebalance --dry-run").done()["retried"], json!([]));
     hosts.until(AMS, "relay rebalance", |result| result["retried"] == json!(["web-1"]));

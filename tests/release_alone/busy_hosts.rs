@@ -87,7 +87,7 @@ fn exchange_messages(link: SocketAddr, bytes: usize, is_over: &Arc<AtomicBool>) 
         for number in announced {
             reading.read_exact(&mut echo).unwrap_or_else(|error| panic!("message {number} of {bytes} bytes: {error}"));
             let is_same = echo == message(number);
-            assert!(is_same, "message {number} of {bytes} bytes has changed");
+            assert!(is_same, "message {number} of {bytes} bytes changed");
         }
         writer.join().unwrap();
         assert_eq!(reading.read(&mut echo).unwrap(), 0);

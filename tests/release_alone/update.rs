@@ -168,11 +168,11 @@ fn fleet_updates_and_rolls_back_under_load_even_if_uploading_node_dies() {
     let mut rsync = Command::new(&tools[1]);
     rsync.args(["--inplace", "--whole-file", &format!("--bwlimit={BACKUP_KIB_PER_SECOND}"), &from]).arg(&copy);
     let mut backup = Load::start(&mut rsync, path("rsync.log"));
-    eventually("the backup has begun", || (size(&copy) > 0).then_some(()));
+    eventually("the backup starts", || (size(&copy) > 0).then_some(()));
 
     let mut assert_undisturbed = || {
         let before = (transactions(), size(&copy));
-        eventually("both go on", || (transactions() > before.0 && size(&copy) > before.1).then_some(()));
+        eventually("both continue", || (transactions() > before.0 && size(&copy) > before.1).then_some(()));
         benchmark.assert_runs();
         backup.assert_runs();
         assert_eq!(clients(), sessions, "{}", benchmark.printed());

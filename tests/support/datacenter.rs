@@ -139,7 +139,7 @@ impl Datacenter {
             }
             assert!(
                 began.elapsed() < PATIENCE,
-                "{at}: waited in vain for {script}\n{}\n{}",
+                "{at}: timed out waiting for {script}\n{}\n{}",
                 ended.printed(),
                 self.logs()
             );

@@ -43,7 +43,7 @@ fail() {
 await() {
     local deadline=$((SECONDS + 180))
     until "$@" >/dev/null 2>&1; do
-        [ "$SECONDS" -lt "$deadline" ] || fail "waited in vain for: $*"
+        [ "$SECONDS" -lt "$deadline" ] || fail "timed out waiting for: $*"
         sleep 0.2
     done
 }

@@ -157,7 +157,7 @@ impl EngineEnv {
     pub fn eventually(&self, what: &str, mut holds: impl FnMut() -> bool) {
         let deadline = Instant::now() + 2 * PATIENCE;
         while !holds() {
-            assert!(Instant::now() < deadline, "waited in vain until {what}\n{}", self.logs());
+            assert!(Instant::now() < deadline, "timed out waiting until {what}\n{}", self.logs());
             sleep(Duration::from_millis(50));
         }
     }

@@ -156,7 +156,7 @@ impl NarrowFleet {
         let source = SocketAddr::new(self.hosts.ips[WEB], 0);
         let socket = networks.on(WEB, move || UdpSocket::bind(source).unwrap());
         socket.send_to(&[0; 1_253], (self.hosts.ips[DB], 9)).unwrap();
-        until("the refusal of a large packet", || counter().contains("packets 1 ").then_some(()));
+        until("a large packet is dropped", || counter().contains("packets 1 ").then_some(()));
     }
 }
 
@@ -170,5 +170,5 @@ fn assert_echoes(mut tcp: &TcpStream, bytes: usize) {
         scope.spawn(|| writer.write_all(&sent).unwrap());
         tcp.read_exact(&mut received).unwrap_or_else(|error| panic!("{bytes} bytes have not come back: {error}"));
     });
-    assert!(received == sent, "{bytes} bytes have changed");
+    assert!(received == sent, "{bytes} bytes changed");
 }

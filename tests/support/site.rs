@@ -172,7 +172,7 @@ impl CurlResponse {
         let mut text = String::new();
         let mut byte = [0];
         while !text.ends_with("\r\n\r\n") {
-            assert!(tcp.read_exact(&mut byte).is_ok(), "the answer ends after {text:?}");
+            assert!(tcp.read_exact(&mut byte).is_ok(), "the response ends after {text:?}");
             text.push(byte[0].into());
         }
         let length = text.lines().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());

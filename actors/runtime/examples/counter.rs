@@ -41,7 +41,7 @@ impl Behavior for Counter {
 
     fn on(&mut self, _: Turn, event: Event, effects: &mut Vec<Answer>) {
         match event {
-            Event::Add(number) => self.0 = self.0.checked_add(number).expect("a counter ends at 255"),
+            Event::Add(number) => self.0 = self.0.checked_add(number).expect("the counter overflowed"),
             Event::Read(asker) => effects.push(Answer(asker, self.0)),
         }
     }
@@ -73,7 +73,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     for entry in tree.registry().journal("root/counter", 10).unwrap_or_default() {
         println!("event {}: {} {}", entry.number, entry.event, entry.failure.unwrap_or_default());
     }
-    println!("played again up to event 2, before the failure: {:?}", counter.replay(2)?);
+    println!("replayed up to event 2, before the failure: {:?}", counter.replay(2)?);
     tree.stop().await;
     Ok(())
 }

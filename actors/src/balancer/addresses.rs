@@ -50,7 +50,8 @@ impl Addresses {
 
     /// Resolves the name again. If the resolver fails or hangs, the previous addresses are kept.
     ///
-    /// # Errors Returns the resolver's error if no address is known.
+    /// # Errors
+    /// Returns the resolver's error if no address is known.
     pub(super) async fn refresh<P: Future<Output = ()>>(
         &self,
         resolve: impl FnOnce(&str) -> Pending<Vec<SocketAddr>>,
@@ -93,7 +94,8 @@ impl Addresses {
     /// A rejection from another address shows that the node is alive. However, the account may be allowed only at the
     /// preferred address, so that address gets more time and stays preferred.
     ///
-    /// # Errors See [`race`].
+    /// # Errors
+    /// See [`race`].
     pub(super) async fn try_all<T, E, A, P>(
         &self,
         sleep: impl Fn(Duration) -> P,

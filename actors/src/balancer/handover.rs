@@ -84,7 +84,8 @@ impl BalancerHandle {
 
     /// Deposits every connection for the next worker. The balancer must be stopped afterwards.
     ///
-    /// # Errors Fails if some connections could not be deposited. Those connections are reset.
+    /// # Errors
+    /// Fails if some connections could not be deposited. Those connections are reset.
     pub async fn deposit(&self, handover: &dyn Handover) -> io::Result<()> {
         // The order matters. The actor's reply proves that every connection that its last decision closes has been
         // closed.

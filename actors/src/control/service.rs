@@ -163,8 +163,8 @@ impl ControlService {
         request: ControlRequest,
         deadline: MonotonicTime,
     ) -> ControlResponse {
-        // The evidence is collected before the peer's key is checked, because the peer may have got that key after the
-        // backup.
+        // The evidence is collected before the peer's key is checked, because the peer may have received that key after
+        // the backup.
         if let ControlRequest::SnapshotPoll(poll) = &request
             && let Err(refusal) = evidence::collect(&self.context, &self.inbound, peer, &caller.share, poll.have).await
         {

@@ -76,7 +76,8 @@ impl MediaHandle {
 
     /// Starts a standalone balancer, which gets its tables through [`Self::load`].
     ///
-    /// # Errors Fails if the actors cannot start.
+    /// # Errors
+    /// Fails if the actors cannot start.
     pub async fn start_alone(
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,

@@ -32,8 +32,8 @@ pub struct ContainerSetup {
     /// The decrypted definition of a clone or of a Compose project.
     pub definition: Option<Definition>,
     pub links: ReplicaLinks,
-    /// The workload's original, if it is on this host. While it is running and its order is to take over, it is the
-    /// replica.
+    /// The workload's original, if it is on this host. The original is the replica while it is running and the node is
+    /// instructed to take it over.
     pub original: Option<OriginalView>,
     /// The decrypted definitions of everything that this host prepares, whose fixed subnets must stay free.
     #[doc(hidden)]
@@ -100,7 +100,8 @@ pub trait ContainerHandle: Send + Sync {
     /// engine.
     fn set_last_seen(&self, _containers: Vec<Container>) {}
 
-    /// The replica's services, if they restart individually. They do not under a keeper from an earlier release.
+    /// The replica's services, if they restart individually. A keeper from an earlier release does not support
+    /// individual restarts.
     #[doc(hidden)]
     fn project(&self) -> Option<&dyn ProjectHandle> {
         None

@@ -52,7 +52,7 @@ fn align_to_tick(now: MonotonicTime, wait: Duration) -> MonotonicTime {
 pub(super) struct ClaimantHandler {
     workloads: Arc<Workloads>,
     workload: Name,
-    /// Until when to retry a request that fails, for example because there is no session.
+    /// The deadline for retrying a request that fails, for example because there is no session.
     retries_until: MonotonicTime,
     /// Whether the current effect is a poll or renewal aligned to the beat. A timer set right after it is for the next
     /// beat.

@@ -34,7 +34,7 @@ pub trait Collect: Iterator + Sized {
         map(self)
     }
 
-    /// As [`Self::collect_map`], but stops at the first error and returns it.
+    /// Like [`Self::collect_map`], but stops at the first error and returns it.
     fn try_collect_map<K: Ord, V, E>(self) -> Result<BTreeMap<K, V>, E>
     where
         Self: Iterator<Item = Result<(K, V), E>>,

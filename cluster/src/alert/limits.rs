@@ -4,7 +4,7 @@ use core::time::Duration;
 
 pub use crate::deprecated::in_alert_limits::*;
 
-/// Maximum number of open alerts. Any more than this have a common cause, and `status` has the same limit.
+/// Maximum number of open alerts. A larger number points to a common cause, and `status` has the same limit.
 pub const OPEN_MAX: usize = 100;
 
 /// Maximum number of open alerts that are reported by only one node. This is half of what an alert message can hold, so

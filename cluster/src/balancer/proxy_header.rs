@@ -157,7 +157,8 @@ impl Parser {
     /// Consumes at most [`Parser::wanted`] bytes, and returns `None` while more are needed. Extra bytes do not belong
     /// to the header and are rejected as a malformed extension.
     ///
-    /// # Errors Fails as soon as the bytes can no longer form a valid header.
+    /// # Errors
+    /// Fails as soon as the bytes can no longer form a valid header.
     pub fn take(&mut self, bytes: &[u8]) -> Result<Option<Header>, ProxyHeaderError> {
         if bytes.len() > self.wanted() {
             return Err(ProxyHeaderError::Extension);

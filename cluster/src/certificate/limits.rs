@@ -77,6 +77,6 @@ pub const ISSUED_LIFETIME_MIN: Duration = Duration::from_secs(10);
 /// starts in the last quarter of the certificate's lifetime. Renewal is due before then.
 pub const EXPIRY_WARNING_MAX: Duration = Duration::from_hours(21 * 24);
 
-/// Maximum time before a certificate file expires at which the cluster orders a replacement. It is short because an
-/// order publishes the host name, which a wildcard certificate may have kept private.
+/// Maximum time before a certificate file expires at which the cluster orders a replacement. This period is short
+/// because an order publishes the host name, which a wildcard certificate may have kept private.
 pub const FILE_TAKEOVER_MAX: Duration = Duration::from_hours(24);

@@ -77,7 +77,7 @@ impl Action {
         }
     }
 
-    /// The level that the cluster is at least at once the action is applied.
+    /// The cluster's minimum level after the action is applied.
     #[must_use]
     pub const fn brings_level(&self) -> Level {
         match self {

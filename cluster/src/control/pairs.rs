@@ -82,7 +82,7 @@ pub struct Follower {
     pub heard: MonotonicTime,
 }
 
-/// Since when the leader has been cut off from each follower during its term.
+/// When the leader lost contact with each follower that is still cut off, within the current term.
 #[derive(Debug, Default)]
 pub struct CutOff(BTreeMap<NodeId, MonotonicTime>);
 

@@ -52,7 +52,7 @@ pub struct Judge {
     pub last: LastVote,
     /// The last time at which each server's mark was justified.
     pub marked_at: BTreeMap<Name, MonotonicTime>,
-    /// Since when new verdicts have been held back to be batched with others.
+    /// When the judge started holding back new verdicts to batch them.
     pub holding_since: Option<MonotonicTime>,
     /// Whether a proposal is in flight.
     pub is_proposing: bool,

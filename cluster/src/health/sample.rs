@@ -129,7 +129,7 @@ mod tests {
             let before = probers(200, 4, &server);
             let after = probers(201, 4, &server);
             let gone = before.iter().filter(|node| !after.contains(node)).count();
-            assert!(gone <= 1, "{gone} probers of {server} have changed");
+            assert!(gone <= 1, "{gone} probers of {server} changed");
             changed += gone;
             for node in before {
                 *load.entry(node).or_insert(0) += 1;

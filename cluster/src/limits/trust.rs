@@ -29,8 +29,8 @@ pub const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(192);
 #[doc(hidden)]
 pub const CERTIFICATE_LEFT_MIN: Duration = Duration::from_hours(24);
 
-/// Lifetime of a control node's issuing certificate. It is long because renewal requires the offline authority. The
-/// certificate can be revoked earlier.
+/// Lifetime of a control node's issuing certificate. The lifetime is long because renewal requires the offline
+/// authority. The certificate can be revoked earlier.
 pub const ISSUER_LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// Lifetime of the certificate authority. This is more than twice the lifetime of an issuing certificate, which leaves

@@ -199,8 +199,8 @@ impl Agent {
         self.heard.insert(balancer.clone(), Heard { at: now, report });
     }
 
-    /// Returns, for each balancer, the time from which the age of the findings is measured. Half of the reports decide
-    /// the findings, so they are no newer than the median report, even if the balancer's own report is newer.
+    /// Returns, for each balancer, the time from which the age of the findings is measured. The findings depend on half
+    /// of the reports, so the findings are no newer than the median report, even if the balancer's own report is newer.
     fn confirmation_times(&self, now: MonotonicTime, table: &Table) -> BTreeMap<Name, Timestamp> {
         let mut fresh: Vec<_> = self.heard.iter().filter(|(_, heard)| heard.is_fresh(now, table)).collect();
         fresh.stable_sort_by_key(|(_, heard)| heard.at);

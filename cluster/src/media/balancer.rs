@@ -146,7 +146,8 @@ impl Routing {
 
     /// Places a new request.
     ///
-    /// # Errors Returns the reason why the request is rejected.
+    /// # Errors
+    /// Returns the reason why the request is rejected.
     pub fn place(&self, now: MonotonicTime, namespace: &Namespace) -> Result<Placement, Unplaced> {
         self.merged.place(self.fresh_table(now)?, namespace).ok_or(Unplaced::NoRelay)
     }
@@ -156,7 +157,8 @@ impl Routing {
     /// Once the snapshot exceeds its maximum age, the request moves only if its relay is not up, and only to a relay
     /// with which this balancer has a session (CA-5).
     ///
-    /// # Errors Returns the reason why no relay is left for the request.
+    /// # Errors
+    /// Returns the reason why no relay is left for the request.
     pub fn place_open(
         &self,
         now: MonotonicTime,

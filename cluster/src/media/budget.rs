@@ -15,7 +15,8 @@ pub struct Budget {
 impl Budget {
     /// Consumes one of the `max` units that are allowed per `window`.
     ///
-    /// # Errors Returns the time until the next window if the budget is exhausted.
+    /// # Errors
+    /// Returns the time until the next window if the budget is exhausted.
     pub fn take(&mut self, now: MonotonicTime, max: u32, window: Duration) -> Result<(), Duration> {
         if now >= self.ends {
             *self = Self { ends: now.saturating_add(window), used: 0 };

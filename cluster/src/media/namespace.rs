@@ -23,7 +23,8 @@ pub struct NamespaceError;
 impl Namespace {
     /// Creates a namespace from its fields.
     ///
-    /// # Errors Fails if a field is empty or there are too many fields.
+    /// # Errors
+    /// Fails if a field is empty or there are too many fields.
     pub fn from_fields(fields: &[impl AsRef<[u8]>]) -> Result<Self, NamespaceError> {
         if fields.len() > FIELDS_MAX || fields.iter().any(|field| field.as_ref().is_empty()) {
             return Err(NamespaceError);

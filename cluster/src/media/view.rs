@@ -63,7 +63,8 @@ pub struct BalancerView {
 impl MediaView {
     /// Checks that a balancer can use this view (CA-2).
     ///
-    /// # Errors Returns a human-readable description of the first problem.
+    /// # Errors
+    /// Returns a human-readable description of the first problem.
     pub fn check(&self) -> Result<(), String> {
         self.balancer.as_ref().map_or(Ok(()), |view| check(&view.table, &view.findings))
     }

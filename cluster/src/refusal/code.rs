@@ -317,9 +317,11 @@ codes! {
     NOT_CERTIFIED: NotHere,
     /// The certificate authority belongs to another cluster.
     AUTHORITY_FOREIGN: Refused,
-    /// The control node is not allowed to recover the cluster on its own, because other control nodes may still exist.
+    /// Recovery is unsafe, impossible or not needed. For example, a node that was declared lost still responds, other
+    /// control nodes may still exist, or the listed hosts do not match the cluster. The message gives the reason.
     RECOVERY_REFUSED: Refused,
-    /// A control node can only be re-enrolled on an empty disk, while it is down and other control nodes are running.
+    /// A control node can only be re-enrolled with an empty data directory, while it is down and other control nodes
+    /// are running. The cluster must be at format level 3 or higher.
     REENROLL_CONTROL: Refused,
     /// The re-enrollment command was run on a host other than the node's own host.
     REENROLL_OTHER_HOST: Refused,
@@ -435,7 +437,8 @@ codes! {
     UPDATE_NONE: Refused,
     /// An update is running or has stopped partway. The command cannot run until that update is finished.
     UPDATE_UNDER_WAY: Refused,
-    /// The archives or options are not valid for an update, or no node can be updated.
+    /// The archives or options are not valid for an update, the last update installed a different binary with the same
+    /// version, or no node can be updated, for example because a node is protected or cannot install releases.
     UPDATE_INVALID: Refused,
     /// A control node is two or more minor versions behind the release, or cannot be updated to the release's minor
     /// version.

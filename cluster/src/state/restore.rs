@@ -1,7 +1,8 @@
-//! A cluster that goes on from a backup: how its state begins, and what it remembers of the restore.
+//! Restores a cluster from a backup: builds the initial state, and keeps a record of the restore.
 //!
-//! Nodes hold signed snapshots that are newer than the backup. Each node shows its last one before it gets a new one.
-//! `compare` finds what that snapshot proves, and `adopt` takes over whatever must never go back.
+//! Nodes hold signed snapshots that are newer than the backup. Each node submits its last snapshot before it receives a
+//! new one. `compare` finds the changes that the snapshot proves, and `adopt` applies those that must never be rolled
+//! back.
 
 use std::collections::BTreeMap;
 
@@ -27,20 +28,20 @@ pub(super) mod comparison;
 mod record;
 
 impl ClusterState {
-    /// The number of the control node that restores this state at `now`. It grows with time, so that two restores of
-    /// one backup never share a number.
+    /// The ID of the control node that restores this state at `now`. It increases with time, so that two restores of
+    /// the same backup never share an ID.
     #[must_use]
     pub fn restoring_node(&self, now: WallTime) -> NodeId {
         NodeId(self.last_node.0 + RESTORE_NODES_SKIPPED + now.since(self.time).as_secs())
     }
 
-    /// The state with which a new control node goes on from this backup. `unused_key` gives keys that nobody has.
+    /// Builds a new control node's initial state from this backup. `unused_key` generates keys that no node holds.
     ///
-    /// Every control node of the backup is revoked. The new one succeeds the one with its name, or else with its address.
-    /// Each other one on which something depends leaves a record without a key, for `re-enroll`.
+    /// Every control node in the backup is revoked. The new node replaces the control node with the same name, or else
+    /// with the same address. Any other control node with dependents leaves a record without a key, for `re-enroll`.
     ///
     /// # Errors
-    /// If another node has the name or the address.
+    /// Fails if another node has the same name or address.
     pub fn restored(
         mut self,
         now: WallTime,
@@ -103,7 +104,7 @@ impl ClusterState {
         Ok(self)
     }
 
-    /// Gives everything that names a node to another one. Returns whether anything depends on the node.
+    /// Moves all references to a node to another node. Returns whether anything depends on the node.
     pub(super) fn replace_node(&mut self, old: NodeId, new: NodeId, name: &Name) -> bool {
         let mut is_needed = false;
         for link in self.links.values_mut() {
@@ -123,7 +124,8 @@ impl ClusterState {
         is_needed
     }
 
-    /// Notes that an operator has read the findings. `seen` is their number, so that a new one is not accepted unread.
+    /// Records that an operator has read the findings. `seen` is their count, so that a new finding is not accepted
+    /// unread.
     pub(super) fn restore_accept(&mut self, seen: u64) -> Change {
         match &mut self.restore {
             Some(restore) if !restore.is_accepted && restore.findings.len() as u64 == seen => {
@@ -144,7 +146,7 @@ fn take_a_lost_place(lost: &BTreeMap<NodeId, NodeRecord>) -> String {
     )
 }
 
-/// The lost control node whose place a new one takes.
+/// The lost control node that a new control node replaces.
 fn predecessor(lost: &BTreeMap<NodeId, NodeRecord>, new: &Enrolment) -> Option<NodeId> {
     let place = |address: Option<&str>| host_and_port("", address?).ok();
     let by_name = lost.iter().find(|(_, record)| record.name == new.name);

@@ -72,7 +72,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// # Errors Returns `UPDATE_INVALID` unless all archives are for the same release and for different architectures.
+    /// # Errors
+    /// Returns `UPDATE_INVALID` unless all archives are for the same release and for different architectures.
     pub fn of(archives: Vec<Archive>) -> Result<Self, Refusal> {
         let invalid = |found: String| {
             Refusal::new(code::UPDATE_INVALID, found, "Provide one archive per architecture, all from the same release")

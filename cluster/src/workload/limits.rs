@@ -11,11 +11,11 @@ pub const WORKLOADS_MAX: usize = 500;
 /// second, and the lease holder does so twice a second.
 pub const LEASED_MAX: usize = 200;
 
-/// The maximum total size of the addresses and nodes that all workloads list. It keeps the cluster state within one
+/// The maximum total size of the addresses and nodes that all workloads list. This keeps the cluster state within one
 /// message.
 pub const ADDRESS_BYTES_OF_ALL_MAX: usize = 1 << 20;
 
-/// The maximum number of replicas of one workload. It allows one replica on each server of a large fleet.
+/// The maximum number of replicas of one workload. This allows one replica on each server of a large fleet.
 pub const REPLICAS_MAX: u32 = 500;
 
 /// The maximum total number of replicas without a lease. The leader checks each of them every second.
@@ -25,7 +25,7 @@ pub const REPLICAS_OF_ALL_MAX: u32 = 2_000;
 /// consumers of every such replica, and of two spares per workload.
 pub const REPLICAS_REACHED_MAX: u32 = 200;
 
-/// The maximum number of nodes that a workload without a lease can list. It allows a spare node for each replica.
+/// The maximum number of nodes that a workload without a lease can list. This allows a spare node for each replica.
 pub const NODES_MAX: usize = 2 * REPLICAS_MAX as usize;
 
 /// The default and minimum time for which a node must be unreachable before its replica is replaced. Nodes report every
@@ -35,7 +35,7 @@ pub const REPLACE_AFTER_SECONDS: u32 = 15;
 /// The maximum configurable delay before the replica of an unreachable node is replaced.
 pub const REPLACE_AFTER_SECONDS_MAX: u32 = 3_600;
 
-/// The maximum drain time of a replica. It lets a rollout of many replicas finish within hours.
+/// The maximum drain time of a replica. This lets a rollout of many replicas finish within hours.
 pub const DRAIN_SECONDS_MAX: u32 = 600;
 
 /// The maximum size of a request body that the ingress buffers. The body uses that much disk space on the ingress node.
@@ -49,8 +49,8 @@ pub const FAILBACK_SECONDS_MAX: u32 = 3_600;
 /// an hour.
 pub const FAILBACK_INTERVAL: Duration = Duration::from_mins(30);
 
-/// The maximum number of workloads whose replicas are placed or replaced concurrently (AV-62). It prevents the loss of
-/// a node from making all other nodes start programs at the same time.
+/// The maximum number of workloads whose replicas are placed or replaced concurrently (AV-62). This prevents the loss
+/// of a node from making all other nodes start programs at the same time.
 pub const CHANGING_MAX: usize = 4;
 
 /// How long a replica that fails to start counts against [`CHANGING_MAX`]. A broken program therefore does not block
@@ -79,7 +79,7 @@ pub const PROVE_AFTER_SECONDS: u32 = 60;
 #[doc(hidden)]
 pub const RESTART_PROVE_AFTER_SECONDS: u32 = 10;
 
-/// The maximum trial period. It lets a rollout finish within hours.
+/// The maximum trial period. This lets a rollout finish within hours.
 pub const PROVE_AFTER_SECONDS_MAX: u32 = 3_600;
 
 /// The number of failed attempts after which a rollout or its rollback is aborted (AV-24).
@@ -113,7 +113,7 @@ pub const HISTORY_MAX: usize = 10;
 #[doc(hidden)]
 pub const RECORDED_BACKUPS_MAX: usize = 10;
 
-/// The maximum total size of the revisions and rollouts of all workloads. It keeps the cluster state within one
+/// The maximum total size of the revisions and rollouts of all workloads. This keeps the cluster state within one
 /// message, and allows two revisions of each workload at [`SPEC_BYTES_OF_ALL_MAX`].
 pub const HISTORY_BYTES_OF_ALL_MAX: usize = 5 * SPEC_BYTES_OF_ALL_MAX / 2;
 
@@ -121,8 +121,8 @@ pub const HISTORY_BYTES_OF_ALL_MAX: usize = 5 * SPEC_BYTES_OF_ALL_MAX / 2;
 #[doc(hidden)]
 pub const TIMELINE_ENTRIES_MAX: usize = 50;
 
-/// The maximum total size of the timeline entries of all workloads. It keeps the cluster state within one message, and
-/// allows about five entries for each of [`WORKLOADS_MAX`] workloads.
+/// The maximum total size of the timeline entries of all workloads. This keeps the cluster state within one message,
+/// and allows about five entries for each of [`WORKLOADS_MAX`] workloads.
 #[doc(hidden)]
 pub const TIMELINE_BYTES_OF_ALL_MAX: usize = 256 << 10;
 
@@ -193,7 +193,7 @@ pub const HEALTH_PATH_BYTES_MAX: usize = 200;
 
 /// The maximum number of replicas that one HTTP request is tried on (AV-42).
 pub const REQUEST_TRIES_MAX: u32 = 5;
-/// How long an HTTP request is retried on other replicas. It keeps the client from waiting forever.
+/// How long an HTTP request is retried on other replicas. This keeps the client from waiting forever.
 pub const REQUEST_TRIES_FOR: Duration = Duration::from_secs(10);
 
 /// How long the ingress keeps an idle connection to a replica. Servers keep idle connections for at least 2 s, so a
@@ -222,7 +222,7 @@ pub const WORDS_MAX: usize = 1_000;
 /// The maximum number of environment variables of a workload. Use a file if you need more.
 pub const VARIABLES_MAX: usize = 1_000;
 
-/// The maximum length of a replica's user or group name, in bytes. It matches `LOGIN_NAME_MAX` on Linux.
+/// The maximum length of a replica's user or group name, in bytes. This matches `LOGIN_NAME_MAX` on Linux.
 pub const ACCOUNT_BYTES_MAX: usize = 255;
 
 /// The maximum length of the path of a replica's working directory or environment file, in bytes. Every revision stores
@@ -237,7 +237,7 @@ pub const SERVICES_MAX: usize = 64;
 /// container's name.
 pub const SERVICE_BYTES_MAX: usize = 128;
 
-/// The maximum length of an image name, in bytes. It allows 255 bytes for the repository, 128 for the tag, and a
+/// The maximum length of an image name, in bytes. This allows 255 bytes for the repository, 128 for the tag, and a
 /// digest.
 pub const IMAGE_NAME_BYTES_MAX: usize = 512;
 

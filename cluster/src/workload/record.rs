@@ -115,7 +115,7 @@ pub struct WorkloadRecord {
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub restores: Box<super::restore::Restores>,
-    /// The entry that added the removed workload with whose data this one goes on.
+    /// The entry that added the removed workload whose data this workload inherited.
     #[doc(hidden)]
     #[serde(default, with = "Since::<4>")]
     pub predecessor: Option<Version>,
@@ -142,7 +142,7 @@ pub struct PlacementRecord {
 /// The proof that no replica of a workload runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stopped {
-    /// Since when that is known.
+    /// When the stop was confirmed.
     pub at: WallTime,
     /// The node that ran it last.
     pub last: Option<NodeId>,

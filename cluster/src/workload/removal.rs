@@ -141,7 +141,7 @@ pub(crate) fn replace_node(records: &mut WorkloadRecords, old: NodeId, new: Node
     is_named
 }
 
-/// Makes the next replicas of workloads without a lease start above every epoch from before this entry.
+/// Ensures that new replicas of workloads without a lease get a higher epoch than any issued before this entry.
 pub(crate) fn raise_placement_epochs(records: &mut WorkloadRecords, entry: Entry) {
     for record in records.workloads.values_mut().filter(|record| !record.has_lease()) {
         record.lease.revision = entry.version.0;
@@ -188,8 +188,8 @@ pub(crate) fn adopt_lease(record: &mut WorkloadRecord, entry: Entry, newer: &Lea
     true
 }
 
-/// Stops a restored workload if one of its voters did not know it at the later version `at`, and returns whether it was
-/// stopped. This means that the workload was removed after the backup, or that its voters changed.
+/// Stops a restored workload if one of its voters had no record of it at the later version `at`, and returns whether it
+/// was stopped. This means that the workload was removed after the backup, or that its voters changed.
 ///
 /// The revision is left unchanged, so that the newer lease replaces this lease when a node reports it.
 pub(crate) fn hold_lease(record: &mut WorkloadRecord, voter: NodeId, at: Version) -> bool {

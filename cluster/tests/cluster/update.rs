@@ -671,7 +671,7 @@ fn format_level_rises_only_after_confirmation_which_prevents_rollback() {
 
     let mut abandoned = started();
     abandoned.act(UpdateAction::Abandon).unwrap();
-    assert!(may_raise(&abandoned), "it has changed no node");
+    assert!(may_raise(&abandoned), "it changed no node");
 }
 
 #[test]

@@ -94,7 +94,7 @@ impl Check for Arc<RaftCheck> {
             }
             let lost = seen.acknowledged.iter().filter(|token| !state.tokens.contains_key(token)).count();
             if lost > 0 {
-                wrong.push(format!("{} lacks {lost} acknowledged commands", host.name));
+                wrong.push(format!("{} is missing {lost} acknowledged commands", host.name));
             }
         }
         drop(seen);

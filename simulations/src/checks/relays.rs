@@ -255,7 +255,7 @@ pub fn missing(world: &World) -> BTreeSet<(NodeId, NodeId, LinkId)> {
     missing
 }
 
-/// Since when registrations are missing.
+/// Tracks how long registrations have been missing.
 #[derive(Debug, Default)]
 pub struct SessionCheck {
     /// Each with the longest grace that its node has had meanwhile.

@@ -20,11 +20,11 @@ const UNSEEN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct SpareCheck {
-    /// Since when each node has had no session with a majority of a workload's voters.
+    /// When each node lost its sessions with a majority of a workload's voters.
     absent: BTreeMap<(Kind, NodeId), Instant>,
     /// The replicas and spares that were ever absent for long enough to be replaced.
     lost: BTreeSet<(Kind, NodeId)>,
-    /// Since when a majority of the control nodes has been down.
+    /// When the current outage of a majority of the control nodes started.
     outage: Option<Instant>,
 }
 

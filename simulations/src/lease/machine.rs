@@ -50,7 +50,7 @@ impl DriftingClock {
 #[derive(Debug)]
 pub(super) struct Machine {
     pub(super) clock: DriftingClock,
-    /// Since when the machine has been paused, if it is.
+    /// When the machine was paused, or `None` if it is not paused.
     pub(super) paused_since: Option<u64>,
     /// When the machine last resumed.
     pub(super) woke: u64,

@@ -226,12 +226,12 @@ impl ReplicaHandle for SimOneOff {
     }
 
     fn reload(&self, _signal: ProcessSignal) -> OutcomeFuture {
-        Box::pin(ready(Err("a one-off is not reloaded".to_owned())))
+        Box::pin(ready(Err("a one-off cannot be reloaded".to_owned())))
     }
 }
 
-/// A command control that only supports waiting. The node stops a one-off through its keeper, and simulated commands
-/// have no terminal.
+/// A handle to a command that only supports waiting. The node stops a one-off through its keeper, and simulated
+/// commands have no terminal.
 pub(super) struct Awaited<F>(pub(super) F);
 
 impl<F: Fn() -> CommandFuture<i32> + Send + Sync> CommandControl for Awaited<F> {
@@ -244,7 +244,7 @@ impl<F: Fn() -> CommandFuture<i32> + Send + Sync> CommandControl for Awaited<F> 
     }
 
     fn kill(&self) -> CommandFuture<()> {
-        Box::pin(ready(Err("a simulated command is only awaited".to_owned())))
+        Box::pin(ready(Err("a simulated command only supports waiting".to_owned())))
     }
 
     fn ended(&self) -> CommandFuture<i32> {

@@ -33,7 +33,7 @@ const ROLLBACK_AGE: Duration = Duration::from_secs(13);
 #[derive(Debug)]
 pub(super) struct DataRun {
     check: DataCheck,
-    /// The owner that is gone, and until when the operator tries to replace it.
+    /// The owner that is gone, and the operator's deadline for replacing it.
     lost: Option<(usize, Instant)>,
     /// Whether all faults have ended, after which the operator cleans up.
     is_quiet: bool,

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The release that the update installs.
 const RELEASE: &str = "9.0.0";
 
-/// How long the first node is observed: longer than the workers of a bad release live.
+/// How long the first node is observed. This exceeds the time until a bad release crashes.
 const OBSERVE_SECONDS: u64 = 10;
 
 /// After this many crashes, a supervisor rolls back to the previous binary.
@@ -36,7 +36,7 @@ const CRASHES_MAX: u32 = 3;
 pub(super) struct Update {
     /// For a bad release, how long each of its workers runs before it crashes.
     lifetime: Option<Duration>,
-    /// For each host, since when its worker has run the bad release and how often it has crashed.
+    /// For each host, when its worker started running the bad release, and its crash count.
     workers: BTreeMap<usize, (Instant, u32)>,
     /// The hosts that have ever run the bad release.
     reached: BTreeSet<usize>,
@@ -73,7 +73,7 @@ impl Simulation {
     fn run_bad_release(&mut self, index: usize, lifetime: Duration) {
         self.update.reached.insert(index);
         if self.update.reached.len() > 1 {
-            let what = format!("a release that crashes has reached the hosts {:?}", self.update.reached);
+            let what = format!("a crashing release reached the hosts {:?}", self.update.reached);
             self.findings.add("update", what);
         }
         let (since, crashes) = self.update.workers.entry(index).or_insert((Instant::now(), 0));

@@ -102,7 +102,7 @@ async fn await_last_change_of_voters(world: &World) -> Result<(), String> {
         before = voters;
         sleep(VOTER_CHANGE_WITHIN).await;
     }
-    Err(format!("the voters never come to rest: {before:?}"))
+    Err(format!("the voters never converge: {before:?}"))
 }
 
 async fn add_workload(world: &World, plan: &WorkloadPlan) -> Result<(), String> {

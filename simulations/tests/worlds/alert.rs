@@ -127,9 +127,9 @@ fn unreachable_alerts(world: &World) -> Vec<(AlertKind, String)> {
     found
 }
 
-// The critical event in the requirement is an alert. The relay still sends reports, but its port is closed to all nodes
-// except the ends of the link.
-// RP-18, together with `relay_is_unreachable_if_a_majority_of_at_least_two_observers_agree` and
+// The requirement's "critical event" is implemented as an alert. The relay still sends reports, but its port is closed
+// to all nodes except the ends of the link. RP-18, together with
+// `relay_is_unreachable_if_a_majority_of_at_least_two_observers_agree` and
 // `unreachable_reports_during_relay_update_count_only_if_they_persist`.
 #[test]
 fn relay_unreachable_by_most_nodes_raises_alert_and_becomes_last_resort() {
@@ -160,7 +160,7 @@ fn relay_unreachable_by_most_nodes_raises_alert_and_becomes_last_resort() {
         // The relay remains a last resort for open flows, new flows, and a node that starts with the verdict on disk.
         fleet.cut_both(fleet.web, AMS, true);
         for flow in &mut flows {
-            within("an open flow goes on", seconds(5), flow.echo()).await;
+            within("an open flow continues", seconds(5), flow.echo()).await;
         }
         tokio::time::sleep(seconds(5)).await;
         fleet.open().await;
@@ -193,7 +193,7 @@ fn unreachable_reports_during_relay_update_count_only_if_they_persist() {
             let mut fleet = Fleet::new(44, PathCondition::default(), 1).await;
             let is_missed = |fleet: &Fleet| fleet.fleet_status().relays.list[FRA].state == RelayState::Unreachable;
             fleet.world.hand_over(&[FRA], Stragglers::Defer).await.remove(0).unwrap();
-            until_slowly("most nodes miss it", seconds(10), || is_missed(&fleet)).await;
+            until_slowly("most nodes cannot reach it", seconds(10), || is_missed(&fleet)).await;
             for node in [fleet.web, fleet.db] {
                 fleet.cut_both(node, FRA, persists);
             }

@@ -141,7 +141,7 @@ fn handed_over_connection_is_closed_on_primary_failover() {
         assert_eq!(waiting.await.unwrap().map(|client| client.epoch), Some(3), "it has waited in the backlog");
         sleep(seconds(1)).await;
         assert!(!writer.is_open().await && reader.is_open().await);
-        assert_eq!(places.databases.received(1), 6, "the old primary has got a write after the failover");
+        assert_eq!(places.databases.received(1), 6, "the old primary received a write after the failover");
     });
 }
 

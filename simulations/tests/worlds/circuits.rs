@@ -47,7 +47,7 @@ fn admitted(fleet: &Fleet) -> BTreeMap<NodeId, u64> {
 
 async fn go_on(flows: &mut [Flow]) {
     for flow in flows {
-        within("every flow goes on", seconds(1), flow.echo()).await;
+        within("every flow continues", seconds(1), flow.echo()).await;
     }
 }
 
@@ -306,7 +306,7 @@ fn flow_opened_on_closing_circuit_is_retried_on_another() {
         }
         for near in &mut near {
             let response = receive(&mut *near.read, 8, 0, 100);
-            assert_eq!(within("the answer comes", seconds(5), response).await, Ok(()));
+            assert_eq!(within("the response arrives", seconds(5), response).await, Ok(()));
         }
         let third = tokio::time::timeout(seconds(15), target.accept()).await;
         assert!(third.is_err(), "one was connected twice");

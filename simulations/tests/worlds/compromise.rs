@@ -229,7 +229,7 @@ fn stolen_token_admits_one_host_without_links_until_revoked() {
         cannot_change_the_cluster(&fleet.world, first).await;
         until("it has a snapshot", seconds(10), || fleet.node(first).context().snapshot().is_some()).await;
         assert!(fleet.node(first).context().snapshot().unwrap().content.links.is_empty());
-        assert!(fleet.node(first).control().group().is_none(), "it has received the log");
+        assert!(fleet.node(first).control().group().is_none(), "it received the log");
         assert_eq!(fleet.world.enrolment(second, token).unwrap().await.unwrap_err().code(), "TOKEN_USED");
 
         let token = fleet.world.token(Role::Control, Duration::from_hours(1)).await.unwrap();

@@ -24,7 +24,7 @@ fn existing_and_new_flows_work_without_control_plane() {
         let late = fleet.world.add(HostPlan { name: "late", role: Role::Node });
         let mut flow = fleet.open().await;
         fleet.crash(AMS);
-        within("the flow goes on", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
         let mut second = fleet.open().await;
 
         let joining = fleet.world.enrolment(late, token).unwrap();
@@ -36,12 +36,12 @@ fn existing_and_new_flows_work_without_control_plane() {
         let fra = fleet.relays[1];
         let par = fleet.relays[2];
         fleet.crash(fra);
-        within("the flow goes on", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
         fleet.start(fra).await;
         fleet.settled().await;
         fleet.crash(par);
-        within("the flow goes on", seconds(2), flow.echo()).await;
-        within("the flow goes on", seconds(2), second.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), second.echo()).await;
         assert_eq!(fleet.current_relay(), fra);
         fleet.open().await.echo().await;
         tokio::time::sleep(ms(200)).await;
@@ -50,7 +50,7 @@ fn existing_and_new_flows_work_without_control_plane() {
         fleet.start(AMS).await;
         fleet.start(par).await;
         fleet.settled().await;
-        within("the flow goes on", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
         within("changes are accepted again", seconds(10), async {
             while fleet.world.link("more", &[fleet.web], NEAR_PORT + 1, fleet.db, 7_000).await.is_err() {
                 tokio::time::sleep(ms(200)).await;
@@ -188,7 +188,7 @@ fn policy_lease_expires_after_72_hours() {
         let fra = fleet.relays[1];
         let mut flow = fleet.open().await;
         fleet.crash(AMS);
-        within("the flow goes on", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
         let ends = fleet.status(fra).renewals.lease_ends.expect("the relay has a policy");
         let left = |fleet: &Fleet| ends.since(fleet.world.hosts[fra].clock.wall());
         // The clocks of the relay and the control node may differ by a second.
@@ -197,11 +197,11 @@ fn policy_lease_expires_after_72_hours() {
         assert!(left(&fleet) > min && left(&fleet) < max, "{:?}", left(&fleet));
 
         pass(&fleet, Duration::from_hours(70));
-        within("the flow goes on", seconds(10), flow.echo()).await;
+        within("the flow continues", seconds(10), flow.echo()).await;
         fleet.crash(fra);
         fleet.start(fra).await;
         fleet.settled().await;
-        within("the flow goes on", seconds(5), flow.echo()).await;
+        within("the flow continues", seconds(5), flow.echo()).await;
         fleet.open().await.echo().await;
 
         // Advance to 15 s before expiry, and wait for the sessions that the relay dropped as unresponsive.
@@ -214,16 +214,16 @@ fn policy_lease_expires_after_72_hours() {
         let mut last = fleet.open().await;
         tokio::time::sleep(seconds(4)).await;
         is_refused(&fleet).await;
-        within("the flow goes on", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
 
         pass(&fleet, Duration::from_hours(1));
-        within("the flow goes on", seconds(10), flow.echo()).await;
-        within("the flow goes on", seconds(10), last.echo()).await;
+        within("the flow continues", seconds(10), flow.echo()).await;
+        within("the flow continues", seconds(10), last.echo()).await;
         is_refused(&fleet).await;
         pass(&fleet, Duration::from_hours(7));
         fleet.start(AMS).await;
         fleet.settled().await;
-        within("the flow goes on", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
         let admitted = fleet.service(fra).counters.admitted + fleet.service(AMS).counters.admitted;
         fleet.open().await.echo().await;
         tokio::time::sleep(ms(200)).await;

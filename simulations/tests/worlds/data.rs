@@ -142,7 +142,7 @@ impl Shop {
     async fn await_copy(&mut self, index: usize, kind: KeptKind) -> (WallTime, Image) {
         self.until(&format!("host {index} reports {kind:?}"), 60, |shop| shop.reported_copy(index, kind).is_some())
             .await;
-        self.reported_copy(index, kind).expect("the copy has stayed")
+        self.reported_copy(index, kind).expect("the copy stayed")
     }
 
     fn trouble(&self, index: usize) -> Option<TroubleKind> {

@@ -84,7 +84,7 @@ fn drain_without_flows_finishes_immediately() {
         fleet.drain(remote, true).await;
         let took = until("the drain is over", seconds(2), || fleet.phase(remote) == Some(Phase::Over)).await;
         assert!(took < seconds(2), "{took:?}");
-        assert_ne!(fleet.current_relay(), remote, "the empty circuit has moved too");
+        assert_ne!(fleet.current_relay(), remote, "the empty circuit moved too");
         let relay = fleet.relay(remote);
         assert_eq!((relay.describe_state().as_str(), relay.flows, relay.circuits), ("drained", Some(0), Some(0)));
         fleet.drain(remote, false).await;
@@ -142,7 +142,7 @@ fn drain_moves_idle_flows_and_admits_no_new_ones() {
         until("the drain is over", seconds(2), || fleet.phase(remote) == Some(Phase::Over)).await;
         assert_eq!(fleet.service(remote).counters.admitted, admitted);
         for flow in &mut flows {
-            within("every flow goes on", seconds(1), flow.echo()).await;
+            within("every flow continues", seconds(1), flow.echo()).await;
         }
         // After the drain is cancelled, the relay accepts new flows, and carries traffic once it is by far the nearest.
         fleet.drain(remote, false).await;
@@ -150,7 +150,7 @@ fn drain_moves_idle_flows_and_admits_no_new_ones() {
             .await;
         assert_eq!(fleet.relay(remote).state, RelayState::Ready);
         for flow in &mut flows {
-            within("every flow goes on", seconds(1), flow.echo()).await;
+            within("every flow continues", seconds(1), flow.echo()).await;
         }
     });
 }
@@ -234,13 +234,13 @@ fn drain_continues_after_relay_restart() {
         // A disconnected relay starts draining when it reconnects.
         assert_eq!(code::RELAY_NOT_CONNECTED.kind().http_status(), 409);
         fleet.crash(remote);
-        until("the leader misses it", seconds(30), || fleet.relay(remote).connected == Some(false)).await;
+        until("the leader loses contact", seconds(30), || fleet.relay(remote).connected == Some(false)).await;
         fleet.drain(remote, true).await;
         assert_eq!(fleet.phase(remote), Some(Phase::Pending));
         fleet.start(remote).await;
         until("it drains", seconds(5), || fleet.service(remote).is_draining()).await;
         until("the drain is over", seconds(5), || fleet.phase(remote) == Some(Phase::Over)).await;
-        within("the flow goes on", seconds(1), flow.echo()).await;
+        within("the flow continues", seconds(1), flow.echo()).await;
     });
 }
 
@@ -287,7 +287,7 @@ fn flows_that_cannot_move_are_disconnected_after_ten_minutes() {
         let began = Instant::now();
         while began.elapsed() < seconds(595) {
             tokio::time::sleep(seconds(17)).await;
-            within("the flow goes on", seconds(1), flow.echo()).await;
+            within("the flow continues", seconds(1), flow.echo()).await;
             assert_eq!(fleet.current_relay(), remote, "there is no other");
         }
         let stranded = || fleet.circuit().is_none_or(|circuit| circuit.relay.is_none());
@@ -319,7 +319,7 @@ fn leader_elected_after_drain_deadline_audits_disconnected_flows_as_unknown() {
         tokio::time::sleep(seconds(598)).await;
         fleet.crash(AMS);
         let stranded = || fleet.circuit().is_none_or(|circuit| circuit.relay.is_none());
-        crate::support::until_slowly("the relay cuts by itself", seconds(10), stranded).await;
+        crate::support::until_slowly("the relay cuts the flows", seconds(10), stranded).await;
         fleet.start(AMS).await;
         let audited = |fleet: &Fleet| -> Vec<String> {
             let state = fleet.node(AMS).control().consensus.as_ref().expect("it is a control node").state();

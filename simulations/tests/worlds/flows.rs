@@ -45,7 +45,7 @@ fn slow_path_delivers_all_data_and_idle_reader_blocks_sender() {
         assert_eq!((fleet.status(fleet.web).flows.open, fleet.status(fleet.db).flows.open), (1, 1));
         let got = within("the held bytes arrive", seconds(20), receive(&mut *flow.far.read, 7, BULK, held)).await;
         assert_eq!(got, Ok(()));
-        within("the flow goes on", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
     });
 }
 
@@ -173,7 +173,7 @@ fn flows_resume_when_relay_returns_in_time() {
         fleet.start(fra).await;
         let got = within("what was written comes", seconds(20), receive(&mut *flow.far.read, 1, 0, 300_000)).await;
         assert_eq!(got, Ok(()));
-        within("the flow goes on", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
     });
 }
 

@@ -23,7 +23,7 @@ async fn wake_ups(world: &World) -> u64 {
 /// Measures the latency of a connection, and asserts that `host` serves it.
 async fn served_by(world: &World, host: usize) -> Duration {
     let began = Instant::now();
-    let (mut tcp, answered) = within("an answer", seconds(2), connect(world, PAR)).await.expect("it is served");
+    let (mut tcp, answered) = within("a response", seconds(2), connect(world, PAR)).await.expect("it is served");
     assert_eq!(answered, host);
     tcp.write.reset();
     began.elapsed()

@@ -174,6 +174,6 @@ fn relay_rejects_padded_and_forged_grants_without_waiting() {
             let grant = SignedGrant { signer, key_signature: vec![1; bytes], ..held.clone() };
             assert_eq!(refusal(&fleet, &grant).await, Some(code::GRANT_UNTRUSTED), "{signer}");
         }
-        assert!(began.elapsed() < seconds(5), "one of them has waited for a policy");
+        assert!(began.elapsed() < seconds(5), "one of them waited for a policy");
     });
 }

@@ -50,7 +50,7 @@ async fn one_way(write: &mut dyn TcpWrite, read: &mut dyn TcpRead, piece: usize,
         let mut longest = Duration::ZERO;
         while offset < bytes {
             let began = Instant::now();
-            offset += within("the flow goes on", seconds(20), receive_some(read, 9, offset)).await.unwrap();
+            offset += within("the flow continues", seconds(20), receive_some(read, 9, offset)).await.unwrap();
             longest = longest.max(began.elapsed());
         }
         longest
@@ -160,7 +160,7 @@ fn reload_during_peers_dial_is_fast_even_if_a_relay_learns_of_it_late() {
                 sleep(delay).await;
                 fleet.cut(peer, late, true);
                 reload(&mut fleet, &[peer]).await;
-                within("the flow goes on", PAUSE_MAX, flow.echo()).await;
+                within("the flow continues", PAUSE_MAX, flow.echo()).await;
                 fleet.cut(peer, late, false);
                 fleet.settled().await;
             }
@@ -251,7 +251,7 @@ fn requests(fleet: &Fleet, lasts: Duration) -> JoinHandle<Duration> {
                 let began = Instant::now();
                 send(&mut *near.write, 6, 0, 300).await.unwrap();
                 shut(&mut *near.write).await;
-                assert_eq!(within("the answer", seconds(9), receive(&mut *near.read, 7, 0, 300)).await, Ok(()));
+                assert_eq!(within("the response", seconds(9), receive(&mut *near.read, 7, 0, 300)).await, Ok(()));
                 expect_end(&mut near, End::File, seconds(9)).await;
                 began.elapsed()
             });

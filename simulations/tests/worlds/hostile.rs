@@ -402,7 +402,7 @@ fn new_address_is_accepted_once_node_responds_to_challenge() {
                 _ => vec![datagram],
             }
         })));
-        within("the flow goes on from the new address", seconds(4), flow.echo()).await;
+        within("the flow continues from the new address", seconds(4), flow.echo()).await;
         let slowest = flow.busy(seconds(5)).await;
         assert!(slowest < ms(200), "{slowest:?}");
         for (relay, generation) in fleet.relays.iter().zip(generations) {

@@ -103,7 +103,7 @@ fn relay_can_notify_any_number_of_nodes() {
         }
         tokio::time::sleep(seconds(2)).await;
         assert_eq!(failures(&fleet, relay, "node/relay"), 0);
-        assert!(fleet.node(fleet.web).relays().is_draining(fleet.id(relay)), "the last of it has come too");
+        assert!(fleet.node(fleet.web).relays().is_draining(fleet.id(relay)), "the last notification arrived");
         flow.echo().await;
     });
 }

@@ -97,7 +97,7 @@ async fn attacked_flow(fleet: &mut Fleet, attack: Attack) -> AttackOutcome {
         within(&format!("all of it arrives although the relay {attack:?}"), seconds(60), work).await;
     }
     tokio::time::sleep(seconds(4)).await;
-    within("the flow goes on", seconds(5), flow.echo()).await;
+    within("the flow continues", seconds(5), flow.echo()).await;
     fleet.world.fabric.tamper(None);
     AttackOutcome { relay, attacked: count.load(Ordering::Relaxed), seen: seen.load(Ordering::Relaxed) }
 }

@@ -41,7 +41,7 @@ async fn transfer(flow: &mut Flow, bytes: usize) -> Duration {
         let mut longest = Duration::ZERO;
         while offset < bytes {
             let began = Instant::now();
-            offset += within("it goes on", seconds(5), receive_some(&mut *flow.far.read, 9, offset)).await.unwrap();
+            offset += within("it continues", seconds(5), receive_some(&mut *flow.far.read, 9, offset)).await.unwrap();
             longest = longest.max(began.elapsed());
         }
         longest

@@ -180,7 +180,7 @@ fn nodes_find_common_relays_without_control_node() {
         for relay in fleet.relays.iter().filter(|relay| !common.contains(relay)) {
             fleet.cut_both(if relay % 2 == 0 { fleet.web } else { fleet.db }, *relay, true);
         }
-        println!("the flow went on after {:?}", within("the flow goes on", seconds(10), flow.echo()).await);
+        println!("the flow continued after {:?}", within("the flow continues", seconds(10), flow.echo()).await);
         settles(&fleet, "all common relays are used", seconds(20), |relays| *relays == common).await;
 
         sleep(seconds(30)).await;
@@ -243,7 +243,7 @@ fn all_relays_learn_a_new_address_without_waiting_for_their_pings() {
             _ if datagram.to.ip() == web => Vec::new(),
             _ => vec![datagram],
         })));
-        within("the flow goes on from the new address", seconds(3), flow.echo()).await;
+        within("the flow continues from the new address", seconds(3), flow.echo()).await;
         let knows = |relay: &usize| {
             let session = fleet.service(*relay).sessions[&fleet.id(fleet.web)];
             fleet

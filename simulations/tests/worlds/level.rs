@@ -218,7 +218,7 @@ fn node_downgraded_just_before_level_raise_is_reported_until_upgraded() {
             assert_eq!(problem.subject, format!("node {}", fleet.world.hosts[index].name));
             assert!(problem.hint.contains("release 0.2.0 or later"), "{problem:?}");
             assert_eq!(fleet.node(index).stored_level(), Ok(OLD), "it got nothing that it cannot read");
-            assert_eq!(fleet.problem(index, "SNAPSHOT_REFUSED"), None, "not at once");
+            assert_eq!(fleet.problem(index, "SNAPSHOT_REFUSED"), None, "not immediately");
             sleep(seconds(11)).await;
             assert!(fleet.problem(index, "SNAPSHOT_REFUSED").unwrap().message.contains("format level 2"));
             fleet.restart(index, NEW).await;

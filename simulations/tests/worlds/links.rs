@@ -72,7 +72,7 @@ fn adding_and_removing_consumer_keeps_other_connections_open() {
         set(&fleet, LinkChange { remove: [fleet.id(app)].into(), ..LinkChange::default() }).await;
         assert!(is_reset(&mut goes.far).await && is_reset(&mut goes.near).await);
         assert!(is_reset(&mut connect(&fleet, app).await).await);
-        assert!(tokio::time::timeout(seconds(15), fleet.accept()).await.is_err(), "it has reached the target");
+        assert!(tokio::time::timeout(seconds(15), fleet.accept()).await.is_err(), "it reached the target");
         assert!(stays.busy(seconds(3)).await < ms(50));
 
         fleet.cut_both(app, AMS, false);

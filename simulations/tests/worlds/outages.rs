@@ -197,12 +197,12 @@ fn quorum_loss_blocks_changes_but_links_work_until_lease_expires() {
         // The remaining control node cannot extend a lease on its own.
         let ends = fleet.status(FRA).renewals.lease_ends;
         pass(&fleet, Duration::from_hours(71));
-        within("the flow goes on", seconds(10), flow.echo()).await;
+        within("the flow continues", seconds(10), flow.echo()).await;
         sleep(seconds(70)).await;
         fleet.open().await;
         assert_eq!(fleet.status(FRA).renewals.lease_ends, ends);
         pass(&fleet, Duration::from_hours(1));
-        within("the flow goes on", seconds(10), flow.echo()).await;
+        within("the flow continues", seconds(10), flow.echo()).await;
         is_refused(&fleet).await;
     });
 }
@@ -218,7 +218,7 @@ fn relay_failover_works_without_control_nodes() {
         let mut flow = fleet.open().await;
         let relay = fleet.current_relay();
         fleet.crash(relay);
-        within("the flow goes on", ms(300), flow.echo()).await;
+        within("the flow continues", ms(300), flow.echo()).await;
         fleet.open().await;
         assert_ne!(fleet.current_relay(), relay);
         changes_are_refused(&fleet).await;
@@ -239,7 +239,7 @@ fn links_fail_when_control_node_with_only_relay_is_lost() {
         fleet.start(AMS).await;
         let mut far = within("the held connection goes through", seconds(3), fleet.accept()).await;
         assert_eq!(receive(&mut *far.read, 5, 0, 100).await, Ok(()));
-        within("the flow goes on", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
 
         fleet.crash(AMS);
         let (open, new) = tokio::join!(reset_after(&mut flow.near), new_one_is_reset_after(&fleet, seconds(1)));

@@ -145,7 +145,7 @@ fn overloaded_fleet_loses_sessions_without_grace_period() {
         aftermath.sessions_lost >= STORM_SESSIONS
     };
     let after = DEATHS_AFTER.into_iter().find(is_storm);
-    assert_nothing_is_lost(after.expect("no death of a relay has begun a storm"));
+    assert_nothing_is_lost(after.expect("no relay failure triggered a storm"));
 }
 
 // A node whose pings time out before five of them have returned late gets no grace period, and loses its sessions.

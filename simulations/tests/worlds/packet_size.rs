@@ -44,7 +44,7 @@ fn flows_survive_relay_that_starts_dropping_full_size_packets() {
             fleet.status(fleet.web).problems.iter().any(|problem| problem.code == "PACKETS_TOO_LARGE")
         })
         .await;
-        within("it goes on", seconds(1), flow.echo()).await;
+        within("it continues", seconds(1), flow.echo()).await;
     });
 }
 

@@ -90,7 +90,7 @@ fn frozen_node_does_not_report_that_its_peers_restarted() {
         fleet.world.pause(fleet.db, seconds(40));
         sleep(seconds(45)).await;
         for relay in &fleet.relays {
-            let error = fleet.session(fleet.db, *relay).last_error.clone().expect("the session has timed out");
+            let error = fleet.session(fleet.db, *relay).last_error.clone().expect("the session timed out");
             assert!(!error.contains("PEER_RESTARTED"), "{error}");
         }
     });

@@ -302,7 +302,7 @@ async fn answers(world: &World, from: usize, count: usize) -> Vec<usize> {
     let mut answered = Vec::new();
     let mut open = Vec::new();
     for _ in 0..count {
-        let (tcp, by) = within("an answer", seconds(3), connect(world, from)).await.expect("it is served");
+        let (tcp, by) = within("a response", seconds(3), connect(world, from)).await.expect("it is served");
         answered.push(by);
         open.push(tcp);
     }
@@ -329,7 +329,7 @@ fn av40_connections_are_spread_over_the_replicas() {
         assert_eq!(within("the old connection ends", seconds(15), next_byte(old)).await, None);
         let (other, _) = open.iter_mut().find(|(_, by)| *by == DB).unwrap();
         let is_open = tokio::time::timeout(seconds(20), next_byte(other)).await.is_err();
-        assert!(is_open, "the other replica's connection goes on");
+        assert!(is_open, "the other replica's connection continues");
     });
 }
 
@@ -352,7 +352,7 @@ fn restart_replaces_replicas_one_at_a_time() {
         until("the proof that it has stopped", seconds(40), || record(&world).stopped.is_some()).await;
         assert_eq!(places(&world), []);
         tokio::time::sleep(seconds(60)).await;
-        assert_eq!(places(&world), [], "no node starts it by itself");
+        assert_eq!(places(&world), [], "no node starts it automatically");
         let ams = world.hosts[AMS].node.as_ref().unwrap();
         let seen = ProblemAges::default();
         let problems = status(ams.components(), leader_facts(ams.control(), &seen), &[], &seen).problems;
@@ -391,10 +391,10 @@ fn scaling_up_keeps_existing_replica_and_its_connections() {
         let world = running(75, &[WEB, DB], Policy { replicas: 1, ..Policy::default() }).await;
         assert_eq!(places(&world), hosts(&[WEB]));
         let before = world.replicas.running(&api());
-        let (mut tcp, _) = within("an answer", seconds(3), connect(&world, AMS)).await.expect("it is served");
+        let (mut tcp, _) = within("a response", seconds(3), connect(&world, AMS)).await.expect("it is served");
         set(&world, |spec| spec.policy = TWO).await;
         until("two replicas run", seconds(20), || places(&world).len() == 2).await;
-        assert!(tokio::time::timeout(seconds(60), next_byte(&mut tcp)).await.is_err(), "the connection goes on");
+        assert!(tokio::time::timeout(seconds(60), next_byte(&mut tcp)).await.is_err(), "the connection continues");
         assert_eq!((world.replicas.running(&api()), world.replicas.started()), (before, 2));
     });
 }
@@ -450,7 +450,7 @@ fn scaling_down_to_one_adds_lease_without_downtime() {
         let mut longest = Duration::ZERO;
         while !record(&world).has_lease() || places(&world).is_empty() {
             let began = Instant::now();
-            within("an answer", seconds(20), connect(&world, AMS)).await.expect("it is served");
+            within("a response", seconds(20), connect(&world, AMS)).await.expect("it is served");
             longest = longest.max(began.elapsed());
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -63,7 +63,7 @@ fn rebalance_spreads_flows_after_drain_and_stays_stable() {
         for draining in [true, false] {
             fleet.world.propose(Action::RelayDrain { relay: fra, draining }).await.unwrap();
             sleep(seconds(20)).await;
-            assert_eq!(flows_on(&fleet, ams), 12, "nothing moves back by itself");
+            assert_eq!(flows_on(&fleet, ams), 12, "nothing moves back automatically");
         }
 
         let moves = plan(&fleet);
@@ -74,7 +74,7 @@ fn rebalance_spreads_flows_after_drain_and_stays_stable() {
         let key = CircuitKey { peer: next.circuit.peer, circuit: next.circuit.circuit };
         relays.move_circuit(key, fra).await.unwrap();
         for flow in &mut flows {
-            within("each flow goes on", ms(100), flow.echo()).await;
+            within("each flow continues", ms(100), flow.echo()).await;
         }
 
         until_slowly("the leader knows it", seconds(20), || flows_on(&fleet, fra) == 6).await;

@@ -117,7 +117,7 @@ fn clock_ahead_on_one_control_node_does_not_affect_others() {
         service.propose(Action::PolicyLeaseRenew, None).await.unwrap();
         for index in [1, 2] {
             let moved = time(&world, index).since(before);
-            assert!(moved < Duration::from_hours(1), "the cluster's time has moved by {moved:?}");
+            assert!(moved < Duration::from_hours(1), "the cluster's time moved by {moved:?}");
             assert!(node(&world, index).node.clock.ahead() < Duration::from_hours(1));
         }
     });

@@ -264,7 +264,7 @@ async fn serve(world: &World, policy: Policy) {
 }
 
 async fn served_by(world: &World, limit: Duration) -> usize {
-    within("an answer", limit, connect(world, PAR)).await.expect("it is served").1
+    within("a response", limit, connect(world, PAR)).await.expect("it is served").1
 }
 
 // Without the protected relay there would be no quorum and no path.
@@ -288,7 +288,7 @@ fn protected_relay_forwards_and_votes_but_rejects_access_to_its_host() {
         assert!(!is_untouched(&world), "it is not protected before its restart");
         world.stop(FRA).await;
         world.start(FRA).await.unwrap();
-        assert!(is_untouched(&world), "what it has stored counts no more");
+        assert!(is_untouched(&world), "its stored state no longer counts");
 
         let fra = &world.hosts[FRA];
         let inside = listen(&world, FRA, FAR_PORT);
@@ -382,7 +382,8 @@ fn connections_fail_over_to_other_replicas_when_relays_drop_node() {
         for _ in 0..6 {
             assert_eq!(served_by(&world, ms(100)).await, DB);
         }
-        let ended = within("its connection is reset at once", seconds(2), workload::next_byte(&mut open[0].0)).await;
+        let ended =
+            within("its connection is reset immediately", seconds(2), workload::next_byte(&mut open[0].0)).await;
         assert_eq!(ended, None);
     });
 }

@@ -87,7 +87,7 @@ fn overloaded_relay_keeps_its_flows_and_new_flows_open_elsewhere() {
             let refused = fleet.service(FRA).counters.refused.get("RELAY_OVERLOADED").copied();
             assert!(matches!(refused, Some(1 | 2)), "the other relay is tried first from then on: {refused:?}");
             for flow in &mut flows {
-                within("the flow goes on", ms(50), flow.echo()).await;
+                within("the flow continues", ms(50), flow.echo()).await;
             }
         });
     }
@@ -135,7 +135,7 @@ fn reserved_link_is_rejected_last_and_service_resumes_after_overload() {
                 assert_eq!(within("it is refused", seconds(10), ended(&mut *near.read)).await, End::Reset);
             }
             for flow in &mut flows {
-                within("open flows go on", ms(50), flow.echo()).await;
+                within("open flows continue", ms(50), flow.echo()).await;
             }
         }
     });
@@ -165,7 +165,7 @@ fn reserved_workload_is_rejected_last_and_reserving_does_not_restart_it() {
         workload::change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
         workload::moved(&world, DB, seconds(15)).await;
         sleep(seconds(10)).await;
-        let (mut open, _) = within("an answer", seconds(2), workload::connect(&world, WEB)).await.unwrap();
+        let (mut open, _) = within("a response", seconds(2), workload::connect(&world, WEB)).await.unwrap();
         let before = workload::record(&world);
 
         let refusals = || -> u64 {
@@ -205,7 +205,7 @@ fn load_test_measures_relay_bandwidth_without_closing_flows() {
             let bits = within("the test ends", ms(2_100), load_test::measure(web, fra)).await.unwrap();
             assert!((bytes_per_second * 7..=bytes_per_second * 9).contains(&bits), "{bits} of {bytes_per_second} B/s");
             for flow in &mut flows {
-                within("the flow goes on", seconds(1), flow.echo()).await;
+                within("the flow continues", seconds(1), flow.echo()).await;
             }
         }
         let switch = fleet.node(FRA).relays().switch.clone().unwrap();

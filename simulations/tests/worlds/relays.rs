@@ -35,7 +35,7 @@ async fn swallow(fleet: &mut Fleet, to_relay: bool) {
     assert_ne!(fleet.current_relay(), relay);
     fleet.world.fabric.heal();
     fleet.settled().await;
-    within("the flow goes on", seconds(2), flow.echo()).await;
+    within("the flow continues", seconds(2), flow.echo()).await;
 }
 
 // After the handshake, packets between a node and a relay are dropped in one direction. Both ends notice within 5 s,
@@ -168,7 +168,7 @@ fn a_dead_relay_is_not_chosen_until_it_has_proven_itself() {
         let dead_id = fleet.id(dead);
         fleet.crash(dead);
         for flow in &mut flows {
-            within("every flow goes on", seconds(1), flow.echo()).await;
+            within("every flow continues", seconds(1), flow.echo()).await;
         }
         for _ in 0..20 {
             flows.push(fleet.open().await);
@@ -209,7 +209,7 @@ fn nodes_reconnect_immediately_to_restarted_relay() {
         .await;
         assert!(back < ms(1_500), "it took {back:?}");
         for node in [fleet.web, fleet.db] {
-            let end = fleet.session(node, fra).last_error.clone().expect("the former session has ended");
+            let end = fleet.session(node, fra).last_error.clone().expect("the former session ended");
             assert!(end.contains("PEER_RESTARTED"), "{end}");
         }
         let settled = until("the relay is a proven path", seconds(3), || {
@@ -275,7 +275,7 @@ fn link_test_measures_latency_throughput_and_failover_stall() {
         assert!(loss.stall_us > 40_000 && loss.stall_us < 150_000, "{} µs", loss.stall_us);
         assert_eq!((loss.messages, loss.round_trips_us.len()), (1_000, 1_000));
         assert!(loss.to.as_ref().is_some_and(|to| *to != loss.relay));
-        assert!(fleet.circuits(fleet.web).iter().any(|circuit| circuit.relay_name == loss.to), "it has moved there");
+        assert!(fleet.circuits(fleet.web).iter().any(|circuit| circuit.relay_name == loss.to), "it moved there");
         let db = fleet.node(fleet.db).relays();
         assert!(link_test::latency(db, link, seconds(1)).await.is_err(), "the target's node is no consumer");
         let is_lost = |relay: &&usize| fleet.node(**relay).context().name.as_str() == loss.relay;

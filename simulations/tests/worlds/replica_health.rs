@@ -68,7 +68,7 @@ async fn request(world: &World, from: usize) -> String {
     let mut tcp = world.hosts[from].applications.tcp_connect(address).await.unwrap();
     poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(b"POST / HTTP/1.1\r\n\r\n")])).await.unwrap();
     let mut response = String::new();
-    while let Some(byte) = within("an answer", seconds(10), next_byte(&mut tcp)).await {
+    while let Some(byte) = within("a response", seconds(10), next_byte(&mut tcp)).await {
         response.push(byte.into());
     }
     response
@@ -182,7 +182,7 @@ fn replacing_replica_loses_no_requests() {
                     last = request(&world, from).await;
                     assert!(last.starts_with("HTTP/1.1 200"), "{seed} after {:?}: {last}", began.elapsed());
                     let is_late = policy.has_lease() && began.elapsed() > seconds(2);
-                    assert!(!is_late || last.contains("v2"), "a replica that stops has got a request");
+                    assert!(!is_late || last.contains("v2"), "a stopping replica received a request");
                 }
                 sleep(ms(100)).await;
             }
@@ -202,7 +202,7 @@ fn replica_on_trial_gets_requests_soon_after_slow_stop_of_old_replica() {
         let began = Instant::now();
         let mut started = None;
         while !request(&world, AMS).await.contains("v2") {
-            assert!(began.elapsed() < seconds(60), "the new revision has not started");
+            assert!(began.elapsed() < seconds(60), "the new revision did not start");
             if world.replicas.all(&api()).iter().any(|replica| replica.command[1] == "v2") {
                 let waited = started.get_or_insert_with(Instant::now).elapsed();
                 assert!(waited < seconds(5), "the new replica has had no request for {waited:?}");

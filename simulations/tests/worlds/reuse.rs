@@ -165,7 +165,7 @@ fn connection_is_reused_for_requests_and_closed_when_idle() {
         stream.expect(LARGE as u64);
         let mut body = vec![0; LARGE];
         for piece in body.chunks_mut(16 << 10) {
-            within("the answer goes on", seconds(5), stream.read_exact(piece)).await.unwrap();
+            within("the response continues", seconds(5), stream.read_exact(piece)).await.unwrap();
             sleep(ms(1)).await;
         }
         let [sender, receiver] = [WEB, AMS].map(|index| {

@@ -112,7 +112,7 @@ fn preadmitted_tunnels_cannot_use_revoked_route() {
                 }
             }
         };
-        assert!(tokio::time::timeout(seconds(15), reaches).await.is_err(), "it has reached the target");
+        assert!(tokio::time::timeout(seconds(15), reaches).await.is_err(), "it reached the target");
     });
 }
 
@@ -177,7 +177,7 @@ fn revocations_reach_nodes_that_are_cut_off() {
         case.fleet.cut_both(AMS, fra, true);
         case.fleet.cut_both(AMS, web, true);
         tokio::time::sleep(seconds(10)).await;
-        within("the first route goes on", seconds(1), case.bystander.echo()).await;
+        within("the first route continues", seconds(1), case.bystander.echo()).await;
         case.revoke().await;
         let began = Instant::now();
         let took = case.ends(flow).await;
@@ -340,7 +340,7 @@ fn stale_relay_is_not_used_for_revoked_routes() {
         // The target rejects a stale relay's admissions for this link. Flows that are already open through it continue.
         for relay in case.fleet.relays.clone() {
             assert_eq!(admission(&case, relay).await, Some(code::RELAY_STALE));
-            within("an open flow goes on", seconds(1), case.bystander.echo()).await;
+            within("an open flow continues", seconds(1), case.bystander.echo()).await;
         }
         for _ in 0..3 {
             case.fleet.open().await.echo().await;

@@ -202,7 +202,7 @@ fn grants_of_removed_control_node_are_invalid_immediately() {
         let has_heard = |index| fleet.node(index).context().snapshot().unwrap().content.issuers.len() == 1;
         until("the target and the relay hear of it", seconds(5), || has_heard(fleet.db) && has_heard(PAR)).await;
         let _near = fleet.connect(NEAR_PORT).await;
-        assert!(timeout(DEPARTED_SIGNER_GRACE, fleet.accept()).await.is_err(), "a flow has reached the target");
+        assert!(timeout(DEPARTED_SIGNER_GRACE, fleet.accept()).await.is_err(), "a flow reached the target");
     });
 }
 

@@ -174,7 +174,7 @@ async fn update(world: &mut World, next: &SimProgram, kills: bool) -> Outcome {
         set(world, next).await;
         until("the update is applied", seconds(5), || rollout(world).revision > 1).await;
         while rollout(world).state.is_under_way() {
-            assert!(began.elapsed() < seconds(200), "{next:?} has not ended: {:#?}", record(world));
+            assert!(began.elapsed() < seconds(200), "{next:?} did not end: {:#?}", record(world));
             let now = replicas(world);
             reached.extend(now.iter().filter(|replica| replica.command[1] == "v2").map(|replica| replica.host));
             fewest_well = fewest_well.min(now.iter().filter(|replica| replica.is_well).count());

@@ -106,7 +106,7 @@ async fn answering(world: &World) -> Vec<usize> {
     let mut open = Vec::new();
     let mut hosts = BTreeSet::new();
     for _ in 0..6 {
-        let (tcp, by) = within("an answer", seconds(4), connect(world, PAR)).await.expect("it is served");
+        let (tcp, by) = within("a response", seconds(4), connect(world, PAR)).await.expect("it is served");
         open.push(tcp);
         hosts.insert(by);
         sleep(seconds(1) / 2).await;

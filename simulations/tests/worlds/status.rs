@@ -180,7 +180,7 @@ fn relay_reports_failed_renewal_and_renews_automatically_without_closing_flows()
         fleet.crash(AMS);
         // Running timers do not notice this jump, as when a clock is set forward.
         pass(&fleet, before.renewals.certificate_renews.since(before.now));
-        within("the flow goes on", seconds(10), flow.echo()).await;
+        within("the flow continues", seconds(10), flow.echo()).await;
         until_slowly("the relay warns", seconds(330), || warning(&fleet).is_some()).await;
         assert_eq!(warning(&fleet).unwrap().code, "CERTIFICATE_NOT_RENEWED");
 

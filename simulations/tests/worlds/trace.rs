@@ -76,7 +76,7 @@ fn followed(seed: u64) -> [Vec<SpanSummary>; 2] {
         tokio::time::sleep(seconds(5)).await;
         let ended = [making, draining].map(|trace| fleet.steps(trace));
         tokio::time::sleep(seconds(120)).await;
-        assert_eq!(ended, [making, draining].map(|trace| fleet.steps(trace)), "nothing goes on for ever");
+        assert_eq!(ended, [making, draining].map(|trace| fleet.steps(trace)), "nothing continues for ever");
         let now = fleet.node(AMS).context().clock.now();
         assert!(now.0 > 0);
         results.lock().unwrap().extend(ended);

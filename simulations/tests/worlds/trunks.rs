@@ -62,7 +62,7 @@ async fn fetch(network: &SimNetwork, link: SocketAddr, request: u8) -> Duration 
     let (offset, bytes) = answer_to(request);
     let TcpStream { mut read, mut write, .. } = network.tcp_connect(link).await.unwrap();
     poll_fn(|context| write.poll_write(context, &[IoSlice::new(&[request])])).await.unwrap();
-    assert_eq!(within("the answer", seconds(10), receive(&mut *read, 7, offset, bytes)).await, Ok(()));
+    assert_eq!(within("the response", seconds(10), receive(&mut *read, 7, offset, bytes)).await, Ok(()));
     assert_eq!(within("its end", seconds(10), ended(&mut *read)).await, End::File);
     began.elapsed()
 }

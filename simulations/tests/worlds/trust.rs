@@ -76,7 +76,7 @@ fn rejects_relay_of_another_cluster() {
         fleet.world.authority = own;
         fleet.crash(fra);
         fleet.world.fabric.name("fra", fleet.world.hosts[attacker].host);
-        within("the flow goes on", seconds(2), flow.echo()).await;
+        within("the flow continues", seconds(2), flow.echo()).await;
         let end = |fleet: &Fleet| fleet.session(fleet.web, fra).last_error.clone().unwrap_or_default();
         until("the dial is refused", seconds(20), || end(&fleet).contains("another cluster")).await;
         flow.busy(seconds(5)).await;
@@ -108,7 +108,7 @@ fn a_control_node_has_no_rights_before_its_promotion() {
         tokio::time::sleep(seconds(20)).await;
         let node = fleet.node(attacker);
         let me = fleet.id(attacker);
-        assert!(node.control().group().is_none(), "it has received the log");
+        assert!(node.control().group().is_none(), "it received the log");
         let expect = ExpectedPeer { node: Some(fleet.id(AMS)), role: Role::Control };
         let address = (fleet.world.hosts[AMS].host.ip(), PORT).into();
         let control = node.context().outbound.connect(address, Protocol::Control, expect, transport::control()).await;

@@ -293,7 +293,7 @@ fn av60_a_stopped_workload_runs_nowhere_and_starts_where_it_ran() {
         until("the proof that it has stopped", seconds(30), || record(&world).stopped.is_some()).await;
         assert_eq!(place(&world), None);
         tokio::time::sleep(seconds(30)).await;
-        assert_eq!(place(&world), None, "no node starts it by itself");
+        assert_eq!(place(&world), None, "no node starts it automatically");
 
         order(&world, ReplicaOrder::Start).await;
         moved(&world, DB, seconds(5)).await;
@@ -388,14 +388,14 @@ fn connections_reach_the_replica_wherever_it_runs() {
         answer(&world, DB);
         tokio::time::sleep(seconds(5)).await;
         for from in [AMS, WEB] {
-            let (_, answered) = within("an answer", seconds(1), connect(&world, from)).await.expect("it is served");
+            let (_, answered) = within("a response", seconds(1), connect(&world, from)).await.expect("it is served");
             assert_eq!(answered, WEB, "from {from}");
         }
 
         let (mut old, _) = connect(&world, AMS).await.unwrap();
         world.crash(WEB);
         let began = Instant::now();
-        let (mut next, answered) = within("an answer", seconds(14), connect(&world, AMS)).await.expect("it has waited");
+        let (mut next, answered) = within("a response", seconds(14), connect(&world, AMS)).await.expect("it waited");
         println!("served again after {:?}", began.elapsed());
         assert_eq!(answered, DB);
         assert_eq!(within("the old connection ends", seconds(1), next_byte(&mut old)).await, None);
@@ -403,7 +403,7 @@ fn connections_reach_the_replica_wherever_it_runs() {
         world.start(WEB).await.unwrap();
         answer(&world, WEB);
         tokio::time::sleep(seconds(20)).await;
-        let (_, answered) = within("an answer", seconds(2), connect(&world, WEB)).await.expect("it is served");
+        let (_, answered) = within("a response", seconds(2), connect(&world, WEB)).await.expect("it is served");
         assert_eq!(answered, DB, "a candidate that does not run it reaches it too");
         world.crash(DB);
         let ends = within("a connection to the lost node ends", seconds(25), next_byte(&mut next)).await;

@@ -29,8 +29,8 @@ pub(super) struct SshChange {
 }
 
 impl SshChange {
-    /// Returns `None` unless the request is a change over ssh. Also returns `None` for a deploy key, whose own audit
-    /// entry has the key's name, which its user cannot choose.
+    /// Returns `None` unless the request is a change over ssh. Also returns `None` for a deploy key, because its audit
+    /// entry already has the key's name, which the user cannot choose.
     pub(super) fn from_request(core: &ApiState, call: &ApiRequest, headers: &HeaderMap) -> Option<Self> {
         let user = headers.get(USER_HEADER)?.to_str().ok()?;
         let path = call.route_path()?;

@@ -203,7 +203,7 @@ mod tests {
             (json!({ "verdict": null }), "failover  par takes over about 8 s after its node fails"),
             (json!({ "verdict": { "hosts": [stop] } }), "weakness  no other node can take over"),
             (json!({ "voters": [{ "relay": "ams", "obstacle": "it is unreachable" }] }), "ams: it is unreachable"),
-            (json!({ "voters": [{ "relay": "ams" }] }), "relay     ams: supports nobody"),
+            (json!({ "voters": [{ "relay": "ams" }] }), "relay     ams: votes for no node"),
             (
                 json!({ "closed": [["ams", "its port is busy"]] }),
                 "127.0.0.1:9000; currently unavailable: its port is busy",

@@ -182,7 +182,7 @@ impl ServerCertificate {
     /// Reads the files, and starts a task that reads them again periodically and at each reload.
     ///
     /// # Errors
-    /// As [`Self::read`].
+    /// See [`Self::read`].
     pub fn follow(files: CertificateFiles) -> Result<Arc<Self>, Failure> {
         let served = Arc::new(Self::read(files)?);
         let weak = Arc::downgrade(&served);

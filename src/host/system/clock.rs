@@ -48,7 +48,7 @@ struct Queue {
     next: u64,
     /// The timerfd's current deadline. It is never later than the first entry of `waiting`.
     armed: MonotonicTime,
-    /// Until when the last pause counts as recent.
+    /// When the last pause stops counting as recent.
     paused_until: MonotonicTime,
 }
 

@@ -16,9 +16,9 @@ use postroad_host::config::http::HttpLimits;
 use super::{
     activity::Activity,
     admission::{Admission, Overload, RequestPermit, Share},
+    connection_slot::ConnectionSlot,
     drain::Member,
     http1_heads::Http1Heads,
-    slots::ConnectionSlot,
 };
 use crate::http2_frames::Bodies;
 

@@ -27,7 +27,10 @@ use tokio::{
 };
 use tokio_io_timeout::TimeoutStream;
 
-use super::{body::LINGER, client::Client, client_stream::ClientStream, drain::Stage, slots::Listed};
+use super::{
+    body::LINGER, client::Client, client_stream::ClientStream, connection_slot::FIRST_REQUEST_GRACE, drain::Stage,
+    slots::Listed,
+};
 use crate::proxy::Proxy;
 
 /// The maximum number of response bytes that are buffered for a slow client.
@@ -43,9 +46,6 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// cannot tell whether it was processed (RFC 9112, 9.5). A busy client sends its next request sooner than this, and the
 /// response tells it to close.
 const IDLE_GRACE: Duration = Duration::from_millis(250);
-
-/// The corresponding grace period for a TLS handshake and a first request, which clients do not retry.
-pub(super) const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n\
                            400 Bad Request: this port needs https://\n";

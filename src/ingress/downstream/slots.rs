@@ -6,28 +6,30 @@
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
-    future::poll_fn,
     io,
     net::{IpAddr, SocketAddr},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
-    task::{Poll, Waker},
     time::{Duration, Instant},
 };
 
-use futures_util::task::AtomicWaker;
 use postroad_actors::workload::routing::ingress_load::IngressLoad;
 use postroad_cluster::limits::REPORT_STALE;
 use postroad_host::{
     config::http::HttpLimits,
-    system::limiter::{Limiter, Permit, network},
+    system::limiter::{Limiter, network},
 };
 use postroad_runtime::locks::lock;
 use rustix::process::{Resource, getrlimit};
 
-use super::{activity::coarse_now, admission::Overload, client::Client, serve::FIRST_REQUEST_GRACE};
+use super::{
+    activity::coarse_now,
+    admission::Overload,
+    client::Client,
+    connection_slot::{ConnectionSlot, FIRST_REQUEST_GRACE},
+};
 use crate::held_bytes;
 
 /// A client's connection limit is this multiple of its request limit, because browsers keep idle connections open.
@@ -52,52 +54,6 @@ const OVERLOAD_TIME: Duration = Duration::from_secs(5);
 
 /// The number of listed connections on all ports, which share the process's file descriptors.
 static LISTED: AtomicUsize = AtomicUsize::new(0);
-
-/// A connection's slot in its port's connection limit.
-#[derive(Debug)]
-pub(crate) struct ConnectionSlot {
-    /// `None` once the slot was given to another client.
-    permit: Mutex<Option<Permit>>,
-    /// The limit that the connection exceeds, if it was accepted only to receive an error response.
-    pub(crate) overload: Option<Overload>,
-    is_evicted: AtomicBool,
-    task: AtomicWaker,
-}
-
-impl ConnectionSlot {
-    pub(crate) fn new(permit: Permit, overload: Option<Overload>) -> Self {
-        Self {
-            permit: Mutex::new(Some(permit)),
-            overload,
-            is_evicted: AtomicBool::new(false),
-            task: AtomicWaker::new(),
-        }
-    }
-
-    /// Whether the connection has lost its slot, and must close as soon as it has no request.
-    pub(crate) fn is_evicted(&self) -> bool {
-        self.is_evicted.load(Ordering::SeqCst)
-    }
-
-    /// Completes once the connection has lost its slot. Only the connection's own task may wait for this.
-    pub(crate) fn evicted(&self) -> impl Future<Output = ()> {
-        let mut registered: Option<Waker> = None;
-        // This future is polled whenever its connection is, so a poll is normally a single load.
-        poll_fn(move |context| {
-            if !registered.as_ref().is_some_and(|known| known.will_wake(context.waker())) {
-                self.task.register(context.waker());
-                registered = Some(context.waker().clone());
-            }
-            if self.is_evicted() { Poll::Ready(()) } else { Poll::Pending }
-        })
-    }
-
-    fn evict(&self) {
-        *lock(&self.permit) = None;
-        self.is_evicted.store(true, Ordering::SeqCst);
-        self.task.wake();
-    }
-}
 
 /// The client's network, and the connection's sequence number.
 type Key = (IpAddr, u64);

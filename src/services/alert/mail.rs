@@ -53,7 +53,8 @@ fn is_final_result(result: &Result<(), DeliveryError>) -> bool {
 impl Mailer {
     /// Creates the mailer, or returns `None` if email is not configured.
     ///
-    /// # Errors Fails if only some of the mail keys are set, or if a key is invalid.
+    /// # Errors
+    /// Fails if only some of the mail keys are set, or if a key is invalid.
     pub(super) fn new(config: &Alert) -> Result<Option<Self>, Failure> {
         let (addresses, from, server) = match (&config.mail_to, &config.mail_from, &config.mail_server) {
             (None, None, None) => return Ok(None),

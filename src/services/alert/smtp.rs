@@ -85,7 +85,8 @@ impl Server {
 
     /// Submits an email for the recipients that the server accepts.
     ///
-    /// # Errors Fails if the entire session fails, in which case no recipient gets the email.
+    /// # Errors
+    /// Fails if the entire session fails, in which case no recipient gets the email.
     pub(super) async fn send(&self, from: &Address, to: &[&Address], mail: &[u8]) -> Result<Results, DeliveryError> {
         let deadline = Instant::now() + SESSION_TIMEOUT;
         let connected = timeout_at(deadline, self.connect()).await.unwrap_or_else(|_| Err(dial::NO_ANSWER.to_owned()));

@@ -108,7 +108,8 @@ impl Config {
 
 /// Loads the file at `path`. `password` is the password from the environment.
 ///
-/// # Errors Returns `CONFIG_UNREADABLE`, or `CONFIG_INVALID` with every error in the file.
+/// # Errors
+/// Returns `CONFIG_UNREADABLE`, or `CONFIG_INVALID` with every error in the file.
 pub fn load(path: &Path, list: NodeSource, password: Option<String>) -> Result<Config, Failure> {
     let text = read(path)?;
     let open_to_others = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o004 != 0);
@@ -129,7 +130,8 @@ pub fn load(path: &Path, list: NodeSource, password: Option<String>) -> Result<C
 /// Reads the admin address from the file at `path`. No other file is opened, because the user who requests the status
 /// may not have permission to read it.
 ///
-/// # Errors See [`load`].
+/// # Errors
+/// See [`load`].
 pub fn admin_address(path: &Path) -> Result<SocketAddr, Failure> {
     let text = read(path)?;
     let Content { values, errors, .. } = file::read(&SCHEMA, path, &text);

@@ -34,8 +34,8 @@ impl BalancerConfigs {
     /// Loads the files. A balancer whose file sets no password uses the password from the environment, which all
     /// balancers share.
     ///
-    /// # Errors Fails if a file is unreadable or invalid, if an address is used twice, or if there are too many
-    /// balancers.
+    /// # Errors
+    /// Fails if a file is unreadable or invalid, if an address is used twice, or if there are too many balancers.
     pub fn load(files: &BTreeMap<Name, PathBuf>) -> Result<Self, Failure> {
         if files.len() > BALANCERS_PER_NODE_MAX {
             let message = format!(

@@ -64,8 +64,8 @@ pub struct DnsServer {
 
 /// Validates the DNS keys of `[health]`. Returns the listen address and an empty zone if a DNS server is configured.
 ///
-/// # Errors Returns `HEALTH_DNS_INCOMPLETE` if only one of the address and the zone is set, or if the zone's keys are
-/// invalid.
+/// # Errors
+/// Returns `HEALTH_DNS_INCOMPLETE` if only one of the address and the zone is set, or if the zone's keys are invalid.
 pub fn check(config: &config::Health) -> Result<Option<(SocketAddr, Zone)>, Failure> {
     let refused = |message: String, hint: &str| Failure::refused("HEALTH_DNS_INCOMPLETE", message).hint(hint);
     let (listen, name) = match (config.dns_listen, &config.dns_zone) {
@@ -92,7 +92,8 @@ pub fn check(config: &config::Health) -> Result<Option<(SocketAddr, Zone)>, Fail
 /// Starts the DNS server if it is configured. If the address is unavailable, the node runs without DNS, because its
 /// flows are more important.
 ///
-/// # Errors See [`check`].
+/// # Errors
+/// See [`check`].
 pub async fn serve(config: &config::Health, health: &Arc<Health>) -> Result<Option<DnsServer>, Failure> {
     let Some((listen, zone)) = check(config)? else { return Ok(None) };
     match DnsServer::for_node(listen, zone, Arc::clone(health)).await {
@@ -110,7 +111,8 @@ pub async fn serve(config: &config::Health, health: &Arc<Health>) -> Result<Opti
 impl DnsServer {
     /// Starts a standalone server for `zone` on this address, over UDP and TCP.
     ///
-    /// # Errors Fails if the address cannot be bound or the zone name is invalid.
+    /// # Errors
+    /// Fails if the address cannot be bound or the zone name is invalid.
     pub async fn start(
         listen: SocketAddr,
         zone: &str,

@@ -59,7 +59,8 @@ pub struct Dialer {
 impl Dialer {
     /// Opens a session.
     ///
-    /// # Errors Returns a human-readable reason.
+    /// # Errors
+    /// Returns a human-readable reason.
     pub async fn dial(&self, request: Dial<'_>) -> Result<Arc<Session>, String> {
         let Dial { relay, draft, .. } = request;
         let (host, port) = host_and_port("the address", &relay.address).map_err(|refusal| refusal.message)?;

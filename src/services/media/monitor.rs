@@ -1,4 +1,4 @@
-//! Monitors each media relay through a session of the balancer's own. It detects a dead relay within half a second and
+//! Monitors each media relay through a dedicated session. It detects a dead relay within half a second and
 //! receives the relay's GOAWAY. Client sessions are unsuitable for this, because a client can make a relay close its
 //! session.
 
@@ -31,7 +31,8 @@ use super::{
 /// ping.
 const DIAL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A relay that sent GOAWAY counts as back once a new session has lasted this long without another GOAWAY.
+/// A relay that sent GOAWAY is considered available again once a new session has lasted this long without another
+/// GOAWAY.
 const FRESH_SESSION: Duration = Duration::from_secs(1);
 
 /// The bounds on how long a GOAWAY stays in effect if the relay does not close the session. Within them, the GOAWAY's

@@ -66,7 +66,8 @@ impl MediaServer {
     /// Opens the port and serves it on the current runtime. `sessions` is the file in which the next process finds this
     /// process's clients. It must be unique to this port.
     ///
-    /// # Errors Fails if the address is in use or does not belong to this host.
+    /// # Errors
+    /// Fails if the address is in use or does not belong to this host.
     pub fn start(
         balancer: Arc<MediaHandle>,
         listen: SocketAddr,

@@ -51,7 +51,8 @@ pub struct Options {
 
 /// Runs the balancer in the foreground until it receives a signal.
 ///
-/// # Errors Fails if the balancer cannot start or exits unexpectedly.
+/// # Errors
+/// Fails if the balancer cannot start or exits unexpectedly.
 pub fn run(options: Options) -> Result<(), Failure> {
     runtimes::run_balancer(serve(options))
 }

@@ -49,7 +49,8 @@ impl From<io::Error> for UnpackError {
 
 /// Reads `input` to the end, and returns its hash and size.
 ///
-/// # Errors Fails if reading fails.
+/// # Errors
+/// Fails if reading fails.
 pub fn digest(input: impl Read) -> io::Result<(Digest, u64)> {
     let mut hashing = Hashing::new(input);
     io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, &mut hashing), &mut io::sink())?;
@@ -58,7 +59,8 @@ pub fn digest(input: impl Read) -> io::Result<(Digest, u64)> {
 
 /// Describes the currently running binary.
 ///
-/// # Errors Fails if the binary cannot be read.
+/// # Errors
+/// Fails if the binary cannot be read.
 pub fn describe_own_program(version: &str) -> io::Result<Description> {
     let (program_sha256, program_bytes) = digest(File::open("/proc/self/exe")?)?;
     let version = version.to_owned();
@@ -69,7 +71,8 @@ pub fn describe_own_program(version: &str) -> io::Result<Description> {
 /// Builds an archive that contains only a binary and its description. The output is reproducible, so an interrupted
 /// upload can resume.
 ///
-/// # Errors Fails if encoding fails.
+/// # Errors
+/// Fails if encoding fails.
 #[doc(hidden)]
 pub fn pack(description: &Description, program: &[u8]) -> io::Result<Vec<u8>> {
     let text = serde_json::to_vec(description)?;
@@ -86,7 +89,8 @@ pub fn pack(description: &Description, program: &[u8]) -> io::Result<Vec<u8>> {
 
 /// Reads an entire archive, checks that the binary matches the description, and returns the description.
 ///
-/// # Errors Fails with `RELEASE_DAMAGED` if the archive is invalid.
+/// # Errors
+/// Fails with `RELEASE_DAMAGED` if the archive is invalid.
 pub fn inspect(file: &File) -> Result<Description, Refusal> {
     unpack(file, PROGRAM_BYTES_MAX, &mut io::sink()).map_err(|error| match error {
         UnpackError::Damaged(refusal) => refusal,

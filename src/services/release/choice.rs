@@ -109,8 +109,8 @@ pub fn for_reload(data: &Path, host_program: &Path) -> Choice {
 
 /// Records the outcome of the reload to `choice`. A binary that was healthy at first may later be recorded as failed.
 ///
-/// # Errors Fails if the record cannot be read or written. In that case, the node starts its previous binary after a
-/// reboot.
+/// # Errors
+/// Fails if the record cannot be read or written. In that case, the node starts its previous binary after a reboot.
 pub fn settle(data: &Path, choice: &Choice, ending: Ending) -> io::Result<()> {
     let directory = Directory::in_data_directory(data);
     if !directory.0.exists() {

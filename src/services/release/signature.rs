@@ -37,7 +37,8 @@ pub struct Signature {
 }
 
 impl Signature {
-    /// # Errors Fails with `RELEASE_SIGNATURE_INVALID` if the text is not a minisign signature.
+    /// # Errors
+    /// Fails with `RELEASE_SIGNATURE_INVALID` if the text is not a minisign signature.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         // The library panics if the trusted comment's signature is too short.
         let of_comment = text.lines().nth(3).and_then(|line| BASE64.decode(line.trim().as_bytes()).ok());
@@ -59,7 +60,8 @@ impl Signature {
 pub struct TrustedKeys(Vec<PublicKey>);
 
 impl TrustedKeys {
-    /// # Errors Fails with `RELEASE_KEY_UNKNOWN` if any entry is not a public key.
+    /// # Errors
+    /// Fails with `RELEASE_KEY_UNKNOWN` if any entry is not a public key.
     pub fn parse(texts: &[String]) -> Result<Self, Refusal> {
         let malformed = |_| {
             let hint = "Use the second line of the .pub file, which begins with RW";
@@ -74,7 +76,8 @@ impl TrustedKeys {
 
     /// Checks that a trusted key has this ID. This alone proves nothing, because anyone can put any ID in a signature.
     ///
-    /// # Errors Fails with `RELEASE_KEY_UNKNOWN` if no key matches.
+    /// # Errors
+    /// Fails with `RELEASE_KEY_UNKNOWN` if no key matches.
     pub fn check_id(&self, id: &str) -> Result<(), Refusal> {
         let known: Vec<String> = self.ids().collect();
         if known.iter().any(|known| known == id) { Ok(()) } else { Err(unknown_key(id, known)) }
@@ -82,7 +85,8 @@ impl TrustedKeys {
 
     /// Verifies that the file was signed by one of the trusted keys.
     ///
-    /// # Errors Fails with `RELEASE_KEY_UNKNOWN` or `RELEASE_SIGNATURE_INVALID`.
+    /// # Errors
+    /// Fails with `RELEASE_KEY_UNKNOWN` or `RELEASE_SIGNATURE_INVALID`.
     pub fn verify(&self, signature: &Signature, mut file: &File) -> Result<(), Refusal> {
         self.check_id(&signature.key())?;
         let is_small = file.metadata().is_ok_and(|found| found.len() <= LEGACY_BYTES_MAX);
@@ -113,7 +117,8 @@ pub struct NewKey {
 }
 
 impl NewKey {
-    /// # Errors Fails if the system's random number generator is unavailable.
+    /// # Errors
+    /// Fails if the system's random number generator is unavailable.
     pub fn generate(passphrase: Option<String>) -> Result<Self, String> {
         let generate = || -> minisign::Result<Self> {
             let KeyPair { pk, sk } = match passphrase {
@@ -137,7 +142,8 @@ pub struct Signer(SecretKey);
 impl Signer {
     /// Parses the content of a secret key file. The key may still need [`Self::unlock`].
     ///
-    /// # Errors Fails if the text is not a minisign secret key.
+    /// # Errors
+    /// Fails if the text is not a minisign secret key.
     pub fn parse(text: &str) -> Result<Self, String> {
         // The library's own parser is not used, because it requires a checksum that `minisign -G -W` leaves empty.
         let bytes = text.lines().nth(1).and_then(|line| BASE64.decode(line.trim().as_bytes()).ok());
@@ -149,7 +155,8 @@ impl Signer {
         self.0.is_encrypted()
     }
 
-    /// # Errors Fails if the passphrase is wrong.
+    /// # Errors
+    /// Fails if the passphrase is wrong.
     pub fn unlock(self, passphrase: String) -> Result<Self, String> {
         let key = self.0.to_box(None).and_then(|locked| SecretKeyBox::into_secret_key(locked, Some(passphrase)));
         key.map(Self).map_err(|_| "the passphrase is wrong, or the key is corrupt".to_owned())
@@ -157,7 +164,8 @@ impl Signer {
 
     /// Signs `file`, and returns the content of its `.minisig` file. The signature also covers `comment`.
     ///
-    /// # Errors Fails if the file cannot be read or the key is corrupt.
+    /// # Errors
+    /// Fails if the file cannot be read or the key is corrupt.
     pub fn sign(&self, file: File, comment: &str) -> Result<String, String> {
         // Passing the public key makes the library verify the signature that it produced.
         let signed = PublicKey::from_secret_key(&self.0)

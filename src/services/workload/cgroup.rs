@@ -83,7 +83,8 @@ fn create(name: &str) -> io::Result<PathBuf> {
 
 /// Moves this process out of the cgroup that it was started in.
 ///
-/// # Errors Fails if the host does not allow the move.
+/// # Errors
+/// Fails if the host does not allow the move.
 pub(super) fn leave_node() -> io::Result<()> {
     Cgroup { path: create(KEEPERS)? }.add(getpid())
 }

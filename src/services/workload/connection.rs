@@ -59,8 +59,8 @@ impl Incoming {
 impl Outgoing {
     /// Sends a message without blocking.
     ///
-    /// # Errors Fails if the peer has closed the connection, or if the socket buffer is full because the peer is not
-    /// reading.
+    /// # Errors
+    /// Fails if the peer has closed the connection, or if the socket buffer is full because the peer is not reading.
     pub(super) fn send(&self, message: &impl Serialize) -> io::Result<()> {
         // Bypass tokio, which rejects the first write on a connection until it has polled for readiness.
         send(self.0.as_ref(), line(message).as_bytes(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?;

@@ -204,7 +204,7 @@ impl SystemData {
         on_disk(move || {
             let (path, refusal) = match volume {
                 Volume::Missing => (this.own_path(MISSING_PLACEHOLDER), None),
-                // The volume's directory only exists while its containers do. The owner may still run on it.
+                // The volume's directory only exists while its containers do. The owner can still use the volume.
                 Volume::Elsewhere(what) => (this.own_path(EMPTY), Some(fitness::move_elsewhere_message(&what))),
                 Volume::Kept(path) => {
                     let path = fitness::resolve(&path)?;
@@ -243,8 +243,8 @@ impl SystemData {
         Ok(all)
     }
 
-    /// Marks a root as rejected if others have at least the `refused` level of access to it. Returns the name of one of
-    /// the workload's own containers that is running on a root, if any.
+    /// Marks a root as rejected if another user of the root has the access level `refused` or higher. Returns the name
+    /// of one of the workload's own containers that is running on a root, if any.
     async fn check_users(
         &self,
         workload: &Name,

@@ -101,7 +101,8 @@ impl Replicas {
     /// Opens the replicas of the node with this data directory. `program` is [`OWN_PROGRAM`](super::OWN_PROGRAM),
     /// except in tests.
     ///
-    /// # Errors Fails if the replica directory cannot be created.
+    /// # Errors
+    /// Fails if the replica directory cannot be created.
     pub fn open(data: &Path, program: impl Into<PathBuf>) -> io::Result<Self> {
         Self::open_in(&directory(data), program)
     }
@@ -130,7 +131,8 @@ impl Replicas {
     /// Starts a replica. If the future is dropped before it completes, the replica may still run, and [`Self::find`]
     /// will find it.
     ///
-    /// # Errors Returns the reason why the replica did not start. Nothing of it is left behind.
+    /// # Errors
+    /// Returns the reason why the replica did not start. Nothing of it is left behind.
     pub async fn start(&self, spec: &ReplicaSpec) -> Result<RunningReplica, StartError> {
         self.start_keeper(&spec.label, spec.to_line()).await
     }
@@ -169,7 +171,8 @@ impl Replicas {
     /// killed immediately, and [`RunningReplica::ended`] reports when it is proven gone, as for any replica. Call this
     /// only at node startup, because later it would mistake a starting replica for a leftover.
     ///
-    /// # Errors Fails if the directory cannot be read.
+    /// # Errors
+    /// Fails if the directory cannot be read.
     pub async fn find(&self) -> io::Result<Vec<RunningReplica>> {
         let mut found = Vec::new();
         if !self.directory.try_exists()? {
@@ -284,7 +287,8 @@ impl RunningReplica {
 
     /// Sends an order to the keeper without blocking.
     ///
-    /// # Errors Fails if the keeper has exited or is hung. The replica still stops, by its deadline at the latest.
+    /// # Errors
+    /// Fails if the keeper has exited or is hung. The replica still stops, by its deadline at the latest.
     pub fn order(&self, order: Order) -> io::Result<()> {
         self.orders.send(&order)
     }
@@ -297,7 +301,8 @@ impl RunningReplica {
 
     /// Runs a health check command inside the replica.
     ///
-    /// # Errors Returns a sentence that explains why the check failed.
+    /// # Errors
+    /// Returns a sentence that explains why the check failed.
     pub async fn check(&self, command: Vec<String>, timeout: Duration) -> Result<(), String> {
         self.request(Action::Check { command, timeout }, timeout.saturating_add(CHECK_RESPONSE_TIMEOUT)).await
     }
@@ -321,7 +326,8 @@ impl RunningReplica {
 
     /// Sends a signal to the replica's program.
     ///
-    /// # Errors Returns a sentence that explains why the signal was not delivered.
+    /// # Errors
+    /// Returns a sentence that explains why the signal was not delivered.
     pub async fn reload(&self, signal: ProcessSignal) -> Result<(), String> {
         self.request(Action::Reload(signal), RESPONSE_TIMEOUT).await
     }

@@ -82,7 +82,8 @@ struct ReplicaState {
 impl SystemReplicaRunner {
     /// Opens the runner for the node with this data directory. `is_host` is whether the node runs workloads.
     ///
-    /// # Errors Fails if the replica directory cannot be created.
+    /// # Errors
+    /// Fails if the replica directory cannot be created.
     pub fn open(data: &Path, is_host: bool) -> Result<Self, Failure> {
         let opened =
             if is_host { Replicas::open(data, OWN_PROGRAM) } else { Ok(Replicas::remaining(data, OWN_PROGRAM)) };

@@ -37,7 +37,7 @@ fn client(to: SocketAddr, count: u32) -> io::Result<()> {
         stream.read_exact(&mut byte)?;
         stream.shutdown(Shutdown::Write)?;
         if stream.read(&mut byte)? != 0 {
-            return Err(io::Error::other("a byte came that nobody sent"));
+            return Err(io::Error::other("received an unexpected byte"));
         }
     }
     Ok(())

@@ -186,7 +186,7 @@ pub(crate) fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String
     let limit = Instant::now() + READY_WITHIN;
     loop {
         match attempt() {
-            Err(reason) if Instant::now() > limit => return Err(format!("waited in vain until {what}: {reason}")),
+            Err(reason) if Instant::now() > limit => return Err(format!("timed out waiting until {what}: {reason}")),
             Err(_) => thread::sleep(Duration::from_millis(10)),
             done => return done,
         }

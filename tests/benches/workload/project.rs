@@ -165,7 +165,7 @@ impl Shop<'_> {
             output
         });
         let Some(state) = output.json["data"]["rollout"]["state"].as_str() else {
-            panic!("{line} has begun no rollout: {}", output.text);
+            panic!("{line} did not start a rollout: {}", output.text);
         };
         // A deploy that does nothing would meet every goal.
         if self.starts_first {

@@ -111,7 +111,7 @@ fn media_values(key: &str) -> String {
 fn media_comment(start: &str) -> String {
     let lines: Vec<&str> = table::EXAMPLE.lines().collect();
     let at = lines.iter().position(|line| line.trim_start_matches('#').starts_with(start));
-    let above = &lines[..at.unwrap_or_else(|| panic!("the example of a media table lacks {start}"))];
+    let above = &lines[..at.unwrap_or_else(|| panic!("the example of a media table is missing {start}"))];
     let mut comment: Vec<&str> = above.iter().rev().map_while(|line| line.strip_prefix("# ")).collect();
     comment.reverse();
     let marked = |line: &str| if line.starts_with("openssl ") { format!("`{line}`") } else { prose(line) };

@@ -12,7 +12,7 @@ const LIST: &str = "tests/checks/docs/codes.txt";
 /// The section that also lists the `Refusal` codes.
 const ERRORS: &str = "Errors";
 
-/// The section of the codes that `postroad_problem` can have.
+/// The section that lists the codes of the `postroad_problem` metric.
 const PROBLEMS: &str = "Problems";
 
 /// False positives of the search for codes.
@@ -39,7 +39,10 @@ fn listed() -> Vec<Section> {
             [text] => section.introduction.extend([text, " "]),
             [code, class, meaning] => {
                 let earlier = section.codes.insert(code.to_owned(), (class.to_owned(), meaning.to_owned()));
-                assert!(earlier.is_none() && meaning.ends_with('.'), "{LIST}: {code} stands twice, or has no sentence");
+                assert!(
+                    earlier.is_none() && meaning.ends_with('.'),
+                    "{LIST}: {code} is duplicated, or has no sentence"
+                );
             }
             _ => panic!("{LIST}: write CODE | CLASS | MEANING, not {line}"),
         }
@@ -70,10 +73,10 @@ fn error_reference_is_up_to_date() {
     let mut sections = listed();
     let definition = read("cluster/src/refusal/code.rs");
     let lines: Vec<&str> = definition.lines().map(str::trim).collect();
-    let errors = sections.iter_mut().find(|section| section.title == ERRORS).expect("the list has errors");
+    let errors = sections.iter_mut().find(|section| section.title == ERRORS).expect("the list has an Errors section");
     for code in Code::ALL {
         let row = (code.kind().exit_status().to_string(), meaning(*code, &lines));
-        assert!(errors.codes.insert(code.to_string(), row).is_none(), "{LIST}: {code} has its doc comment already");
+        assert!(errors.codes.insert(code.to_string(), row).is_none(), "{LIST}: {code} already has a doc comment");
     }
     let mut page = Page::new("Error and problem codes", "the codes and their descriptions in the source code");
     page.paragraph(
@@ -109,8 +112,8 @@ fn every_error_code_in_the_source_is_documented() {
             bad.insert(format!("{code} | {}", exit.unwrap_or_default()));
         }
     }
-    let advice = "A text of capitals that is no code belongs under [no codes] in tests/contract/outside.txt";
-    assert!(bad.is_empty(), "{LIST} lacks these codes, or has another exit status: {bad:#?}\n{advice}");
+    let advice = "An uppercase string that is not a code belongs under [no codes] in tests/contract/outside.txt";
+    assert!(bad.is_empty(), "{LIST} omits these codes, or has a different exit status: {bad:#?}\n{advice}");
 }
 
 #[test]
@@ -122,7 +125,8 @@ fn every_documented_code_is_used_with_its_severity() {
         let unused = section.codes.keys().filter(|name| !quoted.contains(name.as_str()));
         bad.extend(unused.map(|name| format!("{name} is not in the sources")));
     }
-    let problems = listed().into_iter().find(|section| section.title == PROBLEMS).expect("the list has problems");
+    let problems =
+        listed().into_iter().find(|section| section.title == PROBLEMS).expect("the list has a Problems section");
     for (variant, severity) in [("Ok", "ok"), ("AtRisk", "at risk"), ("Degraded", "degraded"), ("Failing", "failing")] {
         let before = format!("Severity::{variant}, \"");
         let named = code.split(&before).skip(1).filter_map(|rest| rest.split('"').next());

@@ -137,7 +137,7 @@ fn rules_and_dashboard_use_only_exported_metrics() {
 fn every_rule_has_a_summary_and_a_next_step_that_works() {
     for Query { expression, template } in rules() {
         let parts = ["severity: ", "summary: ", "description: "];
-        assert!(parts.iter().all(|part| template.contains(part)), "{expression} lacks one of {parts:?}");
+        assert!(parts.iter().all(|part| template.contains(part)), "{expression} omits one of {parts:?}");
         for command in advised::commands(&template.replace("{{ ", "{").replace(" }}", "}")) {
             assert_eq!(advice::command_error(&command), None, "postroad {command}");
         }

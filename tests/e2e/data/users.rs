@@ -151,7 +151,7 @@ fn standby_keeps_copy_intact_when_new_path_requires_root() {
 
     stage_own_file();
     fs::rename(&staged, own.join("rows")).unwrap();
-    fleet.env.eventually("copies go on", || fleet.data(PAR).join("var/rows").exists());
+    fleet.env.eventually("copies continue", || fleet.data(PAR).join("var/rows").exists());
 }
 
 #[test]

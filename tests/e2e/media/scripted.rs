@@ -94,7 +94,7 @@ fn with_env(test: impl AsyncFnOnce(&mut ScriptedEnv)) {
         let client = connect(&site).await.unwrap();
         let _control = client.accept_uni().await.unwrap();
         let mut env = ScriptedEnv { balancer, site, relays, client };
-        timeout(PATIENCE, test(&mut env)).await.expect("the test waits in vain");
+        timeout(PATIENCE, test(&mut env)).await.expect("the test timed out");
     });
 }
 
@@ -464,5 +464,5 @@ fn reload_sends_goaway_and_new_worker_serves_client() {
         asked.session.connection.closed().await;
         reloading.end().done();
     };
-    runtime.block_on(async { timeout(PATIENCE, test).await.expect("the test waits in vain") });
+    runtime.block_on(async { timeout(PATIENCE, test).await.expect("the test timed out") });
 }

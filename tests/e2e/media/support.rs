@@ -80,7 +80,7 @@ impl Process {
     fn wait_until(&self, what: &str, holds: impl Fn() -> bool) {
         let deadline = Instant::now() + PATIENCE;
         while !holds() {
-            assert!(Instant::now() < deadline, "{} has not printed {what}", self.name);
+            assert!(Instant::now() < deadline, "{} did not print {what}", self.name);
             thread::sleep(Duration::from_millis(20));
         }
     }

@@ -38,7 +38,7 @@ fn migration_runs_once_per_revision_and_failure_keeps_old_revision_running() {
     server.hosts.cli(0, "workload retry app").done();
     server.hosts.cli(0, "workload wait app").done();
     // The health check passes before the shell has written anything.
-    eventually("the replica has begun", || history(&server).contains("starts 1"));
+    eventually("the replica starts", || history(&server).contains("starts 1"));
     assert_eq!(history(&server), "migrates to 1\nmigrates to 1\nstarts 1 on 1\n");
     let replica = server.keepers();
 
@@ -75,7 +75,7 @@ fn migration_runs_once_per_revision_and_failure_keeps_old_revision_running() {
 
     fs::remove_file(server.path("locked")).unwrap();
     server.hosts.cli(0, "workload set app --env VERSION=4").done();
-    eventually("the replica has begun", || history(&server).contains("starts 4"));
+    eventually("the replica starts", || history(&server).contains("starts 4"));
     assert!(
         history(&server).ends_with("migrates to 2\nmigrates to 3\nmigrates to 4\nstarts 4 on 4\n"),
         "{}",

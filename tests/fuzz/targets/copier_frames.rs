@@ -90,7 +90,7 @@ async fn feed(recording: &Recording, side: &RecordedSide, bytes: &[u8]) -> bool 
             // No mutation produces a valid digest, so only the files of a recorded commit may count as a copy.
             let after = file_tree(&host.disk());
             assert!(!has_copy || recording.generations.contains(&after), "it has accepted {after:?}");
-            assert!(!had_copy || result.is_ok() || after == before, "a failed copy has left {after:?}");
+            assert!(!had_copy || result.is_ok() || after == before, "a failed copy left {after:?}");
         }
     }
     result.is_ok()

@@ -62,7 +62,7 @@ pub fn run(data: &[u8]) {
     let after = file_tree(&standby.disk());
     let is_generation = story.generations.contains(&after);
     assert!(bad != good || has_copy == Ok(true), "a whole journal costs no copy: {has_copy:?}");
-    assert!(has_copy != Ok(true) || is_generation, "it has accepted {after:?}");
+    assert!(has_copy != Ok(true) || is_generation, "it accepted {after:?}");
     // A forged journal may be applied, or fail halfway. The only requirement is that its files do not count as a copy.
     if is_forged {
         return;

@@ -173,7 +173,7 @@ impl Bank {
             if !status["data"].is_null() && holds(&status["data"]) {
                 return status["data"].take();
             }
-            assert!(began.elapsed() < 4 * PATIENCE, "waited in vain until {what}: {status:#}\n{}", self.env.logs());
+            assert!(began.elapsed() < 4 * PATIENCE, "timed out waiting until {what}: {status:#}\n{}", self.env.logs());
             sleep(Duration::from_millis(250));
         }
     }

@@ -154,5 +154,5 @@ async fn copies_without_a_freeze_fail_the_same_checks() {
             return;
         }
     }
-    panic!("{torn} of {} copies show no single moment, and no store has failed its own check", rounds());
+    panic!("{torn} of {} copies show no single moment, and no store failed its own check", rounds());
 }

@@ -140,11 +140,11 @@ fn cut_copies(victim: usize) {
         }
         has_lost_writes |= disk::has_lost_writes(&bank.env, victim);
         bank.await_progress();
-        bank.until("copies go on", |data| generation(data) > known);
+        bank.until("copies continue", |data| generation(data) > known);
         assert_nothing_is_lost(&bank);
     }
     bank.check_standby(SECOND).intact_round();
-    assert!(has_lost_writes, "no cut has lost an unsynced write");
+    assert!(has_lost_writes, "no power cut lost an unsynced write");
 }
 
 fn cut_moves(is_owner_cut: bool) {

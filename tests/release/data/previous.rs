@@ -70,7 +70,7 @@ fn assert_copy_is_continued(release: Release) {
     fleet.hosts().cli(0, "workload set app --copy-every 2").done();
     let note = |host| fs::read_to_string(fleet.data(host).join("note")).unwrap();
     fleet.env.eventually("the standby has the change", || note(PAR) == "second");
-    assert_eq!(stamp(), stored, "the standby has written a file that it had already");
+    assert_eq!(stamp(), stored, "the standby rewrote a file that it already had");
 
     let earlier = await_restore_point(fleet.hosts(), "app", "earlier-copy");
     fleet.hosts().cli(0, &format!("workload restore app --at {earlier} --yes")).done();

@@ -102,7 +102,7 @@ impl Shop {
         self.cli(&format!("workload restore shop --at {moment} --yes"));
         self.await_log_growth();
         let found = self.log().swap_remove(lines);
-        assert_eq!(found["lacking"], json!([]), "rows lack their uploads: {found}");
+        assert_eq!(found["lacking"], json!([]), "rows are missing their uploads: {found}");
         assert!(newest.contains(&found["newest"].as_u64().unwrap()), "{found} is not of the orders {newest:?}");
     }
 }

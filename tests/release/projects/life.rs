@@ -195,7 +195,7 @@ fn after_a_move_disable_leaves_an_ordinary_project_with_the_data() {
     env.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
     workload(&env, "move blog par-1");
     settles(&env, AWAY);
-    assert_eq!(rows(&env, AWAY), "seeded", "the record of the seed has moved with the data");
+    assert_eq!(rows(&env, AWAY), "seeded", "the record of the seed moved with the data");
 
     let disabled = env.hosts.command(0, &["workload", "disable", "blog", "--yes"]).output().unwrap();
     let steps = String::from_utf8_lossy(&disabled.stdout);

@@ -196,7 +196,7 @@ impl Blog {
         if output.status.success() && response.contains(expected) {
             return Ok(());
         }
-        Err(format!("{path} lacks {expected:?}: {} {response:.2000}", String::from_utf8_lossy(&output.stderr)))
+        Err(format!("{path} omits {expected:?}: {} {response:.2000}", String::from_utf8_lossy(&output.stderr)))
     }
 
     fn install(&self) {
@@ -226,7 +226,7 @@ impl Blog {
         let bytes = fs::read(engine.path("blog.sql")).unwrap();
         let dump = String::from_utf8_lossy(&bytes);
         match (0..published).map(title).find(|post| !dump.contains(post.as_str())) {
-            Some(post) => Err(format!("a dump lacks {post:?}")),
+            Some(post) => Err(format!("a dump is missing {post:?}")),
             None => Ok(()),
         }
     }
@@ -262,7 +262,7 @@ impl Blog {
         let names = ["blog-db-1", "blog-nginx-1", "blog-php-1"];
         self.env.eventually("each service has one container", || self.env.engine(0).running() == names);
         let before = self.counts();
-        self.env.eventually("pages, posts and dumps go on", || {
+        self.env.eventually("pages, posts and dumps continue", || {
             self.assert_no_failure();
             self.has_worked_since(before)
         });
@@ -308,7 +308,7 @@ fn wordpress_is_deployed_without_a_failed_request_while_cron_dumps_its_database(
         let bad = blog.deploy("set", "bad", "--timeout 300");
         assert_eq!(bad.json["data"]["rollout"]["state"], "rolled-back", "{}", bad.text);
         blog.settle("2");
-        assert_eq!(blog.pid("php"), php, "the old container serves on beside one that never starts");
+        assert_eq!(blog.pid("php"), php, "the old container keeps serving alongside one that never starts");
         assert_eq!([blog.pid("db"), blog.pid("nginx")], unchanged);
         drop(senders);
     });

@@ -48,7 +48,7 @@ fn goes_on_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
         failed += usize::from(ended.exit != Some(0));
     }
     // A step may finish before it is interrupted, and some steps reconnect automatically.
-    assert!(failed >= 3, "only {failed} runs have noticed anything");
+    assert!(failed >= 3, "only {failed} runs noticed anything");
     for step in STEPS {
         assert!(cut_at.iter().any(|line| line.ends_with(step)), "it was never cut off at {step:?}: {cut_at:?}");
     }

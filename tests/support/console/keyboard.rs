@@ -41,7 +41,7 @@ impl Operator {
         operator.browser.mode(mode);
         operator.browser.open(operator_url);
         operator.await_text("header .operator", USER);
-        assert_eq!(operator.browser.text("return location.hash"), "", "the key has left the address");
+        assert_eq!(operator.browser.text("return location.hash"), "", "the key was removed from the URL");
         operator
     }
 
@@ -137,7 +137,7 @@ impl Operator {
     pub fn question(&mut self) -> String {
         self.until("document.querySelector('dialog[open] :is(.question:not([hidden]), .outcome.good, .outcome.bad)')");
         let is_asked = self.browser.run("return !document.querySelector('dialog[open] .question').hidden") == true;
-        assert!(is_asked, "the command has not asked\n{}", self.page_text());
+        assert!(is_asked, "the command did not ask for confirmation\n{}", self.page_text());
         self.assert_fits();
         self.text_of("dialog[open] .question")
     }
@@ -147,7 +147,7 @@ impl Operator {
     pub fn succeeded(&mut self) -> String {
         self.until("document.querySelector('dialog[open] :is(.outcome.good, .outcome.bad)')");
         let is_good = self.browser.run("return document.querySelector('dialog[open] .outcome.good') !== null") == true;
-        assert!(is_good, "the command has failed\n{}", self.page_text());
+        assert!(is_good, "the command failed\n{}", self.page_text());
         self.assert_fits();
         self.text_of("dialog[open] .output")
     }

@@ -170,7 +170,7 @@ struct Tunnel {
 
 /// Reads the first frame. For a tunnel, it also checks the grant and waits for a relay's admission.
 ///
-/// The target is not connected before this returns. So a consumer that withdraws its tunnel meanwhile gets
+/// The target is not connected before this returns, so a consumer that withdraws its tunnel meanwhile gets
 /// `NotConnected`.
 async fn read_and_admit(
     context: &Arc<RelaysContext>,

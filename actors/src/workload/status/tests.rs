@@ -331,8 +331,8 @@ fn kill_is_shown_but_not_counted_as_a_failure() {
 
 // The status reports missing replicas, and what is blocking them.
 //
-// AV-6 takes three tests: the status until all replicas serve (here), all nodes or a list, and a command whose change
-// is only stored.
+// AV-6 is covered by three tests: the status until all replicas serve (here), all nodes or a list, and a command whose
+// change is only stored.
 #[test]
 fn status_reports_missing_replicas() {
     let several = |placed: &[u64], reports: BTreeMap<NodeId, FleetReport>| {

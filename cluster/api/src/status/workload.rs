@@ -221,7 +221,7 @@ impl WorkloadStatus {
     }
 
     /// The number of voters that may fail before the replica stops, or `None` unless a replica is running under a
-    /// lease. A relay that the replica's node cannot reach supports nobody, and is not counted.
+    /// lease. A relay that the replica's node cannot reach votes for no node, and is not counted.
     #[doc(hidden)]
     #[must_use]
     pub fn spare_votes(&self) -> Option<u64> {
@@ -450,7 +450,7 @@ impl VoterStatus {
         match (&self.obstacle, &self.supports) {
             (Some(obstacle), _) => obstacle.clone(),
             (None, Some(node)) => format!("votes for {node} for another {} s", self.left_ms.div_ceil(1_000)),
-            (None, None) => "supports nobody".to_owned(),
+            (None, None) => "votes for no node".to_owned(),
         }
     }
 }

@@ -24,8 +24,8 @@ pub enum OriginalQuery {
 pub struct Description {
     pub name: String,
     pub is_project: bool,
-    /// The definition from which replicas are created. It is only present if there are no obstacles, other than the one
-    /// about mounts that is intended for older commands.
+    /// The definition from which replicas are created. It is only present if there are no obstacles. The mount obstacle
+    /// that is reported for older CLIs does not count.
     pub definition: Option<Definition>,
     /// The image of each service. A single container has one entry with an empty name.
     pub images: BTreeMap<String, UsedImage>,
@@ -43,7 +43,7 @@ pub struct Description {
     pub stop_timeout_seconds: Option<u32>,
     /// The problems that prevent it from becoming a workload (AV-4).
     pub obstacles: Vec<Obstacle>,
-    /// The ways in which its replicas will differ from it.
+    /// How the replicas will differ from the original.
     pub warnings: Vec<Obstacle>,
 }
 

@@ -143,10 +143,10 @@ impl Consensus {
         }
     }
 
-    /// Checks whether the group could do without `node` now, and changes nothing.
+    /// Checks whether the group could safely remove `node` now, without changing anything.
     ///
     /// # Errors
-    /// As [`Self::remove`].
+    /// See [`Self::remove`].
     #[doc(hidden)]
     pub fn check_removal(&self, node: NodeId) -> Result<(), ChangeError> {
         self.leader_view()?.check_removal(node).map_err(ChangeError::Refused)

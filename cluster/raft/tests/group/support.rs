@@ -363,7 +363,7 @@ impl World {
         let begin = Instant::now();
         while !condition().await {
             let states: Vec<_> = self.running().into_iter().map(|node| self.status(node)).collect();
-            assert!(begin.elapsed() < PATIENCE, "waited in vain until {what}: {states:#?}");
+            assert!(begin.elapsed() < PATIENCE, "timed out waiting until {what}: {states:#?}");
             sleep(Duration::from_millis(20)).await;
         }
     }

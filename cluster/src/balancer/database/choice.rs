@@ -207,7 +207,8 @@ pub struct Target {
 impl<'a> ChoiceInput<'a> {
     /// Returns the node's probe response if the node is healthy.
     ///
-    /// # Errors Returns the reason why the node is excluded (DB-10, DB-11, DB-14).
+    /// # Errors
+    /// Returns the reason why the node is excluded (DB-10, DB-11, DB-14).
     pub fn healthy(&self, node: &str) -> Result<&'a ProbeAnswer, NodeExclusion> {
         let answer = self.valid_response(node)?;
         let Some(server) = &answer.server else { return Ok(answer) };
@@ -272,7 +273,8 @@ impl<'a> ChoiceInput<'a> {
     /// Returns the primary (DB-2). This is the healthy node that reports the primary role, accepts writes, and has the
     /// highest epoch that any listed node has ever had.
     ///
-    /// # Errors Returns the reason why there is no primary.
+    /// # Errors
+    /// Returns the reason why there is no primary.
     pub fn primary(&self) -> Result<Target, NoPrimary> {
         let clusters: BTreeSet<&String> =
             self.all_healthy().filter_map(|(_, answer)| answer.cluster.as_ref()).collect_set();

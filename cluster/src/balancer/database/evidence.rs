@@ -332,7 +332,8 @@ impl LockEvidence {
     /// Checks that the node holds the lock. The last known state is trusted until `unhealthy_after` queries have been
     /// missed.
     ///
-    /// # Errors Returns a human-readable reason, worded to follow the node's name.
+    /// # Errors
+    /// Returns a human-readable reason, worded to follow the node's name.
     pub fn check(&self, unhealthy_after: u64) -> Result<(), String> {
         match &self.why {
             _ if self.held && self.missed < unhealthy_after => Ok(()),

@@ -114,8 +114,8 @@ mod tests {
         history
     }
 
-    // While the primary is idle, replicas have no lag, however long that lasts. DB-15 takes three tests: the formula
-    // (here); a replica that stops; an idle primary.
+    // While the primary is idle, replicas have no lag, however long that lasts. DB-15 is covered by three tests: the
+    // formula (here); a replica that stops; an idle primary.
     #[test]
     fn lag_is_measured_from_when_the_primary_first_passed_the_replica() {
         let history = history(&[(1, 100), (2, 200), (3, 200), (4, 200), (5, 300)]);

@@ -98,7 +98,8 @@ impl<'a> ChoiceInput<'a> {
 
     /// Checks whether `node` receives reads (DB-3).
     ///
-    /// # Errors Returns the reason why the node is excluded from reads.
+    /// # Errors
+    /// Returns the reason why the node is excluded from reads.
     pub fn check_reads(&self, node: &str, primary: Option<&Target>) -> Result<&'a ProbeAnswer, ReadExclusion> {
         let answer = self.healthy(node).map_err(ReadExclusion::Aside)?;
         let chosen = primary.is_some_and(|primary| primary.node == node);

@@ -100,7 +100,8 @@ impl ReadTarget {
 impl Routing {
     /// Returns the node for a write connection, unless that node is in `tried`.
     ///
-    /// # Errors Returns the reason why no node is available.
+    /// # Errors
+    /// Returns the reason why no node is available.
     pub fn choose_write(&self, tried: &BTreeSet<String>) -> Result<&Target, RoutingError> {
         let target = self.write.as_ref().map_err(|reason| RoutingError::Write(reason.clone()))?;
         if tried.contains(&target.node) { Err(RoutingError::Tried(Port::Rw)) } else { Ok(target) }
@@ -109,7 +110,8 @@ impl Routing {
     /// Returns the least loaded node for a read connection, skipping the nodes in `tried`. Ties are broken round-robin,
     /// starting after `last`. Falls back to the primary if no node takes reads (DB-5).
     ///
-    /// # Errors Returns the reason why no node is available.
+    /// # Errors
+    /// Returns the reason why no node is available.
     pub fn choose_read(
         &self,
         load: impl Fn(&str) -> Load,
@@ -173,14 +175,14 @@ mod tests {
     }
 
     // 38 open + 4 × 3 active = 50.
-    // DB-7 takes three tests: the sum (here); both ports; direct and sleeping sessions.
+    // DB-7 is covered by three tests: the sum (here); both ports; direct and sleeping sessions.
     #[test]
     fn score_is_open_connections_plus_four_times_active() {
         assert_eq!(reader("a", 3, 60, 100).score(Load { open: 38, since: 0 }, 4), 50);
     }
 
     // DB-1
-    // DB-4 takes two tests: the load and ties (here); a burst.
+    // DB-4 is covered by two tests: the load and ties (here); a burst.
     #[test]
     fn reads_go_to_the_least_loaded_node_with_round_robin_on_ties() {
         let routing = routing(vec![reader("a", 0, 0, 100), reader("b", 0, 0, 100), reader("c", 2, 0, 100)]);

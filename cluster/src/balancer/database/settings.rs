@@ -8,7 +8,8 @@ use crate::balancer::limits::NODE_ID_BYTES_MAX;
 
 /// Validates a node id. If the engine's servers report an identity, the id is that identity.
 ///
-/// # Errors Returns a description of the problem, worded to follow the id.
+/// # Errors
+/// Returns a description of the problem, worded to follow the id.
 pub fn check_node_id(id: &str) -> Result<(), String> {
     let fits = (1..=NODE_ID_BYTES_MAX).contains(&id.len());
     let plain = id.chars().all(|letter| !letter.is_control() && letter != '/' && letter != '"' && letter != '\\');

@@ -554,8 +554,8 @@ fn hung_node_is_excluded_after_the_configured_number_of_misses() {
     assert_eq!(missed, [false, false, true]);
 }
 
-// A change that a node reports about itself takes effect immediately, as does a higher epoch on another node. DB-20
-// takes four tests: immediate changes (here); misses within the bound; real writes and reads; a real black hole.
+// A change that a node reports about itself takes effect immediately, as does a higher epoch on another node. DB-20 is
+// covered by four tests: immediate changes (here); misses within the bound; real writes and reads; a real black hole.
 #[test]
 fn demotion_promotion_and_read_only_primary_take_effect_immediately() {
     let mut demoted = settled();

@@ -60,7 +60,8 @@ pub struct TrustedSources(Vec<Network>);
 impl TrustedSources {
     /// Parses addresses and networks (`ADDRESS/BITS`).
     ///
-    /// # Errors Fails on the first invalid entry, or if there are too many entries.
+    /// # Errors
+    /// Fails on the first invalid entry, or if there are too many entries.
     pub fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Result<Self, SourceError> {
         let networks: Vec<Network> = texts.into_iter().map(str::parse).collect::<Result<_, _>>()?;
         if networks.len() > PROXY_SOURCES_MAX {

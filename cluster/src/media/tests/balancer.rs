@@ -63,8 +63,8 @@ impl Balancer {
     }
 }
 
-// CA-5 takes five tests: new requests (here); open ones; real viewers; the default beside the measured time; a database
-// balancer, which has no such limit.
+// Five tests cover CA-5: new requests (here); open requests; real viewers; the default compared with the measured time;
+// a database balancer, which has no such limit.
 #[test]
 fn rejects_new_requests_past_the_maximum_age() {
     let stale = |age| Err(Unplaced::Stale { version: Version(7), age, limit: Duration::from_secs(30) });
@@ -102,7 +102,7 @@ fn stale_table_moves_open_requests_only_if_required_and_to_a_live_session() {
     }
 }
 
-// CA-8 takes three tests: the balancer (here); the log; a new leader.
+// CA-8 is covered by three tests: the balancer (here); the log; a new leader.
 #[test]
 fn versions_and_losses_are_reported_and_a_confirmation_resets_only_the_age() {
     let mut balancer = Balancer { now_ms: 9_000, ..Balancer::new(AGENT, view(""), "uuu") };
@@ -139,7 +139,7 @@ fn a_goaway_is_followed_only_to_a_relay_of_the_table() {
         balancer.on(Event::Observed([(name("c"), Observation::GoAway(Some(to.into())))].into()));
         assert_eq!(balancer.place(), Ok(name(relay)), "{to}");
         balancer.observe("uux");
-        assert_eq!(balancer.place(), Ok(name(relay)), "{to}, once it has gone");
+        assert_eq!(balancer.place(), Ok(name(relay)), "{to}, after the relay is gone");
     }
 }
 

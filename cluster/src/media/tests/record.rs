@@ -21,7 +21,7 @@ impl Cluster {
     }
 }
 
-// CA-1 takes three tests: the content (here); only the leader; the signature.
+// CA-1 is covered by three tests: the content (here); only the leader; the signature.
 #[test]
 fn only_balancers_see_the_table_and_health() {
     let mut cluster = Cluster::new(table(3));

@@ -132,7 +132,7 @@ pub enum Event {
     /// An input of the assignment has changed since [`Effect::WatchInputs`].
     #[doc(hidden)]
     InputsChanged,
-    /// The time of [`Effect::CheckAt`] has come.
+    /// The timer set by [`Effect::CheckAt`] fired.
     #[doc(hidden)]
     CheckTimer,
     /// The node is overloaded, so [`Effect::Observe`] observed nothing.

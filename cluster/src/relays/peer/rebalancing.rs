@@ -41,7 +41,7 @@ pub struct Rebalancing {
     applied: Option<(Vec<NodeId>, CircuitSummaries)>,
     /// The number of checks left in this round, or 0 between rounds.
     checks_left: u32,
-    /// Until when an overload may postpone the checks of this round.
+    /// The latest time to which an overload may postpone the checks of this round.
     postponable_until: MonotonicTime,
     /// Whether an [`Effect::WatchInputs`] is outstanding, which means that no input has changed since it was emitted.
     is_watching: bool,

@@ -71,7 +71,7 @@ pub struct Registration {
     pub node: NodeId,
     /// The generation of the link's route.
     pub generation: Generation,
-    /// Until when the registration is kept for a node that announced a restart (RP-34).
+    /// When the registration expires, if it is held for a node that announced a restart (RP-34).
     pub held_until: Option<MonotonicTime>,
 }
 

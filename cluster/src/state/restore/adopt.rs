@@ -1,5 +1,5 @@
-//! What a restored cluster takes over from the time after its backup: who is a member and with which key, revoked routes,
-//! leases and epochs. None of these may go back. Every other change is only reported.
+//! Applies post-backup changes to a restored cluster: members and their keys, revoked routes, leases and epochs. None
+//! of these may be rolled back. Every other change is only reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use crate::{
 
 type Findings = BTreeSet<Finding>;
 
-/// The first words of a finding about what was removed together with a node.
+/// The prefix of a finding about what was removed together with a node.
 const IS_GONE: &str = "is gone, so ";
 
 fn kept_finding(subject: String, what: impl Into<String>) -> Finding {
@@ -30,7 +30,8 @@ fn kept_finding(subject: String, what: impl Into<String>) -> Finding {
 }
 
 impl ClusterState {
-    /// The findings of the latest restore, as they are true now. Each is stored as one node's snapshot showed it.
+    /// The findings of the latest restore, updated for the current state. Each stored finding reflects one node's
+    /// snapshot.
     #[doc(hidden)]
     pub fn restore_findings(&self) -> impl Iterator<Item = Finding> {
         // Findings are stored as text, including those that older releases wrote, so there is no field to match on.
@@ -53,7 +54,7 @@ impl ClusterState {
             return Change::None(None);
         };
         let mut findings = core::mem::take(&mut evidence.findings);
-        // Before the removals, which change leases themselves.
+        // This must run before the removals, because they also change leases.
         self.adopt_leases(entry, &mut restore, &evidence, &mut findings);
         self.adopt_routes(entry, &evidence, &mut findings);
         self.adopt_removals(entry, &mut restore, &evidence, &mut findings);
@@ -155,7 +156,7 @@ impl ClusterState {
             let Some(record) = self.links.get_mut(link).filter(|record| record.generation < *generation) else {
                 continue;
             };
-            // Another node may know a still higher one.
+            // Another node may know an even higher value.
             let below_generation = Generation(generation.0.saturating_add(RECOVERY_VERSION_JUMP));
             record.generation = below_generation;
             self.revocations.revoke(*link, Revocation { below_generation, version: entry.version, at: entry.at });
@@ -167,8 +168,8 @@ impl ClusterState {
         }
     }
 
-    /// Two sets of voters could elect two replicas. So the newest set that anybody knows counts, and a workload stops
-    /// while its set is known to be outdated and the newer one is unknown.
+    /// Two sets of voters could elect two replicas. The newest set known to any node therefore wins, and a workload
+    /// stops while its set is known to be outdated and the newer one is unknown.
     fn adopt_leases(&mut self, entry: Entry, restore: &mut Restore, evidence: &Evidence, findings: &mut Findings) {
         for (name, lease) in &evidence.leases {
             let Some(record) = self.workloads.workloads.get_mut(name).filter(|record| record.has_lease()) else {

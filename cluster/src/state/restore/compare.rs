@@ -1,4 +1,4 @@
-//! What a snapshot from before a restore has that the restored state lacks.
+//! Finds the changes in a pre-restore snapshot that are missing from the restored state.
 
 use postroad_core::{codec, collect::Collect};
 
@@ -11,11 +11,12 @@ use crate::{
     state::{ClusterState, capability::hooks_by_stage},
 };
 
-/// The last words of a finding about a link that the restore has brought back.
+/// The suffix of a finding about a link that the restore brought back.
 pub(super) const HAS_IT_AGAIN: &str = "and has it again";
 
 impl ClusterState {
-    /// What a snapshot proves, whose signature the caller has checked. Nothing if the latest restore does not await it.
+    /// Extracts the evidence from a snapshot, unless the latest restore is not waiting for it. The caller must have
+    /// verified the snapshot's signature.
     #[must_use]
     pub fn evidence_of(&self, snapshot: &ActiveSnapshot) -> Option<Evidence> {
         let node = snapshot.header.recipient;

@@ -1,4 +1,4 @@
-//! What a cluster remembers of its latest restore.
+//! The record of a cluster's latest restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::{
 /// The latest restore of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
-    /// The control node that began with the backup. All nodes with lower numbers are older.
+    /// The control node that restored the backup. All nodes with lower IDs predate the restore.
     pub node: NodeId,
     pub at: WallTime,
     /// The first version of the restored cluster.
@@ -24,24 +24,24 @@ pub struct Restore {
     pub backup_time: WallTime,
     /// The lost control nodes. They are revoked, but the snapshots that they signed count as evidence.
     pub signers: BTreeSet<NodeId>,
-    /// For lost control nodes, the nodes that have their links and workloads now.
+    /// Maps each lost control node to the node that took over its links and workloads.
     pub successors: BTreeMap<NodeId, NodeId>,
-    /// The version of the snapshot that each node has shown.
+    /// The version of the snapshot that each node has submitted.
     pub heard: BTreeMap<NodeId, Version>,
     /// The newest version at which the key of each node is known.
     pub keys: BTreeMap<NodeId, Version>,
-    /// Workloads that were stopped because one of their voters knew nothing of them.
+    /// Workloads that were stopped because one of their voters had no record of them.
     pub held: BTreeSet<Name>,
     /// At most [`crate::limits::RESTORE_FINDINGS_MAX`].
     pub findings: BTreeSet<Finding>,
-    /// Whether there were more.
+    /// Whether findings were dropped because of that limit.
     pub is_incomplete: bool,
-    /// Whether an operator has accepted all of them.
+    /// Whether an operator has accepted all findings.
     pub is_accepted: bool,
 }
 
 impl Restore {
-    /// Whether a node that holds this version has to show its snapshot before it gets the next one.
+    /// Whether a node that holds this version must submit its snapshot before it receives the next one.
     #[must_use]
     pub fn awaits(&self, node: NodeId, held: Version) -> bool {
         let known = self.heard.get(&node).copied().unwrap_or(self.backup);
@@ -53,15 +53,15 @@ impl Restore {
         node != self.node && self.successors.values().any(|new| *new == node) && !self.keys.contains_key(&node)
     }
 
-    /// Whether the node is a member by a key from before the restore. It may have been removed after the backup, without
-    /// any surviving node knowing of that.
+    /// Whether the node's membership relies on a key from before the restore. The node may have been removed after the
+    /// backup without any surviving node knowing.
     #[doc(hidden)]
     #[must_use]
     pub fn is_returning(&self, node: NodeId) -> bool {
         node < self.node && self.keys.get(&node).is_none_or(|known| *known < self.version)
     }
 
-    /// The present number of a node that a snapshot from before the restore names.
+    /// The current ID of a node that appears in a pre-restore snapshot.
     pub(super) fn current_id(&self, node: NodeId) -> NodeId {
         self.successors.get(&node).copied().unwrap_or(node)
     }

@@ -34,7 +34,7 @@ fn entry_lists_every_node_whose_snapshot_it_changes() {
             let is_named = last.content.0 == fleet.index;
             assert_eq!((is_named, last.lease.0 == fleet.index), (concerned.contains(node), renews), "{node}: {what}");
             let content = |state: &ClusterState| state.snapshot_for(NodeId(*node), &mut unsigned(&mut Vec::new()));
-            assert!(is_named || content(&before) == content(&fleet.state), "{node} has missed {what}");
+            assert!(is_named || content(&before) == content(&fleet.state), "{node} missed {what}");
         }
     }
 }

@@ -67,7 +67,8 @@ impl<'a> Images<'a> {
             return None;
         }
         // The first attempt to reach a live node can fail, and its reason is still reported while a retry transfers the
-        // image. So no live node may be a possible source. A node that only pinned the image reports no preparation.
+        // image. The report therefore counts only if no live node could be a source. A node that only pinned the image
+        // reports no preparation.
         let program = &self.record.history.revision(self.revision)?.template.program;
         let pinned_on = program.containers.as_ref()?.pinned_on;
         let is_pinned_elsewhere = pinned_on.is_some_and(|node| !hosts.contains(&node) && self.report(node).is_some());

@@ -85,7 +85,7 @@ pub struct Planner {
 /// A node's last report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Heard {
-    /// Since when the node has reported without a pause.
+    /// The start of the node's current uninterrupted series of reports.
     pub since: MonotonicTime,
     /// When the report arrived.
     pub last: MonotonicTime,

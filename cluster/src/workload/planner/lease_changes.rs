@@ -19,7 +19,7 @@ pub(super) fn begin_lease(facts: Facts<'_>) -> Answer {
     if !facts.planner.has_relays_for_lease() {
         return Answer::NotYet(Reason::TooFewRelays);
     }
-    // The later concerns stop the surplus replicas first.
+    // Wait until later planning steps have stopped the surplus replicas.
     if record.placements.len() > 1 {
         return Answer::Nothing;
     }
@@ -37,7 +37,7 @@ fn lease_after_stop(facts: Facts<'_>, node: NodeId) -> Answer {
     } else if facts.is_heard(node) {
         Answer::Wait(Reason::ReplicaMayStillRun { node })
     } else {
-        // The proof may take a long time, so plan the workload as if it had several replicas.
+        // Proving that the replica stopped may take a long time, so plan the workload as if it had several replicas.
         Answer::NotYet(Reason::ReplicaMayStillRun { node })
     }
 }
@@ -78,8 +78,8 @@ fn stop_last_replica(facts: Facts<'_>, node: NodeId) -> Answer {
     }
 }
 
-/// Whether the last replica of a workload that is getting a lease must stay for now. Containers leave a node that is no
-/// longer listed only once another node has their images.
+/// Whether the last replica of a workload that is getting a lease must stay for now. Containers stay on a node that is
+/// no longer listed until another node has their images.
 pub(super) fn awaits_successor(facts: Facts<'_>) -> bool {
     let record = facts.record;
     let Some(node) = facts.staying().next() else { return false };

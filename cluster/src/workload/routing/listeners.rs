@@ -27,7 +27,8 @@ pub struct Port {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listeners {
     ports: Vec<(Port, PortState)>,
-    /// A configuration error that no port reports. While it is set, the node never counts as accepting requests.
+    /// A configuration error that is not specific to a port. While it is set, the node never counts as accepting
+    /// requests.
     #[serde(rename = "mistake")]
     config_error: Option<String>,
     files: Files,

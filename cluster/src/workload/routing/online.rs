@@ -10,11 +10,10 @@ use postroad_core::time::MonotonicTime;
 use super::ingress::{HttpAddress, scheme};
 use crate::id::LinkId;
 
-/// The minimum interval between checks of an address, so that many status queries load the program no more than one
-/// does.
+/// The minimum interval between checks of an address, so that frequent status queries add no extra load on the program.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
 
-/// A result that is older than this when the next check starts is hidden until that check ends.
+/// The maximum age of a result that is still shown during the next check, measured when that check starts.
 const VERDICT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The maximum time that it takes to reach a running service (AV-43).
@@ -23,7 +22,7 @@ pub const REACHED_WITHIN: Duration = Duration::from_secs(2);
 /// How long a check waits for the response. Few clients would wait longer.
 pub const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
-/// After this long without a failed request, the service may have been back in between.
+/// After this long without a failed request, the service may have recovered in the meantime.
 const OUTAGE_AGE_MAX: Duration = Duration::from_mins(5);
 
 /// The result of a check. The error describes why the address is offline.

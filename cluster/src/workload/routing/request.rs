@@ -181,7 +181,7 @@ mod tests {
         let request =
             |tries| RequestAttempts { began: MonotonicTime(0), tries, unanswered: tries, is_repeatable: true };
         assert!(!request(2).is_repeated(MonotonicTime(1), Unanswered, true), "it may be what crashes the program");
-        assert!(!request(5).is_repeated(MonotonicTime(1), Unsent, true), "five replicas have failed it");
-        assert!(!request(1).is_repeated(MonotonicTime(10_000_000_000), Unsent, true), "its client has waited for long");
+        assert!(!request(5).is_repeated(MonotonicTime(1), Unsent, true), "five replicas failed it");
+        assert!(!request(1).is_repeated(MonotonicTime(10_000_000_000), Unsent, true), "its client waited too long");
     }
 }

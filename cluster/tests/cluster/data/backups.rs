@@ -118,7 +118,7 @@ fn failures_are_counted_until_a_success_and_a_request_needs_a_later_run() {
 
     let second = begin(&mut fixture);
     advance(&mut fixture, BackupStep::Ended { run: first, result: Ok(MadeBackup::default()) });
-    assert!(fixture.record().backups.run.is_some(), "a late result of the first run has ended the second");
+    assert!(fixture.record().backups.run.is_some(), "a late result of the first run ended the second");
     advance(&mut fixture, BackupStep::Ended { run: second, result: locked() });
     let log = &fixture.record().backups.log;
     let failure = log.failure.as_ref().unwrap();

@@ -87,7 +87,7 @@ fn originals_and_clones_all_stop_before_another_host_starts() {
         cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
         runs_only(&world, B, "v1", 12).await;
         sleep(seconds(15)).await;
-        assert_eq!(replicas(&world), [(host(B), "v1".to_owned())], "the late restart has run nothing");
+        assert_eq!(replicas(&world), [(host(B), "v1".to_owned())], "the late restart started nothing");
         assert_invariants(&world);
     });
 }

@@ -46,7 +46,7 @@ fn rolled_back_owner_overwrites_nothing_until_operator_decides() {
             shop.world.start(A).await.unwrap();
             shop.until("the standby says so", 90, |shop| shop.archivist(B).set_back_since.is_some()).await;
             let newer = shop.world.data.image(host(B));
-            shop.stays("the owner tries in vain", 45, |shop| shop.world.data.image(host(B)) == newer).await;
+            shop.stays("the owner keeps failing", 45, |shop| shop.world.data.image(host(B)) == newer).await;
 
             shop.order(DataOrder::Promote(shop.id(chosen))).await;
             assert_eq!(shop.failure().await, None);

@@ -467,7 +467,7 @@ fn cut_at_each_call(side: Side, is_move: bool, earlier_copies: u64) {
                 break;
             }
         }
-        assert!(call > 30, "it has ended after {call} calls");
+        assert!(call > 30, "it ended after {call} calls");
     }
 }
 

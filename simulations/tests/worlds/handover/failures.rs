@@ -18,7 +18,7 @@ fn unresponsive_peer_defers_reload_unless_forced() {
         fleet.world.pause(db, seconds(2));
         let deferred = fleet.world.reload(web).await.unwrap_err();
         assert_eq!(deferred, "db has open connections to this node and did not respond within 1 s");
-        within("the flow goes on", seconds(3), flow.echo()).await;
+        within("the flow continues", seconds(3), flow.echo()).await;
         fleet.settled().await;
         let mut other = fleet.open().await;
 
@@ -66,7 +66,7 @@ fn slow_in_flight_data_defers_reload_and_all_flows_continue() {
             within("the other flow does not wait for the transfer", seconds(2), small.echo()).await;
         }
         assert_eq!(within("all arrives", seconds(15), receive(&mut *bulk.far.read, 5, 0, 900_000)).await, Ok(()));
-        within("the transfer's flow goes on", seconds(2), bulk.echo()).await;
+        within("the transfer's flow continues", seconds(2), bulk.echo()).await;
         assert_eq!(fleet.world.reload(fleet.web).await, Ok(Detached { kept: 2, reset: 0 }));
         within("and after a reload", seconds(2), bulk.echo()).await;
     });

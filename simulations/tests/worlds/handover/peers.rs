@@ -55,7 +55,7 @@ fn flows_with_a_peer_of_an_earlier_release_are_counted_beforehand_and_reset() {
         }
         assert_eq!(world.hosts[ams].node.as_ref().unwrap().relays().flows_without_handover(), 1);
         assert_eq!(world.reload(ams).await, Ok(Detached { kept: 1, reset: 1 }));
-        within("the flow with the newer peer goes on, though the cluster has level 1", seconds(1), flows[0].echo())
+        within("the flow with the newer peer continues, though the cluster has level 1", seconds(1), flows[0].echo())
             .await;
         expect_end(&mut flows[1].near, End::Reset, seconds(1)).await;
         expect_end(&mut flows[1].far, End::Reset, seconds(1)).await;
@@ -107,7 +107,7 @@ fn peer_that_aborts_handover_loses_only_its_own_circuit() {
         write(&mut send, &DetachMessage::Complete).await;
         let closed = within("the circuit is closed", seconds(1), circuit.closed()).await;
         assert!(closed.to_string().contains("the peer aborted"), "{closed}");
-        within("streams of the same numbers on other circuits go on", seconds(1), flow.echo()).await;
+        within("streams of the same numbers on other circuits continue", seconds(1), flow.echo()).await;
         assert_eq!(fleet.world.reload(fleet.db).await, Ok(Detached { kept: 1, reset: 0 }));
     });
 }

@@ -66,7 +66,7 @@ fn open_and_waiting_connections_to_replica_survive_reloads() {
         flow.echo().await;
         for host in [DB, WEB, AMS] {
             assert_eq!(world.reload(host).await, Ok(Detached { kept: u64::from(host != AMS), reset: 0 }));
-            within("the flow goes on", ms(500), flow.echo()).await;
+            within("the flow continues", ms(500), flow.echo()).await;
             sleep(seconds(3)).await;
         }
 
@@ -118,7 +118,7 @@ fn in_process_request_survives_peer_reload_and_is_reset_by_own_reload() {
         sleep(ms(100)).await;
         world.reload(WEB).await.unwrap();
         send(&mut *far.write, 5, 0, 1).await.unwrap();
-        let (response, _stream) = within("the answer", ms(500), waiting).await.unwrap();
+        let (response, _stream) = within("the response", ms(500), waiting).await.unwrap();
         response.unwrap();
 
         assert_eq!(world.hand_over(&[DB], Stragglers::Defer).await, [Ok(Detached { kept: 0, reset: 1 })]);

@@ -43,7 +43,7 @@ async fn open(world: &World) -> TcpStream {
 
 async fn is_answered(mut tcp: TcpStream) -> bool {
     let sent = poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(b"POST / HTTP/1.1\r\n\r\n")])).await;
-    sent.is_ok() && within("an answer", seconds(10), next_byte(&mut tcp)).await == Some(b'H')
+    sent.is_ok() && within("a response", seconds(10), next_byte(&mut tcp)).await == Some(b'H')
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn strict_replica_serves_through_reloads_of_holder_voters_and_consumer() {
         reload_with_gap(&mut world, &[DB], ms(100)).await;
         let began = Instant::now();
         assert!(request(&world, WEB).await.starts_with("HTTP/1.1 200"));
-        assert!(began.elapsed() < ms(500), "the first request has waited for {:?}", began.elapsed());
+        assert!(began.elapsed() < ms(500), "the first request waited for {:?}", began.elapsed());
     });
 }
 
@@ -261,7 +261,7 @@ fn two_replicas_never_run_during_random_worker_restarts() {
             world.fabric.heal();
             sleep(seconds(45)).await;
             assert_eq!((place(&world).is_some(), world.replicas.doubles()), (true, vec![]), "seed {seed}");
-            assert!(world.replicas.started() > 2, "seed {seed} has moved nothing");
+            assert!(world.replicas.started() > 2, "seed {seed} moved nothing");
         });
     }
 }

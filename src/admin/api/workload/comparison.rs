@@ -43,7 +43,7 @@ fn has_service(project: &Map<String, Value>, service: &str) -> bool {
     project.get("services").is_some_and(|services| services.get(service).is_some())
 }
 
-/// The services that start or stop being pulled at every deploy. Earlier releases did not record this, and an upgrade
+/// The services whose pull-on-every-deploy setting changed. Earlier releases did not record this, and an upgrade
 /// alone must not count as a change.
 fn pull_policies(old: &Origin, new: &Origin) -> BTreeSet<Difference> {
     let Some(old) = &old.always_pulled else { return BTreeSet::new() };

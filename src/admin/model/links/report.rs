@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(read(0, 500), None);
         assert_eq!(read(2_000, 4_500), Some(2_000));
         assert_eq!(read(2_001, 9_000), Some(2_000), "a millisecond is too short to measure");
-        assert_eq!(read(4_000, 100), Some(0), "the counter has begun again");
+        assert_eq!(read(4_000, 100), Some(0), "the counter was reset to zero");
         assert_eq!(read(60_000, 1 << 30), None, "a one-minute average is not the current rate");
     }
 }

@@ -150,7 +150,7 @@ mod tests {
         Ok(words.join(" "))
     }
 
-    // AV-38 takes two tests: the fields and operations (here); the protocol.
+    // AV-38 is covered by two tests: the fields and operations (here); the protocol.
     #[test]
     fn av38_every_field_and_operation_maps_to_a_command() {
         let policy = json!({

@@ -12,7 +12,7 @@ use postroad_host::output::{format::now, result::Style, table::Table};
 
 use super::when::date;
 
-/// Describes the size of a restore point, as far as it is known.
+/// Describes the size of a restore point, if known.
 pub(super) fn size(point: &Moment) -> String {
     match (point.bytes, point.files) {
         (Some(size), Some(files)) => format!("{} in {}", bytes(size), plural(files, "file")),

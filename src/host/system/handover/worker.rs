@@ -113,7 +113,7 @@ pub fn ready() {
 }
 
 /// Undoes [`keep_listeners`]: a listener that this worker drops is closed in the supervisor too. Descriptors that are
-/// unused already are closed after [`CLAIM_TIMEOUT`], unless the worker has begun to leave by then.
+/// unused already are closed after [`CLAIM_TIMEOUT`], unless the worker has started to exit by then.
 fn stop_keeping_unused(link: &'static Link) {
     let period = link.set_settled(true);
     tokio::spawn(async move {

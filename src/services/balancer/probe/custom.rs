@@ -40,7 +40,8 @@ pub struct Columns {
 impl Columns {
     /// Converts the query result to a probe response.
     ///
-    /// # Errors Fails if a column is missing or invalid.
+    /// # Errors
+    /// Fails if a column is missing or invalid.
     pub(super) fn parse_rows(&self, address: SocketAddr, rows: &[Row]) -> Result<ProbeAnswer, ProbeError> {
         let row = only(rows.to_vec())?;
         let role = self.role(text(&row, &self.role)?)?;

@@ -90,7 +90,8 @@ impl Zone {
 
     /// Sets the zone's NS records from a comma-separated list of names.
     ///
-    /// # Errors Returns the reason why a name cannot be used.
+    /// # Errors
+    /// Returns the reason why a name cannot be used.
     pub fn served_by(mut self, names: &str) -> Result<Self, String> {
         for text in names.split(',').map(str::trim).filter(|text| !text.is_empty()) {
             let name = DnsName::from_ascii(text).ok().filter(|name| !name.is_root() && text.parse::<IpAddr>().is_err());

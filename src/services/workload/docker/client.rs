@@ -110,7 +110,8 @@ impl Answer {
     /// Returns the body of a successful response. "Not Modified" counts as success, because the engine returns it for a
     /// container that is already started.
     ///
-    /// # Errors Returns the engine's message for any error status.
+    /// # Errors
+    /// Returns the engine's message for any error status.
     pub fn success(self) -> Result<Value, EngineError> {
         if self.status.as_u16() < 400 { Ok(self.body) } else { Err(refusal(self.status, self.message())) }
     }
@@ -166,29 +167,34 @@ impl Client {
         &self.socket
     }
 
-    /// # Errors See [`Self::call`].
+    /// # Errors
+    /// See [`Self::call`].
     pub async fn get(&self, path: &str) -> Result<Value, EngineError> {
         self.call(Request::get(path)).await
     }
 
-    /// # Errors See [`Self::call`].
+    /// # Errors
+    /// See [`Self::call`].
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value, EngineError> {
         self.call(Request::post(path).json(body)).await
     }
 
-    /// # Errors See [`Self::call`].
+    /// # Errors
+    /// See [`Self::call`].
     pub async fn delete(&self, path: &str) -> Result<(), EngineError> {
         self.call(Request::delete(path)).await.map(drop)
     }
 
-    /// # Errors Fails if the engine is unreachable, times out, or rejects the request.
+    /// # Errors
+    /// Fails if the engine is unreachable, times out, or rejects the request.
     pub async fn call(&self, request: Request) -> Result<Value, EngineError> {
         self.send(request).await?.success()
     }
 
     /// Sends a request and returns the complete response, regardless of its status.
     ///
-    /// # Errors Fails if the engine is unreachable or times out.
+    /// # Errors
+    /// Fails if the engine is unreachable or times out.
     pub async fn send(&self, request: Request) -> Result<Answer, EngineError> {
         let reply = async {
             match self.exchange(&request).await? {
@@ -201,7 +207,8 @@ impl Client {
 
     /// Sends a request and returns a successful response. The caller reads the body and applies its own deadlines.
     ///
-    /// # Errors See [`Self::call`].
+    /// # Errors
+    /// See [`Self::call`].
     pub async fn open(&self, request: Request) -> Result<Response<Incoming>, EngineError> {
         let response = self.with_timeout(request.timeout, self.exchange(&request)).await?;
         response.map_err(|response| refusal(response.status, response.message()))
@@ -209,7 +216,8 @@ impl Client {
 
     /// Sends a request and streams the successful response. The request's timeout applies to each chunk separately.
     ///
-    /// # Errors See [`Self::call`].
+    /// # Errors
+    /// See [`Self::call`].
     pub async fn stream(&self, request: Request) -> Result<Stream, EngineError> {
         let pause_max = request.timeout;
         Ok(Stream::new(self.clone(), self.open(request).await?.into_body(), pause_max))
@@ -247,7 +255,8 @@ impl Client {
 
     /// Describes the engine, and renegotiates the API version.
     ///
-    /// # Errors Fails like [`Self::call`], and also if the engine is too old or its containers cannot be fenced.
+    /// # Errors
+    /// Fails like [`Self::call`], and also if the engine is too old or its containers cannot be fenced.
     pub async fn info(&self) -> Result<EngineInfo, EngineError> {
         let (_, about) = self.with_timeout(INFO_TIMEOUT, self.negotiate()).await?;
         let info = self.call(Request::get("/info").timeout(INFO_TIMEOUT)).await?;

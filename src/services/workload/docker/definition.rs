@@ -41,7 +41,8 @@ use super::{
 /// Describes, in sentences, the host privileges that a definition gives its containers beyond the default. This
 /// analyzes the definition itself, because the host that produced and described it may be compromised.
 ///
-/// # Errors Fails with the reason if no host would run the definition.
+/// # Errors
+/// Fails with the reason if no host would run the definition.
 pub fn privileges(definition: &Definition) -> Result<Vec<String>, String> {
     stored::validate(&Contents::decode(definition)?)
 }

@@ -142,7 +142,8 @@ impl SystemEngine {
     /// Sets up the engine port for the node with this data directory. It sends no requests, so the engine does not have
     /// to be running yet.
     ///
-    /// # Errors Fails if the node's engine state files cannot be created or read.
+    /// # Errors
+    /// Fails if the node's engine state files cannot be created or read.
     pub fn open(data: &Path, socket: PathBuf, config: &Workload) -> Result<Self, Failure> {
         let directory = data.join(DIRECTORY);
         let positions = directory.join("output");

@@ -164,7 +164,8 @@ impl Images {
 
     /// Removes this node's tags from all images except `needed`. Images that only this node fetched are deleted.
     ///
-    /// # Errors Fails if the engine is unreachable.
+    /// # Errors
+    /// Fails if the engine is unreachable.
     pub async fn clean_up(&self, needed: &BTreeSet<PinnedImage>) -> Result<(), EngineError> {
         let named: BTreeSet<String> = needed.iter().map(local_name).collect_set();
         lock(&self.0.wrong_platform).retain(|tag| named.contains(tag));

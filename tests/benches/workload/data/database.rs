@@ -96,7 +96,7 @@ fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
     loop {
         let pause = pair.copy_after(|| ())["pause_ms"].as_f64().unwrap() / 1e3;
         if clients.try_wait().unwrap().is_some() {
-            assert!(!pauses.is_empty(), "no copy has ended under the load; the next one paused for {pause} s");
+            assert!(!pauses.is_empty(), "no copy ended under the load; the next one paused for {pause} s");
             break;
         }
         pauses.push(pause);

@@ -183,7 +183,7 @@ async fn partially_written_restore_is_never_copied_and_can_be_undone() {
         let restored = restore(&mut env, moment).await;
         env.owner.watched.unhook();
         if restored.is_ok() {
-            assert!(allowed > 10, "the restore has made only {allowed} writes");
+            assert!(allowed > 10, "the restore made only {allowed} writes");
             break;
         }
         assert!(env.owner.kept().await.is_half_restored, "after {allowed} writes");

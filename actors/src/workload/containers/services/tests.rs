@@ -285,7 +285,7 @@ fn early_exit_is_tolerated_while_services_started_together_come_up() {
     bench.renew(changed(all(), &["web"]));
     bench.steps();
     bench.exit("web", 1).steps();
-    assert_eq!(bench.failure(), "its service web stopped with exit status 1", "nothing else has started this time");
+    assert_eq!(bench.failure(), "its service web stopped with exit status 1", "nothing else started this time");
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn containers(change: impl FnOnce(&mut WorkloadRecord)) -> ClusterState {
     state
 }
 
-/// A host with an engine, and with these revisions from 1 on.
+/// A host with an engine, and with these revisions, numbered from 1.
 fn host(running: Option<u64>, revisions: &[Prepared], problem: Option<&str>) -> FleetReport {
     let mut report = report(running, None);
     let problem = problem.map(str::to_owned);

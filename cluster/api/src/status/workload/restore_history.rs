@@ -17,7 +17,7 @@ const DIGEST_CHARS: usize = 19;
 pub struct RestoreHistory {
     /// This cluster's id, as its backups record it.
     pub cluster: String,
-    /// From when each revision was the current one, oldest first.
+    /// The time at which each revision became current, oldest first.
     pub timeline: Vec<(WallTime, u32)>,
     /// The last successful backups, oldest first.
     pub backups: Vec<RecordedBackup>,
@@ -25,7 +25,7 @@ pub struct RestoreHistory {
     pub revisions: Vec<RevisionSummary>,
 }
 
-/// What a revision needs, as far as that decides whether it fits a restore point.
+/// The properties of a revision that determine whether it is compatible with a restore point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RevisionSummary {
@@ -33,9 +33,9 @@ pub struct RevisionSummary {
     pub images: Vec<String>,
     /// The volumes and directories that its containers keep data in.
     pub data: Vec<String>,
-    /// The secrets for which the current revision has another value.
+    /// The secrets that have a different value in the current revision.
     pub changed_secrets: Vec<String>,
-    /// The revision that can be returned to in its place: itself if it is proven, and otherwise its predecessor.
+    /// The revision to roll back to: this revision if it is proven, and otherwise its predecessor.
     pub rollback_target: Option<u32>,
 }
 
@@ -61,7 +61,7 @@ impl RestoreHistory {
     /// The revision that wrote a restore point's data, if the cluster still knows it.
     #[must_use]
     pub fn revision_of(&self, point: &Moment) -> Option<u32> {
-        // A copy from before a restore is dated by the restore, and not by its last write.
+        // A pre-restore copy has the timestamp of the restore, not of its last write.
         if point.is_foreign || point.kind == MomentKind::BeforeRestore {
             return None;
         }

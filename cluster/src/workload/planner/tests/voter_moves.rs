@@ -24,7 +24,7 @@ fn settle(fleet: &mut Fleet, silent: &[u64]) -> Vec<u64> {
         assert!((3..=6).contains(&record.lease.voters.len()));
         record.lease.revision += 1;
     }
-    panic!("the voters never come to rest");
+    panic!("the voters never converge");
 }
 
 #[test]

@@ -35,7 +35,8 @@ impl Stream {
 
     /// Returns the next chunk, or `None` at the end of the stream.
     ///
-    /// # Errors Fails if the connection breaks or the idle timeout expires.
+    /// # Errors
+    /// Fails if the connection breaks or the idle timeout expires.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, EngineError> {
         let client = &self.client;
         let body = &mut self.body;
@@ -71,7 +72,8 @@ impl Stream {
 
     /// Returns the next line of JSON, or `None` at the end of the stream.
     ///
-    /// # Errors Fails like [`Self::chunk`], and also if a line is too long or is not JSON.
+    /// # Errors
+    /// Fails like [`Self::chunk`], and also if a line is too long or is not JSON.
     pub async fn line(&mut self) -> Result<Option<Value>, EngineError> {
         loop {
             let line = match self.rest.iter().position(|byte| *byte == b'\n') {

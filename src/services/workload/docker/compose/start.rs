@@ -35,7 +35,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Starts each of a project's containers that has never been started, as soon as its dependencies allow.
 ///
-/// # Errors Fails if the engine fails, or if a dependency fails or takes too long.
+/// # Errors
+/// Fails if the engine fails, or if a dependency fails or takes too long.
 pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<(), EngineError> {
     let Contents::Project(project) = setup.contents()? else {
         return Err(EngineError::refused("the workload is not a Compose project"));

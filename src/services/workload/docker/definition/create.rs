@@ -23,8 +23,9 @@ use crate::workload::docker::{
 
 /// Creates the containers of a replica that do not exist yet, and their networks.
 ///
-/// # Errors Fails if the engine or the Compose tool fails, if an unrelated container has the replica's name, or if a
-/// created container does not match the request. The caller must remove whatever was created.
+/// # Errors
+/// Fails if the engine or the Compose tool fails, if an unrelated container has the replica's name, or if a created
+/// container does not match the request. The caller must remove whatever was created.
 pub async fn create(client: &Client, tool: &Tool, setup: &Setup<'_>) -> Result<(), EngineError> {
     reserve_subnets(client, setup).await?;
     match setup.contents()? {

@@ -40,7 +40,8 @@ const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Describes a container or project, or returns `None` if it does not exist.
 ///
-/// # Errors Fails if the engine fails.
+/// # Errors
+/// Fails if the engine fails.
 pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Result<Option<Description>, EngineError> {
     let (OriginalQuery::Any(name) | OriginalQuery::Container(name) | OriginalQuery::Project(name)) = &query;
     if !is_engine_name(name) {

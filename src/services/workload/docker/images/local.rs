@@ -54,7 +54,8 @@ fn run_docker(words: &[&str]) -> Result<String, String> {
     Err(cleaned(String::from_utf8_lossy(&output.stderr).trim(), REASON_CHARS_MAX))
 }
 
-/// # Errors Fails if this machine has no responding engine.
+/// # Errors
+/// Fails if this machine has no responding engine.
 pub fn require_engine() -> Result<(), Failure> {
     run_docker(&["version"]).map(drop).map_err(|reason| {
         failed(&format!("--push and --build need Docker on this machine: {reason}")).hint(
@@ -82,7 +83,8 @@ pub fn user_of(path: &str) -> Option<String> {
 
 /// Builds an image from the Dockerfile in a directory.
 ///
-/// # Errors See [`run_build`].
+/// # Errors
+/// See [`run_build`].
 pub fn build(reference: &str, directory: &Path, platform: Option<&str>) -> Result<(), Failure> {
     let mut command = docker(&["build", &format!("--tag={reference}")]);
     command.arg(Path::new(".").join(directory));
@@ -93,7 +95,8 @@ pub fn build(reference: &str, directory: &Path, platform: Option<&str>) -> Resul
 /// because standard output is reserved for the command's result. `platform` is the hosts' platform, if it differs from
 /// the engine's.
 ///
-/// # Errors Fails if the build cannot be started or does not succeed.
+/// # Errors
+/// Fails if the build cannot be started or does not succeed.
 pub(crate) fn run_build(mut command: Command, platform: Option<&str>) -> Result<(), Failure> {
     let mut hint = "No workload was changed. See the build output above for the cause".to_owned();
     if let Some(platform) = platform
@@ -117,7 +120,8 @@ pub(crate) fn run_build(mut command: Command, platform: Option<&str>) -> Result<
 /// Exports the image with this name, or returns `None` if the engine does not have it. For a multi-platform image, one
 /// of `platforms` is selected.
 ///
-/// # Errors Fails if the name is malformed or the engine cannot export the image.
+/// # Errors
+/// Fails if the name is malformed or the engine cannot export the image.
 pub fn export(reference: &str, platforms: &[&str]) -> Result<Option<Exported>, Failure> {
     let name = engine_name(reference).map_err(|error| Failure::usage(error.message))?;
     let about: Value = match run_docker(&["image", "inspect", &name]) {
@@ -193,7 +197,8 @@ impl Exported {
     /// Sends a host the layers that it requests, and returns whether that host can serve the image to other hosts.
     /// `sent` is called with the size of each chunk.
     ///
-    /// # Errors Fails if the host rejects the image or the connection breaks.
+    /// # Errors
+    /// Fails if the host rejects the image or the connection breaks.
     pub async fn send(&self, host: impl AsyncRead + AsyncWrite, sent: &mut dyn FnMut(u64)) -> Result<bool, Failure> {
         push::send(&self.archive, host, sent).await
     }

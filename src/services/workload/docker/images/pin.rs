@@ -21,7 +21,8 @@ impl Images {
     /// Returns a fingerprint of the local image with this name, if there is one. The fingerprint is equal on all hosts
     /// that have the same image. Nothing is pulled.
     ///
-    /// # Errors Fails if the name is malformed or the engine is unreachable.
+    /// # Errors
+    /// Fails if the name is malformed or the engine is unreachable.
     pub async fn find(&self, reference: &str) -> Result<Option<String>, EngineError> {
         Ok(self.0.store.find(&engine_name(reference)?).await?.map(|image| image.fingerprint))
     }
@@ -29,7 +30,8 @@ impl Images {
     /// Pins the local image with this ID. Without an ID, pins the local image with this name, and pulls it if it is
     /// missing.
     ///
-    /// # Errors Fails if there is no such image or the engine is unreachable.
+    /// # Errors
+    /// Fails if there is no such image or the engine is unreachable.
     pub async fn pin(&self, reference: &str, id: Option<&str>) -> Result<PinnedImage, EngineError> {
         let images = self.clone();
         let reference = reference.to_owned();

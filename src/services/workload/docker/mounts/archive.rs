@@ -106,14 +106,16 @@ fn pack<W: Write>(root: &Path, bytes_max: u64, keeps_times: bool, output: W) -> 
 /// Returns the Base64-encoded archive of a `config` mount. It omits timestamps, so unchanged files produce identical
 /// output.
 ///
-/// # Errors Fails if the files cannot be read or are too large for a definition.
+/// # Errors
+/// Fails if the files cannot be read or are too large for a definition.
 pub fn for_definition(path: &Path) -> io::Result<String> {
     Ok(BASE64.encode(&pack(path, PLAIN_BYTES_MAX as u64 / 2, false, Vec::new())?))
 }
 
 /// Writes the compressed archive that populates a persistent directory.
 ///
-/// # Errors Fails if the files cannot be read or are too large, or if writing fails.
+/// # Errors
+/// Fails if the files cannot be read or are too large, or if writing fails.
 pub fn for_node<W: Write>(path: &Path, output: W) -> io::Result<W> {
     pack(path, FILL_BYTES_MAX, true, GzEncoder::new(output, Compression::fast()))?.finish()
 }

@@ -19,7 +19,7 @@ pub(super) enum End {
     Order,
 }
 
-/// `seed` fills the database. Only the service with this name has a policy.
+/// `seed` fills the database. Only the service `name` has a restart policy.
 fn blog(name: &str, restart: Option<RestartPolicy>) -> Vec<Service> {
     let mut all = vec![service("db", &[]), service("seed", &[("db", Condition::Started)]), service("web", &[])];
     for service in &mut all {
@@ -135,7 +135,7 @@ fn finished_service_reruns_on_another_host_only_if_its_data_is_new() {
         let finished = Finished::from([("seed".to_owned(), vec!["1".to_owned()])]);
         let mut bench = Bench::new(blog("seed", None));
         bench.services.restore_notes(ProjectNotes::default(), Epoch(1), &[]);
-        assert_eq!(bench.steps(), "", "the record in the data has not been read");
+        assert_eq!(bench.steps(), "", "the record in the data was not read");
         bench.services.restore_data(&mounts, &BTreeMap::from([(with_record, finished)]), &[]);
         let seeding = if runs_again { ", start seed" } else { "" };
         assert_eq!(bench.steps(), format!("create db+seed+web, start db+web{seeding}"), "{mounts:?}");

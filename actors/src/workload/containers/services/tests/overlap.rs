@@ -157,7 +157,7 @@ fn main_service_must_pass_both_the_workload_check_and_its_own() {
     bench.services.recover(bench.now());
     assert_eq!(bench.chosen(Choice::Active, "web"), "web2");
     assert_eq!(bench.steps(), "pin web2 and reload, stop web, start web");
-    assert_eq!(bench.containers[1].run, "+", "the old container has run on");
+    assert_eq!(bench.containers[1].run, "+", "the old container kept running");
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn a_restart_tries_one_replica_and_halts_if_that_fails() {
             assert!(matches!(cluster.record().restart_state(), Some(RestartState::Halted(_))), "{policy:?}");
             assert_eq!(cluster.older_than(began), spared, "{policy:?}");
         }
-        assert!(policy.surge() == 0 || cluster.running.len() == wanted, "the failed extra replica has left");
+        assert!(policy.surge() == 0 || cluster.running.len() == wanted, "the failed extra replica is gone");
 
         cluster.spoiled = None;
         cluster.order(ReplicaOrder::Restart);

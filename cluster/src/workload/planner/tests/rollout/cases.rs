@@ -104,7 +104,7 @@ fn without_a_proven_revision_a_rollout_halts() {
     assert_eq!((cluster.rollout().failures.len(), cluster.record().history.rollback_target()), (3, None));
     cluster.set("one");
     cluster.pass(5);
-    assert_eq!(cluster.programs(), ["one"; 3], "what has failed is not worth a wait");
+    assert_eq!(cluster.programs(), ["one"; 3], "the planner does not wait for a failed replica");
 
     // The next update arrives before the previous update is proven.
     cluster.set("crash");
