@@ -248,7 +248,8 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member, input: &StatusI
         // A node that still reports through another control node is running.
         if input.is_silent(member.id) {
             hint = format!(
-                "{hint}. To replace its host or disk: {}. To remove it from the cluster: postroad control remove {name}",
+                "{hint}. If its host or disk is gone for good, replace it: {}. To continue without it: postroad control \
+                 remove {name}",
                 replacement(input, name)
             );
         }
@@ -317,7 +318,8 @@ fn unreachable_nodes(collector: &mut ProblemCollector<'_>, status: &Status, inpu
         // Without a leader, no node can be enrolled or removed.
         let hint = if has_leader {
             format!(
-                "{check}. To replace its host or disk: {}. To remove it from the cluster: postroad node remove {name}",
+                "{check}. If its host or disk is gone for good, replace it: {}. To continue without it: postroad node \
+                 remove {name}",
                 replacement(input, name.as_str())
             )
         } else {

@@ -42,7 +42,7 @@ const SECTIONS: [(&str, &str, &[&str]); 9] = [
     (
         "Status",
         "Every node exports these metrics.",
-        &["severity", "health", "problem", "tolerated", "build", "format", "worker"],
+        &["severity", "health", "problem", "tolerated", "build", "format", "worker", "log"],
     ),
     (
         "Control plane",
