@@ -101,7 +101,8 @@ impl Alerts {
         let mut causes = Causes::new();
         if let Some(state) = state {
             causes = causes::find(&problems, &state);
-            maintenance::withhold(&mut problems, &causes, &state, self.node.wall());
+            let drained = state.drained_nodes().map(|(_, name)| name);
+            maintenance::withhold(&mut problems, &causes, drained, self.node.wall());
         }
         let _ = notifier.send(Event::Observed { problems, causes });
     }

@@ -38,9 +38,10 @@ use postroad_core::level::Level;
 use serde::{Deserialize, Serialize};
 
 use self::{
-    change::{ReplicaOrder, Step},
+    change::{Change, DataStep, ReplicaOrder, Step},
     container::original::Original,
     record::{WorkloadRecords, WorkloadSpec},
+    rules::timeline::Detail,
     view::{WorkloadReport, WorkloadView},
 };
 pub use crate::deprecated::in_workload::*;
@@ -169,6 +170,28 @@ pub enum WorkloadAction {
     Observe { observations: BTreeMap<Name, Vec<timeline::Observation>> },
 }
 
+/// Extracts the details that the timelines need, before the action is consumed.
+fn timeline_details(action: &WorkloadAction) -> BTreeMap<Name, Detail> {
+    let mut details = BTreeMap::new();
+    match action {
+        WorkloadAction::Order { name, order: ReplicaOrder::MoveTo(node) } => {
+            details.insert(name.clone(), Detail::Move(*node));
+        }
+        WorkloadAction::Plan { steps } => {
+            for (name, step) in steps {
+                let detail = match step.change {
+                    Change::Returned(node) => Detail::Failback(node),
+                    Change::Data { step: DataStep::Committed { age_seconds, .. }, .. } => Detail::CopyAge(age_seconds),
+                    _ => continue,
+                };
+                details.insert(name.clone(), detail);
+            }
+        }
+        _ => {}
+    }
+    details
+}
+
 impl Capability for Workload {
     type Records = WorkloadRecords;
     type View = WorkloadView;
@@ -181,7 +204,7 @@ impl Capability for Workload {
         action: WorkloadAction,
         cluster: &dyn ClusterInfo,
     ) -> Result<Applied, Refusal> {
-        let details = rules::timeline::details(&action);
+        let details = timeline_details(&action);
         let applied = match action {
             WorkloadAction::Observe { observations } => {
                 return Ok(rules::timeline::observe(records, entry, observations, cluster));

@@ -1,6 +1,6 @@
 //! Reports a drained node that goes offline as maintenance, and not as a lost host.
 
-use postroad_cluster::alert::maintenance::{MAINTENANCE_MAX, is_drained};
+use postroad_cluster::alert::maintenance::MAINTENANCE_MAX;
 
 use crate::{
     component::StatusInput,
@@ -11,8 +11,7 @@ use crate::{
 /// the maintenance are separate problems, and keep their severity.
 pub(super) fn soften(input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let Some(state) = &input.agreed else { return };
-    for (node, record) in state.nodes.iter().filter(|(node, _)| is_drained(state, **node)) {
-        let name = &record.name;
+    for (node, name) in state.drained_nodes() {
         let mut is_in_maintenance = false;
         for (code, noun) in [("CONTROL_SILENT", "control"), ("NODE_SILENT", "node")] {
             let Some(problem) = collector.find_mut(code, &format!("{noun} {name}")) else { continue };
@@ -20,7 +19,7 @@ pub(super) fn soften(input: &StatusInput<'_>, collector: &mut ProblemCollector<'
                 is_in_maintenance = true;
                 problem.severity = Severity::AtRisk;
                 problem.message = format!("node {name} is drained and offline for maintenance");
-                let role = if state.workloads.drained.contains(node) { "node" } else { "relay" };
+                let role = if state.workloads.drained.contains(&node) { "node" } else { "relay" };
                 problem.hint = format!("When it is back, return it to service: postroad {role} resume {name}");
             }
         }

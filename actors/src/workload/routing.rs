@@ -16,7 +16,7 @@
 //! - `places`: which node runs each leased replica
 //! - `loads`: the connection count of each replica
 //! - `answers`: response statistics of replicas on trial
-//! - `outcomes`: detects addresses that keep failing for their clients
+//! - `outcomes`, `outcome_table`: detects addresses that keep failing for their clients
 //! - `closed`: detects addresses that cannot work
 //! - `checks`, `check_table`: checks whether HTTP addresses are online
 //! - `peers`: the links and image sources of containers
@@ -40,6 +40,7 @@ pub mod ingress_load;
 #[doc(hidden)]
 pub mod listeners;
 mod loads;
+mod outcome_table;
 mod outcomes;
 pub(super) mod peers;
 mod places;
@@ -69,8 +70,8 @@ use postroad_transport::{
 use tokio::sync::Notify;
 
 use self::{
-    answers::ResponseCounts, check_table::AddressChecks, images::ImageStreams, loads::ReplicaLoads, outcomes::Outcomes,
-    peers::Peers, places::ReplicaPlaces, requests::HttpRequests,
+    answers::ResponseCounts, check_table::AddressChecks, images::ImageStreams, loads::ReplicaLoads,
+    outcome_table::Outcomes, peers::Peers, places::ReplicaPlaces, requests::HttpRequests,
 };
 use super::replicas::{Replicas, Serving};
 use crate::{

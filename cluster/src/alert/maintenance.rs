@@ -10,25 +10,23 @@ use super::{
     message::{Problem, Severity},
     notifier::Causes,
 };
-use crate::{id::NodeId, state::ClusterState};
+use crate::id::Name;
 
 /// How long a drained node may be offline before it counts as lost. This allows for a distribution upgrade or a
 /// provider's maintenance, but a host that does not boot is still reported.
 pub const MAINTENANCE_MAX: Duration = Duration::from_mins(30);
 
-/// Whether the operator has taken the node's workloads or its relay out of service.
-#[must_use]
-pub fn is_drained(state: &ClusterState, node: NodeId) -> bool {
-    let has_drained_relay = state.nodes.get(&node).is_some_and(|record| record.drain.is_some());
-    (state.workloads.drained.contains(&node) || has_drained_relay) && !state.awaits_host(node)
-}
-
 /// Removes the problems that report a node in maintenance, and the loss of redundancy that began with them. Anything
 /// that affects clients is kept.
-pub fn withhold(problems: &mut Vec<Problem>, causes: &Causes, state: &ClusterState, now: WallTime) {
+pub fn withhold<'a>(
+    problems: &mut Vec<Problem>,
+    causes: &Causes,
+    drained: impl Iterator<Item = &'a Name>,
+    now: WallTime,
+) {
     let mut planned = BTreeMap::new();
-    for (_, record) in state.nodes.iter().filter(|(node, _)| is_drained(state, **node)) {
-        let keys = [format!("CONTROL_SILENT control {}", record.name), format!("NODE_SILENT node {}", record.name)];
+    for name in drained {
+        let keys = [format!("CONTROL_SILENT control {name}"), format!("NODE_SILENT node {name}")];
         for problem in problems.iter().filter(|problem| keys.contains(&problem.key())) {
             if now.since(problem.since) < MAINTENANCE_MAX {
                 planned.insert(problem.key(), problem.since);

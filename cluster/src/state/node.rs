@@ -53,6 +53,15 @@ impl NodeRecord {
 }
 
 impl ClusterState {
+    /// The nodes whose workloads or relay the operator has taken out of service.
+    #[doc(hidden)]
+    pub fn drained_nodes(&self) -> impl Iterator<Item = (NodeId, &Name)> {
+        self.nodes.iter().filter_map(|(&node, record)| {
+            let is_drained = self.workloads.drained.contains(&node) || record.drain.is_some();
+            (is_drained && !self.awaits_host(node)).then_some((node, &record.name))
+        })
+    }
+
     pub(super) fn init(
         &mut self,
         now: WallTime,

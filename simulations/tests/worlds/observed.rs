@@ -187,7 +187,8 @@ fn drained_host_raises_no_alert_unless_it_stays_offline() {
         };
         for (after, expected) in [(MAINTENANCE_MAX / 2, 0), (MAINTENANCE_MAX, 1)] {
             let mut problems = vec![offline.clone()];
-            maintenance::withhold(&mut problems, &Causes::new(), &state, found.now.after(after));
+            let drained = state.drained_nodes().map(|(_, name)| name);
+            maintenance::withhold(&mut problems, &Causes::new(), drained, found.now.after(after));
             assert_eq!(problems.len(), expected);
         }
     });

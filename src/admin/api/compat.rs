@@ -8,15 +8,16 @@ pub(crate) use postroad_api::compat::{
 use postroad_api::compat::{add_new_names, old_address};
 pub use postroad_api::compat::{add_old_names_of_command, old_metrics, tolerant};
 use postroad_cluster::refusal::Refusal;
-use postroad_host::api::exchange;
-
-use super::ApiResult;
+use postroad_host::{
+    api::exchange,
+    output::{errors::Failure, result::Output},
+};
 
 /// Fetches a page from a node of any release, and translates it to this release's names.
 pub(super) async fn page<F: Future<Output = Result<RemoteResponse, Refusal>>>(
     address: &str,
     get: impl Fn(String) -> F,
-) -> Result<ApiResult, Refusal> {
+) -> Result<Result<Output, Failure>, Refusal> {
     let parse = |(status, body): RemoteResponse| exchange::parse(status, &body);
     let mut answer = parse(get(address.to_owned()).await?);
     if let Some(old) = answer.as_ref().err().and_then(|failure| old_address("GET", address, failure)) {

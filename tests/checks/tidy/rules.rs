@@ -398,6 +398,7 @@ pub(crate) const ORDER: &[Order] = &[
     Order {
         source: "src/ingress/",
         layers: &[
+            "held_bytes",
             "host http2_frames pages path read_ahead spelling",
             "tls",
             "access+downstream+gate+grpc+headers+http2_body+interim+proxy+tunnel+upstream",

@@ -1,10 +1,6 @@
 //! Records the outcome of each client's request or connection, and reports the addresses that keep failing.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::{BackendId, LinkId, Name},
@@ -21,23 +17,11 @@ use super::{
     checks::CheckedAddress,
     connect,
     http_route::{HttpRoute, address_digest},
+    outcome_table::Key,
 };
 
 /// A client that disconnects sooner than this was not kept waiting, so its request does not count as a failure.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
-
-/// This node's link to itself, and the URL. A TCP port has no URL.
-type Key = (LinkId, Option<Digest>);
-
-/// The history of each address that has had a client. Each report drops the addresses that no longer exist.
-#[derive(Default)]
-pub(super) struct Outcomes(Mutex<BTreeMap<Key, AddressHistory>>);
-
-impl Outcomes {
-    fn update(&self, key: Key, change: impl FnOnce(&mut AddressHistory)) {
-        change(lock(&self.0).entry(key).or_default());
-    }
-}
 
 /// A guard for a client's request. If it is dropped without an outcome, the client has stopped waiting.
 pub struct WatchedRequest<'a> {

@@ -8,8 +8,6 @@ use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId, Version},
     workload::{
-        WorkloadAction,
-        change::{Change, DataStep, ReplicaOrder},
         data::{ChangeCause, Origin},
         lease::Wanted,
         limits::{TIMELINE_BYTES_OF_ALL_MAX, TIMELINE_ENTRIES_MAX},
@@ -34,28 +32,6 @@ pub(crate) enum Detail {
     Move(NodeId),
     Failback(NodeId),
     CopyAge(u64),
-}
-
-/// Extracts the details that [`update`] needs, before the action is consumed.
-pub(crate) fn details(action: &WorkloadAction) -> BTreeMap<Name, Detail> {
-    let mut details = BTreeMap::new();
-    match action {
-        WorkloadAction::Order { name, order: ReplicaOrder::MoveTo(node) } => {
-            details.insert(name.clone(), Detail::Move(*node));
-        }
-        WorkloadAction::Plan { steps } => {
-            for (name, step) in steps {
-                let detail = match step.change {
-                    Change::Returned(node) => Detail::Failback(node),
-                    Change::Data { step: DataStep::Committed { age_seconds, .. }, .. } => Detail::CopyAge(age_seconds),
-                    _ => continue,
-                };
-                details.insert(name.clone(), detail);
-            }
-        }
-        _ => {}
-    }
-    details
 }
 
 /// Brings every timeline up to date with its workload's record, after an action has been applied.
