@@ -198,11 +198,16 @@ fn only_trusted_proxies_can_set_client_address() {
     eventually("the log says why", || site.hosts.log(0).contains("did not start with a PROXY header"));
 
     // A client may have two connections per allowed request, regardless of the other clients behind the same load
-    // balancer.
+    // balancer. Its fifth connection replaces its own oldest connection.
     let mut open = Vec::new();
-    for (visitor, status) in [(1, 200), (1, 200), (1, 200), (1, 200), (1, 429), (2, 200)] {
-        let mut tcp = ask(9, &format!("PROXY TCP4 192.0.2.{visitor} 127.0.0.1 5 80\r\n"));
-        assert_eq!(CurlResponse::read(&mut tcp).status(), status, "connection {}", open.len());
+    for client in [2, 1, 1, 1, 1, 1] {
+        let mut tcp = ask(9, &format!("PROXY TCP4 192.0.2.{client} 127.0.0.1 5 80\r\n"));
+        assert_eq!(CurlResponse::read(&mut tcp).status(), 200, "connection {}", open.len());
         open.push(tcp);
+    }
+    assert_eq!(open.remove(1).read(&mut [0]).unwrap(), 0, "the client's oldest connection is closed");
+    for tcp in &mut open {
+        tcp.write_all(&get(b"/")).unwrap();
+        assert_eq!(CurlResponse::read(tcp).status(), 200);
     }
 }

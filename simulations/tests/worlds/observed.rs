@@ -114,18 +114,16 @@ fn consumer_that_reaches_one_voter_is_reported_without_any_client() {
     });
 }
 
-// The consumer still knows the old holder and reaches its node, so only the failed connections reveal the problem.
+// Nothing listens on the second node, but its replica counts as running. Only the failed connections reveal the problem.
 #[test]
 fn port_whose_connections_fail_is_reported_until_the_workload_is_stopped() {
     run(|| async {
         let fleet = Watched::new(9_902).await;
         answer(&fleet.world, AMS);
-        answer(&fleet.world, FRA);
         fleet.add(&[AMS, FRA], WEB, &port()).await;
         fleet.start_clients();
         assert_eq!(severity_of(&fleet.watch(seconds(90)).await, "ADDRESS_FAILING"), None);
 
-        cut(&fleet.world, WEB, &[FRA, PAR], true);
         drain(&fleet.world, AMS, true).await;
         let found = fleet.watch(seconds(75)).await;
         assert_eq!(severity_of(&found, "ADDRESS_FAILING"), Some(Severity::Failing), "{:#?}", found.problems);
