@@ -86,9 +86,14 @@ fn list(alerts: &Alerts, style: Style) -> String {
         _ => "not yet".to_owned(),
     };
     let mut table = Table::new(["severity", "what", "since", "notified"]);
-    for open in &alerts.open {
+    let (clearing, current): (Vec<_>, Vec<_>) = alerts.open.iter().partition(|open| open.is_clearing);
+    for open in current.iter().chain(&clearing) {
         let problem = &open.problem;
-        table.row([problem.severity.as_str().to_owned(), problem.message.clone(), ago(problem.since), notified(open)]);
+        let severity = if open.is_clearing { "cleared" } else { problem.severity.as_str() };
+        table.row([severity.to_owned(), problem.message.clone(), ago(problem.since), notified(open)]);
+        if open.is_clearing {
+            continue;
+        }
         let worst = &problem.consequences.worst;
         let hidden = problem.consequences.count.saturating_sub(worst.len() as u32);
         let more = (hidden > 0).then(|| format!("and {hidden} more"));
@@ -97,6 +102,9 @@ fn list(alerts: &Alerts, style: Style) -> String {
         }
     }
     let mut lines = vec![if table.is_empty() { "No open alerts.".to_owned() } else { table.render(style) }];
+    if !clearing.is_empty() {
+        lines.push("A cleared problem is gone. Its alert stays open for a while, in case it returns.".to_owned());
+    }
     for message in &alerts.waiting {
         let kind = message.kind.as_str();
         let count = message.count;

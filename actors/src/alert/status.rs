@@ -37,6 +37,7 @@ pub(super) fn alerts(state: &ClusterState, notifier: Option<&Notifier>, now: Wal
         problem: open.problem.clone(),
         notified: open.notified.map(|(at, _)| at),
         by: open.notified.map(|(_, by)| name(by)),
+        is_clearing: notifier.is_some_and(|notifier| notifier.is_clearing(&open.problem)),
     };
     let records = &state.alerts;
     let mut open: Vec<AlertDetails> = records.open.values().map(details).collect();

@@ -189,6 +189,13 @@ impl Notifier {
         }
     }
 
+    /// Whether the problem of an open alert is gone. The alert stays open for a while, in case the problem returns.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_clearing(&self, alert: &Problem) -> bool {
+        self.observations.is_absent(&alert.key())
+    }
+
     fn lead(&mut self, term: Option<u64>, effects: &mut Vec<Effect>) {
         if self.term == term {
             return;

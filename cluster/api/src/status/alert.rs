@@ -35,6 +35,9 @@ pub struct AlertDetails {
     pub notified: Option<WallTime>,
     /// The node that sent the notification.
     pub by: Option<String>,
+    /// Whether the problem is gone. The alert is resolved once the problem has stayed away for long enough.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_clearing: bool,
 }
 
 /// Problems that have no alert because too many alerts are open.

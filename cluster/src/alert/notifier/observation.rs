@@ -103,6 +103,12 @@ impl Observations {
         self.seen.contains_key(key)
     }
 
+    /// Whether the latest observation did not include the problem. This is false before the first observation.
+    pub(super) fn is_absent(&self, key: &str) -> bool {
+        let is_current = |observation: &Observation| observation.levels.values().any(|level| level.seen == self.last);
+        self.first.is_some() && !self.seen.get(key).is_some_and(is_current)
+    }
+
     /// Whether this node has been observing problems for at least `duration`.
     pub(super) fn has_observed_for(&self, now: MonotonicTime, duration: Duration) -> bool {
         self.first.is_some_and(|first| now.duration_since(first) >= duration)

@@ -123,7 +123,9 @@ fn flapping_problem_alerts_once_and_resolves_once() {
     assert_eq!(leader.arrived(), []);
     for _ in 0..20 {
         leader.observe(15, std::slice::from_ref(&down));
+        assert!(!leader.notifier.is_clearing(&down));
         leader.observe(60, &[]);
+        assert!(leader.notifier.is_clearing(&down));
     }
     assert_eq!(leader.arrived(), [(AlertKind::Begin, 1, vec!["DOWN".into()])]);
     let open = &leader.records.open["DOWN relay DOWN"];
