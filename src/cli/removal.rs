@@ -41,8 +41,8 @@ impl<'a> Removal<'a> {
             Err(failure) if passphrase::is_interactive() => Err(failure),
             // Scripts rely on this code whenever --yes is missing.
             Err(failure) => {
-                let Failure { code, message, hint, .. } = failure;
-                let message = format!("{} cannot be removed, even with --yes ({code}): {message}", self.name);
+                let Failure { message, hint, .. } = failure;
+                let message = format!("{} cannot be removed, even with --yes: {message}", self.name);
                 Err(Failure { hint, ..Failure::refused("NOT_CONFIRMED", message) })
             }
         }

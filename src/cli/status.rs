@@ -16,10 +16,13 @@ use postroad_api::{
     status::{
         node::Status,
         problem::{Problem, Severity},
-        workload::WorkloadStatus,
+        workload::{WorkloadState, WorkloadStatus},
     },
 };
-use postroad_cluster::{printable::printable, refusal::Kind};
+use postroad_cluster::{
+    printable::{printable, some},
+    refusal::Kind,
+};
 use postroad_host::{
     output::{
         errors::Failure,
@@ -62,6 +65,7 @@ pub struct Command {
 struct Fleet {
     nodes: usize,
     workloads: Vec<WorkloadStatus>,
+    problems: Vec<Problem>,
     /// Whether the cluster would survive the loss of a host, and the sentence that reports it.
     verdict: Option<(bool, String)>,
 }
@@ -82,6 +86,7 @@ impl Command {
                 nodes: status.nodes.len(),
                 verdict: Some(survival::verdict(control, &status.relays, &status.workloads)),
                 workloads: status.workloads.clone(),
+                problems: status.problems.clone(),
             }),
             // The node already timed out waiting for a control node, and would do so again.
             None if !output.warnings.is_empty() => Err("no control node is responding".to_owned()),
@@ -99,7 +104,7 @@ impl Command {
         let mut head = vec![first_line(status, fleet.as_ref().ok(), is_old, style)];
         head.extend(is_old.then(|| WITHOUT_LEADER.to_owned()));
         let workloads = match fleet {
-            Ok(fleet) => self.workloads(&fleet.workloads, status, style),
+            Ok(fleet) => self.workloads(fleet, status, style),
             Err(why) => wrap("", &format!("Workload status is unavailable: {why}")),
         };
         let mut parts = details::services(status, self.verbose);
@@ -128,13 +133,14 @@ impl Command {
         blocks.iter().filter(|lines| !lines.is_empty()).map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n")
     }
 
-    fn workloads(&self, all: &[WorkloadStatus], status: &Status, style: Style) -> Vec<String> {
+    fn workloads(&self, fleet: &Fleet, status: &Status, style: Style) -> Vec<String> {
+        let all = fleet.workloads.as_slice();
         // Do not suggest adding a workload to a cluster that only serves links or balancers.
         if all.is_empty() && !details::services(status, false).is_empty() {
             return Vec::new();
         }
         let shown = grid::workload::worst_first(all, if self.verbose { all.len() } else { WORKLOADS_SHOWN });
-        let mut lines = vec![grid::workload::summary(&shown).list(style)];
+        let mut lines = vec![grid::workload::summary_with_problems(&shown, &fleet.problems).list(style)];
         if all.len() > shown.len() {
             lines.push(format!("and {} more: postroad workload list", all.len() - shown.len()));
         }
@@ -147,9 +153,28 @@ impl Command {
             {
                 lines.extend(wrap(&format!("{}: ", workload.name), reason));
             }
+            if let Some(warning) = unreachable_voters(workload, status) {
+                lines.extend(wrap(&format!("{}: ", workload.name), &warning));
+            }
         }
         lines
     }
+}
+
+/// Warns if a workload's state is unknown and this node cannot reach a majority of the voters on its lease.
+pub(super) fn unreachable_voters(workload: &WorkloadStatus, status: &Status) -> Option<String> {
+    let is_down = |relay: &str| status.sessions.iter().any(|session| !session.up && session.name.as_str() == relay);
+    let down: Vec<&str> =
+        workload.voters.iter().map(|voter| voter.relay.as_str()).filter(|relay| is_down(relay)).collect();
+    let reachable = workload.voters.len() - down.len();
+    if workload.state != WorkloadState::Unknown || down.is_empty() || reachable >= workload.majority() {
+        return None;
+    }
+    Some(format!(
+        "it has probably stopped, because its lease needs a majority of its voting relays, and {} cannot reach {}",
+        status.node.name,
+        some(down)
+    ))
 }
 
 /// Fetches the cluster-wide information. The node forwards both requests to a control node.
@@ -161,7 +186,7 @@ fn ask_control_node(context: &Context) -> Result<Fleet, Failure> {
         Some(control) => Some(survival::verdict(control, &overview.relays, &workloads)),
         None => None,
     };
-    Ok(Fleet { nodes: overview.cards.len(), workloads, verdict })
+    Ok(Fleet { nodes: overview.cards.len(), workloads, problems: overview.problems, verdict })
 }
 
 /// "At risk" exits with 0. Everything works, and a single-host cluster is always at risk, which should not page anyone.

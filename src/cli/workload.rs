@@ -436,7 +436,8 @@ fn list(context: &Context) -> Result<Output, Failure> {
 
 fn show(context: &Context, name: &Name, verbose: bool) -> Result<Output, Failure> {
     let (workload, output) = present::workload(&context.client()?, name)?;
-    Ok(Output { human: show::show(&workload, verbose, context.style), ..output })
+    let problems = if context.global.json { Vec::new() } else { show::problems::fetch(context, &workload) };
+    Ok(Output { human: show::show(&workload, &problems, verbose, context.style), ..output })
 }
 
 fn explain(context: &Context, name: &Name) -> Result<Output, Failure> {

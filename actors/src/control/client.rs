@@ -252,7 +252,11 @@ async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Ou
     loop {
         let leaderless = consensus.leaderless_for();
         if leaderless >= AWAIT_LEADER_TIMEOUT {
-            let found = format!("the cluster has had no leader with a quorum for {} s", leaderless.as_secs());
+            let found = format!(
+                "the cluster has had no leader with a quorum for {} s; workloads with a lease stop if their voters \
+                 have lost quorum too",
+                leaderless.as_secs()
+            );
             return Err(no_leader(&found, START_CONTROLS));
         }
         let refusal = match log_trace::propose(context, consensus, command.clone()).await {

@@ -19,8 +19,13 @@ pub(super) fn soften(input: &StatusInput<'_>, collector: &mut ProblemCollector<'
                 is_in_maintenance = true;
                 problem.severity = Severity::AtRisk;
                 problem.message = format!("node {name} is drained and offline for maintenance");
-                let role = if state.workloads.drained.contains(&node) { "node" } else { "relay" };
-                problem.hint = format!("When it is back, return it to service: postroad {role} resume {name}");
+                let is_relay_drained = state.nodes.get(&node).is_some_and(|record| record.drain.is_some());
+                let commands = match (state.workloads.drained.contains(&node), is_relay_drained) {
+                    (true, true) => format!("postroad node resume {name} && postroad relay resume {name}"),
+                    (true, false) => format!("postroad node resume {name}"),
+                    (false, _) => format!("postroad relay resume {name}"),
+                };
+                problem.hint = format!("When it is back, return it to service: {commands}");
             }
         }
         for code in ["RELAY_UNREACHABLE", "RELAY_STALE", "SESSION_DOWN"] {

@@ -125,7 +125,8 @@ fn group(
         let situation = if control.stopped.is_some() {
             "this control node has stopped and does not know the leader"
         } else {
-            "the cluster has no leader: changes and joins are blocked, but links keep working"
+            "the cluster has no leader: changes and joins are blocked, workloads with a lease stop if their voters \
+             have lost quorum too, and a link works only while its nodes can reach a common relay"
         };
         let message = format!("{situation}; the voting control nodes are {}", some(&voters));
         let others = || control.voters().filter(|member| member.id != input.me);
@@ -454,8 +455,8 @@ fn connections(collector: &mut ProblemCollector<'_>, controls: &[ControlConnecti
         format!("{} at {}: {failure}", control.name, control.address)
     };
     let message = format!(
-        "no control node is reachable ({}): changes from this node are blocked, but links keep working from the last \
-         snapshot",
+        "no control node is reachable ({}): changes from this node are blocked, but links that can reach a relay keep \
+         working from the last snapshot",
         some(controls.iter().map(reason))
     );
     let hint = "Check that UDP traffic can reach the control nodes. On one of them, check that they are running: \

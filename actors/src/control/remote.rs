@@ -159,11 +159,8 @@ pub(crate) async fn call_from_control(
     } else if let Some(connection) = dialled.get(node) {
         return call_node(&connection, node, &call).await;
     }
-    let unreachable = refused(
-        code::NODE_SILENT,
-        format!("{node} is not connected to any reachable control node"),
-        "Check that the node is running",
-    );
+    let unreachable =
+        refused(code::NODE_SILENT, describe_disconnected(context, node), "Check that the node is running");
     if passed_on {
         return Err(unreachable);
     }
@@ -231,4 +228,12 @@ pub async fn call_from_node(context: &ControlContext, node: NodeId, path: String
         }
     }
     Err(last)
+}
+
+/// Reports that no control node has a connection to `node`. Uses the node's ID only if its name is unknown.
+pub(super) fn describe_disconnected(context: &ControlContext, node: NodeId) -> String {
+    let name =
+        context.consensus.as_ref().and_then(|consensus| Some(consensus.state().nodes.get(&node)?.name.to_string()));
+    let name = name.unwrap_or_else(|| node.to_string());
+    format!("{name} is not connected to any reachable control node")
 }

@@ -133,7 +133,7 @@ async fn open_remote(
     if let Some(connection) = inbound.get(node) {
         return open_through(context, &connection, node).await;
     }
-    let mut last = unreachable_error(format!("{node} is not connected to any reachable control node"));
+    let mut last = unreachable_error(remote::describe_disconnected(context, node));
     for control in controls.into_keys().filter(|control| !is_passed_on && *control != context.node.me) {
         match through_control(context, control, node).await {
             Ok(stream) => return Ok(stream),

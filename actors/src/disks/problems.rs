@@ -148,7 +148,10 @@ pub(crate) fn explain_outages(
             let Some(problem) = collector.problem_mut(code, &format!("{noun} {name}")) else { continue };
             if is_running {
                 problem.message = format!("control node {name} is running, but cannot store changes: {reason}");
-                problem.hint = format!("Check the disk that holds the data directory. Run on {name}: df -h");
+                problem.hint = format!(
+                    "Check the disk that holds the data directory on {name}. For a stalled disk or an I/O error, read \
+                     the kernel log: dmesg. For a full disk, check the usage: df -h"
+                );
             } else {
                 problem.message = format!("{}; it last reported a disk problem: {reason}", problem.message);
                 problem.hint =

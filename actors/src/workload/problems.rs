@@ -271,9 +271,10 @@ fn few_voters(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
         return None;
     }
     let message = format!(
-        "workload {} would {} if one more host failed, because its lease needs the voters on {} for quorum",
+        "workload {} would {} if {}{} failed, because too few relays would be left to renew its lease",
         workload.name,
         if stops { "stop" } else { "have to fail over" },
+        if places.len() > 1 { "any one of " } else { "" },
         some(places)
     );
     Some((persistent(Severity::AtRisk, "WORKLOAD_FEW_VOTERS"), message, inspect_hint(workload)))

@@ -179,7 +179,10 @@ impl View<'_> {
             && status.state == WorkloadState::Down
         {
             status.state = WorkloadState::Unknown;
-            status.reason = Some(format!("{unreachable} is unreachable; any replica there keeps running"));
+            status.reason = Some(format!(
+                "{unreachable} is unreachable, so the workload is probably down for clients; if that host is only \
+                 disconnected, its replica has not been stopped"
+            ));
         }
         status
     }

@@ -57,7 +57,10 @@ pub fn incidents(problems: &[Problem]) -> Vec<Incident<'_>> {
             None => found.push(alone(problem)),
         }
     }
-    found.stable_sort_by_key(|incident| std::cmp::Reverse(incident.severity()));
+    // A broken path between control nodes comes before the lost sessions that it causes, although those are older.
+    found.stable_sort_by_key(|incident| {
+        (std::cmp::Reverse(incident.severity()), incident.cause.code != "CONTROL_PATH_BROKEN")
+    });
     found
 }
 

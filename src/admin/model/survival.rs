@@ -74,6 +74,9 @@ fn host_name<'a>(relays: &'a Relays, node: &'a str) -> &'a str {
     relay.and_then(|relay| relay.domain.host.as_ref()).map_or(node, Name::as_str)
 }
 
+/// The maximum number of sentences about links that depend on a single node.
+const LINK_RISKS_SHOWN: usize = 3;
+
 /// The verdict when the control plane and the relays can tolerate losing a host. Only running workloads can survive.
 fn summarize(workloads: &[WorkloadStatus], links: &[LinkRisk]) -> (bool, String) {
     let mut down = Vec::new();
@@ -89,15 +92,17 @@ fn summarize(workloads: &[WorkloadStatus], links: &[LinkRisk]) -> (bool, String)
             weak.push(workload.name.as_str());
         }
     }
-    let needs = some(links.iter().map(describe_link_risk));
     let mut exceptions = match weak[..] {
         [] if links.is_empty() => String::new(),
-        [] => format!(", but {needs}"),
+        [] => ", but not every link can".to_owned(),
         [name] => format!(", but {name} may not: see its note"),
         _ => format!(", but {} may not: see their notes", some(&weak)),
     };
-    if !weak.is_empty() && !links.is_empty() {
-        exceptions = format!("{exceptions}. Also, {needs}");
+    for risk in links.iter().take(LINK_RISKS_SHOWN) {
+        exceptions = format!("{exceptions}. {}", describe_link_risk(risk));
+    }
+    if links.len() > LINK_RISKS_SHOWN {
+        exceptions.push_str(". More links depend on a single node");
     }
     let sites = warning_about_sites(&running);
     if down.is_empty() {
@@ -116,8 +121,8 @@ fn summarize(workloads: &[WorkloadStatus], links: &[LinkRisk]) -> (bool, String)
 fn describe_link_risk(LinkRisk { node, is_target, link, links }: &LinkRisk) -> String {
     let role = if *is_target { "only target" } else { "only reachable relay" };
     match links.saturating_sub(1) {
-        0 => format!("link {link} needs its {role} {node}"),
-        more => format!("link {link} and {more} more need their {role} {node}"),
+        0 => format!("Link {link} would stop without {node}, its {role}"),
+        more => format!("Link {link} and {more} more would stop without {node}, their {role}"),
     }
 }
 
@@ -227,7 +232,8 @@ mod tests {
         let risk = |node: &str, is_target, links| LinkRisk { node: node.into(), is_target, link: "sql".into(), links };
         relays.link_risks = vec![risk("a", false, 1), risk("db", true, 3)];
         let (survives, sentence) = verdict(&control, &relays, &[]);
-        let ending = "but link sql needs its only reachable relay a, link sql and 2 more need their only target db.";
+        let ending = "but not every link can. Link sql would stop without a, its only reachable relay. Link sql and 2 \
+                      more would stop without db, their only target.";
         assert!(!survives && sentence.ends_with(ending), "{sentence}");
     }
 

@@ -1,6 +1,7 @@
 //! Formats workloads for `workload list` and `workload show`.
 
 mod placements;
+pub(super) mod problems;
 mod survival;
 
 use postroad_admin::console::grid;
@@ -37,11 +38,14 @@ pub(super) fn list(page: &WorkloadPage, style: Style) -> String {
 }
 
 /// Formats a workload in the same order as its console page. `verbose` adds epochs, votes and promises.
-pub(super) fn show(workload: &Workload, verbose: bool, style: Style) -> String {
+pub(super) fn show(workload: &Workload, problems: &[problems::Line], verbose: bool, style: Style) -> String {
     let mut lines = vec![style.heading(&workload.name)];
     let mut line = |word: &str, text: String| lines.push(format!("  {word:<9} {text}"));
     if let Some(status) = &workload.status {
         describe_state(status, style, &mut line);
+    }
+    for (label, text) in problems {
+        line(label, text.clone());
     }
     describe_addresses(workload, style, &mut line);
     survival::describe(workload, verbose, style, &mut line);
@@ -176,7 +180,7 @@ mod tests {
     #[test]
     fn sections_appear_in_the_expected_order() {
         let more = json!({ "data": { "owner": "fra", "change": { "to": "par" } }, "backup": {} });
-        let text = show(&strict_workload(&more), false, Style::default());
+        let text = show(&strict_workload(&more), &[], false, Style::default());
         let order = ["state", "from", "failover", "now", "replica", "node", "owner", "backup", "port", "added"];
         let mut labels: Vec<&str> = text.lines().filter_map(|line| line.split_whitespace().next()).collect();
         labels.retain(|label| order.contains(label));
@@ -187,8 +191,8 @@ mod tests {
     #[test]
     fn epochs_votes_and_guarantees_are_shown_only_when_verbose() {
         let workload = strict_workload(&json!({}));
-        let brief = show(&workload, false, Style::default());
-        let verbose = show(&workload, true, Style::default());
+        let brief = show(&workload, &[], false, Style::default());
+        let verbose = show(&workload, &[], true, Style::default());
         for detail in [", epoch 7", "ams: votes for fra for another 5 s", "for the failed node's lease to expire"] {
             assert!(!brief.contains(detail), "{brief}");
             assert!(verbose.contains(detail), "{verbose}");
@@ -209,7 +213,7 @@ mod tests {
                 "127.0.0.1:9000; currently unavailable: its port is busy",
             ),
         ] {
-            let text = show(&strict_workload(&more), false, Style::default());
+            let text = show(&strict_workload(&more), &[], false, Style::default());
             assert!(text.contains(expected), "{expected} is not in {text}");
         }
     }
@@ -225,7 +229,7 @@ mod tests {
             });
             let spec = json!({ "on": ["fra", "par"], "policy": { "failback_delay_seconds": 300 } });
             let workload = json!({ "name": "api", "spec": spec, "made": 0, "changed": 1, "status": status });
-            let text = show(&serde_json::from_value(workload).unwrap(), false, Style::default());
+            let text = show(&serde_json::from_value(workload).unwrap(), &[], false, Style::default());
             assert!(text.lines().any(|line| line.trim() == expected), "{text}");
         }
     }

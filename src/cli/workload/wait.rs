@@ -97,6 +97,13 @@ pub(super) fn describe(progress: Progress<'_>) -> String {
                 lines.push(format!("a replica has a start period of {} s to become healthy", period.as_secs()));
             }
             lines.extend(workload.status.iter().flat_map(undelivered_warnings));
+            if workload.status.as_ref().is_some_and(|status| !status.unreached.is_empty()) {
+                lines.push("the change is stored, and takes effect on each node when it arrives there".to_owned());
+                lines.push(
+                    "it is safe to interrupt this wait, but Ctrl-C skips any later steps of the command".to_owned(),
+                );
+                lines.push("to see what is wrong with the node and how to fix it: postroad status".to_owned());
+            }
             format!("still waiting: {}", lines.join("\n  "))
         }
     }

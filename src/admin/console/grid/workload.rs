@@ -3,8 +3,11 @@
 pub(in crate::console) mod placements;
 
 use postroad_actors::workload::status::{Outcome, ReplicaStatus, WorkloadState, WorkloadStatus};
-use postroad_api::status::workload::{DataStatus, verdict::Reason};
-use postroad_cluster::printable::some;
+use postroad_api::status::{
+    problem::{Problem, Severity},
+    workload::{DataStatus, verdict::Reason},
+};
+use postroad_cluster::{alert::outage, printable::some};
 use postroad_core::collect::StableSort;
 use postroad_host::output::format::relative_time;
 
@@ -137,7 +140,13 @@ pub fn worst_first(workloads: &[WorkloadStatus], count: usize) -> Vec<&WorkloadS
 /// One line for each workload, for `status` and the overview: whether it runs, where, and at which address.
 #[doc(hidden)]
 pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
-    let has_remarks = workloads.iter().any(|workload| notes_cell(workload).is_some());
+    summary_with_problems(workloads, &[])
+}
+
+/// Like [`summary`], but the note of a running workload also mentions its open problems.
+#[doc(hidden)]
+pub fn summary_with_problems(workloads: &[&WorkloadStatus], problems: &[Problem]) -> Grid {
+    let has_remarks = workloads.iter().any(|workload| notes_with_problems(workload, problems).is_some());
     let add = cell("postroad workload add NAME --compose compose.yml").form(&Form::Code);
     let grid = Grid::default()
         .class("traffic")
@@ -150,7 +159,7 @@ pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
             Some(some(workload.serving().map(|replica| &replica.node))).filter(|nodes| !nodes.is_empty())
         })
         .column("address", addresses)
-        .column("note", notes_cell)
+        .column("note", |workload| notes_with_problems(workload, problems))
         .wide("reason", |workload| cell(workload.reason.as_ref()).layout(Layout::Wrap))
         .rows(|workload, row| {
             row.key = Some(format!("workload {}", workload.name));
@@ -158,6 +167,29 @@ pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
         })
         .done();
     if has_remarks { grid } else { grid.without(&["note"]) }
+}
+
+/// Whether this is an open problem of the workload with this name.
+#[doc(hidden)]
+pub fn is_about(problem: &Problem, workload: &str) -> bool {
+    problem.severity > Severity::Ok && problem.noun() == "workload" && problem.name() == workload
+}
+
+/// A workload can be running while its requests fail, so an outage comes before the other notes.
+fn notes_with_problems(workload: &WorkloadStatus, problems: &[Problem]) -> Option<Cell> {
+    let notes = notes_cell(workload);
+    let open: Vec<&Problem> = problems.iter().filter(|problem| is_about(problem, workload.name.as_str())).collect();
+    if workload.state != WorkloadState::Running || open.is_empty() {
+        return notes;
+    }
+    if !open.iter().any(|problem| outage::is_outage(&problem.code)) {
+        return notes.or_else(|| Some(cell("has an open problem").style(CellStyle::Warn)));
+    }
+    let failing = cell("failing for clients").style(State::Bad.style());
+    Some(match notes {
+        Some(notes) => failing.and(cell("; ").dim()).and(notes),
+        None => failing,
+    })
 }
 
 /// The workload's notes, followed by the age of its last backup.

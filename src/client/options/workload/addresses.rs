@@ -136,8 +136,8 @@ fn add(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
 /// One line per node, sorted by node name.
 fn show(spec: &WorkloadSpec) -> Vec<Line> {
     let line = |(node, listen): (&String, &String)| {
-        let how = if HttpAddresses::new(listen).is_some() { "HTTP requests" } else { "programs" };
-        ("from", format!("{node}: {how} reach it at {listen}"))
+        let how = if HttpAddresses::new(listen).is_some() { "HTTP requests for" } else { "connections at" };
+        ("from", format!("{node}: configured to accept {how} {listen}"))
     };
     spec.from.iter().map(line).collect()
 }

@@ -1,0 +1,42 @@
+//! The open problems of a workload, for the text output of `workload show`.
+
+use postroad_admin::console::grid::workload::is_about;
+use postroad_api::{Failure, endpoint, status::workload::WorkloadState, types::Workload};
+use postroad_cluster::printable::printable;
+
+use crate::cli::{Context, status::unreachable_voters};
+
+/// A label and its text.
+pub(in crate::cli::workload) type Line = (&'static str, String);
+
+/// Returns each problem with its hint. An error only adds a line, because the rest of the output is still useful.
+pub(in crate::cli::workload) fn fetch(context: &Context, workload: &Workload) -> Vec<Line> {
+    try_fetch(context, workload).unwrap_or_else(|failure| {
+        vec![("note", format!("could not check for open problems: {}", printable(&failure.message)))]
+    })
+}
+
+fn try_fetch(context: &Context, workload: &Workload) -> Result<Vec<Line>, Failure> {
+    let (status, response) = context.call(endpoint::STATUS_SHOW.request())?;
+    let mut lines: Vec<Line> = Vec::new();
+    if let Some(shown) = &workload.status
+        && shown.state == WorkloadState::Unknown
+        && !shown.voters.is_empty()
+    {
+        let warning = unreachable_voters(shown, &status)
+            .unwrap_or_else(|| "it stops if the relays that vote on its lease have lost quorum too".to_owned());
+        lines.push(("note", printable(&warning).into_owned()));
+    }
+    // Only control nodes know the problems of the whole cluster. A warning means that none of them responded.
+    let problems = if status.control.is_none() && response.warnings.is_empty() {
+        context.call(endpoint::OVERVIEW_PAGE.request())?.0.problems
+    } else {
+        status.problems
+    };
+    for problem in problems.iter().filter(|problem| is_about(problem, workload.name.as_str())) {
+        let message = format!("{} ({})", problem.message, problem.code);
+        lines.push(("problem", context.style.warning(printable(&message).into_owned())));
+        lines.push(("next", printable(&problem.hint).into_owned()));
+    }
+    Ok(lines)
+}
