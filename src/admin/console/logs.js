@@ -105,12 +105,16 @@ async function showLogContext(log, match, text, controller) {
   // Show the match itself immediately, because its context may take seconds to arrive from a busy log.
   addRows([match])[0].classList.add("here");
   if (match.time === null) return;
-  // With several nodes, each line starts with its node's name, and the set of nodes may have changed since the search.
-  const isMatch = (event) => event.time === match.time && event.line.endsWith(match.line);
+  // With several nodes, each line starts with its node's name. The live log may no longer include that node.
+  const prefix = /^([\w.-]+): /.exec(match.line);
+  const isNodeSelected = new URL(log.dataset.logs, location.href).searchParams.get("on");
+  const on = prefix && !isNodeSelected ? prefix[1] : "";
+  const line = on ? match.line.slice(prefix[0].length) : match.line;
+  const isMatch = (event) => event.time === match.time && event.line.endsWith(line);
   let before = [];
   let remaining = null;
   const since = new Date(match.time - LOG_CONTEXT.beforeMs).toISOString();
-  const failure = await readLog(log, { since }, controller.signal, (events) => {
+  const onEvents = (events) => {
     let here = null;
     if (remaining === null) {
       const index = events.findIndex(isMatch);
@@ -129,10 +133,16 @@ async function showLogContext(log, match, text, controller) {
     remaining -= addRows(events.slice(0, remaining)).length;
     if (here) pre.scrollTop = here.offsetTop - pre.clientHeight / 4;
     if (remaining > 0) return;
-    const line = "Later lines are not shown. Clear the search to return to the live log.";
-    addRows([{ time: null, line }])[0].className = "omitted";
+    const note = "Later lines are not shown. Clear the search to return to the live log.";
+    addRows([{ time: null, line: note }])[0].className = "omitted";
     controller.abort();
-  });
+  };
+  let failure = await readLog(log, { since, on }, controller.signal, onEvents);
+  // The prefix may be part of the line instead of a node's name, as in "error: ".
+  if (on && remaining === null && !controller.signal.aborted) {
+    before = [];
+    failure = await readLog(log, { since }, controller.signal, onEvents);
+  }
   if (failure) setLogStatus(log, controller.signal, failure);
 }
 
@@ -143,7 +153,8 @@ async function searchLog(log, search, since, signal) {
   const failure = await readLog(log, { search, since }, signal, (events) => {
     for (const event of events) {
       // The command's own messages have no time, but neither do lines that an older release recorded.
-      if (event.time !== null || event.line.toLowerCase().includes(search.toLowerCase())) matches.push(event);
+      const isOldMatch = !event.line.startsWith("warning: ") && event.line.toLowerCase().includes(search.toLowerCase());
+      if (event.time !== null || isOldMatch) matches.push(event);
       else if (event.line) notes.push(event.line);
     }
   });
@@ -181,7 +192,7 @@ function fillLog(log, signal) {
     found = result;
     if (!found.matches.length) {
       log.querySelector("pre").replaceChildren(found.notes.join("\n") || "No stored line contains this text.");
-      return setLogStatus(log, own, "No matches.");
+      return setLogStatus(log, own, found.notes.length ? "The search may be incomplete." : "No matches.");
     }
     const label = (match) => (match.time === null ? "" : formatLogTime(match.time) + "  ") + match.line.slice(0, 300);
     list.replaceChildren(...found.matches.map((match) => new Option(label(match))));

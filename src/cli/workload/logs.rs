@@ -2,6 +2,7 @@
 
 mod follow;
 pub(super) mod lines;
+mod search;
 
 use std::io::{self, Write as _};
 
@@ -65,7 +66,10 @@ fn parse_search(text: &str) -> Result<String, String> {
 
 impl Logs {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let nodes = match self.nodes(context) {
+        let mut warnings = Vec::new();
+        let is_wide_search = self.search.is_some() && self.on.is_empty();
+        let nodes = if is_wide_search { self.nodes_to_search(context, &mut warnings) } else { self.nodes(context) };
+        let nodes = match nodes {
             Ok(nodes) => nodes,
             // The local node is not running, but its log files can still be read.
             Err(failure) if failure.kind == Kind::Unreachable && self.on.is_empty() && !context.is_remote()? => {
@@ -73,15 +77,21 @@ impl Logs {
             }
             Err(failure) => return Err(failure),
         };
+        let results = if is_wide_search {
+            self.search_nodes(context, &nodes)
+        } else {
+            nodes.iter().map(|node| self.recent(context, node, &self.filter())).collect()
+        };
         let mut parts = Vec::new();
-        let mut warnings = Vec::new();
-        for node in &nodes {
-            match self.recent(context, node, &self.filter()) {
+        for result in results {
+            match result {
                 Ok((part, more)) => {
                     warnings.extend(more);
                     parts.push(part);
                 }
                 Err(failure) if nodes.len() == 1 => return Err(failure),
+                // A listed node may never have run the workload.
+                Err(failure) if is_wide_search && failure.code == "LOGS_ABSENT" => {}
                 Err(failure) => warnings.push(failure.message),
             }
         }

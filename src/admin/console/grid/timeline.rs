@@ -47,7 +47,7 @@ pub fn gap(history: &WorkloadHistory) -> Option<Cell> {
     (!history.is_timeline_recorded).then(|| cell(note).dim())
 }
 
-/// These events of a workload, newest first.
+/// These events of a workload, newest first. Text outputs never truncate a cause or an outcome.
 pub fn timeline(events: &[TimelineEvent], now: WallTime) -> Grid {
     let state = |event: &TimelineEvent| match event.state {
         EventState::InProgress => State::Busy,
@@ -56,6 +56,7 @@ pub fn timeline(events: &[TimelineEvent], now: WallTime) -> Grid {
         EventState::Cancelled => State::Quiet,
     };
     Grid::new("Timeline")
+        .whole()
         .empty("No events have been recorded.")
         .of(events.iter().rev())
         .column("when", |event| when(event.began, now))
