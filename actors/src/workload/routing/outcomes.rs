@@ -36,7 +36,7 @@ impl<'a> WatchedRequest<'a> {
     /// `target` is the request's path and query.
     pub(super) fn new(routing: &'a Routing, route: &HttpRoute, method: &str, target: &str) -> Self {
         let key = Some((route.own, Some(route.address)));
-        Self { routing, key, page: Digest::new(method, target), began: routing.node.now() }
+        Self { routing, key, page: Digest::page(method, target), began: routing.node.now() }
     }
 
     pub fn responded(mut self, status: u16) {

@@ -6,6 +6,7 @@
 //! - No replica could be reached.
 //! - The errors are on pages that worked earlier.
 //! - The node's own request to the address fails too.
+//! - No request succeeds, and clients keep requesting a page that fails, or get no response on pages that worked.
 
 use core::time::Duration;
 
@@ -54,6 +55,9 @@ const CHECK_PAUSE: Duration = Duration::from_secs(3);
 /// How many recently served pages are remembered for each address.
 const PAGES_MAX: usize = 64;
 
+/// How many failing pages are tracked for each address.
+const FAILING_PAGES_MAX: usize = 16;
+
 /// How a request or connection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureSymptom {
@@ -84,10 +88,26 @@ pub struct FailingAddress {
 pub struct Digest(u32);
 
 impl Digest {
+    /// The bit that marks a page whose path contains a dot.
+    const FILE: u32 = 0x8000_0000;
+
     #[must_use]
     pub fn new(first: &str, second: &str) -> Self {
         let bytes = first.bytes().chain(second.bytes());
         Self(bytes.fold(0x811C_9DC5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)))
+    }
+
+    /// Returns the digest of a request. `target` is its path and query.
+    #[must_use]
+    pub fn page(method: &str, target: &str) -> Self {
+        let hash = Self::new(method, target).0;
+        let is_file = target.bytes().take_while(|byte| *byte != b'?').any(|byte| byte == b'.');
+        Self(if is_file { hash | Self::FILE } else { hash & !Self::FILE })
+    }
+
+    /// Whether the page looks like a file, such as `/.env` or `/wp-login.php`. Scanners request these repeatedly.
+    const fn is_file(self) -> bool {
+        (self.0 & Self::FILE) != 0
     }
 
     const fn slot(self) -> usize {
@@ -114,6 +134,71 @@ struct FailureRun {
     conclusive: u32,
     balance: u32,
     has_failed_check: bool,
+    streak: Option<Streak>,
+}
+
+/// The failures since the last success, except for those on files that never worked.
+#[derive(Debug)]
+struct Streak {
+    first: MonotonicTime,
+    last: MonotonicTime,
+    /// The longest time between two failures.
+    longest_gap: Duration,
+    /// The number of failures on pages that worked earlier.
+    regressions: u32,
+    /// Whether one page has failed often and for long enough to rule out a scanner.
+    has_repeated_page: bool,
+    pages: [Option<FailingPage>; FAILING_PAGES_MAX],
+}
+
+#[derive(Clone, Copy, Debug)]
+struct FailingPage {
+    page: Digest,
+    failures: u32,
+    first: MonotonicTime,
+    last: MonotonicTime,
+}
+
+impl Streak {
+    const fn new(now: MonotonicTime) -> Self {
+        Self {
+            first: now,
+            last: now,
+            longest_gap: Duration::ZERO,
+            regressions: 0,
+            has_repeated_page: false,
+            pages: [None; FAILING_PAGES_MAX],
+        }
+    }
+
+    fn record(&mut self, now: MonotonicTime, page: Digest, has_worked: bool) {
+        self.longest_gap = self.longest_gap.max(now.duration_since(self.last));
+        self.last = now;
+        self.regressions = self.regressions.saturating_add(u32::from(has_worked));
+
+        // A page keeps its slot while it is being requested, so that a scanner cannot evict it.
+        let slot = &mut self.pages[page.slot() % FAILING_PAGES_MAX];
+        slot.take_if(|held| held.page != page && now.duration_since(held.last) >= SPAN_MIN);
+        let held = slot.get_or_insert(FailingPage { page, failures: 0, first: now, last: now });
+        if held.page == page {
+            held.failures = held.failures.saturating_add(1);
+            held.last = now;
+            self.has_repeated_page |= held.failures >= FAILURES_MIN && now.duration_since(held.first) >= SPAN_MIN;
+        }
+    }
+
+    /// Whether clients are probably still failing, judging by how often they have sent requests so far.
+    fn is_ongoing(&self, now: MonotonicTime) -> bool {
+        let has_clients = self.regressions > 0 || self.pages.iter().flatten().any(|held| held.failures > 1);
+        has_clients && now.duration_since(self.last) < QUIET.max(self.longest_gap.saturating_mul(2))
+    }
+
+    /// Whether the streak shows an outage, regardless of the node's own requests.
+    fn is_outage(&self, now: MonotonicTime) -> bool {
+        let has_lasted =
+            now.duration_since(self.first) >= REPORTED_AFTER && self.last.duration_since(self.first) >= SPAN_MIN;
+        has_lasted && (self.has_repeated_page || self.regressions >= FAILURES_MIN) && self.is_ongoing(now)
+    }
 }
 
 impl Default for AddressHistory {
@@ -132,6 +217,13 @@ impl FailureRun {
         self.symptom == FailureSymptom::Unreached || self.is_quiet(now)
     }
 
+    /// Whether a passed check shows that the address has recovered. The check requests a different page than the
+    /// clients do, so it proves that a replica is reachable, but not that their pages work.
+    fn ends_with_check(&self, now: MonotonicTime) -> bool {
+        let is_ongoing = self.streak.as_ref().is_some_and(|streak| streak.is_ongoing(now));
+        self.symptom == FailureSymptom::Unreached || (self.is_quiet(now) && !is_ongoing)
+    }
+
     fn has_expired(&self, now: MonotonicTime) -> bool {
         let limit = if self.has_failed_check { REMEMBERED_IF_CONFIRMED } else { REMEMBERED };
         now.duration_since(self.last) > limit
@@ -143,6 +235,7 @@ impl AddressHistory {
     pub fn served(&mut self, now: MonotonicTime, page: Digest) {
         self.served[page.slot()] = page;
         let Some(run) = &mut self.run else { return };
+        run.streak = None;
         run.balance -= 1;
         if run.balance == 0 || run.ends_with_success(now) {
             self.run = None;
@@ -162,9 +255,10 @@ impl AddressHistory {
     /// Records the failure of a request or connection that arrived at `began`.
     pub fn failed(&mut self, began: MonotonicTime, now: MonotonicTime, page: Digest, symptom: FailureSymptom) {
         self.run.take_if(|run| run.has_expired(now));
+        let has_worked = self.served[page.slot()] == page;
         let is_conclusive = match symptom {
             FailureSymptom::Unreached => true,
-            FailureSymptom::Status(_) => self.served[page.slot()] == page,
+            FailureSymptom::Status(_) => has_worked,
             // A long poll gets no response on a healthy site either.
             FailureSymptom::NoResponse => false,
         };
@@ -177,6 +271,7 @@ impl AddressHistory {
             conclusive: 0,
             balance: 0,
             has_failed_check: false,
+            streak: None,
         });
         run.last = now;
         run.symptom = symptom;
@@ -184,6 +279,10 @@ impl AddressHistory {
         run.balance = BALANCE_MAX.min(run.balance + FAILURE_POINTS);
         if is_conclusive {
             run.conclusive = run.conclusive.saturating_add(weight);
+        }
+        if symptom != FailureSymptom::Unreached && (has_worked || !page.is_file()) {
+            run.streak.take_if(|streak| now.duration_since(streak.last) > REMEMBERED);
+            run.streak.get_or_insert_with(|| Streak::new(now)).record(now, page, has_worked);
         }
     }
 
@@ -203,7 +302,7 @@ impl AddressHistory {
         self.next_check = now.saturating_add(CHECK_PAUSE);
         let Some(run) = &mut self.run else { return };
         run.has_failed_check = !has_passed;
-        if has_passed && run.ends_with_success(now) {
+        if has_passed && run.ends_with_check(now) {
             self.run = None;
         }
     }
@@ -232,7 +331,8 @@ impl AddressHistory {
         let age = now.duration_since(run.first);
         let has_lasted = age >= REPORTED_AFTER && run.last.duration_since(run.first) >= SPAN_MIN;
         let confirmed = if run.has_failed_check { run.failures } else { run.conclusive };
-        (has_lasted && confirmed >= FAILURES_MIN).then_some((age, run.symptom))
+        let is_outage = run.streak.as_ref().is_some_and(|streak| streak.is_outage(now));
+        (is_outage || (has_lasted && confirmed >= FAILURES_MIN)).then_some((age, run.symptom))
     }
 }
 
@@ -244,20 +344,21 @@ mod tests {
     /// steps, how often they repeat, and whether the node's own requests pass meanwhile.
     ///
     /// `+` and `!` are a 200 and a 500 on the shop's page, `4` and `5` are a scanner's 404 and 500, `?` is an abandoned
-    /// request, `u` is an unreached replica, and `.` is no request.
+    /// request, `u` is an unreached replica, `s` is a 500 on a new path each time, and `.` is no request.
     fn is_failing(script: &[(&str, usize, bool)]) -> bool {
-        let shop = Digest::new("GET", "/cart");
-        let probe = Digest::new("GET", "/.env");
+        let shop = Digest::page("GET", "/cart");
+        let probe = Digest::page("GET", "/.env");
         let mut history = AddressHistory::default();
         let mut now = MonotonicTime::ZERO;
         for (steps, times, passes) in script {
-            for step in steps.repeat(*times).chars() {
+            for (index, step) in steps.repeat(*times).chars().enumerate() {
                 now = now.saturating_add(Duration::from_secs(2));
                 match step {
                     '+' => history.responded(now, now, shop, 200),
                     '!' => history.responded(now, now, shop, 500),
                     '4' => history.responded(now, now, probe, 404),
                     '5' => history.responded(now, now, probe, 500),
+                    's' => history.responded(now, now, Digest::page("GET", &format!("/admin/{index}")), 500),
                     '?' => history.failed(now, now, shop, FailureSymptom::NoResponse),
                     'u' => history.failed(now, now, shop, FailureSymptom::Unreached),
                     _ => {}
@@ -275,6 +376,11 @@ mod tests {
         for (what, script) in [
             ("every request fails", &[("!", 27, false)][..]),
             ("a page that worked fails, but the front page works", &[("+", 1, true), ("!", 27, true)]),
+            ("every request fails from the start, but the check passes", &[("!", 27, true)]),
+            ("the same, with few clients", &[("!.........", 8, true)]),
+            ("the same, during a scan", &[("!s5", 10, true)]),
+            ("a page that worked hangs, but the check passes", &[("+", 1, true), ("...?", 8, true)]),
+            ("a page hangs after a last success", &[("???+", 1, true), ("?", 27, true)]),
             ("half of the requests fail", &[("+!", 15, true)]),
             ("a scanner gets 404 meanwhile", &[("!444", 8, false)]),
             ("clients stop waiting", &[("?", 27, false)]),
@@ -294,7 +400,11 @@ mod tests {
             ("a quarter of the requests", &[("+++!", 50, true)]),
             ("a scanner gets 404", &[("4", 100, false)]),
             ("a scanner provokes errors", &[("+", 1, true), ("5", 100, true)]),
-            ("long polls", &[("+", 1, true), ("?", 100, true)]),
+            ("a scanner repeats a file on an idle site", &[("5", 100, true)]),
+            ("a scanner tries many paths on an idle site", &[("s", 100, true)]),
+            ("long polls between successes", &[("+????????????????????", 10, true)]),
+            ("a page no longer hangs", &[("+", 1, true), ("?", 100, true), ("+", 1, true)]),
+            ("the errors stop, and the check always passed", &[("!", 100, true), (".", 10, true)]),
             ("clients are served again", &[("!", 100, false), ("+", 8, true)]),
             ("a replica is reached again", &[("u", 100, false), ("+", 1, false)]),
             ("it recovers without clients", &[("!", 100, false), (".", 10, true)]),
