@@ -26,11 +26,11 @@ pub(super) fn describe(state: &ClusterState, publisher: Option<&Publisher>) -> V
     for (name, serving) in state.ingress_names() {
         let addresses = listed(&state.health.ingress, &serving);
         let mut left_out = BTreeMap::new();
-        for id in serving.keys() {
+        for (id, is_drained) in &serving {
             let mut own = ips(state, *id);
             own.retain(|ip| !addresses.contains(ip));
             if let Some(node) = state.node_name(*id)
-                && !own.is_empty()
+                && (*is_drained || !own.is_empty())
             {
                 left_out.insert(node.to_string(), own);
             }

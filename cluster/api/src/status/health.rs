@@ -147,7 +147,8 @@ pub struct IngressName {
     pub name: String,
     /// The addresses that its DNS records should contain. Empty if none of its nodes has a known public address.
     pub addresses: Vec<IpAddr>,
-    /// The other addresses of its nodes, by node.
+    /// The other addresses of its nodes, by node. A drained node always has an entry, which is empty if the node has
+    /// no known public address or if its addresses are still needed.
     pub left_out: BTreeMap<String, Vec<IpAddr>>,
     /// Whether `health.dns_command` has published these addresses. `None` if the leader has no such command or did not
     /// report it.
