@@ -277,5 +277,6 @@ fn few_voters(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
         if places.len() > 1 { "any one of " } else { "" },
         some(places)
     );
-    Some((persistent(Severity::AtRisk, "WORKLOAD_FEW_VOTERS"), message, inspect_hint(workload)))
+    let hint = format!("Check the relays that vote on its lease: postroad workload show {}", workload.name);
+    Some((persistent(Severity::AtRisk, "WORKLOAD_FEW_VOTERS"), message, hint))
 }

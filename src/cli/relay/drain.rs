@@ -178,18 +178,23 @@ impl DrainProgress {
     fn progress(&self) -> (f64, String) {
         match self.flows {
             0 => (if self.is_finished { 1.0 } else { 0.0 }, String::new()),
-            flows => (1.0 - self.left as f64 / flows as f64, format!("{} of {flows} flows left, ", self.left)),
+            flows => {
+                (1.0 - self.left as f64 / flows as f64, format!("{} of {} left, ", self.left, plural(flows, "flow")))
+            }
         }
     }
 
     fn describe(&self) -> String {
         let seconds = format!("{:.1} s", self.elapsed.as_secs_f64());
-        let moved: u64 = self.moved.iter().map(|circuit| circuit.flows).sum();
+        let moved = plural(self.moved.iter().map(|circuit| circuit.flows).sum(), "flow");
         if !self.is_finished {
             return format!(
-                "{} flows remain on {} after {seconds}; the drain continues\n\
+                "{} {} on {} after {seconds}; the drain continues\n\
                  To disconnect them: postroad relay force-disconnect {}",
-                self.left, self.name, self.name
+                plural(self.left, "flow"),
+                if self.left == 1 { "remains" } else { "remain" },
+                self.name,
+                self.name
             );
         }
         match self.moved.len() {
@@ -197,8 +202,8 @@ impl DrainProgress {
                 format!("{} is drained: {} left it in {seconds}", self.name, plural(self.flows, "flow"))
             }
             0 => format!("{} is drained: no circuit had to move ({seconds})", self.name),
-            1 => format!("{} is drained: 1 circuit with {moved} flows moved in {seconds}", self.name),
-            count => format!("{} is drained: {count} circuits with {moved} flows moved in {seconds}", self.name),
+            1 => format!("{} is drained: 1 circuit with {moved} moved in {seconds}", self.name),
+            count => format!("{} is drained: {count} circuits with {moved} moved in {seconds}", self.name),
         }
     }
 }

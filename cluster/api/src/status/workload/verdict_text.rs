@@ -179,7 +179,12 @@ impl WorkloadStatus {
             Reason::DataOnOneNode => format!("its data is only on {place}; to add a standby, use --on NODE"),
             Reason::NoOtherNode => "no other node can take over".to_owned(),
             Reason::NotReadyYet => "no other node can take over yet".to_owned(),
-            Reason::TooFewVoters { .. } => format!("its lease loses quorum if {place} fails"),
+            Reason::TooFewVoters { .. } => {
+                let hosts = self.verdict.iter().flat_map(|verdict| &verdict.hosts);
+                let places: Vec<&str> = hosts.filter(|host| host.ends_lease()).map(Forecast::place).collect();
+                let any = if places.len() > 1 { "any of " } else { "" };
+                format!("its lease loses quorum if {any}{} fails", some(places))
+            }
             Reason::TooFewControlNodes { .. } => format!("control plane loses quorum if {place} fails"),
             Reason::NoIngress { .. } => format!("only {place} serves its URL"),
             Reason::NoRelay => format!("its clients need the relay on {place}"),
