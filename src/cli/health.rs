@@ -136,8 +136,7 @@ fn ingress_names(page: &Mesh, style: Style) -> String {
     let mut table = Table::new(["ingress name", "addresses", "excluded", "command"]);
     for name in page.names.iter().filter(|name| !name.addresses.is_empty()) {
         let addresses: Vec<String> = name.addresses.iter().map(ToString::to_string).collect();
-        let excluded = some(name.left_out.iter().filter(|(_, ips)| !ips.is_empty()).map(|(node, _)| node));
-        let left_out = if excluded.is_empty() { "-".to_owned() } else { excluded };
+        let left_out = if name.left_out.is_empty() { "-".to_owned() } else { some(name.left_out.keys()) };
         let command = match name.is_published {
             Some(true) => "done",
             Some(false) => "pending",

@@ -26,17 +26,19 @@ pub(super) fn describe(state: &ClusterState, publisher: Option<&Publisher>) -> V
     for (name, serving) in state.ingress_names() {
         let addresses = listed(&state.health.ingress, &serving);
         let mut left_out = BTreeMap::new();
+        let mut drained = Vec::new();
         for (id, is_drained) in &serving {
+            let Some(node) = state.node_name(*id) else { continue };
             let mut own = ips(state, *id);
             own.retain(|ip| !addresses.contains(ip));
-            if let Some(node) = state.node_name(*id)
-                && (*is_drained || !own.is_empty())
-            {
+            if !own.is_empty() {
                 left_out.insert(node.to_string(), own);
+            } else if *is_drained {
+                drained.push(node.to_string());
             }
         }
         let is_published = publisher.map(|publisher| publisher.has_published(&name, &addresses));
-        names.push(IngressName { name, addresses: addresses.into_iter().collect(), left_out, is_published });
+        names.push(IngressName { name, addresses: addresses.into_iter().collect(), left_out, drained, is_published });
     }
     names
 }

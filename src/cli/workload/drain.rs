@@ -31,8 +31,7 @@ fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings:
                 return true;
             }
         };
-        // The node has no known public address, or no other node can replace it in these records.
-        let remaining = page.names.iter().filter(|name| name.left_out.get(node).is_some_and(Vec::is_empty));
+        let remaining = page.names.iter().filter(|name| name.drained.iter().any(|drained| drained == node));
         let remaining = some(remaining.map(|name| &name.name));
         let warning = format!(
             "DNS may still send clients of {remaining} to {node}. Before you stop {node}, remove the records that \
@@ -41,7 +40,7 @@ fn leave_dns(context: &Context, node: &str, progress: &ProgressOutput, warnings:
         if !remaining.is_empty() && !warnings.contains(&warning) {
             warnings.push(warning);
         }
-        page.names.retain(|name| name.left_out.get(node).is_some_and(|ips| !ips.is_empty()));
+        page.names.retain(|name| name.left_out.contains_key(node));
         let Some(first) = page.names.first() else { return true };
         let ips = some(first.left_out[node].iter().map(ToString::to_string));
         let names = some(page.names.iter().map(|name| &name.name));

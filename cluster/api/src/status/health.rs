@@ -147,9 +147,12 @@ pub struct IngressName {
     pub name: String,
     /// The addresses that its DNS records should contain. Empty if none of its nodes has a known public address.
     pub addresses: Vec<IpAddr>,
-    /// The other addresses of its nodes, by node. A drained node always has an entry, which is empty if the node has
-    /// no known public address or if its addresses are still needed.
+    /// The other addresses of its nodes, by node.
     pub left_out: BTreeMap<String, Vec<IpAddr>>,
+    /// Its drained nodes that are not in `left_out`, because they have no known public address or because no other node
+    /// can replace them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drained: Vec<String>,
     /// Whether `health.dns_command` has published these addresses. `None` if the leader has no such command or did not
     /// report it.
     pub is_published: Option<bool>,
