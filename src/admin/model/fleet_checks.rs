@@ -239,7 +239,7 @@ pub(crate) mod tests {
         assert_eq!(shows(900), [], "the round trip is no skew");
         assert_eq!(changed(|vitals| vitals.now.0 -= 5_000), [], "nor is the age of its report");
         let (_, what) = one(changed(|stats| {
-            stats.now.0 = stats.now.0 + 5_000;
+            stats.now.0 += 5_000;
             stats.clock = None;
         }));
         assert_eq!(what, "the clock of web is 5 s ahead of this node's", "as an older release reports it");

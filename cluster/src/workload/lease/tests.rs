@@ -228,7 +228,7 @@ fn last_candidate_eventually_claims_the_lease() {
         for voter in VOTERS {
             on(&mut node, now + 5, claimant::Event::Viewed { from: voter, view: view.clone() });
         }
-        now = now + after;
+        now += after;
         number = next;
     }
     panic!("it only looks");

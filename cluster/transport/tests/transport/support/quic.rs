@@ -218,11 +218,7 @@ impl AsyncUdpSocket for MemorySocket {
             return Poll::Pending;
         };
         buffers[0][..bytes.len()].copy_from_slice(&bytes);
-        let mut received = RecvMeta::default();
-        received.addr = from;
-        received.len = bytes.len();
-        received.stride = bytes.len();
-        meta[0] = received;
+        meta[0] = RecvMeta { addr: from, len: bytes.len(), stride: bytes.len(), ..RecvMeta::default() };
         Poll::Ready(Ok(1))
     }
 
