@@ -1,6 +1,8 @@
 
 // --- the log view ----------------------------------------------------------------------------------------------------
 // This file is appended to operate.js, and uses its functions.
+/* global formatFailure, post, readEvents, readFailure */
+/* exported fillLog */
 
 // The delay before requesting a log again after its command exits or its connection closes.
 const LOG_RETRY_MS = 5000;

@@ -1,5 +1,6 @@
 // Operator features: authentication, operation forms, and the page sections that require a key.
 // All text from the cluster is added as text, never as markup.
+/* global fillLog */
 
 const dialog = document.getElementById("operation");
 
@@ -167,15 +168,16 @@ function addCommand(form, text) {
 
 async function copyCommand(button) {
   const code = button.previousElementSibling;
+  const setLabel = (label) => { button.textContent = label; };
   try {
     await navigator.clipboard.writeText(code.textContent);
-    button.textContent = "Copied";
+    setLabel("Copied");
   } catch (error) {
     // The browser denied access to the clipboard.
     getSelection().selectAllChildren(code);
-    button.textContent = "Press Ctrl+C";
+    setLabel("Press Ctrl+C");
   }
-  setTimeout(() => { button.textContent = "Copy"; }, 3000);
+  setTimeout(() => setLabel("Copy"), 3000);
 }
 
 function formValues(form, step) {
