@@ -19,6 +19,10 @@ const fn left_for_operator(fault: &Fault) -> &'static [&'static str] {
     }
 }
 
+/// The problems that a scenario with certificate orders causes itself. Its hosts have no real HTTP ports, and it disables
+/// ACME before the end so that the log stops growing.
+const CAUSED_BY_ORDERS: [&str; 2] = ["HTTPS_NO_CERTIFICATE", "LINK_LISTEN_FAILED"];
+
 /// Reads the status of every node, as an operator would.
 pub(crate) struct StatusCheck {
     expected: Vec<&'static str>,
@@ -27,8 +31,11 @@ pub(crate) struct StatusCheck {
 }
 
 impl StatusCheck {
-    pub(crate) fn new<'a>(world: &World, faults: impl Iterator<Item = &'a Fault>) -> Self {
-        let expected = faults.flat_map(left_for_operator).copied().collect();
+    pub(crate) fn new<'a>(world: &World, faults: impl Iterator<Item = &'a Fault>, has_orders: bool) -> Self {
+        let mut expected: Vec<&str> = faults.flat_map(left_for_operator).copied().collect();
+        if has_orders {
+            expected.extend(CAUSED_BY_ORDERS);
+        }
         Self { expected, ages: world.hosts.iter().map(|_| ProblemAges::default()).collect() }
     }
 

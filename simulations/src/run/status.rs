@@ -22,7 +22,8 @@ impl Simulation {
         if self.converged_after.is_none() {
             return;
         }
-        let check = StatusCheck::new(&self.world, self.scenario.faults.iter().map(|timed| &timed.fault));
+        let faults = self.scenario.faults.iter().map(|timed| &timed.fault);
+        let check = StatusCheck::new(&self.world, faults, self.scenario.orders.is_some());
         let started = Instant::now();
         let mut ok_since = None;
         loop {
