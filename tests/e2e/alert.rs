@@ -100,11 +100,11 @@ fn receive_mail(stream: TcpStream) -> Option<String> {
 /// override the reply to any command.
 fn receive_mail_unless(stream: TcpStream, refusal: impl Fn(&str) -> Option<&'static str>) -> Option<String> {
     let mut writer = stream.try_clone().ok()?;
-    let mut cli = |text: &str| writer.write_all(format!("{text}\r\n").as_bytes()).ok();
+    let mut respond = |text: &str| writer.write_all(format!("{text}\r\n").as_bytes()).ok();
     let mut reader = BufReader::new(stream);
     let mut mail = String::new();
     let mut is_data = false;
-    cli("220 mail.example.com")?;
+    respond("220 mail.example.com")?;
     loop {
         let mut line = String::new();
         if reader.read_line(&mut line).ok()? == 0 {
@@ -113,15 +113,15 @@ fn receive_mail_unless(stream: TcpStream, refusal: impl Fn(&str) -> Option<&'sta
         match line.trim_end() {
             "." if is_data => {
                 is_data = false;
-                cli("250 taken")?;
+                respond("250 taken")?;
             }
             _ if is_data => mail.push_str(&line),
             "DATA" => {
                 is_data = true;
-                cli("354 go on")?;
+                respond("354 start mail input")?;
             }
             "QUIT" => {
-                cli("221 bye")?;
+                respond("221 bye")?;
                 return Some(mail);
             }
             command => {
@@ -132,7 +132,7 @@ fn receive_mail_unless(stream: TcpStream, refusal: impl Fn(&str) -> Option<&'sta
                 };
                 let reply = refusal(command).unwrap_or(usual);
                 mail.extend([command, " ", &reply[..3], "\n"]);
-                cli(reply)?;
+                respond(reply)?;
             }
         }
     }

@@ -70,6 +70,6 @@ pub fn run(data: &[u8]) {
     assert!(is_generation || after == before, "half of the journal is applied: {after:?}");
     if !has_copy.expect("damage keeps no standby from starting") {
         block_on(converse(&SimDataHost::new(story.owner.clone()), Call::Send, &standby));
-        assert_eq!(file_tree(&standby.disk()), story.generations[1], "the next copy mends the files");
+        assert_eq!(file_tree(&standby.disk()), story.generations[1], "the next copy repairs the files");
     }
 }
