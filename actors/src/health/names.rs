@@ -57,7 +57,9 @@ pub(super) fn find_problems(input: &StatusInput<'_>, collector: &mut ProblemColl
         let node = input.name(*id);
         let advice = if is_automatic { None } else { removal_advice(state, &names, *id, &node) };
         // A control node that has only lost its path to the leader still serves its clients.
-        if let Some(advice) = advice.as_ref().filter(|_| input.is_silent(*id)) {
+        if let Some(advice) = &advice
+            && input.is_silent(*id)
+        {
             collector.prepend_hint("NODE_SILENT", &format!("node {node}"), advice);
             collector.prepend_hint("CONTROL_SILENT", &format!("control {node}"), advice);
         }

@@ -12,7 +12,10 @@ const RISKS_MAX: usize = 100;
 
 /// Returns one entry for each such host, with the relays first.
 pub(super) fn find(relays: &[Relay], input: &StatusInput<'_>) -> Vec<LinkRisk> {
-    let Some(state) = input.agreed.as_ref().filter(|_| input.has_fleet_view()) else { return Vec::new() };
+    if !input.has_fleet_view() {
+        return Vec::new();
+    }
+    let Some(state) = &input.agreed else { return Vec::new() };
     let host = |node: NodeId| {
         let declared = state.nodes.get(&node).and_then(|record| record.domain.host.as_ref());
         declared.map_or_else(|| input.name(node), ToString::to_string)

@@ -30,7 +30,10 @@ pub(in crate::workload) fn find(
     input: &StatusInput<'_>,
     collector: &mut ProblemCollector<'_>,
 ) {
-    let Some(state) = input.agreed.as_ref().filter(|_| input.has_fleet_view()) else { return };
+    if !input.has_fleet_view() {
+        return;
+    }
+    let Some(state) = &input.agreed else { return };
     let mut of_workloads = BTreeMap::<&Name, Failures<'_>>::new();
     let mut of_links = BTreeMap::<&Name, Failures<'_>>::new();
     for (node, report) in &input.reports {
