@@ -125,6 +125,23 @@ fn connection_refused_by_target_resets_the_client() {
     });
 }
 
+// The data needs more than two seconds, which is longer than the fixed delay of a reset.
+#[test]
+fn reset_does_not_overtake_data_on_a_slow_path() {
+    const BYTES: usize = 48 << 10;
+    run(|| async {
+        let slow = PathCondition { bytes_per_second: 20_000, ..PathCondition::default() };
+        let mut fleet = Fleet::new(4, slow, 1).await;
+        let mut flow = fleet.open().await;
+        send(&mut *flow.far.write, 3, 0, BYTES).await.unwrap();
+        tokio::time::sleep(ms(100)).await;
+        flow.far.write.reset();
+        let received = within("the data arrives", seconds(10), receive(&mut *flow.near.read, 3, 0, BYTES)).await;
+        assert_eq!(received, Ok(()));
+        assert_eq!(within("the reset arrives", seconds(2), ended(&mut *flow.near.read)).await, End::Reset);
+    });
+}
+
 // If no relay is reachable, flows wait for at least 60 s. Both sockets are then reset, so that no application mistakes
 // the failure for a normal close.
 // RP-1, together with `a_dead_relay_is_not_chosen_until_it_has_proven_itself`,

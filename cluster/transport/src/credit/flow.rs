@@ -108,6 +108,14 @@ impl FlowCredit {
         self.lock().has_peer_waited
     }
 
+    /// Asks the other end to confirm everything that was sent. Returns whether that confirmation is still expected,
+    /// which it is not if the other end's application has stopped reading.
+    pub(crate) fn request_confirmation(&self) -> bool {
+        let state = &mut *self.lock();
+        self.ask(state);
+        state.window.under_way() > 0 && !self.is_far_reader_slow.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn set_reader_full(&self, is_full: bool) {
         self.is_reader_full.store(is_full, Ordering::Relaxed);
     }

@@ -93,7 +93,7 @@ pub async fn receive_notices(credit: &CircuitCredit, receive: &mut RecvStream, f
             }),
             Ok(Notice::Slow { flow }) => flows.with_credit(flow, &mut |flow| {
                 flow.receive_slow();
-                false
+                true
             }),
             Ok(Notice::Used(bytes)) => credit.peer_used.store(bytes, Ordering::Relaxed),
             Err(violation) => outcome = Err(violation),

@@ -2,8 +2,9 @@
 //!
 //! A server that rejects an upload sends a response and closes the connection, and its unread input turns the close
 //! into a reset. Over plain TCP, the client still reads the response first. A stream or lane reset would overtake the
-//! response, and QUIC does not report when a stream's data has been read. The reset is therefore delayed by a fixed
-//! time, which also works with peers that run earlier releases.
+//! response, and QUIC does not report when a stream's data has been read. The reset is delayed by a fixed time, which
+//! works with peers of every release. If the peer supports credit, the reset also waits until the peer confirms the
+//! data, which takes longer on a slow path or an overloaded host.
 
 use std::{
     io,
@@ -17,6 +18,9 @@ use postroad_core::time::{Clock, MonotonicTime, Timer};
 /// The minimum delay between the last data and a reset. It covers a few intercontinental round trips.
 const RESET_DELAY: Duration = Duration::from_secs(1);
 
+/// How much longer a reset waits for the peer's confirmation, which may never come.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+
 pub(super) struct ResetDelay {
     clock: Arc<dyn Clock>,
     state: State,
@@ -28,6 +32,7 @@ enum State {
     /// A reset may be forwarded from this time on.
     Quiet(MonotonicTime),
     Holding(Timer),
+    AwaitingConfirmation(Timer),
     Reset,
 }
 
@@ -38,9 +43,21 @@ impl ResetDelay {
     }
 
     /// Returns `Pending` while a reset is being delayed, and otherwise whether the connection was reset.
-    pub(super) fn poll_reset(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+    /// `is_data_in_transit` must arrange for the task to be woken when its result changes.
+    pub(super) fn poll_reset(
+        &mut self,
+        context: &mut Context<'_>,
+        is_data_in_transit: impl FnOnce() -> bool,
+    ) -> Poll<bool> {
         if let State::Holding(timer) = &mut self.state {
             ready!(timer.as_mut().poll(context));
+            let deadline = self.clock.now().saturating_add(CONFIRMATION_TIMEOUT);
+            self.state = State::AwaitingConfirmation(self.clock.sleep_until(deadline));
+        }
+        if let State::AwaitingConfirmation(timer) = &mut self.state {
+            if is_data_in_transit() {
+                ready!(timer.as_mut().poll(context));
+            }
             self.state = State::Reset;
         }
         Poll::Ready(matches!(self.state, State::Reset))
@@ -50,7 +67,7 @@ impl ResetDelay {
     /// error, so EOF from `read` is really a reset.
     pub(super) fn read(&mut self, is_known_reset: bool, read: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
         let due = match self.state {
-            State::Holding(_) => return Err(io::ErrorKind::WouldBlock.into()),
+            State::Holding(_) | State::AwaitingConfirmation(_) => return Err(io::ErrorKind::WouldBlock.into()),
             State::Reset => return Err(io::ErrorKind::ConnectionReset.into()),
             State::Sending => self.clock.now().saturating_add(RESET_DELAY),
             State::Quiet(due) => due,

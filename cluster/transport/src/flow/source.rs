@@ -102,7 +102,11 @@ impl Source {
 
 impl TcpRead for Source {
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if ready!(self.reset_delay.poll_reset(context)) || self.tether.stops() {
+        let tether = &self.tether;
+        // A handover does not wait for the data of a flow that is about to be reset.
+        let is_data_in_transit =
+            || !tether.stops() && tether.credit.as_ref().is_some_and(FlowCredit::request_confirmation);
+        if ready!(self.reset_delay.poll_reset(context, is_data_in_transit)) || self.tether.stops() {
             return Poll::Ready(Ok(()));
         }
         // The tether wakes the task when credit arrives.
