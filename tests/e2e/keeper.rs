@@ -137,6 +137,23 @@ impl Host {
         self.replicas.start(&self.spec(kind, within(lifetime), script)).await.unwrap()
     }
 
+    /// Starts [`STUBBORN`], and returns once all its processes run and the keeper's own stop is at least a second away.
+    /// If a busy machine starts the processes too late for that, it tries again with a longer lifetime.
+    async fn start_stubborn_before_deadline(&self, kind: ContainmentKind, lifetime: Duration) -> RunningReplica {
+        for factor in [1, 2, 4] {
+            let deadline = within(lifetime * factor);
+            let Ok(replica) = self.replicas.start(&self.spec(kind, deadline, STUBBORN)).await else { continue };
+            let is_late = || now().saturating_add(ms(1_000)) > deadline.ends_from();
+            wait_until("all processes run", || is_late() || self.running().len() >= STUBBORN_PROCESSES).await;
+            if !is_late() {
+                return replica;
+            }
+            replica.ended().await;
+            self.assert_clean().await;
+        }
+        panic!("the replica did not start in time");
+    }
+
     /// Returns the processes of this host's replicas.
     fn running(&self) -> Vec<i32> {
         let mark = format!("TEST_REPLICA={}", self.policy);
@@ -330,8 +347,7 @@ async fn a_planned_stop_waits_for_all_processes_and_reports_a_kill() {
         assert!(host.output().ends_with("saved\n"), "{}", host.output());
 
         for (lifetime, timeout, is_timeout) in [(PATIENCE, ms(200), true), (ms(4_000), PATIENCE, false)] {
-            let replica = host.start(kind, lifetime, STUBBORN).await;
-            wait_until("all run", || host.running().len() >= STUBBORN_PROCESSES).await;
+            let replica = host.start_stubborn_before_deadline(kind, lifetime).await;
             for order in [Order::StopTimeout(timeout), Order::Stop] {
                 replica.order(order).unwrap();
             }
