@@ -62,6 +62,33 @@ pub struct Entry {
     pub at: WallTime,
 }
 
+/// How much a side effect of a forced node removal costs the user, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Impact {
+    DataLost,
+    Stopped,
+    Removed,
+    Minor,
+}
+
+/// A side effect of a forced node removal.
+#[derive(Debug)]
+pub(crate) struct SideEffect {
+    pub(crate) impact: Impact,
+    /// The audit log and the findings of a restore store this text, so it never changes.
+    pub(crate) text: String,
+}
+
+impl SideEffect {
+    pub(crate) const fn new(impact: Impact, text: String) -> Self {
+        Self { impact, text }
+    }
+
+    pub(crate) const fn minor(text: String) -> Self {
+        Self::new(Impact::Minor, text)
+    }
+}
+
 /// The result of an accepted action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {

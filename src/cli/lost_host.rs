@@ -146,15 +146,10 @@ pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output,
     Ok(output.warn(forget_removed_node(context, name)))
 }
 
-/// Lists the effects of a forced removal for the confirmation prompt, one per line, with the losses first.
+/// Lists the effects of a forced removal for the confirmation prompt, one per line. The node has sorted them.
 fn describe_planned_removal(name: &str, planned: &ForcedRemoval) -> String {
-    // The API carries the changes only as sentences, which are also stored in the audit log. These fragments, worst
-    // loss first, only affect the order: a change that matches none of them is listed last.
-    const LOSSES: [&str; 3] = [" loses its data", " is stopped", " is removed"];
-    let mut changes: Vec<&String> = planned.changes.iter().collect();
-    changes.sort_by_key(|change| LOSSES.iter().position(|loss| change.contains(*loss)).unwrap_or(LOSSES.len()));
     let mut text = format!("{name} will be permanently removed, with these effects:");
-    for change in changes {
+    for change in &planned.changes {
         let _ = write!(text, "\n  - {change}");
     }
     let _ = write!(text, "\n  - the certificates of {name} are revoked");
@@ -200,8 +195,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_confirmation_lists_the_losses_first() {
-        let changes = ["link db has one consumer less", "server web is removed", "workload shop loses its data"];
+    fn the_confirmation_lists_one_effect_per_line() {
+        let changes = ["workload shop loses its data", "server web is removed", "link db has one consumer less"];
         let planned = ForcedRemoval { changes: changes.map(str::to_owned).into(), ..ForcedRemoval::default() };
         let expected = [
             "a will be permanently removed, with these effects:",

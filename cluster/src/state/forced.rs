@@ -1,11 +1,14 @@
 //! Forced removal of a node whose host was stolen or lost. Nothing that depends on the node can block it.
 
-use postroad_core::{collect::Collect, time::WallTime};
+use postroad_core::{
+    collect::{Collect, StableSort as _},
+    time::WallTime,
+};
 
 pub use self::report::ForcedRemoval;
 use super::{Change, ClusterState, audit::RemovalLine, capability::hooks_by_stage, former_control};
 use crate::{
-    capability::Entry,
+    capability::{Entry, Impact, SideEffect},
     id::{Generation, LinkId, Name, NodeId, Version},
     printable::{cleaned, some},
     refusal::Refusal,
@@ -27,7 +30,9 @@ impl ClusterState {
         // nodes. The changes depend on the cluster's actual level.
         let mut newest = self.clone();
         newest.level = self.level.max(former_control::LEVEL);
-        ForcedRemoval { changes: self.clone().remove_with_dependants(entry, node), ..newest.known_to(node) }
+        let mut effects = self.clone().remove_with_dependants(entry, node);
+        effects.stable_sort_by_key(|effect| effect.impact);
+        ForcedRemoval { changes: effects.into_iter().map(|effect| effect.text).collect(), ..newest.known_to(node) }
     }
 
     fn known_to(&self, node: NodeId) -> ForcedRemoval {
@@ -50,12 +55,12 @@ impl ClusterState {
             let names: Vec<&str> = secrets.iter().map(Name::as_str).collect();
             parts.push(format!("secrets that it could read ({}): {}", names.len(), names.join(", ")));
         }
-        parts.extend(self.remove_with_dependants(entry, node));
+        parts.extend(self.remove_with_dependants(entry, node).into_iter().map(|effect| effect.text));
         Ok(Change::made(cleaned(&parts.join("; "), AUDIT_LINE_CHARS_MAX)))
     }
 
-    /// Removes and revokes a node, and returns the side effects.
-    pub(super) fn remove_with_dependants(&mut self, entry: Entry, node: NodeId) -> Vec<String> {
+    /// Removes and revokes a node, and returns the side effects. The audit log stores them in this order.
+    pub(super) fn remove_with_dependants(&mut self, entry: Entry, node: NodeId) -> Vec<SideEffect> {
         let was_control = self.counts_as_control(node);
         let mut changes = self.remove_from_links(entry, node);
         for hooks in hooks_by_stage() {
@@ -65,7 +70,7 @@ impl ClusterState {
         self.issuers.remove(&node);
         // A control node's log holds the verifier of each token, which is enough to join with it.
         if was_control && self.revoke_open_tokens(entry.at) {
-            changes.push("all unused tokens are revoked".to_owned());
+            changes.push(SideEffect::minor("all unused tokens are revoked".to_owned()));
         }
         self.revoke_node(node);
         self.revocations.revoke_node(node, entry.version, entry.at);
@@ -73,7 +78,7 @@ impl ClusterState {
     }
 
     /// The routes of other consumers keep their generation, so their flows continue.
-    fn remove_from_links(&mut self, entry: Entry, node: NodeId) -> Vec<String> {
+    fn remove_from_links(&mut self, entry: Entry, node: NodeId) -> Vec<SideEffect> {
         let mut changes = Vec::new();
         let mut useless = Vec::new();
         let end = |node: NodeId, address: &str| {
@@ -86,11 +91,11 @@ impl ClusterState {
             if spec.target == node || spec.consumers.is_empty() {
                 let others = spec.consumers.iter().map(|(consumer, listen)| end(*consumer, listen));
                 let from = some(listen.iter().map(|listen| end(node, listen)).chain(others));
-                changes
-                    .push(format!("link {name} from {from} to {} is removed", end(spec.target, &spec.target_address)));
+                let to = end(spec.target, &spec.target_address);
+                changes.push(SideEffect::new(Impact::Removed, format!("link {name} from {from} to {to} is removed")));
                 useless.push(*link);
             } else if listen.is_some() {
-                changes.push(format!("link {name} has one consumer less"));
+                changes.push(SideEffect::minor(format!("link {name} has one consumer less")));
             }
         }
         for link in useless {

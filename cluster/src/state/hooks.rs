@@ -6,7 +6,7 @@
 
 use super::{ClusterState, forced::report::ForcedRemoval, restore::comparison::Comparison};
 use crate::{
-    capability::Entry,
+    capability::{Entry, SideEffect},
     id::{Name, NodeId},
     sealed::Sealed,
 };
@@ -41,9 +41,8 @@ pub(super) trait Hooks {
     /// Adds the secrets of the capability that a node could read.
     fn note_known_to(&self, state: &ClusterState, node: NodeId, known: &mut ForcedRemoval);
 
-    /// Removes everything that depends on a node, and returns a sentence for each change. The node is still in the
-    /// state.
-    fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<String>;
+    /// Removes everything that depends on a node, and returns the side effects. The node is still in the state.
+    fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<SideEffect>;
 
     /// Transfers a lost control node's assignments to its successor. Returns whether anything depends on the lost node.
     fn replace_node(&self, state: &mut ClusterState, lost: NodeId, name: &Name, successor: NodeId) -> bool;

@@ -9,26 +9,27 @@ use super::{
     rules::data,
 };
 use crate::{
-    capability::Entry,
+    capability::{Entry, Impact, SideEffect},
     id::{Name, NodeId, Version},
 };
 
-/// Removes a node from every workload, and returns human-readable descriptions of the changes.
+/// Removes a node from every workload, and returns the side effects.
 ///
 /// A voter stays in its leases, as an unresponsive voter, until the leader replaces it. Changing the voters immediately
 /// could create two majorities. The leader also replaces the replicas.
-pub(crate) fn remove_node(records: &mut WorkloadRecords, entry: Entry, node: NodeId) -> Vec<String> {
+pub(crate) fn remove_node(records: &mut WorkloadRecords, entry: Entry, node: NodeId) -> Vec<SideEffect> {
     let mut changes = Vec::new();
     records.drained.remove(&node);
     for (name, record) in &mut records.workloads {
         let before = (record.spec.clone(), record.lease.clone());
         if record.spec.consumers.remove(&node).is_some() {
-            changes.push(format!("workload {name} has one listener less"));
+            changes.push(SideEffect::minor(format!("workload {name} has one listener less")));
         }
         if record.spec.on.contains(&node) {
-            changes.push(format!("workload {name} {}", disallow(record, node)));
+            changes.push(disallow(record, name, node));
         }
-        changes.extend(data::remove_node(record, entry, name, node));
+        let lost_data = data::remove_node(record, entry, name, node);
+        changes.extend(lost_data.map(|text| SideEffect::new(Impact::DataLost, text)));
         record.standbys.retain(|standby| *standby != node);
         record.moves_to.take_if(|to| *to == node);
         record.lease.candidates.retain(|candidate| *candidate != node);
@@ -37,7 +38,7 @@ pub(crate) fn remove_node(records: &mut WorkloadRecords, entry: Entry, node: Nod
         }
         let votes = record.lease.voters.contains(&VoterId::of(node));
         if votes {
-            changes.push(format!("workload {name} lacks a voter until a spare relay takes over"));
+            changes.push(SideEffect::minor(format!("workload {name} lacks a voter until a spare relay takes over")));
         }
         if record.spec != before.0 {
             record.changed = entry.version;
@@ -51,7 +52,7 @@ pub(crate) fn remove_node(records: &mut WorkloadRecords, entry: Entry, node: Nod
 }
 
 /// Removes a node from a workload's node list, and describes the result.
-fn disallow(record: &mut WorkloadRecord, node: NodeId) -> String {
+fn disallow(record: &mut WorkloadRecord, name: &Name, node: NodeId) -> SideEffect {
     record.spec.on.retain(|listed| *listed != node);
     let left = record.spec.on.len() as u32;
     let policy = &mut record.spec.policy;
@@ -63,16 +64,18 @@ fn disallow(record: &mut WorkloadRecord, node: NodeId) -> String {
         record.lease.wanted = Wanted::Stopped;
         record.history.is_restart_queued = false;
         record.moves_to = None;
-        return "has no node left and is stopped; name its nodes with --on before you start it".to_owned();
+        let text =
+            format!("workload {name} has no node left and is stopped; name its nodes with --on before you start it");
+        return SideEffect::new(Impact::Stopped, text);
     }
     if policy.replicas <= left {
-        return "has one node less to run on".to_owned();
+        return SideEffect::minor(format!("workload {name} has one node less to run on"));
     }
     policy.replicas = left;
     policy.max_unavailable = policy.max_unavailable.min(left);
     // The replicas already ran concurrently, so the last replica needs no lease.
     (policy.available_mode, policy.max_surge) = if left == 1 { (true, 0) } else { (false, policy.max_surge.min(left)) };
-    format!("has one node less to run on, and its replicas are reduced to {left}")
+    SideEffect::minor(format!("workload {name} has one node less to run on, and its replicas are reduced to {left}"))
 }
 
 /// The hosts that an operator has declared off.

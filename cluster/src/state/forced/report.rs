@@ -11,6 +11,7 @@ use crate::id::Name;
 #[serde(default)]
 pub struct ForcedRemoval {
     /// What happens to the links, workloads, balancers and servers that depend on the node, each as a sentence.
+    /// The worst losses come first, unless the node that sent the report runs an older release.
     pub changes: Vec<String>,
     /// The secrets that the node could read.
     pub secrets: BTreeSet<Name>,

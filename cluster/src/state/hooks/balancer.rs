@@ -3,7 +3,7 @@
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{
     balancer::Balancer,
-    capability::Entry,
+    capability::{Entry, Impact, SideEffect},
     id::{Name, NodeId},
     sealed::Sealed,
     state::ClusterState,
@@ -24,13 +24,16 @@ impl Hooks for Balancer {
 
     fn note_known_to(&self, _state: &ClusterState, _node: NodeId, _known: &mut ForcedRemoval) {}
 
-    fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<String> {
+    fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<SideEffect> {
         let mut changes = Vec::new();
         for (name, balancer) in &mut state.balancers {
             if balancer.spec.on.remove(&node) {
                 balancer.changed = entry.version;
-                let what = if balancer.spec.on.is_empty() { "is removed" } else { "runs on one node less" };
-                changes.push(format!("balancer {name} {what}"));
+                changes.push(if balancer.spec.on.is_empty() {
+                    SideEffect::new(Impact::Removed, format!("balancer {name} is removed"))
+                } else {
+                    SideEffect::minor(format!("balancer {name} runs on one node less"))
+                });
             }
         }
         state.balancers.retain(|_, balancer| !balancer.spec.on.is_empty());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{
-    capability::{ClusterInfo as _, Entry},
+    capability::{ClusterInfo as _, Entry, SideEffect},
     certificate::Certificate,
     id::{Name, NodeId},
     printable::some,
@@ -29,7 +29,7 @@ impl Hooks for Certificate {
         known.certificates = hosts_known_to(state, node);
     }
 
-    fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<String> {
+    fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<SideEffect> {
         // Certificates whose keys the node had are reissued, under a new account if it had the account key too.
         let known = hosts_known_to(state, node);
         for (_, record) in state.certificates.hosts.iter_mut().filter(|(host, _)| known.contains(*host)) {
@@ -41,7 +41,8 @@ impl Hooks for Certificate {
         if !state.certificates.is_enabled || known.is_empty() {
             return Vec::new();
         }
-        vec![format!("new keys and certificates are ordered for {}, where still served", some(&known))]
+        let text = format!("new keys and certificates are ordered for {}, where still served", some(&known));
+        vec![SideEffect::minor(text)]
     }
 
     fn replace_node(&self, _state: &mut ClusterState, _lost: NodeId, _name: &Name, _successor: NodeId) -> bool {

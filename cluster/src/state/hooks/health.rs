@@ -2,7 +2,7 @@
 
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{
-    capability::Entry,
+    capability::{Entry, Impact, SideEffect},
     health::Health,
     id::{Name, NodeId},
     sealed::Sealed,
@@ -24,9 +24,9 @@ impl Hooks for Health {
 
     fn note_known_to(&self, _state: &ClusterState, _node: NodeId, _known: &mut ForcedRemoval) {}
 
-    fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<String> {
+    fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<SideEffect> {
         let servers = state.health.servers.extract_if(.., |_, server| server.spec.node == Some(node));
-        servers.map(|(name, _)| format!("server {name} is removed")).collect()
+        servers.map(|(name, _)| SideEffect::new(Impact::Removed, format!("server {name} is removed"))).collect()
     }
 
     fn replace_node(&self, state: &mut ClusterState, lost: NodeId, _name: &Name, successor: NodeId) -> bool {

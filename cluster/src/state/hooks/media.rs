@@ -2,7 +2,7 @@
 
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{
-    capability::Entry,
+    capability::{Entry, SideEffect},
     id::{Name, NodeId},
     media::Media,
     sealed::Sealed,
@@ -24,11 +24,11 @@ impl Hooks for Media {
 
     fn note_known_to(&self, _state: &ClusterState, _node: NodeId, _known: &mut ForcedRemoval) {}
 
-    fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<String> {
+    fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<SideEffect> {
         let record = state.nodes.get(&node).filter(|record| is_in_table(state, &record.name));
         let change =
             record.map(|record| format!("the media table names {} until you publish one without it", record.name));
-        change.into_iter().collect()
+        change.into_iter().map(SideEffect::minor).collect()
     }
 
     fn replace_node(&self, state: &mut ClusterState, _lost: NodeId, name: &Name, _successor: NodeId) -> bool {

@@ -6,7 +6,7 @@ use postroad_core::level::Level;
 
 use super::{Comparison, ForcedRemoval, Hooks, Stage};
 use crate::{
-    capability::Entry,
+    capability::{Entry, SideEffect},
     id::{Name, NodeId},
     sealed::Sealed,
     state::ClusterState,
@@ -54,7 +54,7 @@ impl Hooks for Workload {
         known.secrets.extend(stored.filter(|name| is_control || used.contains(*name)).cloned());
     }
 
-    fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<String> {
+    fn take_node_off(&self, state: &mut ClusterState, entry: Entry, node: NodeId) -> Vec<SideEffect> {
         removal::remove_node(&mut state.workloads, entry, node)
     }
 

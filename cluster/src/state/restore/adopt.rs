@@ -112,7 +112,7 @@ impl ClusterState {
             findings.insert(kept_finding(subject.clone(), "was removed, and stays removed"));
             let undone =
                 |change| Finding { is_kept: false, subject: subject.clone(), what: format!("{IS_GONE}{change}") };
-            findings.extend(changes.into_iter().map(undone));
+            findings.extend(changes.into_iter().map(|effect| effect.text).map(undone));
         }
     }
 

@@ -129,7 +129,7 @@ fn forced_removal_drops_node_from_balancers_and_routes_without_affecting_others(
         let refusal = world.propose(Action::NodeRemove { node: stolen }).await.unwrap_err();
         assert!(refusal.message.contains("orders"), "{refusal}");
 
-        let changes = ["balancer orders runs on one node less", "balancer solo is removed", "server web is removed"];
+        let changes = ["balancer solo is removed", "server web is removed", "balancer orders runs on one node less"];
         assert_eq!(state(world).forced_removal(stolen).changes, changes);
         world.propose(Action::NodeRemoveForced { node: stolen }).await.unwrap();
         let after = state(world);
