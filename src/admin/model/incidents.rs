@@ -75,12 +75,10 @@ fn is_consequence(problem: &Problem, lost: &str, all: &[Problem]) -> bool {
         }
         // This problem does not name a node, and the workload's own line reports the same thing.
         "WORKLOAD_NO_SPARE" => true,
-        "ADDRESS_FAILING"
-        | "LINK_DOWN"
-        | "WORKLOAD_DOWN"
-        | "WORKLOAD_FEW_COPIES"
-        | "WORKLOAD_UNFENCED"
-        | "MEDIA_BALANCER_SILENT" => message_names_node(problem, lost),
+        "MEDIA_BALANCER_SILENT" => problem.subject.rsplit_once(" on ").is_some_and(|(_, node)| node == lost),
+        "ADDRESS_FAILING" | "LINK_DOWN" | "WORKLOAD_DOWN" | "WORKLOAD_FEW_COPIES" | "WORKLOAD_UNFENCED" => {
+            message_names_node(problem, lost)
+        }
         _ => false,
     }
 }
@@ -107,6 +105,7 @@ mod tests {
             (Severity::Degraded, "SESSION_DOWN", "relay fra on web, db", ""),
             (Severity::Failing, "LINK_DOWN", "link sql", "link sql carries nothing: fra does not report"),
             (Severity::AtRisk, "WORKLOAD_FEW_VOTERS", "workload api", ""),
+            (Severity::Degraded, "MEDIA_BALANCER_SILENT", "media balancer on fra", ""),
             (Severity::AtRisk, "CLOCK_WRONG", "node fra", ""),
             (Severity::Ok, "ONE_DOMAIN_CARRIES_ALL", "relays", ""),
         ]
@@ -118,7 +117,7 @@ mod tests {
         let found = found
             .iter()
             .map(|incident| (incident.cause.subject.as_str(), incident.consequences.len(), incident.outages().count()));
-        let expected = [("control fra", 4, 1), ("link fra", 0, 0), ("relay par", 0, 0), ("node fra", 0, 0)];
+        let expected = [("control fra", 5, 1), ("link fra", 0, 0), ("relay par", 0, 0), ("node fra", 0, 0)];
         assert_eq!(found.collect::<Vec<_>>(), expected);
     }
 }

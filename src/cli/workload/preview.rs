@@ -126,6 +126,7 @@ fn find_differences(client: &Client, draft: &Draft, port_warning: Option<&str>) 
         has_podman: hosts.iter().any(|host| host.engine.version.starts_with("Podman")),
         port_warning,
         warnings: &draft.warnings,
+        findings: &draft.findings,
     };
     Ok(project.differences())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use postroad_api::{
     Failure, Output,
-    types::{Description, Workload, WorkloadSpec},
+    types::{Description, Obstacle, Workload, WorkloadSpec},
 };
 use postroad_cluster::{
     id::Name,
@@ -27,6 +27,8 @@ pub struct Draft {
     pub original: Option<Original>,
     /// Warnings to show after the change is applied.
     pub warnings: Vec<String>,
+    /// The findings about the project, with their codes. Each was also added to `warnings` as a sentence.
+    pub findings: Vec<Obstacle>,
     /// The description from which the containers were defined. It is kept until the mounts are resolved.
     #[doc(hidden)]
     pub described: Option<Description>,
@@ -79,6 +81,7 @@ impl Draft {
             definition_base64: None,
             original: None,
             warnings: Vec::new(),
+            findings: Vec::new(),
             described: None,
             mounts: Settled::default(),
             built_images: BTreeSet::new(),

@@ -87,6 +87,7 @@ impl Draft {
             collect::map([(ONLY_SERVICE.to_owned(), UsedImage { reference: reference.to_owned(), id: None })])
         } else if let Some(project) = project {
             self.warnings.extend(project.warnings.iter().map(sentence));
+            self.findings = project.warnings;
             project.images
         } else if flags.host().is_some() {
             return Err(Failure::usage("--host specifies where an image is, but no image was given")

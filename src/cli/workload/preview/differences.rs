@@ -1,11 +1,12 @@
 //! Lists how a project would behave differently as a workload than under Compose. This module makes no requests.
 
 use postroad_api::types::{
-    WorkloadSpec,
+    Obstacle, WorkloadSpec,
     overlap::{find_gaps, read_traits},
 };
+use postroad_client::plan::images::sentence;
 use postroad_cluster::{
-    printable::some,
+    printable::{printable, some},
     workload::container::mount::{HostUse, Mount, MountKind},
 };
 use postroad_core::collect::Collect as _;
@@ -71,7 +72,7 @@ impl Differences {
         }
     }
 
-    /// Adds a warning of `add`. Its first sentence is the finding, and the rest is the remedy.
+    /// Adds a warning that has no code. Its first sentence is shown as the message, and the rest as the hint.
     fn add_warning(&mut self, topic: Topic, kind: &'static str, warning: &str) {
         let (message, hint) = warning.split_once(". ").unwrap_or((warning, ""));
         self.add(topic, kind, message, hint);
@@ -93,6 +94,8 @@ pub(super) struct Project<'a> {
     pub(super) port_warning: Option<&'a str>,
     /// The warnings that `add` would print.
     pub(super) warnings: &'a [String],
+    /// The findings behind those warnings that have a code.
+    pub(super) findings: &'a [Obstacle],
 }
 
 /// Returns a service's restart policy without its retry count, or an empty string if it has none.
@@ -121,12 +124,7 @@ impl Project<'_> {
         self.add_ports(&mut all);
         self.add_recreation(&mut all);
         self.add_files(&mut all);
-        for warning in self.warnings {
-            let is_about_ports = warning.contains("AVAILABILITY_HOST_PORTS_NOT_REPLICATED");
-            if !is_about_ports && Some(warning.as_str()) != self.port_warning {
-                all.add_warning(Topic::Settings, "warning", warning);
-            }
-        }
+        self.add_warnings(&mut all);
         self.add_requests(&mut all);
         all.add(
             Topic::General,
@@ -188,6 +186,19 @@ impl Project<'_> {
                 "ports are not published, because the project can move to another host",
                 "Use --url or --from, or pin it to one node with --on",
             );
+        }
+    }
+
+    /// Adds the warnings of `add`, except for those about ports, which `add_ports` covers.
+    fn add_warnings(&self, all: &mut Differences) {
+        for warning in self.warnings.iter().filter(|warning| Some(warning.as_str()) != self.port_warning) {
+            match self.findings.iter().find(|finding| sentence(finding) == *warning) {
+                Some(finding) if finding.code == "AVAILABILITY_HOST_PORTS_NOT_REPLICATED" => {}
+                Some(Obstacle { code, message, hint }) => {
+                    all.add(Topic::Settings, "warning", &printable(&format!("{message} ({code})")), &printable(hint));
+                }
+                None => all.add_warning(Topic::Settings, "warning", warning),
+            }
         }
     }
 
@@ -474,6 +485,7 @@ mod tests {
                 has_podman: has("podman"),
                 port_warning: warnings.first().map(String::as_str),
                 warnings: &warnings,
+                findings: &[],
             };
             let mut named = Vec::new();
             for Difference { kind, services, hint, topic, .. } in project.differences() {
@@ -485,5 +497,29 @@ mod tests {
             }
             assert_eq!(named.join(" "), expected, "{words}");
         }
+    }
+
+    #[test]
+    fn warnings_about_ports_are_recognized_by_their_code() {
+        let ports = "AVAILABILITY_HOST_PORTS_NOT_REPLICATED";
+        let findings = [(ports, "web publishes ports".to_owned()), ("OTHER", format!("label a. {ports} is ignored"))]
+            .map(|(code, message)| Obstacle { code: code.to_owned(), message, hint: "Remove it".to_owned() });
+        let warnings: Vec<String> = findings.iter().map(sentence).collect();
+        let project = Project {
+            name: "shop",
+            spec: &WorkloadSpec::default(),
+            outline: &Value::Null,
+            has_lease: false,
+            awaits_relays: false,
+            has_level_4: true,
+            has_podman: false,
+            port_warning: None,
+            warnings: &warnings,
+            findings: &findings,
+        };
+        let mut all = Differences::default();
+        project.add_warnings(&mut all);
+        let shown: Vec<_> = all.0.into_iter().map(|difference| [difference.message, difference.hint]).collect();
+        assert_eq!(shown, [[format!("label a. {ports} is ignored (OTHER)"), "Remove it".to_owned()]]);
     }
 }
