@@ -190,7 +190,6 @@ fn alerts_of_others(fleet: &DemoFleet, console: &str) {
     });
     let problem = alert(&page).unwrap();
     assert_eq!(problem["subject"], "link blocked on web", "{problem}");
-    assert!(problem["message"].as_str().unwrap().contains("link blocked"), "{problem}");
     assert_eq!(page["data"]["severity"], "degraded", "{}", page["data"]["sentence"]);
     let removed = fleet.run("control-2", &["link", "remove", "blocked"]);
     assert!(removed["error"].is_null(), "{removed}");

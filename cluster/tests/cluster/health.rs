@@ -161,7 +161,7 @@ fn server_may_have_many_routes_up_to_the_cluster_wide_limit() {
         fleet.done(add(&format!("web-{number}"), sites(200)));
     }
     let outcome = fleet.apply(add("more", sites(1)));
-    assert!(outcome.refusal().unwrap().message.contains("the limit is 8000"), "{outcome:?}");
+    assert_eq!(outcome.refusal().unwrap().code, code::TOO_MANY, "{outcome:?}");
     let changed = fleet.state.health.servers[&name("web-0")].changed;
     let set = |count| HealthAction::Set { name: name("web-0"), spec: Box::new(sites(count)), changed };
     assert_eq!(fleet.health(set(201)).refusal().unwrap().code, code::TOO_MANY);

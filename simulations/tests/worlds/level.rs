@@ -29,7 +29,7 @@ use postroad_simulations::{
     scenario::Scenario,
     world::{HostPlan, PORT, World, host},
 };
-use postroad_store::{Databases, WriteMode};
+use postroad_store::{Databases, StoreError, WriteMode};
 use postroad_transport::{
     endpoint::{Endpoint, EndpointOptions, ExpectedPeer, transport},
     network::Network,
@@ -294,7 +294,7 @@ fn log_entry_with_unknown_level_is_reported_as_unsupported_not_corrupt() {
     databases.log.append(vec![(0, vec![1, 0]), (1, vec![200, 0]), (2, vec![1, 0])], Box::new(|_| {})).unwrap();
     let error = check_level(&databases.log, &databases.state, Level::NEWEST).unwrap_err();
     assert_eq!(error.code(), code::LEVEL_UNSUPPORTED);
-    assert!(error.to_string().starts_with("log.redb: has format level 200"), "{error}");
+    assert!(matches!(error, StoreError::Newer { file: "log.redb", level: Level(200), .. }), "{error}");
 }
 
 #[test]

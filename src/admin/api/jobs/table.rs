@@ -123,7 +123,7 @@ mod tests {
             jobs.begin(&format!("hung-{number}"), SECOND, Box::pin(pending())).unwrap();
         }
         assert_eq!(jobs.begin("more", SECOND, after(0)).unwrap_err().code, "HOST_BUSY");
-        assert!(jobs.result("hung-0", SECOND * 2).await.unwrap_err().message.contains("within 1 s"));
+        assert_eq!(jobs.result("hung-0", SECOND * 2).await.unwrap_err().code, "TIMED_OUT");
         sleep(SECOND).await;
         for id in (0..2 * RESULTS_MAX).map(|number| number.to_string()) {
             jobs.begin(&id, SECOND, after(0)).unwrap();

@@ -144,7 +144,7 @@ fn rejects_same_machine_as_two_nodes_but_allows_clones() {
         let hosts = [host("a", first), host("b", &format!("hostname a;{second}"))];
         let failure = plan(&renamed, &hosts, None).err();
         assert_eq!(failure.is_some(), is_refused, "{second}: {failure:?}");
-        assert!(failure.is_none_or(|failure| failure.message.contains("the same machine")));
+        assert!(failure.is_none_or(|failure| failure.code == "HOST_NAME_TAKEN"));
     }
 }
 
