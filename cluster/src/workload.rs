@@ -178,8 +178,13 @@ fn timeline_details(action: &WorkloadAction) -> BTreeMap<Name, Detail> {
             details.insert(name.clone(), Detail::Move(*node));
         }
         WorkloadAction::Plan { steps } => {
+            let trace = timeline::placement_trace(steps);
             for (name, step) in steps {
                 let detail = match step.change {
+                    Change::Placed(ref nodes) => {
+                        let Some(trace) = trace else { continue };
+                        Detail::Placed { nodes: nodes.clone(), trace }
+                    }
                     Change::Returned(node) => Detail::Failback(node),
                     Change::Data { step: DataStep::Committed { age_seconds, .. }, .. } => Detail::CopyAge(age_seconds),
                     _ => continue,

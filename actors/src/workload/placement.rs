@@ -8,10 +8,11 @@ use postroad_cluster::{
         lease::keeper::{Deadline, Order},
         limits::{OUTLIVES_INTERVAL, OUTLIVES_NODE, STOP_GRACE},
         placement::{Effect, Event, Former, Placement},
+        timeline::takeover_trace,
         view::PlacementView,
     },
 };
-use postroad_core::time::MonotonicTime;
+use postroad_core::{context, time::MonotonicTime, trace::TraceId};
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
 use super::{Workloads, replicas::RequestedEpoch, spares};
@@ -120,6 +121,16 @@ impl EffectHandler<Placement> for PlacementHandler {
                 }
             }
         }
+    }
+
+    fn decision_trace(&self, effects: &[Effect]) -> Option<TraceId> {
+        let epoch = effects.iter().find_map(|effect| match effect {
+            Effect::Start { epoch, .. } => Some(*epoch),
+            // A turn that carries out the leader's or an operator's decision stays in the trace of that decision.
+            Effect::Write { epoch, .. } if !context::trace_id().is_some_and(TraceId::is_sampled) => Some(*epoch),
+            _ => None,
+        })?;
+        Some(takeover_trace(&self.workload, self.workloads.node.me, epoch))
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {

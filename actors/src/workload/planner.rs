@@ -10,9 +10,10 @@ use postroad_cluster::{
         limits::FAILURES_PROPOSED_MAX,
         planner::{Agreed, Effect, Event, Planner},
         report::ReplicaFailure,
+        timeline::placement_trace,
     },
 };
-use postroad_core::level::Level;
+use postroad_core::{level::Level, trace::TraceId};
 use postroad_raft::Consensus;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
@@ -108,6 +109,13 @@ impl EffectHandler<Planner> for PlannerHandler {
             }
             Effect::PlanAfter { after } => me.set_timer_after(after, 0, Event::PlanTimer),
         }
+    }
+
+    fn decision_trace(&self, effects: &[Effect]) -> Option<TraceId> {
+        effects.iter().find_map(|effect| {
+            let Effect::Propose { steps } = effect else { return None };
+            placement_trace(steps)
+        })
     }
 
     fn on_start(&mut self, me: &Handle<Planner>) -> Option<Event> {

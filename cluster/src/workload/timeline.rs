@@ -10,7 +10,11 @@ use std::collections::BTreeMap;
 use postroad_core::{level::Level, time::WallTime, trace::TraceId};
 use serde::{Deserialize, Serialize};
 
-use super::{lease::Epoch, limits::END_BYTES_MAX};
+use super::{
+    change::{Change, Step},
+    lease::Epoch,
+    limits::END_BYTES_MAX,
+};
 use crate::{
     id::{Name, NodeId, Version},
     printable::cleaned,
@@ -19,11 +23,20 @@ use crate::{
 /// The first format level that stores timelines.
 pub const TIMELINE_LEVEL: Level = Level(5);
 
-/// The trace of the lease election in which a node requests an epoch. The node and the leader derive the same ID, so no
-/// report has to carry it.
+/// The trace in which a node starts the replica with this epoch, including any lease election. The node and the leader
+/// derive the same ID, so no report has to carry it.
 #[must_use]
 pub fn takeover_trace(workload: &Name, node: NodeId, epoch: Epoch) -> TraceId {
     TraceId::derived(workload.as_str(), &[node.0, epoch.0])
+}
+
+/// The trace of a proposal that places replicas without a lease, or `None` if it places none.
+///
+/// The planner derives the ID when it proposes the steps, and the timeline derives the same ID when it applies them.
+#[must_use]
+pub fn placement_trace(steps: &BTreeMap<Name, Step>) -> Option<TraceId> {
+    let (workload, step) = steps.iter().find(|(_, step)| matches!(step.change, Change::Placed(_)))?;
+    Some(TraceId::derived(workload.as_str(), &[step.revision]))
 }
 
 /// Makes a reported reason printable, and limits its size in bytes.
@@ -41,6 +54,8 @@ pub struct Timeline {
     pub replicas: BTreeMap<NodeId, KnownReplica>,
     /// Owner changes, restores and restarts that started up to this log entry are not recorded again.
     pub recorded_up_to: Version,
+    /// The [`placement_trace`] of each placed replica that has not been observed yet.
+    pub placement_traces: BTreeMap<NodeId, TraceId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +74,7 @@ pub struct TimelineEntry {
     pub ended: Option<WallTime>,
     /// The age of the copy that a promotion started from.
     pub copy_age_seconds: Option<u64>,
-    /// The trace of the lease election that started the new replica.
+    /// The trace of the decision that started the new replica.
     pub trace: Option<TraceId>,
 }
 

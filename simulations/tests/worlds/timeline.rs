@@ -86,6 +86,28 @@ fn failover_has_observed_times_and_can_be_traced_ten_minutes_later() {
 }
 
 #[test]
+fn failover_and_restart_without_a_lease_can_be_traced_ten_minutes_later() {
+    run(|| async {
+        let mut world = world_with(911, &[WEB, DB]).await;
+        let policy = Policy { available_mode: true, ..Policy::STRICT };
+        add(&world, WorkloadSpec { policy, ..spec(&world, &[WEB, DB], "one") }).await;
+        world.crash(WEB);
+        sleep(3 * SETTLED).await;
+        world.replicas.exit(&api());
+        sleep(seconds(600)).await;
+
+        assert_eq!(summary(&world), ["Failover web>db Healthy", "Restart db>db Healthy"]);
+        let entries = entries(&world);
+        let failover = traced_turns(&world, entries[0].trace.unwrap());
+        for turn in ["ams node/planner plan-timer", "db node/self snapshot"] {
+            assert!(failover.contains(turn), "{turn} is not in {failover:#?}");
+        }
+        let restart = traced_turns(&world, entries[1].trace.unwrap());
+        assert!(restart.contains("db node/placements/api written"), "{restart:#?}");
+    });
+}
+
+#[test]
 fn timeline_survives_the_loss_of_the_leader_that_ran_the_replica() {
     run(|| async {
         let mut world = three_controls(902, ["ams", "fra", "par"]).await;

@@ -18,7 +18,7 @@ pub struct TimelineEvent {
     pub cause: String,
     /// Its result or current progress, as a sentence without a full stop.
     pub outcome: String,
-    /// The trace of the lease election that started the new replica.
+    /// The trace of the decision that started the new replica.
     pub trace: Option<TraceId>,
 }
 

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use postroad_core::trace::TraceId;
+
 use super::refusals::name_of;
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
@@ -27,11 +29,12 @@ mod observed;
 const FIXED_BYTES: usize = 80;
 
 /// A fact about an action that the workload's record does not keep.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) enum Detail {
     Move(NodeId),
     Failback(NodeId),
     CopyAge(u64),
+    Placed { nodes: Vec<NodeId>, trace: TraceId },
 }
 
 /// Brings every timeline up to date with its workload's record, after an action has been applied.
@@ -51,7 +54,7 @@ pub(crate) fn update(
         let recorded_up_to = record.added.max(Version(entry.version.0.saturating_sub(1)));
         let timeline =
             timelines.entry(name.clone()).or_insert_with(|| Timeline { recorded_up_to, ..Timeline::default() });
-        Recorder { timeline, name, record, entry, cluster }.follow_record(details.get(name).copied());
+        Recorder { timeline, name, record, entry, cluster }.follow_record(details.get(name).cloned());
     }
     prune(timelines);
 }
@@ -98,8 +101,13 @@ impl Recorder<'_> {
             Some(Detail::Move(to)) => self.record_move(Kind::Move, Cause::Operator, to),
             Some(Detail::Failback(to)) => self.record_move(Kind::Failback, Cause::PreferredNodeHealthy, to),
             Some(Detail::CopyAge(seconds)) => copy_age_seconds = Some(seconds),
+            Some(Detail::Placed { nodes, trace }) => {
+                self.timeline.placement_traces.extend(nodes.into_iter().map(|node| (node, trace)));
+            }
             None => {}
         }
+        let placements = &self.record.placements;
+        self.timeline.placement_traces.retain(|node, _| placements.contains_key(node));
         self.follow_owner_change(copy_age_seconds);
         self.follow_restore();
         self.follow_restart();

@@ -111,12 +111,14 @@ impl Recorder<'_> {
         if explained.is_empty() {
             explained.extend(self.open_for_unannounced(node, replica.version, since, drained));
         }
-        let trace = self.record.has_lease().then(|| takeover_trace(self.name, node, replica.epoch));
+        // If the leader did not place the replica, its node decided: after an election, a crash or a vote for a spare.
+        let placed = self.timeline.placement_traces.remove(&node).filter(|_| !self.record.has_lease());
+        let trace = placed.unwrap_or_else(|| takeover_trace(self.name, node, replica.epoch));
         for index in explained {
             let known = &mut self.timeline.entries[index];
             known.to.clone_from(&name);
             known.outcome = Outcome::Starting;
-            known.trace = trace;
+            known.trace = Some(trace);
             if matches!(known.kind, Kind::Failover | Kind::Restart) {
                 known.kind = if known.from == name { Kind::Restart } else { Kind::Failover };
             }
