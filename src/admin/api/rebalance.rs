@@ -4,8 +4,8 @@
 
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
-use postroad_actors::relays::status::RelayState;
-use postroad_api::endpoint;
+use postroad_actors::relays::status::{CircuitLoad as ReportedCircuit, RelayState};
+use postroad_api::{endpoint, page::explain::CircuitExplanation};
 use postroad_cluster::{
     id::{CircuitId, NodeId},
     refusal::{Refusal, code},
@@ -149,7 +149,7 @@ impl ApiState {
         Ok(endpoint::REBALANCE.answer(&types::RebalanceResult { dry_run, moves, retried }).warn(warnings))
     }
 
-    /// Collects the input of a rebalancing from the nodes' reports to the leader.
+    /// Collects the input of a rebalancing from the nodes' reports to the leader, and from the nodes themselves.
     async fn rebalance_request(&self, dry_run: bool) -> Result<(Request, Vec<String>), Failure> {
         let (state, warnings) = self.state().await?;
         let found = self.status().await;
@@ -163,7 +163,7 @@ impl ApiState {
         }
         let ids: BTreeMap<&str, NodeId> = state.nodes.iter().map(|(id, record)| (record.name.as_str(), *id)).collect();
         let id = |name: &str| ids.get(name).copied();
-        let circuit = |known: &postroad_actors::relays::status::CircuitLoad| {
+        let circuit = |known: &ReportedCircuit| {
             Some(CircuitLoad {
                 node: id(&known.between[0])?,
                 peer: id(&known.between[1])?,
@@ -173,7 +173,9 @@ impl ApiState {
             })
         };
         let mut request = Request { dry_run, ..Request::default() };
-        request.circuits.extend(relays.circuits.iter().filter_map(circuit));
+        let mut circuits = relays.circuits.clone();
+        update_relays(&mut circuits, &self.current_circuits().await?);
+        request.circuits.extend(circuits.iter().filter_map(circuit));
         for relay in &relays.list {
             if relay.state == RelayState::Ready {
                 request.usable.push(relay.id);
@@ -213,6 +215,22 @@ impl ApiState {
     }
 }
 
+/// Replaces each circuit's reported relay with its current relay, according to the end that chooses the relay. A plan
+/// that used only the reports would repeat every move that happened since they were sent.
+fn update_relays(reported: &mut [ReportedCircuit], current: &[CircuitExplanation]) {
+    let mut relays = BTreeMap::new();
+    for known in current {
+        relays.insert((known.node.as_str(), known.peer.as_str(), known.circuit.as_deref()), &known.relay);
+    }
+    // A circuit that was reported without a relay has no working relay to move from.
+    for circuit in reported.iter_mut().filter(|circuit| circuit.relay.is_some()) {
+        let key = (circuit.between[0].as_str(), circuit.between[1].as_str(), Some(circuit.circuit.as_str()));
+        if let Some(relay) = relays.get(&key) {
+            circuit.relay.clone_from(relay);
+        }
+    }
+}
+
 /// Explains a move in one sentence.
 fn describe_move(next: &CircuitMove, name: impl Fn(NodeId) -> String) -> String {
     let ms = |us: u64| format!("{:.1} ms", us as f64 / 1e3);
@@ -225,4 +243,30 @@ fn describe_move(next: &CircuitMove, name: impl Fn(NodeId) -> String) -> String 
         next.to_flows,
         ms(next.to_round_trip_us),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_starts_from_the_current_relay_according_to_the_choosing_end() {
+        for (node, peer, number, expected) in [
+            ("web", "db", Some("7"), "fra"),
+            ("db", "web", Some("7"), "ams"),
+            ("web", "db", Some("8"), "ams"),
+            ("web", "db", None, "ams"),
+        ] {
+            let current = json!([{
+                "node": node, "peer": peer, "circuit": number, "relay": "fra", "links": [], "flows": 6,
+                "chooses": true, "moves": 1, "move_reason": null, "choices": [],
+            }]);
+            let current: Vec<CircuitExplanation> = serde_json::from_value(current).unwrap();
+            let between = ["web".to_owned(), "db".to_owned()];
+            let relay = Some("ams".to_owned());
+            let mut reported = [ReportedCircuit { between, circuit: "7".to_owned(), relay, flows: 6 }];
+            update_relays(&mut reported, &current);
+            assert_eq!(reported[0].relay.as_deref(), Some(expected), "{node} {peer} {number:?}");
+        }
+    }
 }

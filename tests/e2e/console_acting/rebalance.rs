@@ -49,7 +49,10 @@ fn rebalance_pile(fleet: &DemoFleet) -> bool {
                 ["CIRCUIT_UNKNOWN", "RELAY_NO_CANDIDATE"].iter().any(|code| warning.as_str().unwrap().contains(code))
             };
             assert!(warned.len() == missed && warned.iter().all(is_explained), "{done}");
-            if moves.iter().any(|next| next["done"] == true && next["flows"] == 6) {
+            if let Some(moved) = moves.iter().find(|next| next["done"] == true && next["flows"] == 6) {
+                let again = fleet.run("control-2", &["relay", "rebalance", "--dry-run"]);
+                let is_repeated = |next: &Value| ["circuit", "from", "to"].iter().all(|key| next[*key] == moved[*key]);
+                assert!(!again["data"]["moves"].as_array().unwrap().iter().any(is_repeated), "{done} {again}");
                 return true;
             }
         }

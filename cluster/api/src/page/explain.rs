@@ -77,6 +77,10 @@ pub struct CircuitExplanation {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rebalances: Vec<Rebalanced>,
+    /// The circuit number, if the node reports it. It is a string because it uses all 64 bits.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub circuit: Option<String>,
 }
 
 /// A circuit that was moved by automatic or manual rebalancing.

@@ -9,7 +9,7 @@ use postroad_cluster::{
     relays::{circuit::MoveReason, peer::CompletedMove},
 };
 use postroad_core::collect::StableSort;
-use postroad_host::output::errors::Failure;
+use postroad_host::output::{errors::Failure, result::Output};
 use tokio::task::JoinSet;
 
 use super::fetch_report;
@@ -22,6 +22,11 @@ use crate::{
         query::Query,
     },
 };
+
+fn read_overview(output: &Output) -> Result<Overview, Failure> {
+    tolerant::known(&output.data)
+        .map_err(|error| Failure::failed("PAGE_MALFORMED", format!("the overview has an unknown format: {error}")))
+}
 
 impl ApiState {
     pub(super) async fn circuits_page(&self, call: &ApiRequest) -> ApiResult {
@@ -58,6 +63,7 @@ impl ApiState {
             let moves = if is_first { self.relays().circuits.pairs.moves(key.peer) } else { Vec::new() };
             Some(CircuitExplanation {
                 rebalances: moves.into_iter().map(rebalanced).collect(),
+                circuit: Some(key.circuit.0.to_string()),
                 node: context.name.to_string(),
                 peer: name(key.peer),
                 links: links(key.peer),
@@ -91,9 +97,7 @@ impl ApiState {
             }
         }
         let output = self.overview(true).await?;
-        let overview: Overview = tolerant::known(&output.data).map_err(|error| {
-            Failure::failed("PAGE_MALFORMED", format!("the overview has an unknown format: {error}"))
-        })?;
+        let overview = read_overview(&output)?;
         let link = query.get("link");
         let relay = query.get("relay");
         let links = self.link_names();
@@ -139,6 +143,12 @@ impl ApiState {
         let added_links = accepted.content.links.iter().filter(|(id, _)| !id.leads_to_replica());
         let names: BTreeSet<_> = added_links.map(|(_, link)| link.name.to_string()).collect();
         names.into_iter().collect()
+    }
+
+    /// The circuits of all responsive nodes as they are now. The nodes' reports to the leader are a few seconds old.
+    pub(in crate::api) async fn current_circuits(&self) -> Result<Vec<CircuitExplanation>, Failure> {
+        let overview = read_overview(&self.overview(true).await?)?;
+        Ok(self.all_circuits(&overview, &Query::default()).await.0)
     }
 
     /// Collects the circuits from every responsive node that has any.
