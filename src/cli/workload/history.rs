@@ -2,9 +2,8 @@
 
 use postroad_admin::{
     api::types::{RolloutRecord, WorkloadHistory, WorkloadRevision},
-    console::grid,
+    console::{grid, prose::wrap},
 };
-use postroad_cluster::printable::printable;
 use postroad_host::output::{format::relative_time, result::Style};
 
 use super::text;
@@ -16,13 +15,14 @@ pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
     let has_timeline = !history.timeline.is_empty();
     if has_timeline {
         let notes = grid::timeline::placement(history).into_iter().chain(grid::timeline::gap(history));
-        let timeline = grid::timeline::timeline(&history.timeline, history.now).lines(notes);
-        lines.push(format!("\n{}", timeline.list(style)));
+        lines.push(String::new());
+        lines.extend(grid::timeline::timeline_lines(&history.timeline, history.now, style));
+        lines.extend(notes.flat_map(|note| wrap("", &note.text())));
     }
     let listed = history.rollouts.iter().filter(|record| record.rollout.has_failed || !has_timeline);
     for RolloutRecord { rollout, output, .. } in listed.rev() {
         let started = relative_time(rollout.began, history.now);
-        lines.push(printable(&format!("{started}: {}", rollout.summary())).into_owned());
+        lines.extend(wrap(&format!("{started}: "), &rollout.summary()));
         match output {
             _ if !rollout.has_failed => {}
             Some(output) => lines.extend(text::failed_output(output).into_iter().map(|line| format!("  {line}"))),

@@ -6,10 +6,13 @@ use postroad_api::{
 };
 use postroad_cluster::printable::some;
 use postroad_core::{collect::StableSort, time::WallTime, trace::TraceId};
-use postroad_host::output::format::{relative_time, time_of_day};
+use postroad_host::output::{
+    format::{relative_time, time_of_day},
+    result::Style,
+};
 
 use super::{Cell, CellStyle, Form, Grid, Layout, State, Target, cell};
-use crate::api::types::WorkloadHistory;
+use crate::{api::types::WorkloadHistory, console::prose::wrap};
 
 /// How many moves the Explain page lists. A large cluster may have thousands.
 const REBALANCES_SHOWN: usize = 50;
@@ -47,7 +50,7 @@ pub fn gap(history: &WorkloadHistory) -> Option<Cell> {
     (!history.is_timeline_recorded).then(|| cell(note).dim())
 }
 
-/// These events of a workload, newest first. Text outputs never truncate a cause or an outcome.
+/// These events of a workload, newest first.
 pub fn timeline(events: &[TimelineEvent], now: WallTime) -> Grid {
     let state = |event: &TimelineEvent| match event.state {
         EventState::InProgress => State::Busy,
@@ -56,7 +59,6 @@ pub fn timeline(events: &[TimelineEvent], now: WallTime) -> Grid {
         EventState::Cancelled => State::Quiet,
     };
     Grid::new("Timeline")
-        .whole()
         .empty("No events have been recorded.")
         .of(events.iter().rev())
         .column("when", |event| when(event.began, now))
@@ -65,6 +67,25 @@ pub fn timeline(events: &[TimelineEvent], now: WallTime) -> Grid {
         .column("outcome", |event| cell(&event.outcome).layout(Layout::Wrap))
         .column("trace", |event| trace_link(event.trace))
         .done()
+}
+
+/// The timeline for a command, newest first. Causes and outcomes are too long for a table, so they are wrapped.
+pub fn timeline_lines(events: &[TimelineEvent], now: WallTime, style: Style) -> Vec<String> {
+    let mut lines = Vec::new();
+    for event in events.iter().rev() {
+        let kind = event.kind.as_str();
+        let kind = match event.state {
+            EventState::InProgress => style.warning(kind),
+            EventState::Succeeded => style.good(kind),
+            EventState::Failed => style.bad(kind),
+            EventState::Cancelled => style.dim(kind),
+        };
+        lines.push(format!("{}  {kind}", when(event.began, now).text()));
+        lines.extend(wrap("  cause    ", &event.cause));
+        lines.extend(wrap("  outcome  ", &event.outcome));
+        lines.extend(event.trace.map(|trace| format!("  trace    {trace}")));
+    }
+    lines
 }
 
 /// The most recent moves of all pairs on the page, or `None` if there were none.
@@ -88,4 +109,33 @@ pub fn rebalances(page: &Explanation) -> Option<Grid> {
         .column("trace", |(_, moved)| trace_link(moved.trace))
         .done();
     Some(grid)
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_api::types::timeline::EventKind;
+    use postroad_host::output::table::COLUMNS_MAX;
+
+    use super::*;
+
+    #[test]
+    fn long_causes_and_outcomes_are_wrapped_and_complete() {
+        let trace = TraceId::sampled(1);
+        let event = TimelineEvent {
+            kind: EventKind::Restart,
+            state: EventState::Failed,
+            began: WallTime(1_000),
+            ended: None,
+            from: None,
+            to: None,
+            cause: "because ".repeat(40),
+            outcome: "result ".repeat(40),
+            trace: Some(trace),
+        };
+        let lines = timeline_lines(&[event], WallTime(2_000), Style::default());
+        assert!(lines.iter().all(|line| line.chars().count() <= COLUMNS_MAX), "{lines:#?}");
+        let text = lines.join("\n");
+        assert_eq!([text.matches("because").count(), text.matches("result").count()], [40, 40]);
+        assert!(text.contains(&trace.to_string()), "{text}");
+    }
 }
