@@ -133,7 +133,12 @@ fn cpu(capacity: Capacity) -> Markup {
     let load = capacity.taken.cpu_percent as f64 / 100.0;
     let cores = capacity.total.cpu_percent as f64 / 100.0;
     let noun = if capacity.total.cpu_percent == 100 { "core" } else { "cores" };
-    gauge("CPU load", used, load_class(used), &[format!("Load average {load:.2} on {cores} {noun}, over 5 min")])
+    let mut lines = vec![format!("5-minute load average on {cores} {noun}")];
+    if used > 100 {
+        lines.push("Overloaded: processes are waiting for the CPU or a disk".to_owned());
+    }
+    // The load average counts waiting processes too, so it is not a percentage of anything.
+    gauge_with_value("CPU load", &format!("{load:.2}"), used, load_class(used), &lines)
 }
 
 fn memory(capacity: Capacity) -> Markup {
@@ -171,9 +176,13 @@ fn disk(usage: &DiskUsage) -> Markup {
 }
 
 fn gauge(name: &str, percent: u64, class: &str, lines: &[String]) -> Markup {
+    gauge_with_value(name, &format!("{percent} %"), percent, class, lines)
+}
+
+fn gauge_with_value(name: &str, value: &str, percent: u64, class: &str, lines: &[String]) -> Markup {
     html! {
         div.gauge.(class) {
-            p { span { (name) } b { (percent) " %" } }
+            p { span { (name) } b { (value) } }
             progress max="100" value=(percent.min(100)) aria-label=(name) {}
             @for line in lines { small { (line) } }
         }
@@ -251,11 +260,21 @@ mod tests {
         overview.problems = vec![problem("CLOCK_WRONG", "node n0"), problem("WORKLOAD_SERVICE", "workload shop")];
         let own = page(&overview, 0);
         let other = page(&overview, 1);
-        for part in ["95 %", "25 %", "/workloads/shop", "CLOCK_WRONG", "WORKLOAD_SERVICE", "/actors?node=n0"] {
+        for part in ["<b>1.90</b>", "25 %", "/workloads/shop", "CLOCK_WRONG", "WORKLOAD_SERVICE", "/actors?node=n0"] {
             assert!(own.contains(part), "{part} is not in {own}");
             assert!(!other.contains(part), "{part} is in {other}");
         }
         assert!(other.contains("does not report its CPU and memory"), "{other}");
+    }
+
+    #[test]
+    fn cpu_shows_the_load_average_instead_of_a_percentage() {
+        for (cpu_percent, shown, is_overloaded) in [(0, "0.00", false), (200, "2.00", false), (2_532, "25.32", true)] {
+            let total = Amount { memory_bytes: 0, cpu_percent: 200 };
+            let gauge = cpu(Capacity { total, taken: Amount { memory_bytes: 0, cpu_percent } }).into_string();
+            assert!(gauge.contains(&format!("<b>{shown}</b>")) && !gauge.contains('%'), "{gauge}");
+            assert_eq!(gauge.contains("Overloaded"), is_overloaded, "{gauge}");
+        }
     }
 
     #[test]
