@@ -9,6 +9,13 @@ use crate::model::trace::{Trace, TraceSpan};
 /// The maximum indentation depth.
 const DEPTH_MAX: usize = 8;
 
+/// Shown instead of the steps if no node has any.
+pub(in crate::console) const NO_STEPS: &str = "No messages found for this trace.";
+
+/// Shown with every trace, because a node cannot tell that it has lost steps.
+pub(in crate::console) const RETENTION: &str =
+    "Nodes keep only recent steps, in memory, and lose them when they restart, reload or update.";
+
 /// The length of each step's causal chain.
 fn depths(steps: &[TraceSpan]) -> Vec<usize> {
     let mut depths: Vec<usize> = Vec::with_capacity(steps.len());
@@ -34,10 +41,11 @@ pub fn trace(page: &Trace) -> Grid {
     let depths = depths(&page.steps);
     Grid::new(cell(format!("Trace {}", page.id)).narrow().and(cell("Steps").wide()))
         .about("by the nodes' wall clocks")
-        .empty("No messages found for this trace. Nodes keep only recent traces, and lose them when they restart.")
+        .empty(NO_STEPS)
         .class("steps")
         .lines([cell(page.describe()).dim().narrow()])
         .lines(gaps(page).map(|gap| cell(gap).style(CellStyle::Warn).narrow()))
+        .lines([cell(RETENTION).dim().narrow()])
         .of(page.steps.iter().enumerate())
         .column(">after", |(_, step)| microseconds(step.after_us))
         .column("node", |(_, step)| cell(&step.node).to(Target::Node(step.node.clone())))

@@ -6,7 +6,10 @@ use super::table;
 use crate::{
     console::{
         chart::timeline,
-        grid,
+        grid::{
+            self,
+            trace::{NO_STEPS, RETENTION},
+        },
         page::{Page, read},
     },
     model::{query::Query, trace::Trace},
@@ -32,9 +35,7 @@ fn render(page: &Trace, query: &Query) -> Markup {
             }
         }
         @if page.steps.is_empty() {
-            p.empty {
-                "No messages found for this trace. Nodes keep only recent traces, and lose them when they restart."
-            }
+            p.empty { (NO_STEPS) " " (RETENTION) }
         } @else {
             section {
                 div.scroll.picture { (timeline::draw(page)) }
@@ -46,6 +47,25 @@ fn render(page: &Trace, query: &Query) -> Markup {
             }
         }
         @for gap in grid::trace::gaps(page) { p.warning { (gap) } }
-        @if !page.steps.is_empty() { (table::section(&grid::trace(page), query)) }
+        @if !page.steps.is_empty() { (table::section(&grid::trace(page), query)) p.note { (RETENTION) } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use postroad_core::{time::WallTime, trace::TraceId};
+    use postroad_host::output::result::Style;
+
+    use super::*;
+    use crate::model::trace::trace;
+
+    #[test]
+    fn trace_without_steps_explains_how_steps_are_lost() {
+        let page = trace(TraceId::sampled(1), WallTime(1_000), Vec::new(), Vec::new(), &BTreeMap::new());
+        for shown in [render(&page, &Query::default()).into_string(), grid::trace(&page).text(Style::default())] {
+            assert!(shown.contains(NO_STEPS) && shown.contains(RETENTION), "{shown}");
+        }
     }
 }
