@@ -481,6 +481,7 @@ impl Component for Workloads {
     fn problems(status: &Vec<WorkloadStatus>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
         problems::find(status, input.now, collector);
         problems::addresses::find(status, input, collector);
+        problems::mention_failovers(status, input, collector);
         problems::backups::find(status, status::cluster_backups(input).as_ref(), collector);
     }
 }

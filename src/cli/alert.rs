@@ -3,16 +3,17 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use postroad_admin::console::prose::wrap;
 use postroad_api::{
     endpoint,
     status::alert::{AlertDetails, Alerts, OmittedProblems},
 };
 use postroad_cluster::refusal::Kind;
+use postroad_core::time::WallTime;
 use postroad_host::output::{
     errors::Failure,
     format,
     result::{Output, Style},
-    table::Table,
 };
 
 use super::{
@@ -79,32 +80,42 @@ impl Command {
     }
 }
 
+/// Formats an alert as a paragraph, because a table would truncate its messages.
+fn describe(open: &AlertDetails, now: WallTime) -> Vec<String> {
+    let problem = &open.problem;
+    let severity = if open.is_clearing { "cleared" } else { problem.severity.as_str() };
+    let mut lines = wrap(&format!("{severity}: "), &problem.message);
+    let notified = match (open.notified, &open.by) {
+        (Some(at), Some(by)) => format!("notified {} by {by}", format::relative_time(at, now)),
+        _ => "not notified yet".to_owned(),
+    };
+    lines.extend(wrap("  ", &format!("Started {}, {notified}.", format::relative_time(problem.since, now))));
+    if open.is_clearing {
+        lines.push("  The problem is gone. Its alert stays open for a while, in case it returns.".to_owned());
+        return lines;
+    }
+    let worst = &problem.consequences.worst;
+    lines.extend(worst.iter().flat_map(|consequence| wrap("  As a result: ", &consequence.message)));
+    if let hidden @ 1.. = problem.consequences.count.saturating_sub(worst.len() as u32) {
+        lines.push(format!("  and {hidden} more"));
+    }
+    lines.extend(wrap("  ", &problem.hint));
+    lines
+}
+
 fn list(alerts: &Alerts, style: Style) -> String {
     let ago = |time| format::relative_time(time, alerts.now);
-    let notified = |open: &AlertDetails| match (open.notified, &open.by) {
-        (Some(at), Some(by)) => format!("{} by {by}", ago(at)),
-        _ => "not yet".to_owned(),
-    };
-    let mut table = Table::new(["severity", "what", "since", "notified"]);
     let (clearing, current): (Vec<_>, Vec<_>) = alerts.open.iter().partition(|open| open.is_clearing);
+    let mut lines = Vec::new();
     for open in current.iter().chain(&clearing) {
-        let problem = &open.problem;
-        let severity = if open.is_clearing { "cleared" } else { problem.severity.as_str() };
-        table.row([severity.to_owned(), problem.message.clone(), ago(problem.since), notified(open)]);
-        if open.is_clearing {
-            continue;
-        }
-        let worst = &problem.consequences.worst;
-        let hidden = problem.consequences.count.saturating_sub(worst.len() as u32);
-        let more = (hidden > 0).then(|| format!("and {hidden} more"));
-        for line in worst.iter().map(|consequence| format!("as a result: {}", consequence.message)).chain(more) {
-            table.row([String::new(), line, String::new(), String::new()]);
-        }
+        lines.extend(describe(open, alerts.now));
+        lines.push(String::new());
     }
-    let mut lines = vec![if table.is_empty() { "No open alerts.".to_owned() } else { table.render(style) }];
-    if !clearing.is_empty() {
-        lines.push("A cleared problem is gone. Its alert stays open for a while, in case it returns.".to_owned());
-    }
+    lines.push(if alerts.open.is_empty() {
+        "No open alerts.".to_owned()
+    } else {
+        "Alerts keep the text that they were sent with. For the current state: postroad status".to_owned()
+    });
     for message in &alerts.waiting {
         let kind = message.kind.as_str();
         let count = message.count;
@@ -131,4 +142,28 @@ fn list(alerts: &Alerts, style: Style) -> String {
         );
     }
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn alerts_are_listed_in_full_and_cleared_alerts_have_no_hint() {
+        let message = format!("{}end", "word ".repeat(40));
+        let problem = json!({
+            "code": "NODE_SILENT", "subject": "node fra", "severity": "failing", "since": 0, "message": message,
+            "hint": "Start fra",
+        });
+        for is_clearing in [false, true] {
+            let open: AlertDetails =
+                serde_json::from_value(json!({ "problem": problem, "is_clearing": is_clearing })).unwrap();
+            let text = describe(&open, WallTime(60_000)).join("\n");
+            assert_eq!(text.matches("word").count(), 40, "{text}");
+            assert_eq!(text.starts_with("cleared: "), is_clearing, "{text}");
+            assert_eq!(text.contains("Start fra"), !is_clearing, "{text}");
+        }
+    }
 }

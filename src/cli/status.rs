@@ -230,9 +230,7 @@ fn mark(severity: Severity, style: Style) -> String {
 fn finding(problem: &Problem, status: &Status) -> String {
     let place = if problem.local { format!("on {}: ", status.node.name) } else { String::new() };
     let age = status.now.since(problem.since);
-    // The `CONTROL_SILENT` message already includes a duration.
-    let is_timed = age.as_secs() == 0 || problem.code == "CONTROL_SILENT";
-    let age = if is_timed { String::new() } else { format!(" (for {})", format::duration(age)) };
+    let age = if age.as_secs() == 0 { String::new() } else { format!(" (for {})", format::duration(age)) };
     format!("{place}{}{age}", problem.message)
 }
 

@@ -70,6 +70,10 @@ fn failing_site_is_reported_within_a_minute_and_a_scanned_site_is_not() {
     let status = hosts.until(0, "status", |status| !subjects(status, "ADDRESS_FAILING").is_empty());
     assert_eq!(subjects(&status, "ADDRESS_FAILING"), ["workload shop"]);
     assert_eq!(hosts.cli(0, "status").exit, 1);
+    let listed = hosts.cli(0, "address list").done();
+    assert_eq!(listed["addresses"][0]["url"], "http://shop.test", "{listed}");
+    assert_eq!(listed["addresses"][0]["state"], "failing", "{listed}");
+    assert!(listed["addresses"][0]["why"].as_str().unwrap().contains("failing for clients"), "{listed}");
 
     // No client is needed to notice the recovery.
     fs::remove_file(hosts.path("broken")).unwrap();

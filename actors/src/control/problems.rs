@@ -32,6 +32,10 @@ const VOTERS_SAFE: usize = 3;
 /// still find out.
 const REVERSION_SHOWN: Duration = Duration::from_hours(1);
 
+/// The effects of having no leader.
+const WITHOUT_LEADER: &str = "the cluster has no leader: changes are blocked, workloads with a lease stop if their \
+    voting relays have lost quorum too, and links work only through a relay that both ends reach";
+
 pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let leaderless = input.present.is_none();
     if let Some(control) = &status.group {
@@ -122,17 +126,26 @@ fn group(
     }
     if control.leader.is_none() && !cut_off_from_leader(collector, control, reachable, input) {
         let voters: Vec<&str> = control.voters().map(|member| member.name.as_str()).collect();
-        let situation = if control.stopped.is_some() {
-            "this control node has stopped and does not know the leader"
-        } else {
-            "the cluster has no leader: changes and joins are blocked, workloads with a lease stop if their voters \
-             have lost quorum too, and a link works only while its nodes can reach a common relay"
-        };
-        let message = format!("{situation}; the voting control nodes are {}", some(&voters));
         let others = || control.voters().filter(|member| member.id != input.me);
         let unreachable = others().filter(|member| !reachable.contains(&member.id));
         let off: Vec<&str> = unreachable.map(|member| member.name.as_str()).collect();
         let lost: Vec<&str> = others().map(|member| member.name.as_str()).collect();
+        let me = input.name(input.me);
+        let message = if control.stopped.is_some() {
+            format!(
+                "this control node has stopped and does not know the leader; the voting control nodes are {}",
+                some(&voters)
+            )
+        } else if off.is_empty() {
+            format!("{WITHOUT_LEADER}; the voting control nodes are {}", some(&voters))
+        } else {
+            let count = voters.len();
+            format!(
+                "{WITHOUT_LEADER}; {me} cannot reach {} of the {count} voting control nodes: {}",
+                off.len(),
+                some(&off)
+            )
+        };
         let mut hint = match voters[..] {
             [only] => format!("On {only}, check that the node is running and reachable: postroad status"),
             _ => {
@@ -152,10 +165,12 @@ fn group(
             );
         } else if !off.is_empty() {
             hint = format!(
-                "{hint}. If quorum is permanently lost: {}stop the remaining control nodes and run on {}: postroad \
-                 control recover --lost {}",
+                "Check that these hosts are up and that their nodes are running: {}. If they are, check the network of \
+                 {me}. The cluster recovers automatically once a majority is connected. Only if the hosts are \
+                 permanently lost: {}stop the remaining control nodes and run on {me}: \
+                 postroad control recover --lost {}",
+                some(&off),
                 recover_or(input, &off.join(" --off ")),
-                input.name(input.me),
                 lost.join(" --lost ")
             );
         }
@@ -240,21 +255,23 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member, input: &StatusI
     let name = &member.name;
     if member.live == Some(false) && member.learns {
         let severity = if member.votes { Severity::Degraded } else { Severity::AtRisk };
-        let silence = member.silent_ms.map_or_else(
-            || "is unreachable from the current leader".to_owned(),
-            |unreachable| format!("has been unreachable for {} s", unreachable / 1_000),
-        );
-        let message = format!("control node {name} {silence}");
+        // The message has no duration, because an alert keeps its text for as long as it is open.
+        let message = if input.is_silent(member.id) {
+            format!("control node {name} is down or unreachable")
+        } else {
+            format!("control node {name} is unreachable from the leader")
+        };
+        let began = input.now.before(Duration::from_millis(member.silent_ms.unwrap_or_default()));
         let mut hint = format!("On {name}, check whether the node is running: postroad status");
         // A node that still reports through another control node is running.
         if input.is_silent(member.id) {
             hint = format!(
-                "{hint}. If its host or disk is gone for good, replace it: {}. To continue without it: postroad control \
-                 remove {name}",
+                "{hint}. If its host or disk is gone for good, replace it: {}. To continue without it: \
+                 postroad control remove {name}",
                 replacement(input, name)
             );
         }
-        collector.add(immediate(severity, "CONTROL_SILENT"), subject.clone(), message, hint);
+        collector.add(immediate(severity, "CONTROL_SILENT").since(began), subject.clone(), message, hint);
     } else if member.lag_entries.is_some_and(|lag| lag > RAFT_PROMOTE_LAG_MAX) {
         let lag = member.lag_entries.unwrap_or_default();
         let message = format!("control node {name} is {lag} log entries behind the leader");

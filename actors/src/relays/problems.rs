@@ -63,8 +63,13 @@ fn relays(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &StatusI
                     some(relay.unreachable_from.keys()),
                     reasons()
                 );
-                let hint = "The relay gets no connections until this is fixed. Check the port forward and firewall, \
-                    and that its relay.advertised address leads to listen.relay";
+                let mut hint = "The relay gets no connections until this is fixed. Check the port forward and \
+                    firewall, and that its relay.advertised address leads to listen.relay"
+                    .to_owned();
+                // A relay that still reports is running, so only the path to it can be broken.
+                if input.is_silent(relay.id) {
+                    hint = format!("First check that the host {name} is up and that its node is running. {hint}");
+                }
                 collector.add(persistent(Severity::Degraded, "RELAY_UNREACHABLE"), subject, message, hint);
             }
             RelayState::Ready | RelayState::Draining => {}
@@ -159,7 +164,11 @@ fn sessions(collector: &mut ProblemCollector<'_>, status: &Status, input: &Statu
              it down"
                 .to_owned()
         } else {
-            format!("The node reconnects automatically. Check the relay: postroad relay show {}", session.name)
+            format!(
+                "Check that the host {0} is up, and then the network path to it. This node reconnects automatically. \
+                 For details: postroad relay show {0}",
+                session.name
+            )
         };
         collector.add_own(
             persistent(Severity::Degraded, "SESSION_DOWN"),

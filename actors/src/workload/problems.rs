@@ -5,11 +5,21 @@ pub(super) mod backups;
 mod standby;
 
 use postroad_api::{format, status::workload::verdict::Reason};
-use postroad_cluster::{printable::some, workload::rollout::RolloutState};
+use postroad_cluster::{
+    printable::some,
+    workload::{
+        failing::{FailingAddress, FailureSymptom},
+        rollout::RolloutState,
+        timeline,
+    },
+};
 use postroad_core::time::WallTime;
 
 use super::status::{CandidateStatus, Outcome, WorkloadState, WorkloadStatus};
-use crate::problem::{Kind, ProblemCollector, Severity, immediate, persistent};
+use crate::{
+    component::StatusInput,
+    problem::{Kind, ProblemCollector, Severity, immediate, persistent},
+};
 
 pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut ProblemCollector<'_>) {
     for workload in workloads {
@@ -30,6 +40,54 @@ pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut 
         for (kind, message, hint) in found.into_iter().flatten() {
             collector.add(kind, format!("workload {}", workload.name), message, hint);
         }
+    }
+}
+
+/// Adds the workloads that have failed over from an unreachable node to the problem about that node.
+pub(super) fn mention_failovers(
+    workloads: &[WorkloadStatus],
+    input: &StatusInput<'_>,
+    collector: &mut ProblemCollector<'_>,
+) {
+    let Some(state) = &input.agreed else { return };
+    for node in state.nodes.keys().filter(|node| input.is_silent(**node)) {
+        let host = input.name(*node);
+        for (code, noun) in [("CONTROL_SILENT", "control"), ("NODE_SILENT", "node")] {
+            let subject = format!("{noun} {host}");
+            let Some(since) = collector.find_mut(code, &subject).map(|problem| problem.since) else { continue };
+            let describe = |workload: &WorkloadStatus| {
+                let to = failover_target(workload, state.workloads.timelines.get(&workload.name)?, &host, since)?;
+                Some(format!("{} failed over to {to}", workload.name))
+            };
+            let failovers = some(workloads.iter().filter_map(describe));
+            if !failovers.is_empty() {
+                collector.prepend_hint(code, &subject, &format!("{failovers}."));
+            }
+        }
+    }
+}
+
+/// The node that took the workload over from `host` after `since`, if it is still serving.
+fn failover_target<'a>(
+    workload: &WorkloadStatus,
+    timeline: &'a timeline::Timeline,
+    host: &str,
+    since: WallTime,
+) -> Option<&'a str> {
+    let mut failovers = timeline.entries.iter().filter(|entry| entry.kind == timeline::Kind::Failover);
+    let entry = failovers.rfind(|entry| entry.from.as_deref() == Some(host))?;
+    let to = entry.to.as_deref()?;
+    let is_current = entry.ended.is_none_or(|ended| ended >= since);
+    (is_current && workload.serving().any(|replica| replica.node == to)).then_some(to)
+}
+
+/// Describes what happens to the requests at a failing address.
+pub(super) fn describe_symptom(failing: &FailingAddress) -> String {
+    match (failing.symptom, failing.waited_seconds) {
+        (FailureSymptom::Unreached, _) => "no replica can be reached".to_owned(),
+        (FailureSymptom::NoResponse, 0) => "requests fail immediately, without a valid response".to_owned(),
+        (FailureSymptom::NoResponse, waited) => format!("requests hang, and the latest got no response in {waited} s"),
+        (FailureSymptom::Status(status), _) => format!("the program responds with status {status}"),
     }
 }
 
@@ -202,16 +260,15 @@ fn no_standby(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
 fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, String)> {
     let name = &workload.name;
     let reason = workload.reason.as_deref().unwrap_or_default();
-    let inspect = inspect_hint(workload);
     Some(match workload.state {
         WorkloadState::Down => (
             persistent(Severity::Failing, "WORKLOAD_DOWN"),
             format!("workload {name} is not running: {reason}"),
-            inspect,
+            missing_replica_hint(workload),
         ),
         WorkloadState::Degraded if !workload.is_changing(now) => {
             let message = format!("workload {name} has too few replicas: {reason}");
-            (persistent(Severity::Degraded, "WORKLOAD_FEW_COPIES"), message, inspect)
+            (persistent(Severity::Degraded, "WORKLOAD_FEW_COPIES"), message, missing_replica_hint(workload))
         }
         _ if !workload.closed.is_empty() => {
             let closed = workload.closed.iter().map(|(node, reason)| format!("{node}: {reason}"));
@@ -230,6 +287,28 @@ fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, St
         WorkloadState::Running => return no_successor(workload).or_else(|| few_voters(workload)),
         _ => return None,
     })
+}
+
+/// What to do about a workload that has too few replicas, or none.
+fn missing_replica_hint(workload: &WorkloadStatus) -> String {
+    let name = &workload.name;
+    if !workload.voters.is_empty() && workload.voting() < workload.majority() {
+        let missing = workload.voters.iter().filter(|voter| voter.obstacle.is_some()).map(|voter| &voter.relay);
+        return format!(
+            "Check that these hosts are up and that their nodes are running: {}. The workload starts automatically \
+             once a majority of its relays vote. To see the state of each: postroad workload show {name}",
+            some(missing)
+        );
+    }
+    let has_failed = |candidate: &CandidateStatus| {
+        candidate.failure.is_some()
+            && candidate.obstacle.is_none()
+            && workload.serving().all(|replica| replica.node != candidate.node)
+    };
+    if workload.candidates.iter().any(has_failed) {
+        return format!("If the program keeps failing, check its output: postroad workload logs {name}");
+    }
+    inspect_hint(workload)
 }
 
 fn inspect_hint(workload: &WorkloadStatus) -> String {

@@ -13,7 +13,7 @@ pub use postroad_api::status::workload::{
 };
 use postroad_cluster::{
     id::{Name, NodeId},
-    printable::cleaned,
+    printable::{cleaned, some},
     state::ClusterState,
     workload::{
         ingress::{HttpAddress, HttpAddresses},
@@ -22,6 +22,7 @@ use postroad_cluster::{
         planner::{Agreed, Planner},
         record::WorkloadRecord,
         rollout::RestartState,
+        timeline::ReplicaState,
         view::{ReplicaReport, VoteReport, WorkloadReport},
     },
 };
@@ -175,6 +176,9 @@ impl View<'_> {
         if status.reason.is_none() && record.is_wanted() && record.unconfirmed().is_some() {
             status.reason = Some(describe_unconfirmed_lease(&status));
         }
+        if self.input.present.is_none() && record.is_wanted() {
+            status.reason = status.reason.map(|reason| reason + &self.last_seen_suffix(name));
+        }
         if let Some(unreachable) = self.unreachable_host(record)
             && status.state == WorkloadState::Down
         {
@@ -185,6 +189,16 @@ impl View<'_> {
             ));
         }
         status
+    }
+
+    /// A clause about the nodes on which a leader last saw a replica running. It is empty if there are none.
+    fn last_seen_suffix(&self, name: &Name) -> String {
+        let timeline = self.input.agreed.as_ref().and_then(|state| state.workloads.timelines.get(name));
+        let replicas = timeline.into_iter().flat_map(|timeline| &timeline.replicas);
+        let running =
+            replicas.filter(|(_, replica)| matches!(replica.state, ReplicaState::Starting | ReplicaState::Healthy));
+        let nodes = some(running.map(|(node, _)| self.input.name(*node)));
+        if nodes.is_empty() { nodes } else { format!("; it was last seen running on {nodes}") }
     }
 
     /// Says which nodes could not take over yet, and which one would.

@@ -114,7 +114,7 @@ fn consumer_that_reaches_one_voter_is_reported_without_any_client() {
     });
 }
 
-// Nothing listens on the second node, but its replica counts as running. Only the failed connections reveal the problem.
+// Nothing listens on the second node, but its replica counts as running. Only failed connections reveal the problem.
 #[test]
 fn port_whose_connections_fail_is_reported_until_the_workload_is_stopped() {
     run(|| async {
@@ -152,6 +152,24 @@ fn first_alert_about_a_sites_only_host_includes_the_outage() {
             assert_eq!(alerts[0].consequences.worst[0].code, code, "{alerts:#?}");
         });
     }
+}
+
+#[test]
+fn alert_about_a_dead_host_mentions_the_failover() {
+    run(|| async {
+        let mut fleet = Watched::new(9_906).await;
+        answer(&fleet.world, PAR);
+        answer(&fleet.world, FRA);
+        fleet.add(&[PAR, FRA], WEB, &port()).await;
+        let found = fleet.watch(seconds(90)).await;
+        assert_eq!(found.workloads[0].replicas[0].node, "par");
+        let before = fleet.world.receiver.messages().len();
+        fleet.world.crash(PAR);
+        fleet.watch(seconds(90)).await;
+        let alerts = fleet.alerts(before);
+        let lost = alerts.iter().find(|problem| problem.key() == "CONTROL_SILENT control par");
+        assert!(lost.is_some_and(|problem| problem.hint.starts_with("api failed over to fra.")), "{alerts:#?}");
+    });
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The model for the Addresses page: each HTTP address on each node, with the node's check result and its certificate.
 
+use std::collections::BTreeMap;
+
 use postroad_actors::{
     certificate::status::{CertificateStatus, NodeCertificate},
     workload::routing::checks::AddressReport,
@@ -83,12 +85,30 @@ impl Findings<'_> {
             _ => self.row(&same[0]),
         });
         let mut all: Vec<Address> = rows.collect();
+        self.mark_shared_failures(&mut all);
         all.stable_sort_by_key(|address| address.state);
         let has_text = |address: &Address, text: &str| {
             [&address.url, &address.node, &address.name].iter().any(|word| word.to_lowercase().contains(text))
         };
         let excerpt = Excerpt::take(&mut all, query, LIMIT, |address| address.state, has_text);
         Addresses { excerpt, now: self.now, addresses: all }
+    }
+
+    /// All nodes of an address lead to the same program. If that program fails the clients of one node, the address is
+    /// not ok on the others either, even if they have no clients and their checks pass.
+    fn mark_shared_failures(&self, addresses: &mut [Address]) {
+        let mut failing = BTreeMap::new();
+        for node in self.answers.by_node.keys() {
+            let Some(reports) = self.answers.report(*node).and_then(|found| found.addresses.as_ref()) else { continue };
+            for report in reports.iter().filter(|report| report.is_program_failing) {
+                failing.insert((report.address.as_str(), report.name.as_str()), *node);
+            }
+        }
+        for address in addresses.iter_mut().filter(|address| address.state == Condition::Ok) {
+            let Some(node) = failing.get(&(address.url.as_str(), address.name.as_str())).copied() else { continue };
+            address.state = Condition::Degraded;
+            address.why = format!("its check passes, but requests fail for clients of {}", self.answers.name(node));
+        }
     }
 
     fn report(&self, of: &Definition<'_>) -> Option<&AddressReport> {

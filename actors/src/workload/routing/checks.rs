@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use postroad_cluster::{
     id::LinkId,
     workload::{
+        failing::FailureSymptom,
         ingress::HttpAddress,
         online::{self, ANSWERED_WITHIN, AddressCheck, REACHED_WITHIN, Verdict},
         request::ReplicaProtocol,
@@ -19,7 +20,7 @@ use super::{
     Routing,
     stream::{ReplicaStream, Tried},
 };
-use crate::ports::sleep;
+use crate::{ports::sleep, workload::problems::describe_symptom};
 
 /// The same limit that the ingress applies to a program's response head.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -43,6 +44,7 @@ impl From<Route<'_>> for CheckedAddress {
 
 /// The check result for one of a node's addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct AddressReport {
     pub address: String,
     /// The workload or link that owns the address.
@@ -53,6 +55,9 @@ pub struct AddressReport {
     pub failure: Option<String>,
     /// For a workload: whether a link still gets its requests.
     pub is_moving: bool,
+    /// Whether the program keeps failing the requests of this node's clients, which a check may not reveal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_program_failing: bool,
 }
 
 impl Routing {
@@ -62,6 +67,7 @@ impl Routing {
         let Some(accepted) = self.node.snapshot() else { return Vec::new() };
         let view = &accepted.content.workloads;
         let opened = self.http_opened();
+        let failing = self.failing_addresses();
         let report = |route: Route<'_>| {
             let mut verdict = opened.clone();
             let mut is_moving = route::predecessor(view, route).is_some();
@@ -73,13 +79,23 @@ impl Routing {
                 verdict = check.verdict().cloned();
                 is_moving = is_moving && check.decide_move(self.node.now()) != Some(true);
             }
+            let url = route.address.url();
+            let is_link = !route.view.own.leads_to_replica();
+            let failing = failing.iter().find(|failing| {
+                failing.name == *route.name && failing.is_link == is_link && failing.url.as_ref() == Some(&url)
+            });
+            // The check requests only one page, so it can pass while clients get errors.
+            if let Some(failing) = failing {
+                verdict = Some(Err(format!("it is failing for clients: {}", describe_symptom(failing))));
+            }
             AddressReport {
-                address: route.address.url(),
+                address: url,
                 name: route.name.to_string(),
-                is_link: !route.view.own.leads_to_replica(),
+                is_link,
                 is_checked: verdict.is_some(),
                 failure: verdict.and_then(Result::err),
                 is_moving,
+                is_program_failing: failing.is_some_and(|failing| failing.symptom != FailureSymptom::Unreached),
             }
         };
         route::all(view).map(report).collect()

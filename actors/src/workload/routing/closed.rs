@@ -56,7 +56,7 @@ impl Routing {
             if reached < item.lease.majority() && item.lease.wanted != Wanted::Stopped && self.seeks_holder(name) {
                 let reason = format!(
                     "it cannot locate the replica, because it reaches only {reached} of the {all} voting relays; check \
-                     the firewall between it and {}",
+                     that these hosts are up, and then the network path to them: {}",
                     some(missed)
                 );
                 found.push((name.clone(), reason));

@@ -128,9 +128,19 @@ impl Routing {
     }
 
     fn describe_failure(&self, key: Key, name: &Name, url: Option<String>) -> Option<FailingAddress> {
-        let (age, symptom) = lock(&self.outcomes.0).get(&key)?.failing(self.node.now())?;
+        let now = self.node.now();
+        let (failing, waited) =
+            lock(&self.outcomes.0).get(&key).map(|history| (history.failing(now), history.last_wait()))?;
+        let (age, symptom) = failing?;
         let is_link = !key.0.leads_to_replica();
-        Some(FailingAddress { name: name.clone(), is_link, url, seconds: age.as_secs(), symptom })
+        Some(FailingAddress {
+            name: name.clone(),
+            is_link,
+            url,
+            seconds: age.as_secs(),
+            symptom,
+            waited_seconds: waited.as_secs(),
+        })
     }
 
     fn check_suspect(self: &Arc<Self>, key: Key, route: Route<'_>) {

@@ -17,6 +17,7 @@ use postroad_cluster::{
         record::{PlacementRecord, WorkloadSpec},
         report::{ReplicaCondition, ReplicaHealth},
         revision::History,
+        timeline::KnownReplica,
         view::{Amount, Capacity, PlacementReport, RunningReport, WorkloadReport},
     },
 };
@@ -143,6 +144,18 @@ fn status_explains_why_a_workload_is_not_running() {
     let alone = BTreeMap::from([(NodeId(1), report(None, None))]);
     let reason = status(Wanted::Running, alone).reason.expect("it is down");
     assert_eq!(reason, "its lease has no quorum: 1 of 3 relays are voting and 2 are required; missing: n2, n3");
+}
+
+#[test]
+fn last_known_host_is_shown_without_a_leader() {
+    let mut state = agreed(Wanted::Running);
+    let known =
+        |state| KnownReplica { epoch: Epoch(1), version: Version(1), since: WallTime(0), state, is_outgoing: false };
+    let replicas = [(NodeId(1), known(ReplicaState::Stopped)), (NodeId(2), known(ReplicaState::Healthy))];
+    state.workloads.timelines.entry(api()).or_default().replicas = replicas.into();
+    let found = workloads_in_backup(Arc::new(state), WallTime(9_000)).remove(0);
+    assert_eq!(found.state, WorkloadState::Unknown);
+    assert_eq!(found.reason.as_deref(), Some("the leader is unreachable; it was last seen running on n2"));
 }
 
 #[test]

@@ -1,7 +1,11 @@
 //! The open problems of a workload, for the text output of `workload show`.
 
 use postroad_admin::console::grid::workload::is_about;
-use postroad_api::{Failure, endpoint, status::workload::WorkloadState, types::Workload};
+use postroad_api::{
+    Failure, endpoint,
+    status::{problem::Problem, workload::WorkloadState},
+    types::Workload,
+};
 use postroad_cluster::printable::printable;
 
 use crate::cli::{Context, status::unreachable_voters};
@@ -33,10 +37,40 @@ fn try_fetch(context: &Context, workload: &Workload) -> Result<Vec<Line>, Failur
     } else {
         status.problems
     };
-    for problem in problems.iter().filter(|problem| is_about(problem, workload.name.as_str())) {
+    let name = workload.name.as_str();
+    let is_unknown = workload.status.as_ref().is_some_and(|shown| shown.state == WorkloadState::Unknown);
+    // Without a leader, the workload has no problems of its own.
+    let is_shown = |problem: &&Problem| is_about(problem, name) || (is_unknown && problem.code == "CONTROL_NO_LEADER");
+    for problem in problems.iter().filter(is_shown) {
         let message = format!("{} ({})", problem.message, problem.code);
         lines.push(("problem", context.style.warning(printable(&message).into_owned())));
-        lines.push(("next", printable(&problem.hint).into_owned()));
+        lines.extend(without_self_reference(&problem.hint, name).map(|hint| ("next", printable(hint).into_owned())));
     }
     Ok(lines)
+}
+
+/// Omits a hint's last sentence if it recommends the command that the user has just run.
+fn without_self_reference<'a>(hint: &'a str, workload: &str) -> Option<&'a str> {
+    if hint.ends_with(&format!("postroad workload show {workload}")) {
+        hint.rsplit_once(". ").map(|(advice, _)| advice)
+    } else {
+        Some(hint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hints_do_not_recommend_the_current_command() {
+        for (hint, expected) in [
+            ("See why: postroad workload show api", None),
+            ("Start fra. To see all hosts: postroad workload show api", Some("Start fra")),
+            ("See why: postroad workload show api-2", Some("See why: postroad workload show api-2")),
+            ("Check the output: postroad workload logs api", Some("Check the output: postroad workload logs api")),
+        ] {
+            assert_eq!(without_self_reference(hint, "api"), expected);
+        }
+    }
 }
