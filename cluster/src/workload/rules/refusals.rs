@@ -50,6 +50,6 @@ pub(super) fn not_listed(name: &Name, node: NodeId, cluster: &dyn ClusterInfo) -
     Refusal::new(
         code::AVAILABILITY_NODE_NOT_LISTED,
         format!("workload {name} is not allowed to run on {node}"),
-        format!("Allow that node: postroad workload set {name} --on {node}"),
+        format!("Add {node} to its list of nodes, then try again: postroad workload set {name} --on {node}"),
     )
 }

@@ -36,8 +36,9 @@ pub(super) const OPTIONS: &[Entry] = &[
         "on",
         "NODE",
         Kind::List,
-        "A node that may run the workload; repeat in order of preference. `any` allows every node that runs workloads \
-         [default for a new workload: any, or the node with the most free capacity if it has data]",
+        "A node that may run the workload; repeat in order of preference. It is added to any nodes that are already \
+         listed. `any` allows every node that runs workloads [default for a new workload: any, or the node with the \
+         most free capacity if it has data]",
         |spec| if spec.on.is_empty() { vec![ANY.to_owned()] } else { spec.on.clone() },
         |spec, node| {
             match node {
