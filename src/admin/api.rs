@@ -197,7 +197,10 @@ impl ApiState {
     }
 }
 
-/// A not-found error that suggests a similar name, if there is one.
+/// The most names that a not-found error lists. More would bury the message, and the hint leads to the full list.
+const LISTED_NAMES_MAX: usize = 6;
+
+/// A not-found error that suggests a similar name, or lists the existing names if there are only a few.
 fn unknown<'a>(
     code: &'static str,
     noun: &str,
@@ -206,10 +209,11 @@ fn unknown<'a>(
     hint: &str,
 ) -> Failure {
     let shown: String = text.chars().take(80).collect();
-    match closest_match(&shown, names) {
-        Some(near) => {
-            Failure::not_found(code, format!("there is no {noun} {shown:?}; did you mean {near}?")).hint(hint)
-        }
-        None => Failure::not_found(code, format!("there is no {noun} {shown:?}")).hint(hint),
-    }
+    let names: Vec<&str> = names.into_iter().collect();
+    let alternatives = match closest_match(&shown, names.iter().copied()) {
+        Some(near) => format!("; did you mean {near}?"),
+        None if (1..=LISTED_NAMES_MAX).contains(&names.len()) => format!(", only {}", names.join(", ")),
+        None => String::new(),
+    };
+    Failure::not_found(code, format!("there is no {noun} {shown:?}{alternatives}")).hint(hint)
 }

@@ -7,7 +7,10 @@ use postroad_host::output::{errors::Failure, result::Output};
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::{Context, confirm, removal::REJOIN_ADVICE};
+use super::{
+    Context,
+    removal::{REJOIN_ADVICE, Removal},
+};
 use crate::boot;
 
 /// Remove this node from its cluster
@@ -34,11 +37,10 @@ impl Command {
         if self.forget {
             return forget(context);
         }
-        confirm(
-            self.yes,
-            "this node will leave its cluster permanently and stop, and its certificate will be revoked",
-        )?;
-        let mut output = context.send(endpoint::LEAVE.request()).map_err(advise_last_node)?;
+        let what = "this node will leave its cluster permanently and stop, and its certificate will be revoked";
+        Removal::of_this_node().confirm(context, self.yes, what).map_err(advise_last_node)?;
+        let left = context.send(endpoint::LEAVE.request());
+        let mut output = left.map_err(|failure| advise_last_node(failure).if_rejected("this node did not leave"))?;
         let node = &output.data["node"];
         let cluster = &output.data["cluster"];
         output.human = format!(

@@ -157,7 +157,12 @@ impl Command {
                         "{name} will be permanently removed from the cluster, and its certificates will be revoked"
                     ),
                 )?;
-                let mut output = context.send(endpoint::NODE_REMOVE.request(segment(name)?))?;
+                let removed = context.send(endpoint::NODE_REMOVE.request(segment(name)?));
+                // A retry after a lost response does not find the node, although it was removed.
+                let mut output = removed.map_err(|failure| match &*failure.code {
+                    "NODE_UNKNOWN" | "CERTIFICATE_REVOKED" => failure,
+                    _ => failure.if_rejected(&format!("{name} was not removed")),
+                })?;
                 output.human = format!("removed {name}. {REJOIN_ADVICE}");
                 Ok(output.warn(super::contexts::forget_removed_node(context, name)))
             }

@@ -16,12 +16,19 @@ pub(super) struct Removal<'a> {
     /// The command's noun, such as `node`.
     kind: &'static str,
     name: &'a str,
+    /// How messages refer to it.
+    subject: &'a str,
     is_forced: bool,
 }
 
 impl<'a> Removal<'a> {
     pub(super) const fn new(kind: &'static str, name: &'a str) -> Self {
-        Self { kind, name, is_forced: false }
+        Self { kind, name, subject: name, is_forced: false }
+    }
+
+    /// The removal of the node that receives the request. That node ignores the name.
+    pub(super) const fn of_this_node() -> Self {
+        Self { kind: "leave", name: "self", subject: "this node", is_forced: false }
     }
 
     pub(super) const fn forced(self, is_forced: bool) -> Self {
@@ -38,11 +45,11 @@ impl<'a> Removal<'a> {
             Ok(_) => confirm(false, what),
             // Older nodes do not have this route. They check the removal when they receive it.
             Err(failure) if failure.kind == Kind::Usage => confirm(false, what),
-            Err(failure) if passphrase::is_interactive() => Err(failure),
+            Err(failure) if passphrase::is_interactive() => Err(failure.if_rejected("nothing was removed")),
             // Scripts rely on this code whenever --yes is missing.
             Err(failure) => {
                 let Failure { message, hint, .. } = failure;
-                let message = format!("{} cannot be removed, even with --yes: {message}", self.name);
+                let message = format!("{} cannot be removed, even with --yes: {message}", self.subject);
                 Err(Failure { hint, ..Failure::refused("NOT_CONFIRMED", message) })
             }
         }

@@ -44,6 +44,15 @@ fn refused(output: CommandOutput, code: &str) -> String {
     output.failed(3, code)
 }
 
+/// Requires that `api` is running on the third host.
+fn rejections_come_before_prompts_and_plans(hosts: &Hosts) {
+    let hint = refused(hosts.cli(2, "leave"), "NOT_CONFIRMED");
+    assert!(hint.contains("postroad node drain"), "it checks before it asks: {hint}");
+    let rejected = hosts.cli(0, "workload set api --memory 512");
+    assert!(!rejected.text.contains("a rollout starts"), "{}", rejected.text);
+    assert!(refused(rejected, "WORKLOAD_INVALID").contains("were not changed"));
+}
+
 // AV-21, AV-50: a workload is added and fails over when its node dies. Commands then move, stop and remove it, and each
 // command reports what is missing.
 // AV-3, with `a_cluster_of_one_host_runs_and_updates_a_strict_workload` and
@@ -97,6 +106,7 @@ fn workload_runs_on_one_node_through_failover_move_and_stop() {
 
     // Every rejection includes a hint for how to proceed.
     hosts.until(0, "workload show api", |workload| workload["status"]["next"] == "fra-1");
+    rejections_come_before_prompts_and_plans(&hosts);
     let hint = refused(hosts.cli(2, "leave --yes"), "NODE_HAS_WORKLOADS");
     assert_eq!(node_of(&hosts.cli(0, &advised(&hint, "node drain")).done()["moved"][0]), "fra-1");
     let hint = refused(hosts.cli(0, "workload move api par-1"), "AVAILABILITY_NODE_DRAINED");

@@ -71,6 +71,17 @@ impl Failure {
         self
     }
 
+    /// Starts the message with `effect`, such as "link db was not added", if a rule rejected the request. Other
+    /// failures are returned as they are, because the request may have taken effect.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn if_rejected(mut self, effect: &str) -> Self {
+        if matches!(self.kind, Kind::Refused | Kind::NotFound) {
+            self.message = format!("{effect}: {}", self.message);
+        }
+        self
+    }
+
     /// Returns the error envelope used by `--json` and the API.
     pub fn envelope(&self) -> Value {
         json!({ "error": { "code": self.code, "message": self.message, "details": self.details, "hint": self.hint } })
@@ -120,6 +131,20 @@ mod tests {
         assert_eq!(used.kind.exit_status(), 3);
         let error = &used.envelope()["error"];
         assert_eq!((error["code"].as_str(), error["details"]["host"].as_str()), (Some("TOKEN_USED"), Some("web-4")));
+    }
+
+    #[test]
+    fn only_a_rejection_claims_that_it_had_no_effect() {
+        for (code, expected) in [
+            (code::NAME_TAKEN, "db was not added: cause"),
+            (code::NODE_UNKNOWN, "db was not added: cause"),
+            (code::OUTCOME_UNKNOWN, "cause"),
+            (code::NO_LEADER, "cause"),
+            (code::CONTROL_BUSY, "cause"),
+        ] {
+            let failure = Failure::from(Refusal::new(code, "cause", "")).if_rejected("db was not added");
+            assert_eq!(failure.message, expected, "{code}");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Each version of a secret has its own key. The log and the snapshots contain the ciphertext and the key's number. The
 //! keys themselves are sent directly between nodes, and never enter the log or a snapshot.
 
-use core::fmt;
+use core::{cmp::Reverse, fmt};
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{collect::Collect, time::WallTime};
@@ -14,6 +14,7 @@ use super::container::is_engine_name;
 pub use crate::sealed::{Ciphertext, Sealed};
 use crate::{
     id::{Name, Version},
+    printable::some,
     refusal::{Refusal, code},
 };
 
@@ -195,10 +196,21 @@ impl SecretRecords {
     /// `SECRET_UNKNOWN`.
     pub fn newest(&self, name: &Name) -> Result<(Version, &SecretVersion), Refusal> {
         let newest = self.0.get(name).and_then(BTreeMap::last_key_value);
-        newest.map(|(version, value)| (*version, value)).ok_or_else(|| {
-            let hint = format!("Create it: postroad secret set {name} --file FILE");
-            Refusal::new(code::SECRET_UNKNOWN, format!("there is no secret {name}"), hint)
-        })
+        newest.map(|(version, value)| (*version, value)).ok_or_else(|| self.unknown(name))
+    }
+
+    /// The error for a missing secret. It lists the most similar names first, because the name may be mistyped.
+    fn unknown(&self, name: &Name) -> Refusal {
+        let mut names: Vec<&str> = self.0.keys().map(Name::as_str).collect();
+        names
+            .sort_by_key(|known| Reverse(known.bytes().zip(name.as_str().bytes()).take_while(|(a, b)| a == b).count()));
+        let create = format!("postroad secret set {name} --file FILE");
+        let hint = if names.is_empty() {
+            format!("The cluster has no secrets yet. Create it: {create}")
+        } else {
+            format!("Use an existing secret ({}), or create it: {create}", some(names))
+        };
+        Refusal::new(code::SECRET_UNKNOWN, format!("there is no secret {name}"), hint)
     }
 
     /// The version that a use refers to, if it is still stored.

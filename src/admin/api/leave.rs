@@ -4,6 +4,7 @@ use postroad_actors::control::client::propose_own;
 use postroad_api::endpoint;
 use postroad_cluster::{
     command::Action,
+    printable::some,
     refusal::{Refusal, code},
 };
 use postroad_host::output::errors::Failure;
@@ -40,13 +41,17 @@ impl ApiState {
 
     /// Fails if replicas are running. A node that has left cannot hand them over, so their downtime would be as long as
     /// after a crash.
-    fn check_no_replicas(&self) -> Result<(), Refusal> {
+    pub(super) fn check_no_replicas(&self) -> Result<(), Refusal> {
         let own = self.node.components().workload.own();
-        let Some((workload, _)) = own.iter().find(|(_, usage)| usage.is_some()) else { return Ok(()) };
+        let running = own.iter().filter(|(_, usage)| usage.is_some());
+        let running: Vec<String> = running.map(|(workload, _)| workload.to_string()).collect();
+        if running.is_empty() {
+            return Ok(());
+        }
         let name = &self.context().name;
         Err(Refusal::new(
             code::NODE_HAS_WORKLOADS,
-            format!("workload {workload} is running on {name}"),
+            format!("{name} is still running {}", some(running)),
             format!("Move its replicas first, on a control node: postroad node drain {name}"),
         ))
     }

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::{
     ApiResult, ApiState,
-    control::{change_failure, check_removable_control},
+    control::{change_failure, check_removable_control, implies_removed},
     node_of,
     request::{ApiRequest, Route, data, serve},
     secrets,
@@ -26,31 +26,56 @@ impl ApiState {
     /// Returns the error that the removal would return now, and changes nothing. `kind` is the noun of the command, and
     /// `force=yes` stands for its `--force`.
     async fn removal_check(&self, call: &ApiRequest) -> ApiResult {
-        let (state, _) = self.state().await?;
         let filters = call.filters();
         let kind = filters.get("kind");
+        if kind == "leave" {
+            return self.check_leave(call).await;
+        }
+        let (state, _) = self.state().await?;
         let is_forced = filters.get("force") == "yes";
         let name = || call.parameter.parse::<Name>().map_err(|error| Failure::usage(error.to_string()));
         let action = match kind {
-            "node" | "control" | "relay" => return self.check_node_removal(&state, call, kind, is_forced).await,
+            "node" | "control" | "relay" => {
+                return self.check_node_removal(&state, call, &call.parameter, kind, is_forced).await;
+            }
             "workload" => Action::Capability(WorkloadAction::Remove { name: name()?, is_vouched: is_forced }.into()),
             "secret" => secrets::removal(&state, &call.parameter)?,
             "server" => Action::Capability(HealthAction::Remove { name: name()? }.into()),
             "balancer" => Action::BalancerRemove { name: name()? },
-            _ => return Err(Failure::usage("kind must be node, control, relay, workload, secret, server or balancer")),
+            _ => {
+                let message = "kind must be node, control, relay, leave, workload, secret, server or balancer";
+                return Err(Failure::usage(message));
+            }
         };
         self.rehearse(&state, action)?;
         Ok(data(json!({ "name": call.parameter })))
+    }
+
+    /// Checks the removal of this node. A node without the cluster state can only check its own replicas.
+    async fn check_leave(&self, call: &ApiRequest) -> ApiResult {
+        self.check_no_replicas()?;
+        let name = self.context().name.to_string();
+        if self.control().group().is_some() {
+            let (state, _) = self.state().await?;
+            // A node that was already removed may still leave.
+            if let Err(failure) = self.check_node_removal(&state, call, &name, "node", false).await
+                && !implies_removed(&failure)
+            {
+                return Err(failure);
+            }
+        }
+        Ok(data(json!({ "name": name })))
     }
 
     async fn check_node_removal(
         &self,
         state: &ClusterState,
         call: &ApiRequest,
+        name: &str,
         kind: &str,
         is_forced: bool,
     ) -> ApiResult {
-        let (node, record) = node_of(state, &call.parameter)?;
+        let (node, record) = node_of(state, name)?;
         match kind {
             "control" => check_removable_control(record)?,
             "relay" => self.check_removable_relay(state, node).await?,

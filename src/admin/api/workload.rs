@@ -3,7 +3,7 @@
 use postroad_actors::{
     control::{secret_keys, secrets},
     status::Status,
-    workload::status::{RolloutStatus, WorkloadState, WorkloadStatus},
+    workload::status::{RolloutStatus, WorkloadStatus},
 };
 use postroad_api::{
     endpoint,
@@ -39,6 +39,7 @@ use super::{
 mod backups;
 mod comparison;
 mod data;
+mod immovable;
 mod rehearsal;
 mod restore;
 mod timeline;
@@ -325,14 +326,8 @@ impl ApiState {
         workloads.retain(|status| status.replicas.iter().any(|replica| replica.node == record.name.as_str()));
         // Only the first request fails if a replica cannot move. A repeated request waits for the moves.
         let is_new = !state.workloads.drained.contains(&node);
-        for status in workloads.iter().filter(|status| is_new && status.state != WorkloadState::Stopping) {
-            if let Some(why) = status.why_immovable(now) {
-                let name = &status.name;
-                let message = format!("workload {name} cannot be moved off {}; {why}", record.name);
-                let hint =
-                    format!("See why: postroad workload check {name}; or stop it: postroad workload stop {name}");
-                return Err(Failure::refused("AVAILABILITY_NO_SPARE", message).hint(hint));
-            }
+        if is_new {
+            immovable::check_drain(&state, &record.name, &workloads, now)?;
         }
         self.propose(Action::Capability(WorkloadAction::Drain { node, is_drained: true }.into())).await?;
         Ok(endpoint::NODE_DRAIN.answer(&WorkloadPage { now, workloads }))

@@ -121,17 +121,21 @@ pub(super) fn set(
     let is_deploy = flags.has("run") || flags.has_source() || draft.spec == before.spec;
     let mut update = images::resolve(context, &mut draft, flags, Some(&before), yes)?;
     update.add_gaps(&context.client()?, &draft, &before)?;
-    if update.has_changes() {
-        let lines = format!("changes to workload {name}:{}", update.lines());
-        ProgressOutput::new(context.style, context.global.json).line(lines);
-    } else {
-        print_kept_images(context, &update);
+    let adds_standby = has_standby(&draft.spec) && !has_standby(&before.spec);
+    // The effects are printed once the cluster has accepted the change, so that a rejected change does not announce a
+    // rollout. They come earlier if the user may have to confirm something, or if files are prepared on a node.
+    let is_printed_early = update.warning.is_some()
+        || draft.mounts.node.is_some()
+        || !draft.mounts.changed.is_empty()
+        || ((adds_standby || flags.has("url")) && !yes && passphrase::is_interactive());
+    if is_printed_early {
+        print_effects(context, name, &update);
     }
     // Only ask interactively, because scripts have always been allowed to omit a file.
     if update.warning.is_some() && passphrase::is_interactive() {
         confirm(yes, "the workload will lose the settings from the omitted Compose files")?;
     }
-    if has_standby(&draft.spec) && !has_standby(&before.spec) {
+    if adds_standby {
         let spec = &draft.spec.clone();
         let owner = owner(&before).map_or("", String::as_str);
         let subject = data::measure::Subject { name, spec, owner, original: Vec::new() };
@@ -148,7 +152,20 @@ pub(super) fn set(
         draft.warnings.extend(addresses::replaced(&before.spec.from, &draft.spec.from));
     }
     let subject = if is_deploy { Subject::deploy } else { Subject::change };
-    set_draft(context, &before, draft, following, subject, Undo::Printed)
+    let response = send_draft(context, &before, &draft)?;
+    if !is_printed_early {
+        print_effects(context, name, &update);
+    }
+    await_change(context, &before, draft, response, following, subject, Undo::Printed)
+}
+
+fn print_effects(context: &Context, name: &Name, update: &Update) {
+    if update.has_changes() {
+        let lines = format!("changes to workload {name}:{}", update.lines());
+        ProgressOutput::new(context.style, context.global.json).line(lines);
+    } else {
+        print_kept_images(context, update);
+    }
 }
 
 /// Lists the kept images of a command that prints no plan.
@@ -167,9 +184,14 @@ pub(super) fn set_draft(
     subject: fn(u64) -> Subject,
     undo: Undo,
 ) -> Result<Output, Failure> {
-    let steps = plan(Wanted::Workload(&draft), &Present::from(before.clone()))?;
-    let response = carry_out(&context.client()?, &steps)?;
+    let response = send_draft(context, before, &draft)?;
     await_change(context, before, draft, response, following, subject, undo)
+}
+
+/// Sends a change to a workload, and returns once the cluster has accepted it.
+fn send_draft(context: &Context, before: &Workload, draft: &Draft) -> Result<Output, Failure> {
+    let steps = plan(Wanted::Workload(draft), &Present::from(before.clone()))?;
+    carry_out(&context.client()?, &steps)
 }
 
 fn await_change(

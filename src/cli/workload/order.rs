@@ -46,7 +46,9 @@ pub(super) fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Re
         let stopped = self::order(context, name, &WorkloadOrder::Stop)?;
         return if stopped.exit.is_some() { Ok(stopped) } else { self::order(context, name, &WorkloadOrder::Start) };
     }
-    let (accepted, response) = context.call(endpoint::WORKLOAD_ORDER.with(name, order))?;
+    let (accepted, response) = context.call(endpoint::WORKLOAD_ORDER.with(name, order)).map_err(|failure| {
+        if matches!(order, WorkloadOrder::Move { .. }) { failure.if_rejected("nothing was moved") } else { failure }
+    })?;
     let queued = match order {
         WorkloadOrder::Restart => Follower::new(context, &Following::default()).await_turn(response)?,
         _ => None,

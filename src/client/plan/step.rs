@@ -63,6 +63,37 @@ impl Step {
     ///
     /// Fails if the node does not respond or the cluster rejects the step.
     pub fn carry_out(&self, client: &Client) -> Result<Output, Failure> {
+        self.send(client).map_err(|failure| {
+            let (unknown_code, effect) = self.effect_of_rejection();
+            // A node with outdated state may not find the resource when it reads back an accepted change.
+            if failure.code == unknown_code { failure } else { failure.if_rejected(&effect) }
+        })
+    }
+
+    /// Returns the error code for a missing resource of this kind, and what it means if the step is rejected.
+    fn effect_of_rejection(&self) -> (&'static str, String) {
+        let workload = |effect: String| ("WORKLOAD_UNKNOWN", effect);
+        let server = |name: &str, verb: &str| ("SERVER_UNKNOWN", format!("server {name} was not {verb}"));
+        let link = |name: &str, verb: &str| ("LINK_UNKNOWN", format!("link {name} was not {verb}"));
+        let balancer = |name: &str, verb: &str| ("BALANCER_UNKNOWN", format!("balancer {name} was not {verb}"));
+        match self {
+            Self::AddWorkload(new) => workload(format!("workload {} was not added", new.name)),
+            // This is only about the settings, because a project's files are deployed before the step.
+            Self::ReplaceWorkload { name, .. } => workload(format!("the settings of workload {name} were not changed")),
+            Self::RollBack { name, .. } => workload(format!("workload {name} was not rolled back")),
+            Self::AddServer(new) => server(&new.name, "added"),
+            Self::ReplaceServer { name, .. } => server(name.as_str(), "changed"),
+            Self::RemoveServer(name) => server(name.as_str(), "removed"),
+            Self::AddLink(new) => link(&new.name, "added"),
+            Self::ChangeLink { name, .. } | Self::RetargetLink { name, .. } => link(name, "changed"),
+            Self::RemoveLink(name) => link(name, "removed"),
+            Self::AddBalancer(new) => balancer(&new.name, "added"),
+            Self::ChangeBalancer { name, .. } => balancer(name.as_str(), "changed"),
+            Self::RemoveBalancer(name) => balancer(name.as_str(), "removed"),
+        }
+    }
+
+    fn send(&self, client: &Client) -> Result<Output, Failure> {
         match self.clone() {
             Self::AddWorkload(new) => {
                 let response = client.send(endpoint::WORKLOAD_ADD.with(&new));

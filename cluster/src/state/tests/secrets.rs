@@ -161,6 +161,16 @@ fn a_secret_is_removed_only_when_no_replica_can_need_it() {
 }
 
 #[test]
+fn unknown_secret_lists_the_most_similar_names_first() {
+    let mut fleet = Fleet::with_workloads();
+    for (key, secret) in (1..).zip(["a", "b", "c", "db-password"]) {
+        fleet.done(set(secret, key, 8, true));
+    }
+    let refusal = fleet.state.workloads.secrets.newest(&name("db-pasword")).unwrap_err();
+    assert!(refusal.hint.contains("(db-password, a, b and 1 more)"), "{refusal}");
+}
+
+#[test]
 fn rejects_invalid_secret_values_and_targets() {
     let mut fleet = Fleet::with_workloads();
     assert_eq!(fleet.code(workload_add("files", user(81, &[file("db")]))), code::SECRET_UNKNOWN);

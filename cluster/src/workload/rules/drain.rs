@@ -4,6 +4,7 @@ use super::{data, refusals::name_of};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId, Role},
+    printable::some,
     refusal::{Refusal, code},
     workload::{
         lease::{VoterId, Wanted},
@@ -58,11 +59,9 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
             ));
         }
         if record.spec.on.contains(&node) {
-            return Err(Refusal::new(
-                code::NODE_HAS_WORKLOADS,
-                format!("workload {workload} lists {name} as one of its nodes"),
-                removal_hint(workload, record, name),
-            ));
+            let listing = records.workloads.iter().filter(|(_, other)| other.spec.on.contains(&node));
+            let listing: Vec<&str> = listing.map(|(other, _)| other.as_str()).collect();
+            return Err(still_listed(&listing, name, &removal_hint(workload, record, name)));
         }
         data::check_removal(workload, record, node, name)?;
         if record.spec.consumers.contains_key(&node) {
@@ -87,6 +86,17 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
     Ok(())
 }
 
+/// The error for removing a node that `workloads` list. `first_step` removes the node from the first of them.
+fn still_listed(workloads: &[&str], name: &Name, first_step: &str) -> Refusal {
+    let (noun, repeat) =
+        if workloads.len() > 1 { ("workloads", "Do this for each workload. ") } else { ("workload", "") };
+    Refusal::new(
+        code::NODE_HAS_WORKLOADS,
+        format!("{name} is in the list of nodes of {noun} {}", some(workloads)),
+        format!("{first_step}. {repeat}Then move any remaining replicas off the node: postroad node drain {name}"),
+    )
+}
+
 /// The hint that tells an operator how to remove a node from a workload.
 fn removal_hint(workload: &Name, record: &WorkloadRecord, name: &Name) -> String {
     let others = record.spec.on.len() - 1;
@@ -97,9 +107,9 @@ fn removal_hint(workload: &Name, record: &WorkloadRecord, name: &Name) -> String
         );
     }
     if others == 0 {
-        return format!("Allow other nodes to run it first: postroad workload set {workload} --on any");
+        return format!("Allow other nodes to run {workload} first: postroad workload set {workload} --on any");
     }
     let replicas =
         if record.spec.policy.replicas as usize > others { format!(" --replicas {others}") } else { String::new() };
-    format!("Remove the node from the workload first: postroad workload set {workload} --off {name}{replicas}")
+    format!("Remove it from {workload} first: postroad workload set {workload} --off {name}{replicas}")
 }

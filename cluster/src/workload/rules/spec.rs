@@ -66,7 +66,9 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
             "List fewer nodes, or allow every node that runs workloads: --on any",
         ));
     }
-    spec.policy.check(spec.on.len())?;
+    spec.policy.check(spec.on.len(), || {
+        cluster.domains().iter().filter(|(node, _)| cluster.check_role(*node, Role::Node).is_ok()).count()
+    })?;
     if spec.is_unordered && spec.policy.failback_delay_seconds.is_some() {
         let found = format!("failback needs a preferred node, but the nodes of {name} are unordered");
         return Err(Refusal::new(
@@ -321,13 +323,16 @@ fn check_program(name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
         return invalid(format!("{key:?} is not a valid variable name"), "Write variables as --env NAME=VALUE");
     }
     let limits = &program.limits;
-    if limits.memory_bytes.is_some_and(|bytes| bytes < MEMORY_BYTES_MIN)
-        || limits.cpu_percent == Some(0)
-        || limits.tasks == Some(0)
-    {
+    if let Some(bytes) = limits.memory_bytes.filter(|bytes| *bytes < MEMORY_BYTES_MIN) {
+        return invalid(
+            format!("a memory limit of {bytes} bytes is too low for {name} to run"),
+            "A size without a unit is in bytes. Add a unit, for example: --memory 512M",
+        );
+    }
+    if limits.cpu_percent == Some(0) || limits.tasks == Some(0) {
         return invalid(
             format!("the resource limits of {name} are too low for it to run"),
-            "A size without a unit is in bytes. Raise the limits, for example --memory 512M --cpu 50",
+            "Use limits above 0, for example: --cpu 50",
         );
     }
     Ok(())

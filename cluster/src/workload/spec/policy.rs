@@ -114,8 +114,12 @@ impl Policy {
     }
 
     /// Rejects a policy that cannot be satisfied. `nodes` is the number of nodes that the workload lists, if it lists
-    /// any.
-    pub(in crate::workload) fn check(&self, nodes: usize) -> Result<(), Refusal> {
+    /// any. `count_all_nodes` returns the number of nodes that it could list.
+    pub(in crate::workload) fn check(
+        &self,
+        nodes: usize,
+        count_all_nodes: impl FnOnce() -> usize,
+    ) -> Result<(), Refusal> {
         let invalid = |found: String, hint: String| Err(Refusal::new(code::WORKLOAD_INVALID, found, hint));
         if !(1..=REPLICAS_MAX).contains(&self.replicas) {
             return invalid(
@@ -124,10 +128,17 @@ impl Policy {
             );
         }
         if nodes > 0 && self.replicas as usize > nodes {
-            return invalid(
-                format!("{} replicas do not fit on {nodes} nodes, because each node runs only one", self.replicas),
-                "List more nodes, or allow any node: --on any".to_owned(),
-            );
+            let replicas = self.replicas;
+            let found =
+                format!("{replicas} replicas need {replicas} nodes, but the workload is allowed on only {nodes}");
+            let all_nodes = count_all_nodes();
+            if all_nodes >= replicas as usize {
+                return invalid(found, "Add nodes to its list with --on NODE, or allow any node: --on any".to_owned());
+            }
+            let fewer = format!("--replicas {all_nodes} --on any");
+            let hint =
+                format!("The cluster has too few nodes. Use at most {fewer}, or add hosts: postroad node add TARGET");
+            return invalid(found, hint);
         }
         self.check_mode()?;
         if self.max_surge > self.replicas {
@@ -195,6 +206,15 @@ impl Policy {
 mod tests {
     use super::*;
 
+    #[test]
+    fn more_nodes_are_only_suggested_if_the_cluster_has_enough() {
+        let policy = Policy { replicas: 4, ..Policy::STRICT };
+        for (all_nodes, advice) in [(3, "--replicas 3"), (4, "--on NODE")] {
+            let refusal = policy.check(2, || all_nodes).unwrap_err();
+            assert!(refusal.hint.contains(advice), "{refusal}");
+        }
+    }
+
     // AV-15, with `available_mode_starts_new_replica_before_stopping_old_one` and
     // `av53_replaced_replica_gets_no_connections_and_shows_unfenced_until_node_returns`.
     #[test]
@@ -242,7 +262,7 @@ mod tests {
             (failback(300), 0, false),
             (failback(3_601), 2, false),
         ] {
-            assert_eq!(policy.check(nodes).is_ok(), is_possible, "{policy:?} on {nodes} nodes");
+            assert_eq!(policy.check(nodes, || nodes).is_ok(), is_possible, "{policy:?} on {nodes} nodes");
         }
     }
 }
