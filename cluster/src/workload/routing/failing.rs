@@ -6,7 +6,9 @@
 //! - No replica could be reached.
 //! - The errors are on pages that worked earlier.
 //! - The node's own request to the address fails too.
-//! - No request succeeds, and clients keep requesting a page that fails, or get no response on pages that worked.
+//! - Clients keep requesting a page that always fails, or get no response on pages that worked.
+//!
+//! Each confirmation expires separately, so that a scanner's errors cannot keep it alive after an outage.
 
 use core::time::Duration;
 
@@ -134,71 +136,61 @@ struct FailureRun {
     conclusive: u32,
     balance: u32,
     has_failed_check: bool,
-    streak: Option<Streak>,
+    /// When a replica last failed a request for a page that worked earlier.
+    last_regression: Option<MonotonicTime>,
+    /// The failures on pages that worked earlier, since the last success on any page.
+    regressions: Option<Streak>,
+    /// The pages that keep failing, except for files that never worked.
+    pages: [Option<FailingPage>; FAILING_PAGES_MAX],
 }
 
-/// The failures since the last success, except for those on files that never worked.
-#[derive(Debug)]
+/// Consecutive failures.
+#[derive(Clone, Copy, Debug)]
 struct Streak {
+    failures: u32,
     first: MonotonicTime,
     last: MonotonicTime,
     /// The longest time between two failures.
     longest_gap: Duration,
-    /// The number of failures on pages that worked earlier.
-    regressions: u32,
-    /// Whether one page has failed often and for long enough to rule out a scanner.
-    has_repeated_page: bool,
-    pages: [Option<FailingPage>; FAILING_PAGES_MAX],
 }
 
 #[derive(Clone, Copy, Debug)]
 struct FailingPage {
     page: Digest,
-    failures: u32,
-    first: MonotonicTime,
-    last: MonotonicTime,
+    streak: Streak,
+    /// Whether the page hangs or worked earlier. That rules out a scanner, so successes on other pages do not clear it.
+    has_clients: bool,
 }
 
 impl Streak {
     const fn new(now: MonotonicTime) -> Self {
-        Self {
-            first: now,
-            last: now,
-            longest_gap: Duration::ZERO,
-            regressions: 0,
-            has_repeated_page: false,
-            pages: [None; FAILING_PAGES_MAX],
-        }
+        Self { failures: 0, first: now, last: now, longest_gap: Duration::ZERO }
     }
 
-    fn record(&mut self, now: MonotonicTime, page: Digest, has_worked: bool) {
+    fn record(&mut self, now: MonotonicTime) {
+        let has_ended = self.failures >= FAILURES_MIN && !self.is_ongoing(now);
+        if has_ended || now.duration_since(self.last) > REMEMBERED {
+            *self = Self::new(now);
+        }
+        self.failures = self.failures.saturating_add(1);
         self.longest_gap = self.longest_gap.max(now.duration_since(self.last));
         self.last = now;
-        self.regressions = self.regressions.saturating_add(u32::from(has_worked));
-
-        // A page keeps its slot while it is being requested, so that a scanner cannot evict it.
-        let slot = &mut self.pages[page.slot() % FAILING_PAGES_MAX];
-        slot.take_if(|held| held.page != page && now.duration_since(held.last) >= SPAN_MIN);
-        let held = slot.get_or_insert(FailingPage { page, failures: 0, first: now, last: now });
-        if held.page == page {
-            held.failures = held.failures.saturating_add(1);
-            held.last = now;
-            self.has_repeated_page |= held.failures >= FAILURES_MIN && now.duration_since(held.first) >= SPAN_MIN;
-        }
     }
 
     /// Whether clients are probably still failing, judging by how often they have sent requests so far.
     fn is_ongoing(&self, now: MonotonicTime) -> bool {
-        let has_clients = self.regressions > 0 || self.pages.iter().flatten().any(|held| held.failures > 1);
-        has_clients && now.duration_since(self.last) < QUIET.max(self.longest_gap.saturating_mul(2))
+        now.duration_since(self.last) < QUIET.max(self.longest_gap.saturating_mul(2))
     }
 
     /// Whether the streak shows an outage, regardless of the node's own requests.
     fn is_outage(&self, now: MonotonicTime) -> bool {
-        let has_lasted =
-            now.duration_since(self.first) >= REPORTED_AFTER && self.last.duration_since(self.first) >= SPAN_MIN;
-        has_lasted && (self.has_repeated_page || self.regressions >= FAILURES_MIN) && self.is_ongoing(now)
+        self.failures >= FAILURES_MIN && has_lasted(self.first, self.last, now) && self.is_ongoing(now)
     }
+}
+
+/// Whether failures between `first` and `last` have lasted long enough to be reported.
+fn has_lasted(first: MonotonicTime, last: MonotonicTime, now: MonotonicTime) -> bool {
+    now.duration_since(first) >= REPORTED_AFTER && last.duration_since(first) >= SPAN_MIN
 }
 
 impl Default for AddressHistory {
@@ -217,11 +209,15 @@ impl FailureRun {
         self.symptom == FailureSymptom::Unreached || self.is_quiet(now)
     }
 
-    /// Whether a passed check shows that the address has recovered. The check requests a different page than the
-    /// clients do, so it proves that a replica is reachable, but not that their pages work.
-    fn ends_with_check(&self, now: MonotonicTime) -> bool {
-        let is_ongoing = self.streak.as_ref().is_some_and(|streak| streak.is_ongoing(now));
-        self.symptom == FailureSymptom::Unreached || (self.is_quiet(now) && !is_ongoing)
+    fn record_page(&mut self, now: MonotonicTime, page: Digest, has_clients: bool) {
+        // A page keeps its slot while it is being requested, so that a scanner cannot evict it.
+        let slot = &mut self.pages[page.slot() % FAILING_PAGES_MAX];
+        slot.take_if(|held| held.page != page && now.duration_since(held.streak.last) >= SPAN_MIN);
+        let held = slot.get_or_insert(FailingPage { page, streak: Streak::new(now), has_clients });
+        if held.page == page {
+            held.streak.record(now);
+            held.has_clients |= has_clients;
+        }
     }
 
     fn has_expired(&self, now: MonotonicTime) -> bool {
@@ -235,7 +231,10 @@ impl AddressHistory {
     pub fn served(&mut self, now: MonotonicTime, page: Digest) {
         self.served[page.slot()] = page;
         let Some(run) = &mut self.run else { return };
-        run.streak = None;
+        run.regressions = None;
+        for slot in &mut run.pages {
+            slot.take_if(|held| held.page == page || !held.has_clients);
+        }
         run.balance -= 1;
         if run.balance == 0 || run.ends_with_success(now) {
             self.run = None;
@@ -271,8 +270,14 @@ impl AddressHistory {
             conclusive: 0,
             balance: 0,
             has_failed_check: false,
-            streak: None,
+            last_regression: None,
+            regressions: None,
+            pages: [None; FAILING_PAGES_MAX],
         });
+        // A passed check has discarded the earlier failures.
+        if run.failures == 0 {
+            run.first = began;
+        }
         run.last = now;
         run.symptom = symptom;
         run.failures = run.failures.saturating_add(weight);
@@ -280,9 +285,15 @@ impl AddressHistory {
         if is_conclusive {
             run.conclusive = run.conclusive.saturating_add(weight);
         }
-        if symptom != FailureSymptom::Unreached && (has_worked || !page.is_file()) {
-            run.streak.take_if(|streak| now.duration_since(streak.last) > REMEMBERED);
-            run.streak.get_or_insert_with(|| Streak::new(now)).record(now, page, has_worked);
+        if symptom == FailureSymptom::Unreached {
+            return;
+        }
+        if has_worked {
+            run.last_regression = Some(now);
+            run.regressions.get_or_insert(Streak::new(now)).record(now);
+        }
+        if has_worked || !page.is_file() {
+            run.record_page(now, page, has_worked || symptom == FailureSymptom::NoResponse);
         }
     }
 
@@ -298,12 +309,15 @@ impl AddressHistory {
         is_due
     }
 
+    /// Records the result of the node's own request. A passed check discards the failures so far, unless pages that
+    /// worked are still failing. The streaks remain, because the check requests a different page than the clients do.
     pub fn checked(&mut self, now: MonotonicTime, has_passed: bool) {
         self.next_check = now.saturating_add(CHECK_PAUSE);
         let Some(run) = &mut self.run else { return };
         run.has_failed_check = !has_passed;
-        if has_passed && run.ends_with_check(now) {
-            self.run = None;
+        if has_passed && run.last_regression.is_none_or(|last| now.duration_since(last) >= QUIET) {
+            run.failures = 0;
+            run.conclusive = 0;
         }
     }
 
@@ -328,11 +342,12 @@ impl AddressHistory {
     #[must_use]
     pub fn failing(&self, now: MonotonicTime) -> Option<(Duration, FailureSymptom)> {
         let run = self.run.as_ref().filter(|run| !run.has_expired(now))?;
-        let age = now.duration_since(run.first);
-        let has_lasted = age >= REPORTED_AFTER && run.last.duration_since(run.first) >= SPAN_MIN;
         let confirmed = if run.has_failed_check { run.failures } else { run.conclusive };
-        let is_outage = run.streak.as_ref().is_some_and(|streak| streak.is_outage(now));
-        (is_outage || (has_lasted && confirmed >= FAILURES_MIN)).then_some((age, run.symptom))
+        let is_confirmed = confirmed >= FAILURES_MIN && has_lasted(run.first, run.last, now);
+        let streaks = run.pages.iter().flatten().map(|held| held.streak).chain(run.regressions);
+        let outages = streaks.filter(|streak| streak.is_outage(now)).map(|streak| streak.first);
+        let first = outages.chain(is_confirmed.then_some(run.first)).min()?;
+        Some((now.duration_since(first), run.symptom))
     }
 }
 
@@ -344,7 +359,8 @@ mod tests {
     /// steps, how often they repeat, and whether the node's own requests pass meanwhile.
     ///
     /// `+` and `!` are a 200 and a 500 on the shop's page, `4` and `5` are a scanner's 404 and 500, `?` is an abandoned
-    /// request, `u` is an unreached replica, `s` is a 500 on a new path each time, and `.` is no request.
+    /// request, `u` is an unreached replica, `s` is a 500 on a new path each time, and `.` is no request. `/` is a
+    /// 200 on the front page.
     fn is_failing(script: &[(&str, usize, bool)]) -> bool {
         let shop = Digest::page("GET", "/cart");
         let probe = Digest::page("GET", "/.env");
@@ -356,6 +372,7 @@ mod tests {
                 match step {
                     '+' => history.responded(now, now, shop, 200),
                     '!' => history.responded(now, now, shop, 500),
+                    '/' => history.responded(now, now, Digest::page("GET", "/"), 200),
                     '4' => history.responded(now, now, probe, 404),
                     '5' => history.responded(now, now, probe, 500),
                     's' => history.responded(now, now, Digest::page("GET", &format!("/admin/{index}")), 500),
@@ -381,6 +398,11 @@ mod tests {
             ("the same, during a scan", &[("!s5", 10, true)]),
             ("a page that worked hangs, but the check passes", &[("+", 1, true), ("...?", 8, true)]),
             ("a page hangs after a last success", &[("???+", 1, true), ("?", 27, true)]),
+            ("a page that worked hangs, and the front page is served", &[("+", 1, true), ("?/", 14, true)]),
+            ("a page hangs from the start, and the front page is served", &[("?/", 14, true)]),
+            ("the same, in bursts", &[("???///", 6, true)]),
+            ("the same, while a scanner gets errors", &[("?/5", 10, true)]),
+            ("an outage begins during a scan", &[("5", 100, true), ("5", 30, false)]),
             ("half of the requests fail", &[("+!", 15, true)]),
             ("a scanner gets 404 meanwhile", &[("!444", 8, false)]),
             ("clients stop waiting", &[("?", 27, false)]),
@@ -408,6 +430,16 @@ mod tests {
             ("clients are served again", &[("!", 100, false), ("+", 8, true)]),
             ("a replica is reached again", &[("u", 100, false), ("+", 1, false)]),
             ("it recovers without clients", &[("!", 100, false), (".", 10, true)]),
+            ("a scan continues after a host is back", &[("u", 50, false), ("5s4", 2, true)]),
+            ("a scan continues after a short outage", &[("u", 10, false), ("5s4", 30, true)]),
+            ("a scan continues after errors", &[("+", 1, true), ("!", 50, false), ("5s4", 4, true)]),
+            ("a scan continues after a hang", &[("+", 1, true), ("?", 50, true), ("5s4", 4, true)]),
+            ("a scan continues while clients are served again", &[("+!", 50, false), ("5s+", 4, true)]),
+            ("a failover during a scan", &[("5", 100, true), ("u", 8, false)]),
+            ("a burst after a recovery", &[("+", 1, true), ("!", 30, false), (".", 40, true), ("!", 6, false)]),
+            ("a page that hangs has a quarter of the requests", &[("?///", 50, true)]),
+            ("long polls that sometimes return, next to the front page", &[("+?/?/?/?/?/?/?/?/?/?/", 10, true)]),
+            ("a page no longer hangs, next to the front page", &[("?/", 50, true), ("+", 1, true)]),
             ("no client for a long time", &[("!", 100, false), (".", 460, false)]),
         ] {
             assert!(!is_failing(script), "{what}");
