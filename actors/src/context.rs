@@ -20,7 +20,7 @@ use postroad_runtime::{
     locks::{lock, read, write},
     registry::ActorRegistry,
 };
-use postroad_store::{NodeStore, StoreError};
+use postroad_store::{KeyWrite, NodeStore, StoreError};
 use postroad_transport::{
     connection::{CloseCode, Connection},
     endpoint::Endpoint,
@@ -36,7 +36,7 @@ use crate::{
     identity::{Credentials, NodeIdentity},
     intake::Intake,
     keyring::Keyring,
-    ports::{FlooredClock, NodeSettings, handover::Handover, sleep},
+    ports::{FlooredClock, NodeSettings, handover::Handover, sleep, write_durably},
     relay_call::RelayResponder,
     trace::TraceSpans,
 };
@@ -145,6 +145,21 @@ impl NodeContext {
     /// Fails if the store cannot be written.
     pub fn update_identity(&self, change: impl FnOnce(&mut NodeIdentity)) -> Result<(), StoreError> {
         self.credentials.update(&self.store, change)
+    }
+
+    /// Like [`Self::update_identity`], but does not block the runtime's thread.
+    pub(crate) async fn update_identity_durably(
+        &self,
+        change: impl FnOnce(&mut NodeIdentity),
+    ) -> Result<(), StoreError> {
+        self.credentials.update_then(&self.store, change, Box::new(drop))?;
+        // Writes complete in order. Unlike the write above, this one fails immediately on a full disk.
+        self.write_durably(Vec::new()).await
+    }
+
+    /// Waits until `writes` are durable, without blocking the runtime's thread.
+    pub(crate) async fn write_durably(&self, writes: Vec<KeyWrite>) -> Result<(), StoreError> {
+        write_durably(&self.store, &*self.clock, writes).await
     }
 
     /// Changes the stored identity without waiting for the disk. Use it for changes that a crash may undo.

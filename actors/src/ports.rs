@@ -18,7 +18,9 @@ use postroad_cluster::{
     balancer::proxy_header::TrustedSources,
     control::releases::Release,
     failure_domain::FailureDomain,
-    limits::{CATCH_UP_MAX, CIRCUIT_PACKET_BYTES, CLOCK_OFF_MIN, GRACE_MAX, LANE_AFTER_BYTES, LEVEL_RAISE_WAIT},
+    limits::{
+        CATCH_UP_MAX, CIRCUIT_PACKET_BYTES, CLOCK_OFF_MIN, GRACE_MAX, LANE_AFTER_BYTES, LEVEL_RAISE_WAIT, STORE_TIMEOUT,
+    },
 };
 use postroad_core::{
     behavior::Behavior,
@@ -29,7 +31,7 @@ use postroad_raft::{Observer, Retention, Timeouts};
 use postroad_runtime::{handle::Handle as ActorHandle, locks::lock};
 use postroad_store::{Disk, KeyWrite, NodeStore, StoreError, TimeFloor, WriteMode};
 use postroad_transport::network::Network;
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, sync::oneshot};
 
 use self::{alert::AlertSender, handover::Handover, probe::ServerProbes, replica::ReplicaRunner};
 pub use crate::deprecated::in_ports::*;
@@ -274,8 +276,13 @@ impl FlooredClock {
 
     /// Resets the floor, so that the host's clock is trusted again no matter how early it is.
     pub fn reset(&self, store: &NodeStore) -> Result<(), StoreError> {
-        *lock(&self.floor) = TimeFloor::default();
+        self.clear_floor();
         self.save(store)
+    }
+
+    /// Like [`Self::reset`], but only in memory.
+    pub(crate) fn clear_floor(&self) {
+        *lock(&self.floor) = TimeFloor::default();
     }
 
     /// Stores the floor.
@@ -337,6 +344,21 @@ pub(crate) fn spawn_with_grace<B: Behavior, R: Send + 'static>(
             () = timeout => expired,
         }
     });
+}
+
+/// Like [`NodeStore::write`], but does not block the runtime's thread while it waits for the disk.
+pub(crate) async fn write_durably(
+    store: &NodeStore,
+    clock: &dyn Clock,
+    writes: Vec<KeyWrite>,
+) -> Result<(), StoreError> {
+    let (sender, finished) = oneshot::channel();
+    store.write_then(writes, Box::new(move |result| drop(sender.send(result))))?;
+    tokio::select! {
+        biased;
+        Ok(result) = finished => result,
+        () = sleep(clock, STORE_TIMEOUT) => Err(StoreError::Pending { file: "node.redb" }),
+    }
 }
 
 /// Sleeps on `clock`.

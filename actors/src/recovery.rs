@@ -189,9 +189,9 @@ impl NodeHandle {
     pub async fn reset_time(&self) -> Result<TimeReset, Refusal> {
         let node = self.context();
         let ahead = node.clock.ahead();
-        node.clock
-            .reset(&node.store)
-            .map_err(|error| Refusal::new(error.code(), error.to_string(), "Check this disk"))?;
+        node.clock.clear_floor();
+        let stored = node.write_durably(vec![node.clock.floor_write()]).await;
+        stored.map_err(|error| Refusal::new(error.code(), error.to_string(), "Check this disk"))?;
         let renewed = certificate::renew(self.control()).await;
         renewed.map_err(|error| {
             let message =

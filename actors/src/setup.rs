@@ -10,7 +10,7 @@ use postroad_cluster::{
     limits::JOIN_SEED_TIMEOUT,
     refusal::{Kind, Refusal, code},
 };
-use postroad_core::time::Entropy;
+use postroad_core::time::{Clock, Entropy};
 use postroad_raft::ConsensusError;
 use postroad_store::{Databases, NodeStore, StoreError};
 use postroad_transport::{
@@ -26,7 +26,7 @@ pub use self::founding::{Initialized, init};
 use crate::{
     control::{certificate, client, service::ControlService},
     identity::{IdentityError, IssuingKeys, NodeIdentity},
-    ports::{FlooredClock, NodeSettings, Ports, sleep},
+    ports::{FlooredClock, NodeSettings, Ports, sleep, write_durably},
 };
 
 /// Why node setup failed.
@@ -192,7 +192,7 @@ pub(crate) async fn enrol(
     invitation: Invitation,
 ) -> Result<NodeIdentity, SetupError> {
     let clock = Arc::new(FlooredClock::new(ports, &databases.node)?);
-    let key = pending_key(&*ports.entropy, &databases.node, None)?;
+    let key = pending_key(&*ports.entropy, &*clock, &databases.node, None).await?;
     let udp = ports.network.udp_bind(settings.outbound).map_err(SetupError::Socket)?;
     let Ports { network, entropy, .. } = ports;
     let (socket, _events) = NodeSocket::with_tcp(udp, Arc::clone(network), clock.clone(), Arc::clone(entropy));
@@ -251,8 +251,9 @@ async fn resolve(ports: &Ports, seeds: &[String]) -> Result<Vec<Vec<SocketAddr>>
 }
 
 /// Returns the stored key for a pending join, so that retries use the same key. It is never the node's `present` key.
-pub(crate) fn pending_key(
+pub(crate) async fn pending_key(
     entropy: &dyn Entropy,
+    clock: &dyn Clock,
     store: &NodeStore,
     present: Option<&SigningKey>,
 ) -> Result<SigningKey, StoreError> {
@@ -264,13 +265,13 @@ pub(crate) fn pending_key(
     }
     let key = SigningKey::generate(entropy);
     let value = Some(key.seed().to_vec());
-    store.write(vec![postroad_store::KeyWrite { table, key: PENDING.to_vec(), value }])?;
+    write_durably(store, clock, vec![postroad_store::KeyWrite { table, key: PENDING.to_vec(), value }]).await?;
     Ok(key)
 }
 
 impl ControlService {
-    /// The keys that the authority must certify before this control node may issue and sign. They are generated and
-    /// stored on the first call.
+    /// The keys that the authority must certify before this control node may issue and sign. They are generated on
+    /// the first call, and stored in the background.
     ///
     /// # Errors
     /// Fails if the disk fails.
@@ -284,8 +285,9 @@ impl ControlService {
             return Ok(keys);
         }
         let keys = IssuingKeys::generate(&*node.entropy);
-        // Stored first: an accepted issuer whose keys are lost would be useless.
-        node.update_identity(|identity| identity.set_issuing(&keys)).map_err(|error| disk_failed(&error))?;
+        // If a crash loses the keys, `certify` rejects their certificate, and the promotion is repeated.
+        let queued = node.credentials.update_then(&node.store, |identity| identity.set_issuing(&keys), Box::new(drop));
+        queued.map_err(|error| disk_failed(&error))?;
         Ok(keys)
     }
 
@@ -307,7 +309,9 @@ impl ControlService {
             return Err(Refusal::new(code::AUTHORITY_FOREIGN, message, "Run postroad control promote again"));
         }
         keys.certify(&issuer);
-        node.update_identity(|identity| identity.set_issuing(&keys)).map_err(|error| disk_failed(&error))?;
+        // Stored first: an accepted issuer whose keys are lost would be useless.
+        let stored = node.update_identity_durably(|identity| identity.set_issuing(&keys)).await;
+        stored.map_err(|error| disk_failed(&error))?;
         let renewed = certificate::renew(&self.context).await;
         renewed.map_err(|error| {
             Refusal::new(

@@ -132,9 +132,13 @@ pub(crate) fn store_then(node: &NodeContext, then: impl FnOnce() + Send + 'stati
 
 /// Deletes the stored snapshot and revocations, so that the next start trusts the control nodes of the identity.
 pub(crate) fn forget(store: &NodeStore) -> Result<(), StoreError> {
+    store.write(deletions(store)?)
+}
+
+/// Returns the writes that [`forget`] applies.
+pub(crate) fn deletions(store: &NodeStore) -> Result<Vec<KeyWrite>, StoreError> {
     let rows = store.list(Table::Snapshot)?;
-    let deletions = rows.into_iter().map(|(key, _)| KeyWrite { table: Table::Snapshot, key, value: None });
-    store.write(deletions.collect())
+    Ok(rows.into_iter().map(|(key, _)| KeyWrite { table: Table::Snapshot, key, value: None }).collect())
 }
 
 /// Why a snapshot was rejected.

@@ -125,8 +125,9 @@ async fn adopt(control: &ControlContext, running: Role, roles: BTreeSet<Role>) -
     let mut next = identity;
     next.set_roles(roles.clone(), chain.clone());
     // Write to disk first. If the role were only in memory, the replacement worker would start with the old one.
-    next.save(&node.store)?;
-    node.update_identity(|stored| stored.set_roles(roles, chain))?;
+    node.write_durably(vec![next.put()]).await?;
+    // Another change may have overwritten `next` meanwhile. A handover waits for this second write.
+    node.update_identity_in_background(|stored| stored.set_roles(roles, chain));
     node.credentials.identity.replace(issued);
     tracing::info!(%role, "this node's role changed; the next worker will start with the new role");
     control.role.stored.notify_waiters();

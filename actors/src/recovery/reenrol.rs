@@ -100,12 +100,12 @@ impl NodeHandle {
         let described = shown.peer_identity();
         let addresses = joined.controls;
         let certificate = Certificate { starts: described.starts, expires: described.expires };
-        node.update_identity(|stored| stored.replace_key(&key, joined.chain, addresses.clone()))?;
+        node.update_identity_durably(|stored| stored.replace_key(&key, joined.chain, addresses.clone())).await?;
         node.credentials.identity.replace(shown);
         // The node keeps using its snapshot until the next one arrives, but that snapshot may revoke the current
         // control nodes (RP-51).
         node.pin_controls(addresses.clone());
-        snapshot::forget(&node.store)?;
+        node.write_durably(snapshot::deletions(&node.store)?).await?;
         if let Some((root, control)) = addresses::node(&node.registry).zip(addresses::control(&node.registry)) {
             let _ = root.send(node::Event::Renewed { certificate });
             let _ = control.send(connections::Event::ControlNodes { addresses });
@@ -150,7 +150,7 @@ async fn reenroll(
             "Stop the node, move its data directory away, and run the same command again",
         )));
     }
-    let key = setup::pending_key(&*renewal.entropy, store, Some(&identity.key()))?;
+    let key = setup::pending_key(&*renewal.entropy, &*renewal.clock, store, Some(&identity.key())).await?;
     let advertised = settings.advertised.clone();
     let domain = settings.domain.clone();
     let enrolment = Enrolment { name: invitation.name, public: key.public().0, advertised, domain };

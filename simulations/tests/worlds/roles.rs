@@ -236,6 +236,24 @@ fn role_change_resumes_after_crash_at_any_step() {
 }
 
 #[test]
+fn promotion_waits_for_a_stalled_disk_without_blocking_a_thread() {
+    run(|| async {
+        let mut world = Fleet::new(486, PathCondition::default(), 1).await.world;
+        let index = world.hosts.len() - 1;
+        propose(&world, index, Role::Control).await.unwrap();
+        stored(&world, index, Role::Control).await;
+        world.reload(index).await.unwrap();
+        let disk = &world.hosts[index].disk;
+        disk.delay_commits(Some(seconds(86_400)));
+        let syncs_before = disk.counts().syncs;
+        timeout(seconds(10), world.promote(index)).await.expect_err("the promotion waits for the disk");
+        assert_eq!(disk.counts().syncs, syncs_before, "a write has blocked a thread");
+        disk.delay_commits(None);
+        settle(&world, index, Role::Control).await;
+    });
+}
+
+#[test]
 fn relay_keeps_role_until_replaced_as_voter() {
     run(|| async {
         let mut world = running(486).await;

@@ -133,6 +133,21 @@ fn links_work_and_reloads_are_deferred_while_all_disks_stall() {
 }
 
 #[test]
+fn time_reset_on_a_stalled_disk_blocks_no_thread_and_can_be_repeated() {
+    run(|| async {
+        let fleet = Fleet::new(85, PathCondition::default(), 1).await;
+        let node = fleet.node(fleet.web);
+        let disk = &fleet.world.hosts[fleet.web].disk;
+        stall(&fleet.world, &[fleet.web]);
+        let syncs_before = disk.counts().syncs;
+        assert_eq!(node.reset_time().await.unwrap_err().code.as_str(), "STORE_BUSY");
+        assert_eq!(disk.counts().syncs, syncs_before, "a write has blocked a thread");
+        recover(&fleet.world);
+        node.reset_time().await.unwrap();
+    });
+}
+
+#[test]
 fn random_disk_faults_keep_invariants() {
     let has_slow_disk =
         |scenario: &Scenario| scenario.faults.iter().any(|timed| matches!(timed.fault, Fault::SlowDisk { .. }));
