@@ -102,7 +102,7 @@ struct LeaveRecord {
 /// Fails if the directory is locked, readable by others or corrupt, if its node has left, or on a system error.
 pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
     let directory = Arc::new(DataDirectory::open(&config.node.data)?);
-    let databases = Databases::open(&*directory, WriteMode::Thread).map_err(store_failure)?;
+    let databases = Databases::open(&*directory, WriteMode::Thread).map_err(|error| open_failure(&error, config))?;
     reject_if_left(&databases, config)?;
     // The clock's task runs on the runtime of the flows, because they have more timers than actors do.
     let there = carriage.enter();
@@ -179,10 +179,22 @@ pub(crate) fn start_failure(error: &StartError, config: &Config) -> Failure {
     let code = error.code();
     match error {
         StartError::Identity(IdentityError::Absent) => not_joined(config),
+        StartError::Identity(IdentityError::Store(error)) => open_failure(error, config),
         StartError::Socket { .. } => Failure::failed(code, error.to_string())
             .hint("Check listen.relay and listen.outbound: postroad config show"),
         _ => Failure::failed(code, error.to_string()),
     }
+}
+
+/// Converts a store error at startup into a user-facing failure. A full disk is named by its data directory.
+fn open_failure(error: &StoreError, config: &Config) -> Failure {
+    if !error.is_full() {
+        return store_failure(error.clone());
+    }
+    let data = quoted_path(&config.node.data);
+    let message = format!("the node cannot start, because the disk of {data} is full: {error}");
+    let hint = format!("Do not delete volumes or files in the data directory. To see the disk's usage: df -h {data}");
+    Failure::failed(error.code(), message).hint(hint)
 }
 
 /// The error for a data directory that has not been initialized or joined to a cluster.

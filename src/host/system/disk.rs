@@ -364,9 +364,13 @@ fn lock(directory: &Path) -> Result<Option<Lock>, DiskError> {
         std::thread::sleep(ORPHAN_TIMEOUT / 1_000);
     }
     let supervisor = worker::launch().and(getppid()).map(|pid| pid.as_raw_nonzero().get().cast_unsigned());
-    file.set_len(0)
-        .and_then(|()| writeln!(file, "{}", supervisor.unwrap_or_else(std::process::id)))
-        .map_err(|error| failed("write lock file", error))?;
+    match file.set_len(0).and_then(|()| writeln!(file, "{}", supervisor.unwrap_or_else(std::process::id))) {
+        // The lock works without the PID, which only helps a second process to report or wait for this one.
+        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+            tracing::warn!(%error, "could not write the process ID to the lock file, because the disk is full");
+        }
+        written => written.map_err(|error| failed("write lock file", error))?,
+    }
     let is_kept = kept::keep(&key, file.as_fd()).map_err(|error| failed("lock", error))?.keep_permanently();
     Ok((!is_kept).then(|| Lock(file)))
 }
