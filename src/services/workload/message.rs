@@ -253,6 +253,9 @@ pub enum ReplicaEnd {
     OutOfMemory,
     /// A container exited on its own, and only the engine knows the exit status.
     ContainerExited,
+    /// The replica was still running when its host went down.
+    #[doc(hidden)]
+    HostRestarted,
 }
 
 /// The reason why a replica did not start. Nothing of the replica is left behind.

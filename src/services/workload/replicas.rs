@@ -229,7 +229,7 @@ impl Replicas {
                     Some(Report::Replaced) => return,
                     None => {
                         kill_orphans(&kept, &directory).await;
-                        break ReplicaEnd::KeeperLost;
+                        break if kept.boot == boot() { ReplicaEnd::KeeperLost } else { ReplicaEnd::HostRestarted };
                     }
                 }
             };
@@ -463,6 +463,8 @@ mod tests {
         // found.
         let runtime = tokio::runtime::Handle::current();
         let found = tokio::task::spawn_blocking(move || runtime.block_on(replicas.find())).await.unwrap();
-        assert_eq!(found.unwrap().len(), 20);
+        let found = found.unwrap();
+        assert_eq!(found.len(), 20);
+        assert_eq!(found[0].ended().await, ReplicaEnd::HostRestarted);
     }
 }

@@ -193,6 +193,7 @@ impl From<ReplicaEnd> for replica::ReplicaEnd {
             ReplicaEnd::KeeperLost => {
                 kept(Some("its keeper (watchdog process) was killed, or froze until its deadline"))
             }
+            ReplicaEnd::HostRestarted => kept(Some("its host lost power or restarted")),
             ReplicaEnd::StoppedByKill(kill) => Self { kill: Some(kill), ..kept(None) },
         }
     }
