@@ -7,6 +7,8 @@ releases=(eb353e5 ce361c7 28d9111 982b678 154e8255)
 # The parts of the release tier: the areas in .ci/areas, and then the checks that have a function `release_NAME`.
 areas=(balancers cluster containers data health ingress links setup upgrades workloads)
 checks=(simulation engines packages fuzz interface newcomer weigh)
+# Optimized nodes need less CPU time.
+e2e_threads=10
 # The simulation runs five times as fast with this profile.
 options=(--workspace --locked --profile optimized)
 built=$target/optimized
