@@ -158,11 +158,6 @@ impl<'a> ProblemCollector<'a> {
         );
     }
 
-    /// Returns a problem that an earlier capability has added, so that its cause can be filled in.
-    pub(crate) fn problem_mut(&mut self, code: &str, subject: &str) -> Option<&mut Problem> {
-        self.found.iter_mut().find(|problem| problem.code == code && problem.subject == subject)
-    }
-
     fn push(&mut self, kind: Kind, subject: String, message: String, hint: String, local: bool) {
         let started_at = kind.started_at.unwrap_or(self.now);
         let since = self.seen.active_for(format_args!("{} {subject}", kind.code), started_at, self.now);

@@ -30,7 +30,7 @@ pub(super) fn find(status: &DisksStatus, input: &StatusInput<'_>, collector: &mu
         collector.add_own(kind, format!("node {own_name}"), message, hint);
     }
     if status.store_failure.is_some()
-        && let Some(problem) = collector.problem_mut("CONTROL_NO_LEADER", "control")
+        && let Some(problem) = collector.find_mut("CONTROL_NO_LEADER", "control")
     {
         problem.hint = format!(
             "Fix the disk of {own_name} first. The other control nodes may still have a leader. To check, run on one \
@@ -145,7 +145,7 @@ pub(crate) fn explain_outages(
             continue;
         }
         for (code, noun) in [("CONTROL_SILENT", "control"), ("NODE_SILENT", "node")] {
-            let Some(problem) = collector.problem_mut(code, &format!("{noun} {name}")) else { continue };
+            let Some(problem) = collector.find_mut(code, &format!("{noun} {name}")) else { continue };
             if is_running {
                 problem.message = format!("control node {name} is running, but cannot store changes: {reason}");
                 problem.hint = format!(

@@ -14,6 +14,7 @@ use postroad_cluster::{
     },
 };
 
+use super::describe_symptom;
 use crate::{
     component::StatusInput,
     problem::{ProblemCollector, Severity, immediate},
@@ -173,13 +174,11 @@ fn add(
     let Some((_, oldest)) = failures.iter().max_by_key(|(_, failing)| failing.seconds) else { return };
     let same = failures.iter().filter(|(_, failing)| failing.url == oldest.url);
     let nodes = some(same.map(|(node, _)| input.name(*node)));
-    let symptom = match oldest.symptom {
-        FailureSymptom::Unreached => "no replica can be reached".to_owned(),
-        FailureSymptom::NoResponse => "requests get no response".to_owned(),
-        FailureSymptom::Status(status) => format!("requests get status {status}"),
+    let symptom = describe_symptom(oldest);
+    let message = match &oldest.url {
+        Some(url) => format!("{subject} is failing for clients at {url}: {symptom} (seen at the ingress on {nodes})"),
+        None => format!("{subject} is failing for clients that connect to its port on {nodes}: {symptom}"),
     };
-    let address = oldest.url.as_deref().unwrap_or("its port");
-    let message = format!("{subject} is failing for clients at {address} on {nodes}: {symptom}");
     let began = input.now.before(Duration::from_secs(oldest.seconds.min(input.now.0 / 1_000)));
     collector.add(immediate(severity, CODE).since(began), subject, message, hint);
 }

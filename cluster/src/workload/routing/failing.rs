@@ -83,6 +83,8 @@ pub struct FailingAddress {
     pub seconds: u64,
     /// The symptom of the latest failure.
     pub symptom: FailureSymptom,
+    /// How long the client of the latest failure waited.
+    pub waited_seconds: u64,
 }
 
 /// A hash of an address or of a page. It is computed for every request, and a collision is harmless, so it is FNV-1a.
@@ -120,6 +122,8 @@ impl Digest {
 /// The recent outcomes at one address of one node.
 #[derive(Debug)]
 pub struct AddressHistory {
+    /// How long the client of the latest failure waited.
+    last_wait: Duration,
     served: [Digest; PAGES_MAX],
     run: Option<FailureRun>,
     /// When the node may send its next request. This is never while a request is in flight.
@@ -195,7 +199,12 @@ fn has_lasted(first: MonotonicTime, last: MonotonicTime, now: MonotonicTime) -> 
 
 impl Default for AddressHistory {
     fn default() -> Self {
-        Self { served: [Digest::default(); PAGES_MAX], run: None, next_check: MonotonicTime::ZERO }
+        Self {
+            served: [Digest::default(); PAGES_MAX],
+            run: None,
+            next_check: MonotonicTime::ZERO,
+            last_wait: Duration::ZERO,
+        }
     }
 }
 
@@ -253,6 +262,7 @@ impl AddressHistory {
 
     /// Records the failure of a request or connection that arrived at `began`.
     pub fn failed(&mut self, began: MonotonicTime, now: MonotonicTime, page: Digest, symptom: FailureSymptom) {
+        self.last_wait = now.duration_since(began);
         self.run.take_if(|run| run.has_expired(now));
         let has_worked = self.served[page.slot()] == page;
         let is_conclusive = match symptom {
@@ -325,6 +335,12 @@ impl AddressHistory {
     /// a connection without a login as an error.
     pub fn found_path(&mut self, now: MonotonicTime) {
         self.run.take_if(|run| run.is_quiet(now));
+    }
+
+    /// How long the client of the latest failure waited.
+    #[must_use]
+    pub const fn last_wait(&self) -> Duration {
+        self.last_wait
     }
 
     /// Whether there are recent failures, however few.
