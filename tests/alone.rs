@@ -58,7 +58,7 @@ fn demo_loses_nothing_when_two_relays_die_and_one_is_drained() {
     }
     assert_other_steps(data, &story);
     assert_all_gone(temporary.path());
-    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "its directory is left");
+    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "the demo left its directory behind");
 }
 
 /// The election, both balancers and the actor, and how the story is told.

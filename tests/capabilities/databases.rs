@@ -49,7 +49,7 @@ impl Client {
             {
                 return client;
             }
-            assert!(began.elapsed() < PATIENCE, "{address} does not lead to {node}");
+            assert!(began.elapsed() < PATIENCE, "{address} does not route to {node}");
             std::thread::sleep(std::time::Duration::from_millis(50));
         }
     }
@@ -81,10 +81,10 @@ fn node_runs_balancer_from_the_cluster_list() {
     let status = format!("balancer status --admin {}", ports.admin);
     // A node answers `status` before it opens its other ports.
     let is_unlisted = |hosts: &Hosts| hosts.cli(1, &status).json["error"]["code"] == "BALANCER_NOT_LISTED";
-    eventually("the admin port answers", || is_unlisted(&hosts));
+    eventually("the admin port responds", || is_unlisted(&hosts));
     let waits = hosts.cli(1, &status).failed(3, "BALANCER_NOT_LISTED");
     assert!(waits.contains("postroad balancer add orders --to ID=HOST:PORT --on web-1"), "{waits}");
-    assert!(TcpStream::connect(ports.rw).is_err(), "nobody has it run yet");
+    assert!(TcpStream::connect(ports.rw).is_err(), "the balancer should not be running yet");
 
     // Invalid changes are refused by the cluster, with a hint.
     hosts.cli(0, "balancer add orders --to n1=127.0.0.1 --on web-1").failed(2, "USAGE");
@@ -103,7 +103,7 @@ fn node_runs_balancer_from_the_cluster_list() {
     let found = hosts.until(1, &status, |status| ids(status, "reads") == ["n2"]);
     assert_eq!(ids(&found, ""), ["n1", "n2"]);
     Client::until(ports.ro, "n2");
-    assert!(writer.is_open(), "a change of the list drops nothing");
+    assert!(writer.is_open(), "changing the list should not drop connections");
     let again = hosts.cli(0, &format!("balancer set orders --to n2={two}")).done();
     assert_eq!(again["changed"], false);
     hosts.cli(0, "balancer set orders").failed(2, "USAGE");
@@ -141,7 +141,7 @@ fn node_runs_balancer_from_the_cluster_list() {
         |output: &Value| output["balancer"]["databases"].as_object().is_some_and(|databases| databases.len() == 1);
     hosts.until(0, "balancer set orders --without n1", took);
     hosts.until(1, &status, |status| ids(status, "") == ["n2"]);
-    assert!(writer.is_open(), "a change of the list drops nothing");
+    assert!(writer.is_open(), "changing the list should not drop connections");
 
     // A node without a file for an assigned balancer reports that, also in the cluster's status.
     hosts.cli(0, &format!("balancer add stock --to s1={one} --on web-1 --on ams-1")).done();

@@ -83,7 +83,11 @@ fn a_table_is_published_compared_and_restored() {
     for flags in ["--dry-run", ""] {
         publish(&hosts, &pinned.replace("web-1", "web-2"), flags).failed(3, "NODE_UNKNOWN");
     }
-    assert_eq!(publish(&hosts, &shown, "").done()["changed"], false, "none of these has changed the table");
+    assert_eq!(
+        publish(&hosts, &shown, "").done()["changed"],
+        false,
+        "the rejected changes should not modify the table"
+    );
 
     let second = publish(&hosts, &pinned, "--reason final").done()["version"].as_u64().unwrap();
     assert_eq!(hosts.cli(CONTROL, &format!("media diff {first} v{second}")).done()["changes"][0], pin);

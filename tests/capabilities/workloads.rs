@@ -54,7 +54,7 @@ fn a_workload_fails_over_when_its_node_is_killed() {
     hosts.cli(0, &add).done();
     let before = until(hosts, 0, SHOW, |workload| is_writing(hosts, workload) || refusal_of_host(workload).is_some());
     if let Some(refusal) = refusal_of_host(&before) {
-        skip(format!("this user may run no workload here: {refusal}"));
+        skip(format!("this user cannot run workloads here: {refusal}"));
         return;
     }
 

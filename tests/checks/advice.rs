@@ -131,7 +131,7 @@ fn every_suggested_command_exists_and_is_complete() {
         }
     }
     assert!(checked > 200, "only {checked} commands were found");
-    assert!(bad.is_empty(), "advice that leads nowhere:\n{}", bad.join("\n"));
+    assert!(bad.is_empty(), "hints with invalid commands:\n{}", bad.join("\n"));
 }
 
 #[test]

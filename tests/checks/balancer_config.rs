@@ -158,7 +158,7 @@ fn example_configuration_is_valid() {
                 primary_in_ro max_lag_bytes max_lag_seconds active_weight connection_reserve \
                 close_rw_on_primary_change proxy_protocol";
     for key in keys.split_whitespace() {
-        assert!(text.contains(&format!("\n#{key} = ")), "{key} is not there");
+        assert!(text.contains(&format!("\n#{key} = ")), "{key} is missing");
     }
     let defaults = "language = \"en\", tls = \"preferred\", period_ms = 1000, timeout_ms = 2000, unhealthy_after = 3, \
                     primary_in_ro = false, max_lag_bytes = 16777216, max_lag_seconds = 5, active_weight = 4, \

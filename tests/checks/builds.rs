@@ -27,7 +27,10 @@ fn tests_do_not_recompile_the_demos_dependencies() {
     let of_tests = crates(&["--edges", "normal,build,dev", "--workspace"]);
     assert!(of_demo.iter().any(|line| line.starts_with("tokio v")), "{of_demo:?}");
     let changed: Vec<&String> = of_demo.difference(&of_tests).collect();
-    assert!(changed.is_empty(), "the tests add features to these, so ask for those everywhere: {changed:#?}");
+    assert!(
+        changed.is_empty(),
+        "the tests enable extra features of these crates; enable them in all builds: {changed:#?}"
+    );
 }
 
 // `tests/release/package.rs` inspects the packaged binaries themselves.

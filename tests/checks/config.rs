@@ -53,7 +53,7 @@ fn the_output_of_each_case_is_as_expected() {
         assert_eq!(output.status.code(), Some(i32::from(!name.starts_with("good"))), "{name}");
         seen += 1;
     }
-    assert!(seen >= 5, "the cases are gone");
+    assert!(seen >= 5, "too few test cases were found");
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn run_inputs<T: Fn(&[u8]) + panic::RefUnwindSafe>(target: T, seeds: &[Vec<u8>],
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     let peak: u64 = peak.split_whitespace().next().unwrap().parse().unwrap();
-    assert!(peak << 10 < RESIDENT_MAX, "{peak} KiB resident at the peak");
+    assert!(peak << 10 < RESIDENT_MAX, "peak RSS is {peak} KiB");
 }
 
 /// The golden messages, each combined with every message kind. The first byte of an input selects the kind.
@@ -105,7 +105,7 @@ fn messages() -> Vec<Vec<u8>> {
 fn messages_of_every_protocol() {
     let seeds = messages();
     let read = seeds.iter().filter(|seed| wire::READERS[usize::from(seed[0])](&seed[1..])).count();
-    assert!(read >= 60, "the golden messages are read as what they are: {read}");
+    assert!(read >= 60, "only {read} golden messages were decoded");
     fuzz(wire::run, &seeds, 60_000);
 }
 

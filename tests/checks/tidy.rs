@@ -283,7 +283,7 @@ fn check(source: &Source) -> Vec<Violation> {
 #[test]
 fn the_workspace_is_tidy() {
     let sources = source::all(Path::new(env!("CARGO_MANIFEST_DIR")));
-    assert!(sources.len() > 30, "the workspace is not where it was");
+    assert!(sources.len() > 30, "too few source files were found in the workspace");
     let violations = sources.iter().flat_map(check).chain(order::order(&sources));
     let violations: Vec<String> = violations.map(|violation| violation.to_string()).collect();
     assert!(violations.is_empty(), "{} breaches\n{}", violations.len(), violations.join("\n"));

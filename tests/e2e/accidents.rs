@@ -135,7 +135,11 @@ fn dead_and_partitioned_hosts_are_reported_on_another_host() {
     };
     let both = BTreeSet::from(["node web-1".to_owned(), "node cph-1".to_owned()]);
     hosts.until(observer, "status", |status| silent(status) == both);
-    assert_eq!(hosts.cli(observer, "status").exit, 1, "for monitoring");
+    assert_eq!(
+        hosts.cli(observer, "status").exit,
+        1,
+        "status should exit with 1, so that monitoring detects the outage"
+    );
 
     networks.plug(cut, true);
     hosts.start(web);
@@ -176,7 +180,11 @@ fn fleet_recovers_automatically_after_weeks_offline() {
     let mut back = [0; 4];
     stream.read_exact(&mut back).unwrap();
     assert_eq!(&back, b"back");
-    assert!(hosts.log(1).contains("renewed this node's expired certificate"), "it says what it did: {}", hosts.log(1));
+    assert!(
+        hosts.log(1).contains("renewed this node's expired certificate"),
+        "the renewal should be logged: {}",
+        hosts.log(1)
+    );
 }
 
 // The other nodes send to the old address, so this node never hears from a leader and has to ask for one.

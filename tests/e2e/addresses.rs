@@ -42,7 +42,7 @@ fn ask(hosts: &Hosts, port: u16, request: &[u8]) {
     socket.connect((SECOND, port)).unwrap();
     socket.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
     let is_answered = || socket.send(request).and_then(|_| socket.recv(&mut [0; 1_500])).is_ok();
-    eventually(&format!("port {port} answers from {SECOND}"), is_answered);
+    eventually(&format!("port {port} responds from {SECOND}"), is_answered);
 }
 
 fn connect(hosts: &Hosts, host: usize, address: &str) -> TcpStream {

@@ -156,7 +156,7 @@ fn until<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = find() {
             return found;
         }
-        assert!(Instant::now() < deadline, "{what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -219,10 +219,13 @@ fn problem_and_resolution_are_sent_through_every_integration() {
     let begun = until("the alert is sent again after the failure", || {
         Some(messages("begin")).filter(|messages| messages.len() >= 2)
     });
-    assert_eq!(begun[0]["id"], begun[1]["id"], "a receiver can drop the repeat");
+    assert_eq!(begun[0]["id"], begun[1]["id"], "a retry should have the same id, so that receivers can deduplicate it");
     let problem = &begun[1]["problems"][0];
     assert_eq!((&begun[1]["count"], &problem["code"]), (&1.into(), &"BALANCER_NOT_CONFIGURED".into()), "{begun:?}");
-    assert!(problem["hint"].as_str().unwrap().contains("postroad balancer example"), "the next command: {problem}");
+    assert!(
+        problem["hint"].as_str().unwrap().contains("postroad balancer example"),
+        "the hint should suggest the next command: {problem}"
+    );
     let list = hosts.until(0, "alert list", |list| !list["open"][0]["notified"].is_null());
     assert_eq!(
         (&list["open"][0]["by"], list["waiting"].as_array().map(Vec::len)),
@@ -232,15 +235,15 @@ fn problem_and_resolution_are_sent_through_every_integration() {
 
     // Resolve the problem.
     hosts.cli(0, "balancer remove orders --yes").done();
-    let over = until("its end is notified", || messages("end").pop());
+    let over = until("the resolution is sent", || messages("end").pop());
     assert_eq!((&over["problems"][0]["code"], messages("begin").len()), (&problem["code"], 2), "{over}");
     hosts.until(0, "alert list", |list| list["open"].as_array().is_some_and(Vec::is_empty));
-    let written = until("the program and the mail server know it too", || {
+    let written = until("the program and the mail server receive the resolution", || {
         let written = fs::read_to_string(&log).ok().filter(|text| text.contains("end harbour: resolved: "))?;
         (mail.got().len() >= 3).then_some(written)
     });
     let events = written.lines().filter(|line| line.contains(" harbour: ") && !line.starts_with(' '));
-    assert_eq!(events.count(), 3, "test, begin and end: {written}");
+    assert_eq!(events.count(), 3, "expected test, begin and end events: {written}");
     let mails = mail.got();
     assert!(mails[1].contains("From: Postroad <postroad@example.com>"), "{}", mails[1]);
     assert!(mails[1].contains("Subject: harbour: degraded: ") && mails[1].contains("kim@example.com"), "{}", mails[1]);
@@ -268,7 +271,10 @@ fn reports_undelivered_alerts() {
     assert_eq!(test.exit, 1, "{}", test.text);
     let output = test.json["data"].to_string();
     assert!(output.contains("redirect") && output.contains("/nowhere") && !output.contains("/secret"), "{output}");
-    assert!(web.got().iter().all(|request| request.line.starts_with("POST /secret ")), "no redirect is followed");
+    assert!(
+        web.got().iter().all(|request| request.line.starts_with("POST /secret ")),
+        "redirects should not be followed"
+    );
     // Having only one control node is a problem, and its alert cannot be delivered.
     let status = hosts.until(0, "status", |status| {
         status["problems"].as_array().unwrap().iter().any(|problem| problem["code"] == "ALERT_UNDELIVERED")

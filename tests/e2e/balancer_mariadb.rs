@@ -73,7 +73,7 @@ fn mariadb_sees_client_address_and_balancer_follows_failover_by_epoch() {
     two_writable_nodes_are_refused_until_one_has_a_higher_epoch(&cluster, &balancer);
     cluster.stop(0);
     cluster.stop(1);
-    until("both nodes excluded", || (balancer.primary().is_none() && balancer.readers().is_empty()).then_some(()));
+    until("both nodes are excluded", || (balancer.primary().is_none() && balancer.readers().is_empty()).then_some(()));
     assert_eq!(refused(balancer.rw), "ERROR 9043 (HY000): no node available for RW connections");
     let output = application(balancer.rw, &[], "SELECT 1");
     let printed = String::from_utf8(output.stderr).unwrap();
@@ -88,16 +88,16 @@ fn active_sessions_are_counted(cluster: &Mariadb, balancer: &Balancer) {
     let has_active = |count: u64| Some(balancer.node("1")).filter(|node| node["active"] == count);
     let mut open = session(cluster.port(0));
     let mut typed = open.stdin.take().unwrap();
-    until("no active session", || has_active(0));
+    until("no session is active", || has_active(0));
     typed.write_all(b"SELECT SLEEP(600);\n").unwrap();
-    let node = until("an active session", || has_active(1));
+    let node = until("a session is active", || has_active(1));
     let maximum = cluster.ask(0, "SELECT @@max_connections");
     assert!(
         node["connections"].as_u64() > Some(1) && node["connections_max"].as_u64() == maximum.parse().ok(),
         "{node}"
     );
     cluster.ask(0, "KILL QUERY USER application");
-    until("its sleep", || has_active(0));
+    until("the session is sleeping", || has_active(0));
     drop(typed);
     open.wait().unwrap();
 }
@@ -141,7 +141,10 @@ fn probes_accept_the_certificates_of_the_manual(cluster: &Mariadb) {
         }
         trusting(other).reported("1", "probe_error", "not issued by any of the configured CAs");
     }
-    assert!(cluster.log(0).contains("Access denied for user 'postroad-declined'"), "a handshake was given up");
+    assert!(
+        cluster.log(0).contains("Access denied for user 'postroad-declined'"),
+        "the log should show the aborted handshake"
+    );
 }
 
 fn two_writable_nodes_are_refused_until_one_has_a_higher_epoch(cluster: &Mariadb, balancer: &Balancer) {
@@ -167,7 +170,7 @@ fn two_writable_nodes_are_refused_until_one_has_a_higher_epoch(cluster: &Mariadb
     assert!(!ended.status.success() && (printed.contains("2013") || printed.contains("2006")), "{printed}");
 
     cluster.ask(1, "SET sql_log_bin = 0; UPDATE ops.failover SET epoch = 2");
-    until("the new primary", || (balancer.primary().as_deref() == Some("2")).then_some(()));
+    until("the new primary is detected", || (balancer.primary().as_deref() == Some("2")).then_some(()));
     assert_eq!(asked(balancer.rw, &[], "SELECT @@server_id"), "2");
 }
 
@@ -191,7 +194,7 @@ fn default_servers_keep_roles_during_monitor_errors_and_replicas_get_no_writes()
     cluster.stop(0);
     no_primary("2 accepts writes but replicates from another server");
     let circular = balance_with(&cluster, "en", "circular_replication = true");
-    until("the next obstacle", || {
+    until("the status reports the next problem", || {
         circular.status()["no_primary"].as_str()?.contains("has no replication log").then_some(())
     });
     drop(circular);
@@ -230,7 +233,7 @@ fn trouble_of_the_monitor_stays_unnoticed(cluster: &Mariadb, balancer: &Balancer
         assert_eq!(asked(balancer.rw, &[], "SELECT @@server_id"), "1");
         assert_eq!(asked(balancer.ro, &[], "SELECT @@server_id"), "2", "{named}");
         cluster.ask(0, &cure);
-        until("a new login", || balancer.node("1")["probe_error"].is_null().then_some(()));
+        until("the balancer logs in again", || balancer.node("1")["probe_error"].is_null().then_some(()));
     }
     assert_eq!(balancer.status()["generation"], generation);
     typed.write_all(b"SELECT 'still open';\n").unwrap();
@@ -240,7 +243,7 @@ fn trouble_of_the_monitor_stays_unnoticed(cluster: &Mariadb, balancer: &Balancer
     // Only a few of the fifteen probes attempt to log in.
     let demanding = balance_with(cluster, "en", "tls = \"required\"");
     demanding.reported("1", "probe_error", "the node does not support TLS");
-    until("more probes", || (demanding.node("1")["failures"].as_u64()? >= 15).then_some(()));
+    until("more probes have run", || (demanding.node("1")["failures"].as_u64()? >= 15).then_some(()));
     let logins = cluster.log(0).matches("Access denied for user 'postroad-declined'").count() as u64;
     let probes = demanding.node("1")["failures"].as_u64().unwrap();
     assert!((1..=probes / 2).contains(&logins), "{logins} logins in {probes} probes");
@@ -265,7 +268,9 @@ fn transactions_from_another_source_do_not_hide_replica_lag() {
     // The other replication source either has its own GTID domain or, by default, shares the primary's domain.
     for domain in [7, 0] {
         cluster.ask(2, &format!("SET gtid_domain_id = {domain}, gtid_seq_no = 5000; CREATE DATABASE other{domain}"));
-        until("its arrival", || cluster.ask(1, "SELECT @@gtid_slave_pos").find(&format!("{domain}-3-5000")));
+        until("the transaction is replicated", || {
+            cluster.ask(1, "SELECT @@gtid_slave_pos").find(&format!("{domain}-3-5000"))
+        });
         balancer.settle("1", &["2"]);
         cluster.ask(1, "STOP SLAVE SQL_THREAD");
         cluster.ask(0, &format!("CREATE DATABASE own{domain}"));

@@ -15,7 +15,7 @@ fn probes_each_mysql_version_with_its_own_statements() {
         let monitor = "user = \"monitor\"\npassword = \"watching\"\ntls = \"disabled\"\nperiod_ms = 300";
         let nodes = format!("{}{}", first.line(), second.line());
         let balancer = Balancer::start("engine = \"mysql\"", &nodes, monitor, "");
-        until(&format!("both nodes of {version}"), || {
+        until(&format!("both nodes of {version} are detected"), || {
             let settled = balancer.primary().as_deref() == Some("1") && balancer.readers() == ["2"];
             settled.then_some(())
         });
@@ -23,7 +23,7 @@ fn probes_each_mysql_version_with_its_own_statements() {
         assert_eq!((&node["lag_bytes"], &node["version"]), (&0.into(), &version.into()), "{node}");
         assert!(node["probe_error"].is_null(), "{node}");
         second.state.lock().unwrap().role = "WRITABLE REPLICA".to_owned();
-        until("a replica that accepts writes", || (balancer.node("2")["writable"] == true).then_some(()));
+        until("the writable replica is detected", || (balancer.node("2")["writable"] == true).then_some(()));
         assert_eq!(balancer.primary().as_deref(), Some("1"));
     }
 }

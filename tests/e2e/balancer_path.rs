@@ -40,7 +40,7 @@ fn balance_by(monitor: &str, proxy: &str, nodes: &str) -> Balancer {
 }
 
 fn leads(balancer: &Balancer, primary: &str) {
-    until("the primary", || (balancer.primary().as_deref() == Some(primary)).then_some(()));
+    until("the primary is detected", || (balancer.primary().as_deref() == Some(primary)).then_some(()));
 }
 
 /// Connects from the given source address.
@@ -83,7 +83,7 @@ fn custom_engine_is_routed_by_epoch_and_sees_client_addresses() {
     let second = MysqlNode::start("n2", "SECONDARY", "");
     let balancer = balance("", &format!("{}{}", first.line(), second.line()));
     leads(&balancer, "n1");
-    until("a reader", || (balancer.readers() == ["n2"]).then_some(()));
+    until("a reader is available", || (balancer.readers() == ["n2"]).then_some(()));
     for (port, node) in [(balancer.rw, "n1"), (balancer.ro, "n2")] {
         let client = connect_from("127.0.0.5", port);
         assert_eq!(greeting(&client).unwrap(), format!("{node} {}", address(&client)));
@@ -98,7 +98,7 @@ fn custom_engine_is_routed_by_epoch_and_sees_client_addresses() {
     }
     leads(&balancer, "n2");
     let mut byte = [0; 1];
-    until("the end of the old write connection", || {
+    until("the old write connection is closed", || {
         let lost = open.write_all(b"e").is_err() || open.read(&mut byte).is_err();
         lost.then_some(())
     });
@@ -200,7 +200,7 @@ impl Haproxy {
         let mut command = Command::new(program);
         command.arg("-f").arg(&file).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let haproxy = Self { process: command.spawn().unwrap(), _directory: directory, port };
-        until("HAProxy's start", || TcpStream::connect(("127.0.0.1", port)).ok());
+        until("HAProxy has started", || TcpStream::connect(("127.0.0.1", port)).ok());
         Some(haproxy)
     }
 }
@@ -253,7 +253,7 @@ fn assert_idle(balancer: &Balancer) {
     let before = cpu_ticks(balancer.pid());
     thread::sleep(Duration::from_secs(3));
     let used = cpu_ticks(balancer.pid()) - before;
-    assert!(used < 30, "{used} hundredths of a second in 3 s of rest");
+    assert!(used < 30, "used {used} CPU ticks in 3 s while idle");
 }
 
 /// Sends `bytes` bytes of the random data in `block`, in chunks of random size, and returns their hash.
@@ -328,7 +328,7 @@ fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {
     let rare = MONITOR.replace("period_ms = 300", "period_ms = 60000");
     let balancer = balance_by(&rare, "", &[primary.line(), second.line(), third.line()].concat());
     leads(&balancer, "n1");
-    let both = || until("both readers", || (balancer.readers() == ["n2", "n3"]).then_some(()));
+    let both = || until("both readers are available", || (balancer.readers() == ["n2", "n3"]).then_some(()));
     both();
     // The replica still counts as healthy, but refuses new connections.
     second.stop_listening();
@@ -351,9 +351,9 @@ fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {
     socket.listen(0).unwrap();
     let waiting = TcpStream::connect(second.address).unwrap();
     let swallowed = longest(4);
-    println!("swallowed: served within {swallowed:?}");
+    println!("packets dropped: served within {swallowed:?}");
     both();
-    assert!(swallowed >= Duration::from_secs(1), "it was not tried: {swallowed:?}");
+    assert!(swallowed >= Duration::from_secs(1), "the unresponsive node was not tried: {swallowed:?}");
     drop(waiting);
 }
 
@@ -366,18 +366,18 @@ fn reload_applies_node_list_and_other_settings() {
     let open = connect_from("127.0.0.5", balancer.rw);
     greeting(&open).unwrap();
     balancer.edit("language = \"en\"", "language = \"fr\"");
-    until("the new worker", || balancer.log().contains("reload complete").then_some(()));
+    until("the new worker is running", || balancer.log().contains("reload complete").then_some(()));
     assert!(balancer.log().contains("require a new worker: proxy.language"), "{}", balancer.log());
     balancer.edit("language = \"fr\"", "language = \"xx\"");
-    until("the complaint", || balancer.log().contains("proxy.language is \"xx\"").then_some(()));
+    until("the error is logged", || balancer.log().contains("proxy.language is \"xx\"").then_some(()));
     let second = MysqlNode::start("n2", "SECONDARY", "");
     balancer.edit("language = \"xx\"", "language = \"en\"");
     balancer.relist(&format!("{}{}", node.line(), second.line()));
-    until("the new reader", || (balancer.readers() == ["n2"]).then_some(()));
+    until("the new reader is available", || (balancer.readers() == ["n2"]).then_some(()));
     let mut byte = [0; 1];
     open.set_nonblocking(true).unwrap();
     let quiet = (&open).read(&mut byte).unwrap_err();
-    assert_eq!(quiet.kind(), ErrorKind::WouldBlock, "no connection is dropped");
+    assert_eq!(quiet.kind(), ErrorKind::WouldBlock, "no connection should be dropped");
 }
 
 /// Returns whether the socket at the other end of this connection has a keepalive timer, which the kernel lists as
@@ -427,8 +427,8 @@ fn both_connections_use_keepalives_and_half_close_propagates_both_ways() {
     };
 
     let (client, server) = open();
-    until("keepalives to the client", || peer_sends_keepalives(&client).then_some(()));
-    until("keepalives to the node", || peer_sends_keepalives(&server).then_some(()));
+    until("keepalives are enabled for the client", || peer_sends_keepalives(&client).then_some(()));
+    until("keepalives are enabled for the node", || peer_sends_keepalives(&server).then_some(()));
     assert_half_close_passes(&client, &server);
 
     let (client, server) = open();
@@ -446,11 +446,11 @@ fn descriptor_exhaustion_pauses_accepts_but_not_probes() {
     leads(&balancer, "n1");
     let clients: Vec<TcpStream> = (0..300).map(|_| connect_from("127.0.0.5", balancer.rw)).collect();
     // Some clients are served, and the others wait in the kernel's backlog.
-    let served = until("some that are served", || {
+    let served = until("some connections are served", || {
         let open = balancer.node("n1")["rw"].as_u64()?;
         (open >= 20).then_some(open)
     });
-    assert!(served < 64, "{served} connections take two descriptors each");
+    assert!(served < 64, "{served} connections were served, but each needs two descriptors");
     assert_idle(&balancer);
     assert_eq!(balancer.node("n1")["healthy"], true, "{}", balancer.node("n1"));
     assert_eq!(balancer.primary().as_deref(), Some("n1"));

@@ -71,7 +71,7 @@ fn no_acknowledged_write_is_lost_when_patroni_dies_or_switches_over() {
     let balancer = Balancer::start("engine = \"postgres\"", &nodes, &monitor, "");
     let leads = |node: &str| until(node, || (balancer.primary().as_deref() == Some(node)).then_some(()));
     leads("db-1");
-    until("a reader", || (balancer.readers() == ["db-2"]).then_some(()));
+    until("a reader is available", || (balancer.readers() == ["db-2"]).then_some(()));
 
     let writer = Writer::default();
     std::thread::scope(|scope| {
@@ -79,32 +79,39 @@ fn no_acknowledged_write_is_lost_when_patroni_dies_or_switches_over() {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(writer.write(balancer.rw));
         });
-        until("some writes", || (writer.count() > 50).then_some(()));
+        until("some writes succeed", || (writer.count() > 50).then_some(()));
 
         // A planned switchover.
         let since = Instant::now();
         assert_eq!(cluster.ask(0, "POST", "/switchover", "{\"leader\": \"db-1\"}"), Some(200));
         leads("db-2");
         let before = writer.count();
-        until("writes to db-2", || (writer.count() > before + 50).then_some(()));
+        until("writes go to db-2", || (writer.count() > before + 50).then_some(()));
         let gap = writer.longest_gap(since);
         eprintln!("a switchover stopped writes for {gap:?}");
         assert!(gap < Duration::from_secs(10), "{gap:?}");
-        until("db-1 as a replica", || (balancer.readers() == ["db-1"]).then_some(()));
+        until("db-1 is a replica", || (balancer.readers() == ["db-1"]).then_some(()));
 
         // Patroni dies on the primary, which keeps accepting writes even after the next primary is elected.
         let since = Instant::now();
         cluster.kill_agent(1);
-        until("refused writes", || balancer.status()["no_primary"].as_str().map(str::to_owned));
+        until("writes are rejected", || balancer.status()["no_primary"].as_str().map(str::to_owned));
         let refused = since.elapsed();
-        assert!(refused < Duration::from_secs(LOCK_SECONDS), "{refused:?}: another may have been elected");
+        assert!(
+            refused < Duration::from_secs(LOCK_SECONDS),
+            "took {refused:?}, so another primary may have been elected"
+        );
         let why = balancer.status()["no_primary"].as_str().unwrap_or_default().to_owned();
-        eprintln!("writes were refused after {refused:?}: {why}");
+        eprintln!("writes were rejected after {refused:?}: {why}");
         leads("db-1");
-        assert_eq!(cluster.query(1, "SELECT pg_is_in_recovery()"), "f", "the old primary lives on");
+        assert_eq!(
+            cluster.query(1, "SELECT pg_is_in_recovery()"),
+            "f",
+            "the old primary should still be running as a primary"
+        );
         let before = writer.count();
-        until("writes to db-1", || (writer.count() > before + 50).then_some(()));
-        eprintln!("Patroni's death stopped writes for {:?}", writer.longest_gap(since));
+        until("writes go to db-1", || (writer.count() > before + 50).then_some(()));
+        eprintln!("killing Patroni stopped writes for {:?}", writer.longest_gap(since));
         writer.ended.store(true, Ordering::Relaxed);
     });
 
@@ -112,5 +119,5 @@ fn no_acknowledged_write_is_lost_when_patroni_dies_or_switches_over() {
     let kept: BTreeSet<i32> = kept.lines().map(|line| line.parse().unwrap()).collect();
     let acknowledged = writer.acknowledged.into_inner().unwrap();
     let lost: Vec<i32> = acknowledged.iter().map(|(_, id)| *id).filter(|id| !kept.contains(id)).collect();
-    assert_eq!(lost, Vec::<i32>::new(), "of {} acknowledged writes", acknowledged.len());
+    assert_eq!(lost, Vec::<i32>::new(), "some of the {} acknowledged writes were lost", acknowledged.len());
 }

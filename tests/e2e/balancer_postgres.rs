@@ -108,7 +108,7 @@ impl Session {
     /// Waits until the connection is closed, and returns how long after `since` that happened.
     #[track_caller]
     fn closed_after(&self, since: Instant) -> Duration {
-        until("the close of a write session", || self.closed_at.get().copied()).saturating_duration_since(since)
+        until("the write session is closed", || self.closed_at.get().copied()).saturating_duration_since(since)
     }
 }
 
@@ -160,7 +160,7 @@ fn statuses(balancer: &Balancer) {
     assert!(log.contains("database balancer started"), "{log}");
     asked(balancer.rw, "SELECT 1");
     asked(balancer.ro, "SELECT 1");
-    assert_eq!(balancer.log(), log, "an ordinary connection leaves no line");
+    assert_eq!(balancer.log(), log, "a normal connection should not be logged");
 }
 
 fn http(port: u16, path: &str) -> String {
@@ -179,12 +179,14 @@ fn active_sessions_are_counted(cluster: &PostgresCluster, balancer: &Balancer) {
     let sleeping = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     std::thread::scope(|scope| {
         scope.spawn(|| cluster.ask(1, command));
-        until("the command", || (cluster.ask(1, &format!("SELECT count(*) {sleeping}")) == "1").then_some(()));
-        let node = until("an active session", || Some(balancer.node("db-2")).filter(|node| node["active"] == 1));
+        until("the command is running", || {
+            (cluster.ask(1, &format!("SELECT count(*) {sleeping}")) == "1").then_some(())
+        });
+        let node = until("a session is active", || Some(balancer.node("db-2")).filter(|node| node["active"] == 1));
         cluster.ask(1, &format!("SELECT pg_cancel_backend(pid) {sleeping}"));
         assert_eq!(node["score"], 4, "{node}");
     });
-    until("its end", || (balancer.node("db-2")["active"] == 0).then_some(()));
+    until("the session is no longer active", || (balancer.node("db-2")["active"] == 0).then_some(()));
 }
 
 // With a lag limit of 2 s, no replica counts as lagging while the primary is idle for 30 s.
@@ -226,13 +228,13 @@ fn replay_paused(cluster: &PostgresCluster, balancer: &Balancer) {
     cluster.ask(1, "SELECT pg_wal_replay_pause()");
     let rows = "INSERT INTO orders SELECT n, repeat('x', 1000) FROM generate_series(1, 12000) n";
     asked(balancer.rw, rows);
-    until("db-2 leaving the reads", || (balancer.readers() == ["db-3"]).then_some(()));
+    until("db-2 stops serving reads", || (balancer.readers() == ["db-3"]).then_some(()));
     // The probe that excluded it may have run while rows were still being written.
-    until("the whole lag", || (balancer.node("db-2")["lag_bytes"].as_u64()? > 12 << 20).then_some(()));
+    until("the full lag is reported", || (balancer.node("db-2")["lag_bytes"].as_u64()? > 12 << 20).then_some(()));
     let lagging = balancer.node("db-2");
     assert!(lagging["no_reads"].as_str().unwrap().contains("behind"), "{lagging}");
     // db-3 may itself be behind while it replays these rows.
-    until("a read at db-3", || {
+    until("a read goes to db-3", || {
         let node = reached(balancer.ro).ok()?;
         assert_ne!(node, "db-2");
         (node == "db-3").then_some(())
@@ -257,10 +259,10 @@ fn read_only_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     // psql prints the error, which the balancer sends in the PostgreSQL protocol.
     let refused = reached(balancer.rw).unwrap_err();
     assert!(refused.contains("FATAL:  no node available for RW connections"), "{refused}");
-    assert_eq!(reached(balancer.ro).map(|node| node != "db-1"), Ok(true), "reads continue");
+    assert_eq!(reached(balancer.ro).map(|node| node != "db-1"), Ok(true), "reads should continue");
     assert!(balancer.status()["no_primary"].as_str().unwrap().contains("db-1 does not accept writes"));
     until("the kept connection is counted", || (keeping.status()["old_write_connections"] == 1).then_some(()));
-    let error = until("the server's own error", || {
+    let error = until("the server's own error is returned", || {
         kept.runtime.block_on(kept.client.simple_query("DELETE FROM orders WHERE id = 0")).err()
     });
     assert_eq!(error.code(), Some(&tokio_postgres::error::SqlState::READ_ONLY_SQL_TRANSACTION), "{error:?}");
@@ -277,8 +279,11 @@ fn black_holed_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     cluster.pause(0, true);
     let closed = session.closed_after(since);
     cluster.pause(0, false);
-    assert!(closed > Duration::from_millis(PERIOD_MS), "one miss closes nothing: {closed:?}");
-    assert!(closed < BOUND + SLACK, "{closed:?}, the bound is {BOUND:?}");
+    assert!(
+        closed > Duration::from_millis(PERIOD_MS),
+        "a single missed probe should not close the session: {closed:?}"
+    );
+    assert!(closed < BOUND + SLACK, "took {closed:?}, but the limit is {BOUND:?}");
     balancer.settle("db-1", &["db-2", "db-3"]);
     let log = balancer.log();
     assert!(log.contains("node db-1 excluded") && log.contains(" write connections: "), "{log}");
@@ -288,7 +293,9 @@ fn black_holed_primary(cluster: &PostgresCluster, balancer: &Balancer) {
 fn two_of_three_down(cluster: &mut PostgresCluster, balancer: &Balancer) {
     cluster.stop(0);
     cluster.stop(1);
-    until("db-1 and db-2 excluded", || (balancer.primary().is_none() && balancer.readers() == ["db-3"]).then_some(()));
+    until("db-1 and db-2 are excluded", || {
+        (balancer.primary().is_none() && balancer.readers() == ["db-3"]).then_some(())
+    });
     for _ in 0..5 {
         assert_eq!(reached(balancer.ro).as_deref(), Ok("db-3"));
         assert!(reached(balancer.rw).unwrap_err().contains("no node available for RW connections"));
@@ -316,10 +323,14 @@ fn follows_failovers_and_rejects_writes_with_two_primaries() {
     cluster.promote(1);
     let closed = session.closed_after(since);
     assert!(closed < Duration::from_millis(PERIOD_MS + TIMEOUT_MS) + SLACK, "{closed:?}");
-    until("db-2 as primary", || (balancer.primary().as_deref() == Some("db-2")).then_some(()));
-    assert_eq!(reached(balancer.rw).as_deref(), Ok("db-2"), "the old primary still runs, of timeline 1");
-    assert!(reader.is_open() && reader.node().is_some(), "open reads continue");
-    let status = until("the end of the old write connections", || {
+    until("db-2 is the primary", || (balancer.primary().as_deref() == Some("db-2")).then_some(()));
+    assert_eq!(
+        reached(balancer.rw).as_deref(),
+        Ok("db-2"),
+        "writes should go to db-2, although the old primary still runs on timeline 1"
+    );
+    assert!(reader.is_open() && reader.node().is_some(), "open read connections should stay open");
+    let status = until("the old write connections are closed", || {
         Some(balancer.status()).filter(|status| status["old_write_connections"] == 0)
     });
     assert_eq!(status["epoch"], 2);
@@ -329,11 +340,14 @@ fn follows_failovers_and_rejects_writes_with_two_primaries() {
     let session = Session::open(balancer.rw);
     cluster.promote(2);
     session.closed_after(Instant::now());
-    let status = until("both named", || Some(balancer.status()).filter(|status| status["primary"].is_null()));
+    let status =
+        until("both primaries are reported", || Some(balancer.status()).filter(|status| status["primary"].is_null()));
     assert_eq!(status["ambiguous"], serde_json::json!(["db-2", "db-3"]));
     // On a busy host, a probe of one primary can time out, and the other is then briefly the only one.
-    until("a refusal", || reached(balancer.rw).err().filter(|error| error.contains("no node available for RW")));
-    until("the reason", || {
+    until("a connection is rejected", || {
+        reached(balancer.rw).err().filter(|error| error.contains("no node available for RW"))
+    });
+    until("the reason is reported", || {
         let text = String::from_utf8(balancer.ask(&[]).stdout).unwrap();
         text.contains("db-2 and db-3 are all primaries with the same database epoch").then_some(())
     });
@@ -348,14 +362,14 @@ fn follows_failovers_and_rejects_writes_with_two_primaries() {
     let closed = session.closed_after(since);
     assert!(closed < SLACK, "{closed:?}");
     // The balancer remembers the last epoch, because db-1 must not accept writes that db-2's clients cannot see.
-    until("a refusal", || reached(balancer.rw).err());
-    until("why", || {
+    until("a connection is rejected", || reached(balancer.rw).err());
+    until("the reason is reported", || {
         let why = balancer.status()["no_primary"].as_str().unwrap_or_default().to_owned();
         why.contains("db-1 may be a former primary: its database epoch is older than epoch 2").then_some(())
     });
     // This also holds after a restart, when no node can report that there was a newer epoch.
     balancer.restart();
-    until("the same reason", || {
+    until("the same reason is reported", || {
         let why = balancer.status()["no_primary"].as_str().unwrap_or_default().to_owned();
         why.contains("db-1 may be a former primary: its database epoch is older than epoch 2").then_some(())
     });
@@ -366,11 +380,11 @@ fn follows_failovers_and_rejects_writes_with_two_primaries() {
     let session = Session::open(balancer.rw);
     // Add an address that points to a server that is already listed.
     balancer.relist(&format!("{}db-9 = \"{}\"\n", nodes(&cluster, &[0]), cluster.address(0)));
-    let second = until("db-9 excluded", || {
+    let second = until("db-9 is excluded", || {
         Some(balancer.node("db-9")).filter(|node| node["aside"].as_str().is_some_and(|why| why.contains("db-1")))
     });
     assert_eq!(second["healthy"], false);
-    assert!(session.is_open() && session.node().as_deref() == Some("db-1"), "reloads drop no connection");
+    assert!(session.is_open() && session.node().as_deref() == Some("db-1"), "a reload should not drop connections");
 }
 
 // Problems that only affect the monitoring account do not close any application connections.
@@ -390,12 +404,13 @@ fn clients_stay_connected_while_the_monitoring_account_is_rejected() {
         assert!(session.is_open() && session.node().as_deref() == Some("db-1"));
         assert_eq!(balancer.primary().as_deref(), Some("db-1"));
     };
-    let watched = || until("a new login", || balancer.node("db-1")["probe_error_code"].is_null().then_some(()));
+    let watched =
+        || until("the balancer logs in again", || balancer.node("db-1")["probe_error_code"].is_null().then_some(()));
 
     // The account's password changes on the servers first, and then in the balancer's configuration, without a restart.
     cluster.ask(0, "ALTER ROLE monitor PASSWORD 'changed'");
     unwatched("AUTHENTICATION_REFUSED");
-    assert_eq!(reached(balancer.rw).as_deref(), Ok("db-1"), "new clients are served");
+    assert_eq!(reached(balancer.rw).as_deref(), Ok("db-1"), "new clients should be served");
     assert!(
         balancer.log().contains("node db-1 is up but cannot be monitored, and keeps its last known role"),
         "{}",
@@ -420,7 +435,7 @@ fn clients_stay_connected_while_the_monitoring_account_is_rejected() {
         "SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int",
     );
     let mut crowd: Vec<_> = std::iter::repeat_with(client).take(places.parse().unwrap()).collect();
-    until("a full server", || {
+    until("the server is at its connection limit", || {
         // A client that was rejected while a slot was briefly occupied tries again.
         for gone in crowd.iter_mut().filter_map(|client| client.try_wait().unwrap().is_some().then_some(client)) {
             *gone = client();
@@ -437,7 +452,7 @@ fn clients_stay_connected_while_the_monitoring_account_is_rejected() {
     watched();
 
     // A hung server serves existing sessions but accepts no new ones. The first session ended with the other clients.
-    until("the end of the crowd", || (cluster.ask(0, open) == "0").then_some(()));
+    until("the other clients have disconnected", || (cluster.ask(0, open) == "0").then_some(()));
     balancer.settle("db-1", &["db-2"]);
     let session = Session::open(balancer.rw);
     assert_eq!(session.node().as_deref(), Some("db-1"));
@@ -454,13 +469,13 @@ fn clients_stay_connected_while_the_monitoring_account_is_rejected() {
 fn paused_balancer_keeps_connections_to_a_healthy_primary() {
     let Some(cluster) = PostgresCluster::start(0, false) else { return };
     let balancer = balance(&cluster, &[0], "");
-    until("db-1 as primary", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
+    until("db-1 is the primary", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
     let session = Session::open(balancer.rw);
     assert_eq!(session.node().as_deref(), Some("db-1"));
     balancer.pause(true);
     std::thread::sleep(BOUND + Duration::from_secs(1));
     balancer.pause(false);
-    until("db-1 as primary again", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
+    until("db-1 is the primary again", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
     std::thread::sleep(Duration::from_millis(2 * PERIOD_MS));
     assert!(session.is_open() && session.node().as_deref() == Some("db-1"), "{}", balancer.log());
 }
@@ -471,16 +486,16 @@ fn paused_balancer_keeps_connections_to_a_healthy_primary() {
 fn partitioned_primary_is_excluded_within_the_time_limit() {
     let Some(cluster) = PostgresCluster::start_apart() else { return };
     let balancer = balance(&cluster, &[0], "");
-    until("db-1 as primary", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
+    until("db-1 is the primary", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
     let session = Session::open(balancer.rw);
     assert_eq!(session.node().as_deref(), Some("db-1"));
     let since = Instant::now();
     cluster.cut(true);
     let closed = session.closed_after(since);
-    assert!(closed < BOUND + SLACK, "{closed:?}, the bound is {BOUND:?}");
+    assert!(closed < BOUND + SLACK, "took {closed:?}, but the limit is {BOUND:?}");
     assert!(reached(balancer.rw).unwrap_err().contains("no node available for RW connections"));
     cluster.cut(false);
-    until("db-1 again", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
+    until("db-1 is available again", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
     assert_eq!(reached(balancer.rw).as_deref(), Ok("db-1"));
 }
 
@@ -492,20 +507,20 @@ fn tls_is_end_to_end_and_scram_channel_binding_works() {
     let ca = cluster.path("ca.pem");
     let with_ca = format!("{}tls_ca = \"{}\"\n", monitor(), ca.display());
     let balancer = Balancer::start("engine = \"postgres\"", &nodes(&cluster, &[0]), &with_ca, "");
-    until("db-1 as primary", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
+    until("db-1 is the primary", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
     let more = format!("sslmode=verify-full sslrootcert={} channel_binding=require", ca.display());
     let query = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
     let output = psql(balancer.rw, &more, query);
     assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "t", "{}", String::from_utf8_lossy(&output.stderr));
     let probes =
         "SELECT bool_and(s.ssl) FROM pg_stat_activity a JOIN pg_stat_ssl s USING (pid) WHERE usename = 'monitor'";
-    assert_eq!(cluster.ask(0, probes), "t", "the probe came with TLS");
+    assert_eq!(cluster.ask(0, probes), "t", "the probe should use TLS");
     let variable = format!("POSTROAD_PROXY_PASSWORD={MONITOR_PASSWORD}");
     let engine = "engine = \"postgres\"";
     let user = "user = \"monitor\"";
     let without_password = Balancer::start_under(&["env", &variable], engine, &nodes(&cluster, &[0]), user, "");
     without_password.settle("db-1", &[]);
-    assert!(without_password.log().contains("started"), "the log is beside the configuration");
+    assert!(without_password.log().contains("started"), "the log should be next to the configuration file");
 
     // A certificate from another CA and a wrong password are both rejected, and the node reports the specific error.
     let strange = cluster.path("server.crt");
@@ -526,7 +541,7 @@ fn a_balancer_starts_before_its_nodes() {
     let Some(mut cluster) = PostgresCluster::start(1, false) else { return };
     cluster.stop(0);
     let balancer = balance(&cluster, &[0, 1], "max_lag_seconds = 0\nmax_lag_bytes = 0");
-    until("reads", || (balancer.readers() == ["db-2"]).then_some(()));
+    until("db-2 serves reads", || (balancer.readers() == ["db-2"]).then_some(()));
     assert_eq!(reached(balancer.ro).as_deref(), Ok("db-2"));
     assert!(reached(balancer.rw).is_err());
     cluster.launch(0);
@@ -536,7 +551,7 @@ fn a_balancer_starts_before_its_nodes() {
     let since = Instant::now();
     cluster.demote(0, 1);
     session.closed_after(since);
-    until("two standbys", || (balancer.readers() == ["db-1", "db-2"]).then_some(()));
+    until("there are two standbys", || (balancer.readers() == ["db-1", "db-2"]).then_some(()));
     // No node is promoted until this response has arrived, so a balancer that held the connection open would fail here.
     assert!(reached(balancer.rw).unwrap_err().contains("no node available for RW connections"));
     cluster.promote(1);
@@ -549,7 +564,7 @@ fn a_balancer_starts_before_its_nodes() {
     );
     let proxy = "engine = \"postgres\"\nsource = \"203.0.113.9\"\nlanguage = \"fr\"";
     let astray = Balancer::start(proxy, &nodes(&cluster, &[0]), &monitor(), "");
-    let node = until("a failed probe", || Some(astray.node("db-1")).filter(|node| !node["probe_error"].is_null()));
+    let node = until("a probe fails", || Some(astray.node("db-1")).filter(|node| !node["probe_error"].is_null()));
     assert_eq!(node["probe_error_code"], "SOURCE_UNUSABLE", "{node}");
     let refused = reached(astray.rw).unwrap_err();
     assert!(refused.contains("aucun nœud disponible pour les connexions RW"), "{refused}");
@@ -564,7 +579,7 @@ fn common_setups_work_and_missing_privileges_are_reported() {
     cluster.ask(2, &format!("ALTER SYSTEM SET primary_conninfo = '{source}'"));
     cluster.ask(2, "SELECT pg_reload_conf()");
     let streaming = "SELECT application_name FROM pg_stat_replication WHERE state = 'streaming'";
-    until("the cascade", || (cluster.ask(1, streaming) == "far").then_some(()));
+    until("the cascading replica is streaming", || (cluster.ask(1, streaming) == "far").then_some(()));
     let by_name = nodes(&cluster, &[0, 1, 2]).replace("127.0.0.1", "localhost");
     let balancer = Balancer::start("engine = \"postgres\"", &by_name, &monitor(), "");
     balancer.settle("db-1", &["db-2", "db-3"]);
@@ -577,7 +592,7 @@ fn queries_on_replicas_are_cancelled(cluster: &PostgresCluster, balancer: &Balan
     let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     for _ in 0..10 {
         let client = psql_command(balancer.ro, "", "SELECT pg_sleep(20)").stderr(Stdio::piped()).spawn().unwrap();
-        until("the query", || [1, 2].iter().any(|node| cluster.ask(*node, sleeping) == "1").then_some(()));
+        until("the query is running", || [1, 2].iter().any(|node| cluster.ask(*node, sleeping) == "1").then_some(()));
         kill_process(Pid::from_child(&client), Signal::INT).unwrap();
         let output = String::from_utf8(client.wait_with_output().unwrap().stderr).unwrap();
         assert!(output.contains("canceling statement due to user request"), "{output}");
@@ -592,7 +607,9 @@ fn certificates_of_the_manual_are_accepted(cluster: &PostgresCluster) {
         fs::write(cluster.data(0).join("server.crt"), fs::read(cluster.path(certificate)).unwrap()).unwrap();
         cluster.ask(0, "SELECT pg_reload_conf()");
         let verified = format!("sslmode=verify-ca sslrootcert={}", cluster.path(trusted).display());
-        until("libpq's consent", || psql(cluster.port(0), &verified, "SELECT 1").status.success().then_some(()));
+        until("libpq accepts the certificate", || {
+            psql(cluster.port(0), &verified, "SELECT 1").status.success().then_some(())
+        });
         for balancer in [start("tls = \"required\""), trusting(trusted)] {
             until(certificate, || balancer.primary());
         }
@@ -604,7 +621,7 @@ fn certificates_of_the_manual_are_accepted(cluster: &PostgresCluster) {
     fs::write(&rules, format!("hostssl all monitor all reject\n{before}")).unwrap();
     cluster.ask(0, "SELECT pg_reload_conf()");
     let balancer = start("");
-    until("a login without TLS", || balancer.primary());
+    until("a login without TLS is attempted", || balancer.primary());
     fs::write(&rules, before).unwrap();
     cluster.ask(0, "SELECT pg_reload_conf()");
 }
@@ -624,7 +641,7 @@ fn trouble_with_the_account_closes_nothing(cluster: &PostgresCluster, balancer: 
         }
         assert_eq!(balancer.readers(), ["db-2", "db-3"]);
         cluster.ask(0, &cure);
-        until("a new login", || balancer.node("db-1")["probe_error"].is_null().then_some(()));
+        until("the balancer logs in again", || balancer.node("db-1")["probe_error"].is_null().then_some(()));
     }
     cluster.ask(0, "DROP ROLE monitor");
     for node in ["db-1", "db-2"] {
@@ -640,7 +657,7 @@ fn closes_read_connections_to_a_lagging_standby_when_configured() {
     let options = ["close_ro_after_lag_seconds = 1", "close_ro_after_lag_seconds = 600", ""];
     let balancers = options.map(|option| balance(&cluster, &[0, 1], &format!("max_lag_seconds = 2\n{option}")));
     let [closed, within_grace, by_default] = balancers.each_ref().map(|balancer| {
-        until("a read session", || {
+        until("a read session is open", || {
             Some(Session::open(balancer.ro)).filter(|open| open.node().as_deref() == Some("db-2"))
         })
     });
@@ -648,8 +665,8 @@ fn closes_read_connections_to_a_lagging_standby_when_configured() {
     let writer = Session::open(closing.rw);
     cluster.ask(1, "SELECT pg_wal_replay_pause()");
     asked(closing.rw, "CREATE TABLE orders (id int)");
-    until("the close of the read session", || closed.node().is_none().then_some(()));
-    until("its line in the log", || closing.log().find("closed 1 read connections to db-2: it is"));
+    until("the read session is closed", || closed.node().is_none().then_some(()));
+    until("the session is logged", || closing.log().find("closed 1 read connections to db-2: it is"));
     assert_eq!(reached(closing.ro).as_deref(), Ok("db-1"));
     assert!([writer, within_grace, by_default].iter().all(|open| open.node().is_some()));
 }
@@ -662,7 +679,7 @@ fn changes_on_an_old_timeline_do_not_hide_a_standbys_lag() {
     cluster.promote(1);
     balancer.settle("db-2", &[]);
     cluster.ask(0, "CREATE TABLE lost AS SELECT generate_series(1, 50000)");
-    until("an unknown lag", || {
+    until("the lag is reported as unknown", || {
         let standby = balancer.node("db-3");
         (standby["aside"].is_null() && standby["lag_bytes"].is_null()).then_some(())
     });

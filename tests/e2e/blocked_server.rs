@@ -35,7 +35,7 @@ fn start(command: &mut Command) -> Process {
 fn eventually(what: &str, limit: Duration, mut is: impl FnMut() -> bool) -> Duration {
     let began = Instant::now();
     while !is() {
-        assert!(began.elapsed() < limit, "not within {limit:?}: {what}");
+        assert!(began.elapsed() < limit, "timed out after {limit:?} waiting until {what}");
         std::thread::sleep(Duration::from_millis(250));
     }
     began.elapsed()
@@ -121,7 +121,7 @@ fn server_unreachable_from_one_zone_leaves_its_route_until_it_recovers() {
     }
     let _balancing = balancer(&hosts);
     let both = SERVERS.map(|host| format!("server-{host}"));
-    eventually("both servers answer", PATIENCE, || answers(networks) == both);
+    eventually("both servers respond", PATIENCE, || answers(networks) == both);
     let server = |mesh: &Value, name: &str| {
         let servers = mesh["servers"].as_array().cloned().unwrap_or_default();
         servers.into_iter().find(|server| server["name"] == name).unwrap_or_default()
@@ -131,18 +131,20 @@ fn server_unreachable_from_one_zone_leaves_its_route_until_it_recovers() {
 
     networks.block(7, &[3, 4, 5]);
     let limit = Duration::from_secs(90);
-    eventually("clients get the other server alone", limit, || answers(networks) == ["server-6"]);
+    eventually("clients reach only the other server", limit, || answers(networks) == ["server-6"]);
     let mesh = hosts.cli(5, "health").done();
     let blocked = server(&mesh, "server-7");
     assert_eq!(blocked["state"], "unreachable", "{blocked:#}");
     let evidence = blocked["evidence"].as_str().unwrap_or_default();
     assert!(evidence.contains("in us do not reach it") && evidence.contains("reached by"), "{evidence}");
     assert_eq!(server(&mesh, "server-6")["state"], "ok");
-    eventually("so does DNS", PATIENCE, || resolved(networks) == [Networks::address(6).to_string()]);
+    eventually("DNS returns only the other server", PATIENCE, || {
+        resolved(networks) == [Networks::address(6).to_string()]
+    });
 
     networks.block(7, &[]);
-    eventually("both servers answer again", limit, || answers(networks) == both);
-    eventually("so do both names", PATIENCE, || {
+    eventually("both servers respond again", limit, || answers(networks) == both);
+    eventually("both names resolve again", PATIENCE, || {
         resolved(networks) == SERVERS.map(|host| Networks::address(host).to_string())
     });
 }

@@ -23,7 +23,7 @@ fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
     let hint = |name| named(&page, name)["hint"].as_str().unwrap_or_default();
     assert!(hint("shop.test").contains("certificate enable") && hint("a.files.test").is_empty(), "{page}");
     assert!(hint("*.wild.test").contains("http.certificates"), "{page}");
-    assert!(site.chain(1, "shop.test").is_err(), "no other name's certificate is served");
+    assert!(site.chain(1, "shop.test").is_err(), "the certificate of another name should not be served");
     hosts.cli(0, "certificate renew shop.test").failed(3, "ACME_IMPOSSIBLE");
     assert_eq!(hosts.cli(0, &site.enable_line()).exit, 2);
     assert!(!site.authority_log().contains("GET /dir"), "{}", site.authority_log());

@@ -62,7 +62,7 @@ fn new_cluster_carries_bytes_through_a_link() {
     let absent = hosts.cli(0, "status").failed(4, "NOT_REACHABLE");
     assert!(
         absent.contains("Start it: postroad --config") && absent.contains(" --data "),
-        "it says how to start the node: {absent}"
+        "the hint should explain how to start the node: {absent}"
     );
     let again = line("authority", "passphrase");
     let second = line("authority-2", "passphrase");
@@ -72,7 +72,7 @@ fn new_cluster_carries_bytes_through_a_link() {
     let in_use = hosts.cli(0, "node");
     assert_eq!(in_use.exit, 3, "{in_use:?}");
     hosts.cli(0, &second).failed(3, "DATA_IN_USE");
-    assert!(!hosts.path("authority-2").exists(), "a cluster that was not created leaves no authority behind");
+    assert!(!hosts.path("authority-2").exists(), "a failed init should not leave an authority behind");
 
     // Invalid joins: a mistyped token, another cluster's fingerprint, and used, expired and revoked tokens.
     let token = hosts.token("node");
@@ -80,13 +80,13 @@ fn new_cluster_carries_bytes_through_a_link() {
     hosts.cli(1, &good.replace("prt1-", "prt1-a")).failed(2, "TOKEN_MALFORMED");
     let fingerprint = token["fingerprint"].as_str().unwrap();
     let wrong = hosts.cli(1, &good.replace(fingerprint, &"0".repeat(64)));
-    assert_eq!(wrong.exit, 3, "nothing is proved to another cluster: {wrong:?}");
+    assert_eq!(wrong.exit, 3, "joining with the wrong fingerprint should fail: {wrong:?}");
     let joined = hosts.cli(1, &good).done();
     assert_eq!((joined["node"].as_str(), joined["id"].as_u64()), (Some("web-1"), Some(2)));
     let used = hosts.cli(2, &Hosts::join(&token, "db-1")).failed(3, "TOKEN_USED");
     assert!(used.contains("web-1") && used.contains("postroad token create"), "{used}");
     let rejoined = hosts.cli(1, &good).failed(3, "ALREADY_JOINED");
-    assert!(rejoined.contains("web-1"), "it names the node: {rejoined}");
+    assert!(rejoined.contains("web-1"), "the error should include the node's name: {rejoined}");
     let expired = hosts.cli(0, "token create --role node --valid-for 1s").done();
     std::thread::sleep(Duration::from_millis(1_100));
     hosts.cli(2, &Hosts::join(&expired, "db-1")).failed(3, "TOKEN_EXPIRED");
@@ -122,7 +122,7 @@ fn new_cluster_carries_bytes_through_a_link() {
     let links = |status: &Value| status["links"][0]["listener"] == "open" && status["circuits"][0]["connected"] == true;
     let status = hosts.until(1, "status", links);
     assert_eq!(status["circuits"][0]["relay_name"], "ams-1", "{status:#}");
-    assert!(status["circuits"][0]["choice"].as_str().unwrap().contains("ams-1"), "why that relay: {status:#}");
+    assert!(status["circuits"][0]["choice"].as_str().unwrap().contains("ams-1"), "no relay choice: {status:#}");
     hosts.until(2, "status", |status| status["links"][0]["registered_at"][0] == "ams-1");
     let mut stream = TcpStream::connect(listen).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -136,7 +136,7 @@ fn new_cluster_carries_bytes_through_a_link() {
     let mut received = Vec::new();
     stream.read_to_end(&mut received).unwrap();
     writer.join().unwrap();
-    assert!(received == sent, "{} of {} bytes came back, or others", received.len(), sent.len());
+    assert!(received == sent, "the echoed data differs: received {} of {} bytes", received.len(), sent.len());
 
     // Measure the link and simulate the failure of its only relay. Flows wait for the relay, and nothing is lost.
     // Then check the status output and the bounds of settings.
@@ -458,7 +458,7 @@ fn a_changed_address_and_domain_reach_the_cluster_when_the_node_restarts() {
         let relay = &shown["relay"];
         relay["address"] == moved.as_str() && relay["domain"]["zone"] == "eu" && relay["state"] == "ready"
     });
-    assert_eq!(shown["relay"]["domain"]["host"], "host-1", "what was there stays");
+    assert_eq!(shown["relay"]["domain"]["host"], "host-1", "the existing value should be kept");
     eventually("the node logs the change", || {
         hosts.log(1).contains("the cluster accepted this node's configuration change")
     });
@@ -469,7 +469,7 @@ fn a_changed_address_and_domain_reach_the_cluster_when_the_node_restarts() {
     hosts.start(1);
     let refused = |status: &Value| status["problems"].to_string().contains("CONFIGURATION_REFUSED");
     hosts.until(1, "status", refused);
-    eventually("the node logs the refusal", || hosts.log(1).contains("ADDRESS_TAKEN"));
+    eventually("the node logs the rejection", || hosts.log(1).contains("ADDRESS_TAKEN"));
     assert_eq!(hosts.signal(1, Signal::TERM), Some(0));
     hosts.configure(1, &format!("[relay]\nadvertised = \"{moved}\"\n"));
     hosts.start(1);

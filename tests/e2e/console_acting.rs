@@ -48,10 +48,10 @@ fn acting(fleet: &DemoFleet, console: &str) {
         let relay = list.as_array().unwrap().iter().find(|relay| relay["name"] == name).cloned().unwrap();
         relay["state"].as_str().unwrap().to_owned()
     };
-    eventually("the relay that the demonstration has killed is back", || relay("fra") == "ready");
+    eventually("the relay that the demo killed is back", || relay("fra") == "ready");
     let (status, response) = act(console, &form("drain&what=fra", &reads));
     assert_eq!((status, response.contains("TOKEN_WRONG")), (401, true), "{response}");
-    assert_eq!(relay("fra"), "ready", "nothing was done by a token that only reads");
+    assert_eq!(relay("fra"), "ready", "a read-only token should not change anything");
     // Drain and resume.
     let (status, response) = act(console, &form("drain&what=fra", &acts));
     assert_eq!(status, 303, "{response}");
@@ -76,18 +76,18 @@ fn acting(fleet: &DemoFleet, console: &str) {
     // The leader changes.
     let leader = || json(console, "/control")["data"]["view"]["leader"].as_u64();
     let mut led = None;
-    eventually("one leads", || {
+    eventually("a leader is elected", || {
         led = leader();
         led.is_some()
     });
     let (status, response) = act(console, &form("step-down", &acts));
     assert_eq!(status, 303, "{response}");
-    eventually("another leads", || leader().is_some_and(|leader| Some(leader) != led));
+    eventually("another leader is elected", || leader().is_some_and(|leader| Some(leader) != led));
     eventually("the fleet can be changed again", || act(console, &form("rebalance", &acts)).0 == 303);
     rebalance::rebalanced(fleet);
     // Every action was first written to the cluster's audit log, which any control node can show.
     let mut audit = Value::Null;
-    eventually("control-3 has applied the last of them", || {
+    eventually("control-3 has applied the last action", || {
         // The drains since then may take up more than the default of 30 lines.
         audit = fleet.run("control-3", &["audit", "--limit", "200"]);
         audit.to_string().contains("step down")
@@ -99,7 +99,10 @@ fn acting(fleet: &DemoFleet, console: &str) {
         assert!(lines.contains(&line.as_str()), "{line} is not in {lines:#?}");
     }
     assert!(lines.contains(&"relay fra is taken out of service"), "{lines:#?}");
-    assert!(!lines.iter().any(|line| line.contains("bob")), "what was refused for the token is no action: {lines:#?}");
+    assert!(
+        !lines.iter().any(|line| line.contains("bob")),
+        "a request with a rejected token should not be audited: {lines:#?}"
+    );
     // A plain node's console can only restart its own actors, and writes the same audit entry.
     let own = fleet.console_of("web");
     let carl = fleet.token("web", "carl", "act");
@@ -109,7 +112,7 @@ fn acting(fleet: &DemoFleet, console: &str) {
     assert_eq!((status, response.contains("NOT_CONTROL")), (409, true), "{response}");
     let (status, response) = act(&own, &form("drain&what=fra", &carl));
     assert_eq!((status, response.contains("NOT_CONTROL")), (409, true), "{response}");
-    eventually("the audit has carl's action", || {
+    eventually("the audit log has carl's action", || {
         fleet.run("web", &["audit"]).to_string().contains("carl by the console of web: restart actor node/self")
     });
 }
@@ -127,7 +130,7 @@ fn forms(browser: &mut Browser, fleet: &DemoFleet, console: &str) {
     browser.keys(&token);
     assert_eq!(browser.text("return form.reason.value"), "going by keys? no, n p j k");
     browser.keys("\n");
-    eventually("the action is in the displayed audit", || {
+    eventually("the audit page shows the action", || {
         let text = browser.text("return document.querySelector('main').innerText");
         text.contains("eve by the console of control-1: restart actor node/control of db, since going by keys?")
     });
@@ -135,7 +138,7 @@ fn forms(browser: &mut Browser, fleet: &DemoFleet, console: &str) {
     browser.run("window.form = document.querySelector('form.action-form input[value=rebalance]').form");
     browser
         .run("form.reason.value = 'by a browser'; form.token.value = 'a guess'; form.querySelector('button').click()");
-    eventually("a guess is refused", || {
+    eventually("an invalid token is rejected", || {
         browser.text("return document.querySelector('main').innerText").contains("not a valid token with the role act")
     });
 }
@@ -155,14 +158,14 @@ fn refused_elsewhere(fleet: &DemoFleet, console: &str) {
     let form =
         |token: &str, on: &str| format!("do=restart&what=node/links&on={on}&reason=from+elsewhere&token={token}");
     let page = |console: &str| request(console, "GET", "/actor/node/links?node=web", "Accept: application/json\r\n");
-    eventually("the node is back and seen", || {
+    eventually("the node is reachable again", || {
         TcpStream::connect(own.trim_start_matches("http://")).is_ok()
             && page(console).0 == 200
             && page(&own).0 == 200
             && fleet.try_pid_of("web").is_some_and(|pid| pid != old)
     });
     let mut last = (0, String::new());
-    eventually("it answers the control node that wants it to act", || {
+    eventually("the node responds to the forwarded action", || {
         last = act(console, &form(&acts, "web"));
         !last.1.contains("NODE_SILENT")
     });
@@ -173,7 +176,7 @@ fn refused_elsewhere(fleet: &DemoFleet, console: &str) {
     let (status, response) = act(&own, &form(&reads, ""));
     assert_eq!((status, response.contains("CONSOLE_READ_ONLY")), (403, true), "{response}");
     let restarts = json(console, "/actor/node/links?node=web")["data"]["actor"]["restarts"].as_u64();
-    assert_eq!(restarts, Some(0), "nothing was done");
+    assert_eq!(restarts, Some(0), "nothing should have changed");
     // This node's audit log records the rejection and its error code.
     let audit = std::fs::read_to_string(fleet.directory.join("control-1/console.audit")).unwrap();
     let line: Value = serde_json::from_str(audit.lines().last().unwrap()).unwrap();

@@ -67,7 +67,7 @@ fn busy_log_is_followed_completely_and_searched_on_its_node() {
     let _follower = Process(command.stdout(File::create(&printed).unwrap()).spawn().unwrap());
     let mut stream = Caller::at(&operator_url(hosts, 1)).post("/logs/busy", "");
     assert_eq!(stream.event("line"), "ready");
-    eventually("the command follows", || fs::read_to_string(&printed).unwrap() == "ready\n");
+    eventually("the command prints its progress", || fs::read_to_string(&printed).unwrap() == "ready\n");
 
     fs::write(hosts.path("go"), "").unwrap();
     let mut expected = vec!["Traceback (most recent call last):".to_owned(), "  File app.py, line 7".to_owned()];
@@ -80,7 +80,7 @@ fn busy_log_is_followed_completely_and_searched_on_its_node() {
     let printed = fs::read_to_string(&printed).unwrap();
     assert!(printed.lines().skip(1).eq(&expected), "{} lines were printed", printed.lines().count());
 
-    assert!(hosts.path("data-0/workloads/busy.log.1").exists(), "the traceback is in the rotated file");
+    assert!(hosts.path("data-0/workloads/busy.log.1").exists(), "the traceback should be in the rotated file");
     let found = hosts.cli(1, "workload logs busy --search TRACEBACK --since 1h").done();
     assert_eq!(found["logs"][0]["lines"], json!(["Traceback (most recent call last):"]));
     let none = hosts.cli(1, "workload logs busy --search traceback --since 2999-01-01").done();

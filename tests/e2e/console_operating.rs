@@ -101,7 +101,9 @@ fn only_operators_run_operations_and_the_audit_log_records_who() {
     // While the node is down, anyone can serve a page on its port and use it to read a browser's key.
     hosts.signal(0, Signal::TERM);
     hosts.start(0);
-    eventually("the console listens", || TcpStream::connect(ann.console.trim_start_matches("http://")).is_ok());
+    eventually("failed to connect to the console", || {
+        TcpStream::connect(ann.console.trim_start_matches("http://")).is_ok()
+    });
     assert_eq!([ann.name(), bob.name()], [Value::Null, json!("bob")]);
 }
 
@@ -245,7 +247,7 @@ fn console_is_usable_by_keyboard_on_narrow_screen() {
     operator.press("check");
     let plan = operator.succeeded();
     assert!(plan.contains("fra-1"), "{plan}");
-    assert_eq!(workload(hosts)["spec"]["on"], json!(["ams-1"]), "Check changes nothing");
+    assert_eq!(workload(hosts)["spec"]["on"], json!(["ams-1"]), "Check should not change anything");
     operator.press("run");
     operator.finish();
     let spec = workload(hosts)["spec"].clone();
@@ -284,5 +286,5 @@ fn a_reader_enters_a_token(hosts: &Hosts, reader: &mut Operator, console: &str) 
     reader.await_text("dialog[open] .outcome", "Done.");
     reader.await_text("header .operator", "bob");
     assert_eq!(workload(hosts)["status"]["state"], "stopped");
-    assert_eq!(reader.browser.run("return localStorage.length"), 0, "the token ends with its tab");
+    assert_eq!(reader.browser.run("return localStorage.length"), 0, "the token should not outlive its tab");
 }

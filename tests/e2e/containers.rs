@@ -32,7 +32,9 @@ fn av10_each_kind_supports_adoption_failover_rollback_and_disable() {
         site.serves(&env, "one");
         assert!(site.epoch(&env).is_some(), "{site:?} has no fencing token");
         // A give-back that could not complete is not started.
-        site.until(&env, "misses the original's node", |status| status["original"]["obstacle"] == "it is unreachable");
+        site.until(&env, "reports the original's node as unreachable", |status| {
+            status["original"]["obstacle"] == "it is unreachable"
+        });
         site.cli(&env, "disable", "--on fra-1 --yes").failed(3, "AVAILABILITY_NODE_UNFIT");
         assert_eq!(site.cli(&env, "show", "").done()["status"]["original"]["state"], "adopted");
     });
@@ -57,7 +59,7 @@ fn is_adopted_as_it_runs(env: &EngineEnv, site: ContainerSite) {
         let mistyped = site.cli(env, "adopt", "--on any --service wbe --yes");
         assert!(mistyped.text.contains("--service web") && mistyped.text.contains("cache, web"), "{}", mistyped.text);
     }
-    assert_eq!(site.original(env)["HostConfig"], before["HostConfig"], "a refused adoption changed it");
+    assert_eq!(site.original(env)["HostConfig"], before["HostConfig"], "a rejected adoption changed the container");
 
     // The longer lease survives stalls on a busy machine, and the deployment's failover takes just as long.
     let adopted = site.cli(env, "adopt", &format!("{} --failover normal --yes", site.placement())).done();
@@ -69,7 +71,7 @@ fn is_adopted_as_it_runs(env: &EngineEnv, site: ContainerSite) {
     assert_eq!((&after["Id"], &after["State"]["Pid"]), (&before["Id"], &before["State"]["Pid"]));
     assert_eq!(after["HostConfig"]["RestartPolicy"]["Name"], "no");
     let runs_on_backup = site.containers(env.engine(BACKUP)).iter().any(|container| container["State"] == "running");
-    assert!(!runs_on_backup, "{site:?} runs twice");
+    assert!(!runs_on_backup, "{site:?} is running twice");
 }
 
 fn runs_commands_that_are_audited(env: &EngineEnv, site: ContainerSite) {
@@ -101,7 +103,7 @@ fn survives_a_bad_update(env: &EngineEnv, site: ContainerSite) {
 }
 
 fn is_given_back(env: &EngineEnv, site: ContainerSite) {
-    site.until(env, "can be given back", |status| status["original"]["obstacle"].is_null());
+    site.until(env, "can be returned to Docker", |status| status["original"]["obstacle"].is_null());
     site.cli(env, "disable", "--on fra-1").failed(3, "NOT_CONFIRMED");
     assert_eq!(site.cli(env, "disable", "--on fra-1 --yes").done()["outcome"], "done");
     site.cli(env, "show", "").failed(3, "WORKLOAD_UNKNOWN");

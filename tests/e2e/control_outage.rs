@@ -25,7 +25,7 @@ fn until_printed(hosts: &Hosts, host: usize, line: &str, wanted: &str) -> String
             println!("$ postroad {line}\n{text}");
             return text;
         }
-        assert!(Instant::now() < deadline, "{line} never prints {wanted:?}:\n{text}");
+        assert!(Instant::now() < deadline, "timed out waiting for {line} to print {wanted:?}:\n{text}");
         sleep(Duration::from_millis(200));
     }
 }
@@ -80,7 +80,7 @@ fn av50_strict_replica_survives_loss_of_all_control_nodes() {
     }
     hosts.until(0, "status", |status| status["relays"]["ready"] == 5);
     let port = add_workload(&hosts);
-    let epoch = ask(port).expect("the replica answers");
+    let epoch = ask(port).expect("the replica should respond");
     let check = hosts.cli(0, "workload check api").text;
     for host in 0..3 {
         hosts.signal(host, Signal::KILL);

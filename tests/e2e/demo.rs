@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// If the system allowed the allocator to use huge pages, packets would be delayed while the kernel zeroes those pages.
 fn assert_no_huge_pages(temporary: &Path) {
     let processes = processes(temporary);
-    assert!(!processes.is_empty(), "no process names its directory");
+    assert!(!processes.is_empty(), "no process refers to the demo's directory");
     for (place, line) in processes {
         // Kernels before 5.0 do not report it.
         let status = fs::read_to_string(place.join("status")).unwrap_or_default();
@@ -37,7 +37,7 @@ fn start_demo(temporary: &Path) -> Child {
         }
     }
     let output = child.wait_with_output().unwrap();
-    panic!("it ended: {heard:?} {}", String::from_utf8_lossy(&output.stderr));
+    panic!("the demo exited early: {heard:?} {}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn ctrl_c_cleans_up_everything() {
     let printed = String::from_utf8_lossy(&output.stderr);
     assert!(printed.contains("interrupted by Ctrl-C"), "{printed}");
     assert!(processes(temporary.path()).is_empty(), "left: {:?}", processes(temporary.path()));
-    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "its directory is left");
+    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "the demo left its directory behind");
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn demo_reports_long_stall_continues_and_fails_at_end() {
     let steps = ["--once", "--deaths", "1", "--drains", "0", "--reloads", "0", "--blocks", "0", "--takeovers", "0"];
     let mut child = demo(temporary.path(), &steps).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut progress = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-    assert!(progress.any(|line| line.contains("is killed")), "it has killed no relay");
+    assert!(progress.any(|line| line.contains("is killed")), "the demo did not kill a relay");
     kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
     thread::sleep(Duration::from_secs(6));
     kill_process(Pid::from_child(&child), Signal::CONT).unwrap();

@@ -131,7 +131,9 @@ fn distinguishes_timeout_interruption_later_change_and_stop() {
     let progress = hosts.path("progress");
     let mut waits = hosts.command(0, &["--json", "workload", "wait", "api", "--timeout", "90"]);
     let waits = waits.stdout(Stdio::piped()).stderr(fs::File::create(&progress).unwrap()).spawn().unwrap();
-    eventually("the command follows", || fs::read_to_string(&progress).is_ok_and(|text| text.contains("is on trial")));
+    eventually("the command prints its progress", || {
+        fs::read_to_string(&progress).is_ok_and(|text| text.contains("is on trial"))
+    });
     // A test that runs in the background of a script inherits an ignored SIGINT.
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
@@ -153,11 +155,11 @@ fn distinguishes_timeout_interruption_later_change_and_stop() {
     let third = hosts.begin(0, "workload set api --env VERSION=3 --timeout 90");
     is_on_trial(3);
     if let Some(waits) = waits {
-        assert_eq!(waits.wait_with_output().unwrap().status.code(), Some(3), "an ignored signal stays ignored");
+        assert_eq!(waits.wait_with_output().unwrap().status.code(), Some(3), "an ignored signal should stay ignored");
     }
     let fourth = hosts.begin(0, "workload set api --env VERSION=4 --timeout 90");
     assert_eq!(ended(third.end(), 3, "superseded")["rollout"]["revision"], 3);
-    eventually("the command follows", || fourth.progress().contains("revision 4 is on trial"));
+    eventually("the command prints its progress", || fourth.progress().contains("revision 4 is on trial"));
     hosts.cli(0, "workload stop api").done();
     ended(fourth.end(), 3, "stopped");
     ended(hosts.cli(0, "workload set api --env VERSION=5"), 0, "deferred");

@@ -47,7 +47,7 @@ fn bundle_includes_logs_of_affected_nodes_and_works_when_node_is_down() {
     request(&http, "GET", &format!("/reset/{SECRET}"), "");
     eventually("the request is logged", || hosts.log(WEB).contains(SECRET));
     let (status, _, page) = request(&console, "GET", "/api/console/log", "");
-    assert_eq!(status, 404, "every user of the host can read the console: {page}");
+    assert_eq!(status, 404, "the log should not be served, because any local user can read the console: {page}");
     hosts.signal(FRA, Signal::TERM);
 
     let has = |log: &Value, words: &str| log["lines"].to_string().contains(words);

@@ -115,7 +115,11 @@ fn address_records_omit_duplicate_and_unreachable_addresses() {
     assert_eq!(records(&zone, "shop"), ["192.0.2.1"]);
     assert_eq!(records(&zone, "web-2"), ["192.0.2.2"]);
     zone.unreached.insert("web-1".parse().unwrap());
-    assert_eq!(records(&zone, "shop"), ["192.0.2.1", "192.0.2.2"], "the route has no better server");
+    assert_eq!(
+        records(&zone, "shop"),
+        ["192.0.2.1", "192.0.2.2"],
+        "both servers should be returned when neither is reachable"
+    );
     zone.servers.values_mut().for_each(|server| server.addresses = vec![[192, 0, 2, 1].into()]);
     assert_eq!(records(&zone, "shop"), ["192.0.2.1"]);
 
@@ -145,7 +149,7 @@ async fn closes_idle_connections_and_keeps_busy_ones() {
             answers_since += 1;
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        assert!(began.elapsed() < hosts::PATIENCE, "the idle one stays");
+        assert!(began.elapsed() < hosts::PATIENCE, "the idle connection was not closed");
     }
 }
 
@@ -283,7 +287,7 @@ async fn flood_from_one_network_does_not_starve_others() {
     for _ in 0..10 {
         flood += complete("127.0.0.1", 200).await;
     }
-    assert!((200..2_000).contains(&flood), "{flood} of 2000 answers");
+    assert!((200..2_000).contains(&flood), "{flood} of 2000 queries were answered");
     assert_eq!(complete("127.0.1.1", 10).await, 10);
 
     let connect = async |from: [u8; 4]| {

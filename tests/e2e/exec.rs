@@ -65,7 +65,11 @@ fn exec_runs_command_in_context_of_process_replica() {
     let data = &failed.json["data"];
     assert_eq!((failed.exit, &data["exit_code"], &data["is_cut"]), (1, &json!(1), &json!(true)), "{}", data["stderr"]);
     assert_eq!(hosts.cli(0, "workload exec app --timeout 1 -- sleep 600").exit, 5);
-    assert_eq!(streams.output_of("", "sleep 600 & echo left"), "left\n", "what it leaves behind is not waited for");
+    assert_eq!(
+        streams.output_of("", "sleep 600 & echo left"),
+        "left\n",
+        "exec should not wait for background processes"
+    );
 
     let (child, mark) = streams.start_ignoring_signals("-i");
     cluster.0.signal(1, Signal::KILL);
@@ -110,7 +114,7 @@ fn paused_reader_applies_backpressure_to_command_output() {
     let held = cluster.0.path("held");
     let streams = Streams { hosts: &cluster.0, from: 0, line: "exec app" };
     let child = streams.command("-i", &["python3", "-c", CHATTY, held.to_str().unwrap()]).spawn().unwrap();
-    until("a full output", || held.exists().then_some(()));
+    until("the output buffer is full", || held.exists().then_some(()));
     let output = child.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(output.stdout.len(), 465 * 4_000);

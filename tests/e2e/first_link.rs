@@ -60,7 +60,10 @@ fn steps(page: &str) -> Vec<Step> {
         }
         let (place, commands) = text.split_once('\n').unwrap();
         let hosts: Vec<usize> = (0..NAMES.len()).filter(|host| place.contains(NAMES[*host])).collect();
-        assert!(language == "sh" && place.starts_with("# on ") && !hosts.is_empty(), "no host is named:\n{block}");
+        assert!(
+            language == "sh" && place.starts_with("# on ") && !hosts.is_empty(),
+            "the block does not specify a host:\n{block}"
+        );
         let stays = place.ends_with("in a terminal of its own");
         steps.push(Step { hosts, stays, commands: commands.trim().to_owned(), shown: Vec::new() });
     }
@@ -190,7 +193,7 @@ impl Reader {
         let written = step.commands.trim_end_matches(START).trim_end();
         let commands = if written.contains('…') {
             let printed = self.printed.lines().find(|line| matches_page(written, line));
-            printed.unwrap_or_else(|| panic!("nothing has printed {written}:\n{}", self.printed)).to_owned()
+            printed.unwrap_or_else(|| panic!("no command printed {written}:\n{}", self.printed)).to_owned()
         } else {
             written.to_owned()
         };
@@ -235,7 +238,7 @@ impl Reader {
     fn terminal(&mut self, name: &str, program: &str) -> &mut Terminal {
         let found =
             self.open.iter_mut().find(|(host, commands, _)| NAMES[*host] == name && commands.starts_with(program));
-        &mut found.unwrap_or_else(|| panic!("the page runs no {program} on {name}")).2
+        &mut found.unwrap_or_else(|| panic!("the page does not run {program} on {name}")).2
     }
 }
 
@@ -267,11 +270,11 @@ fn tutorial_creates_connection_that_survives_relay_loss() {
 
     let relay = reader.terminal("fra-1", NODE);
     let exit = until(|| relay.shell.try_wait().unwrap().ok_or_else(|| "the relay still runs".to_owned()));
-    assert_eq!(exit.code(), Some(128 + 9), "the relay did not end by SIGKILL");
+    assert_eq!(exit.code(), Some(128 + 9), "the relay was not killed by SIGKILL");
     let client = reader.terminal("par-1", "socat");
     let before = client.count();
     until(|| (client.count() >= before + 2).then_some(()).ok_or_else(|| format!("the count stands at {before}")));
-    assert_eq!(client.shell.try_wait().unwrap(), None, "the connection has ended");
+    assert_eq!(client.shell.try_wait().unwrap(), None, "the connection was closed");
 }
 
 #[test]

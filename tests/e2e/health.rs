@@ -37,7 +37,7 @@ fn until_written(hosts: &Hosts, file: &str, expected: &str) {
         if text == expected {
             return;
         }
-        assert!(Instant::now() < deadline, "{file} has {text:?} and not {expected:?}");
+        assert!(Instant::now() < deadline, "{file} contains {text:?}, expected {expected:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -67,7 +67,7 @@ fn health_commands_configure_explain_and_track_servers_during_failure() {
     }
 
     let added = hosts.cli(0, &format!("health server add web-1 --address {first} --on ams-1 --route web")).done();
-    assert_eq!(added["spec"]["local"], first.to_string(), "the node checks its own service: {added}");
+    assert_eq!(added["spec"]["local"], first.to_string(), "the node should check its own service: {added}");
     hosts.cli(0, &format!("health server add web-1 --address {second}")).failed(3, "NAME_TAKEN");
     hosts.until(0, "health route show web", |route| route["servers"][0]["name"] == "web-1");
     let near = hosts.cli(0, "health route show wep").failed(3, "ROUTE_UNKNOWN");
@@ -77,7 +77,7 @@ fn health_commands_configure_explain_and_track_servers_during_failure() {
     let (status, tag, body) = get(console, "/api/health/routes/web", "");
     assert!(status == 200 && body.contains(&first.to_string()), "{status} {body}");
     assert_eq!(get(console, "/api/health/routes/web", &tag).0, 304);
-    assert_eq!(get(console, "/api/health/servers", "").0, 404, "only routes are open to clients");
+    assert_eq!(get(console, "/api/health/servers", "").0, 404, "only routes should be exposed to clients");
     let waiting = std::thread::spawn(move || {
         let began = Instant::now();
         (get(console, "/api/health/routes/web?wait=30", &tag), began.elapsed())
@@ -104,7 +104,7 @@ fn health_commands_configure_explain_and_track_servers_during_failure() {
     until_written(&hosts, "list", &format!("server {first};\nserver {second};\n"));
     let ((status, _, body), took) = waiting.join().unwrap();
     assert!(status == 200 && body.contains(&second.to_string()), "{status} {body}");
-    assert!(took < Duration::from_secs(25), "the change ended the wait, not its time: {took:?}");
+    assert!(took < Duration::from_secs(25), "the request should return on the change, before its timeout: {took:?}");
 
     // The service stops, and its own node reports that.
     hosts.until(0, "health explain web-1", |shown| shown["server"]["witnesses"]["ams-1"]["took_ms"].is_u64());

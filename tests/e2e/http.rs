@@ -130,7 +130,7 @@ fn requests_are_routed_to_responsive_replica() {
     };
     let at = |path: &str| format!("http://example.org:8000{path}");
     let tls = |path: &str| format!("https://example.org:8443{path}");
-    eventually("both replicas answer", || {
+    eventually("both replicas respond", || {
         let answered: BTreeSet<String> =
             (0..20).map(|_| curl(&[&at("/")]).1["who"].as_str().unwrap_or_default().to_owned()).collect();
         answered.iter().eq(["2", "3"])
@@ -142,12 +142,12 @@ fn requests_are_routed_to_responsive_replica() {
     let headers = &output["headers"];
     assert_eq!((&headers["x-forwarded-for"], &headers["host"]), (&"127.0.0.1".into(), &"example.org:8000".into()));
     assert!(headers["x-secret"].is_null() && headers["x-request-id"].as_str().unwrap().len() == 16, "{headers}");
-    assert_eq!(curl(&["http://127.0.0.1:8000/"]).0, 404, "that name is no workload's");
-    assert_eq!(curl(&[&at("/switches")]).0, 502, "nobody has asked for another protocol");
+    assert_eq!(curl(&["http://127.0.0.1:8000/"]).0, 404, "no workload has that host name");
+    assert_eq!(curl(&[&at("/switches")]).0, 502, "an unrequested protocol upgrade should fail");
 
     for path in ["/busy", "/hangs-up"] {
         for _ in 0..6 {
-            assert_eq!(curl(&[&at(path)]).0, 200, "{path} is answered by the other replica");
+            assert_eq!(curl(&[&at(path)]).0, 200, "{path} should be served by the other replica");
         }
     }
     // A request that may already have been processed is not retried, and its client gets an error.
@@ -167,7 +167,7 @@ fn requests_are_routed_to_responsive_replica() {
         assert_eq!((status, output["bytes"].as_u64()), (200, Some(3 << 20)), "{arguments:?}");
     }
     let unknown = ["--http2", "--upload-file", "-", &tls("/piped")];
-    assert_eq!(curl(&unknown).1["bytes"], 0, "without a length, and empty");
+    assert_eq!(curl(&unknown).1["bytes"], 0, "an empty body without a length should arrive empty");
     for arguments in [&["--path-as-is"][..], &["--header", "Host: a b"]] {
         assert_eq!(curl(&[arguments, &[&at("/a/../../b")]].concat()).0, 400, "{arguments:?}");
     }
@@ -182,12 +182,12 @@ fn requests_are_routed_to_responsive_replica() {
     // Browsers send each cookie as a separate header field.
     let (_, output) = curl(&["--http2", "-H", "Cookie: csrftoken=1", "-H", "Cookie: sessionid=2", &tls("/login")]);
     assert_eq!(output["headers"]["cookie"], "csrftoken=1; sessionid=2");
-    assert_eq!(curl(&["--head", "https://example.org:8443/"]).0, 501, "the program's own errors arrive");
+    assert_eq!(curl(&["--head", "https://example.org:8443/"]).0, 501, "app errors should pass through");
 
     // Upgrade to another protocol, as WebSockets do.
     hosts.cli(0, "workload set api --from ams-1=http://*").done();
     let by_any_name = || curl(&["http://127.0.0.1:8000/"]).0;
-    eventually("every name leads to the workload", || by_any_name() == 200);
+    eventually("every name routes to the workload", || by_any_name() == 200);
     let echoed = networks.on(0, || {
         let mut tcp = TcpStream::connect("127.0.0.1:8000").unwrap();
         tcp.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -208,7 +208,7 @@ fn requests_are_routed_to_responsive_replica() {
 
     // A node that is stopping lets requests finish, and is ready for requests after its next start.
     hosts.cli(0, "workload set api --from ams-1=http://a.org --from ams-1=http://example.org").done();
-    eventually("only these names lead to the workload", || by_any_name() == 404);
+    eventually("only these names route to the workload", || by_any_name() == 404);
     let slow = std::thread::spawn({
         let slow = at("/slow");
         move || curl(&[&slow])
@@ -221,7 +221,7 @@ fn requests_are_routed_to_responsive_replica() {
 
     hosts.cli(0, "workload stop api").done();
     assert_eq!(curl(&["--max-time", "1", &at("/gives-up")]).0, 0);
-    assert_eq!(curl(&[&at("/")]).0, 503, "a stopped workload keeps nobody waiting for long");
+    assert_eq!(curl(&[&at("/")]).0, 503, "requests to a stopped workload should fail quickly");
     eventually("the failed requests are logged", || {
         let log = hosts.log(0);
         log.contains("/hangs-up/post") && log.contains("/gives-up") && log.contains("499")
@@ -246,12 +246,12 @@ fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
             .as_array()
             .is_some_and(|all| all.iter().filter(|copy| copy["obstacle"].is_null()).count() == 2)
     });
-    eventually("the own replica answers", || curl(&[], "/").1["who"] == "1");
+    eventually("the local replica responds", || curl(&[], "/").1["who"] == "1");
     for path in ["/once-1", "/once-2", "/once-3"] {
         let status = curl(&[], path).0;
-        assert_eq!((status, arrived(&format!("GET {path}")).len()), (200, 1), "a slow answer is no failure");
+        assert_eq!((status, arrived(&format!("GET {path}")).len()), (200, 1), "slow requests should not be retried");
     }
-    assert_eq!(curl(&[], "/late").0, 200, "a late failure is one");
+    assert_eq!(curl(&[], "/late").0, 200, "a late failure should be retried");
     fs::write(hosts.path("hangs-1"), "").unwrap();
 
     let mut number = 0;
@@ -262,11 +262,11 @@ fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
             let path = format!("/get/{number}");
             let request = format!("GET {path}");
             waiting = Some((request.clone(), scope.spawn(move || curl(&[], &path))));
-            eventually("a replica has it", || !arrived(&request).is_empty());
+            eventually("a replica receives the request", || !arrived(&request).is_empty());
             arrived(&request) == ["1"]
         });
         // The replica may receive more requests until it has been unresponsive for one second.
-        eventually("the other replica answers", || curl(&["--max-time", "2"], "/").1["who"] == "2");
+        eventually("the other replica responds", || curl(&["--max-time", "2"], "/").1["who"] == "2");
         for _ in 0..15 {
             let (status, output) = curl(&[], "/");
             assert_eq!((status, output["who"].as_str()), (200, Some("2")));
@@ -274,10 +274,10 @@ fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
         fs::remove_file(hosts.path("hangs-1")).unwrap();
         let (request, response) = waiting.unwrap();
         assert_eq!(response.join().unwrap().0, 200);
-        assert_eq!(arrived(&request), ["1"], "it stayed with its replica");
+        assert_eq!(arrived(&request), ["1"], "the request should not be sent to another replica");
     });
     fs::write(hosts.path("hangs-1"), "").unwrap();
-    eventually("the hung replica gets a POST, which no other replica gets", || {
+    eventually("only the hung replica receives a POST", || {
         number += 1;
         let (status, _) = curl(&["--max-time", "3", "--data", "x"], &format!("/post/{number}"));
         let at = arrived(&format!("POST /post/{number}"));
@@ -286,5 +286,5 @@ fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
     });
     eventually("the other replica gets the following POST", || curl(&["--max-time", "3", "--data", "x"], "/").0 == 200);
     let is_logged = |line: &str| line.contains("status=499") && line.contains("node=\"ams-1\" tries=1");
-    eventually("the log names the replica that its client has waited for", || hosts.log(0).lines().any(is_logged));
+    eventually("the log shows which replica the client waited for", || hosts.log(0).lines().any(is_logged));
 }

@@ -76,7 +76,7 @@ fn all_request_forms_reach_their_workload() {
     assert!(response.status() == 400 && response.0.ends_with("this port needs https://\n"), "{response:?}");
     // The node only waits a few seconds for such a client, and an overloaded machine may take that long for one
     // response.
-    eventually("a client that has closed its sending half gets its answer", || {
+    eventually("a half-closed client gets its response", || {
         let tcp = site.send(1, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi");
         tcp.shutdown(Shutdown::Write).unwrap();
         rest(tcp).json()["bytes"] == 2
@@ -160,13 +160,13 @@ fn request_over_limit_gets_matching_status_code() {
         fs::remove_file(mark).unwrap();
         assert_eq!(CurlResponse::read(&mut tcp).status(), 200);
     }
-    eventually("the client has room again", || ask(2, request("/", "")).status() == 200);
+    eventually("the client is below its limit again", || ask(2, request("/", "")).status() == 200);
 
     let _open: Vec<TcpStream> = (0..4).map(|_| site.send(4, "")).collect();
-    assert_eq!(rest(site.send(4, request("/", ""))).status(), 429, "the fifth connection");
+    assert_eq!(rest(site.send(4, request("/", ""))).status(), 429, "the fifth connection should be rejected");
 
     assert_eq!((rest(late_head).status(), rest(late_body).status()), (408, 408));
-    eventually("the log names the limit of each head that was refused", || {
+    eventually("the log shows the limit for each rejected request head", || {
         let log = site.hosts.log(0);
         log.contains("exceeds http.header_bytes_max")
             && log.contains("did not arrive within http.client_timeout_seconds")

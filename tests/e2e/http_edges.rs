@@ -86,7 +86,7 @@ fn a_program_gets_the_same_requests_as_behind_nginx() {
 
     site.hosts.cli(0, &format!("link add inner --from ams-1=http://inner.test --to ams-1=127.0.0.1:{nginx}")).done();
     let address = format!("http://127.0.0.1:{}/", site.plain);
-    eventually("the application's own nginx compresses", || {
+    eventually("the application's own nginx compresses responses", || {
         curl(&["--compressed", "--header", "Host: inner.test", &address]).header("content-encoding") == ["gzip"]
     });
 }
@@ -107,7 +107,7 @@ fn every_visible_byte_passes(port: u16, http2_port: u16) {
     kept.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: h2c\r\n\r\n").unwrap();
     assert_eq!(CurlResponse::read(&mut kept).status(), 200);
     kept.write_all(&get(b"/<")).unwrap();
-    assert_eq!(CurlResponse::read(&mut kept).json()["path"], "/<", "after an upgrade that was declined");
+    assert_eq!(CurlResponse::read(&mut kept).json()["path"], "/<", "after a declined upgrade");
 }
 
 fn bodies_between_pipelined_requests_stay_bodies(port: u16) {
@@ -180,7 +180,7 @@ fn only_trusted_proxies_can_set_client_address() {
             let response = curl(&["--interface", visitor, "--header", "X-Forwarded-For: 192.0.2.66", &address]);
             assert_eq!(response.json()["headers"]["x-forwarded-for"], visitor, "{version}: {response:?}");
         }
-        eventually("the log names the visitor", || site.hosts.log(0).contains(visitor));
+        eventually("the log shows the client's address", || site.hosts.log(0).contains(visitor));
     }
 
     let ask = |source, header: &str| site.send(source, [header.as_bytes(), &get(b"/")].concat());
@@ -190,12 +190,12 @@ fn only_trusted_proxies_can_set_client_address() {
         ("\r\n\r\n\0\r\nQUIT\n\x20\0\0\0", "127.0.0.9"),
     ] {
         assert_eq!(CurlResponse::read(&mut ask(9, header)).json()["headers"]["x-real-ip"], visitor);
-        assert_eq!(CurlResponse::read(&mut ask(2, header)).status(), 400, "a sender that is not named");
+        assert_eq!(CurlResponse::read(&mut ask(2, header)).status(), 400, "an untrusted sender should be rejected");
     }
     for header in ["", "PROXY TCP4 192.0.2.1\r\n", &format!("PROXY UNKNOWN {}\r\n", "x".repeat(100))] {
         assert!(ask(9, header).read_exact(&mut [0]).is_err(), "{header}");
     }
-    eventually("the log says why", || site.hosts.log(0).contains("did not start with a PROXY header"));
+    eventually("the reason is logged", || site.hosts.log(0).contains("did not start with a PROXY header"));
 
     // A client may have two connections per allowed request, regardless of the other clients behind the same load
     // balancer. Its fifth connection replaces its own oldest connection.
@@ -205,7 +205,7 @@ fn only_trusted_proxies_can_set_client_address() {
         assert_eq!(CurlResponse::read(&mut tcp).status(), 200, "connection {}", open.len());
         open.push(tcp);
     }
-    assert_eq!(open.remove(1).read(&mut [0]).unwrap(), 0, "the client's oldest connection is closed");
+    assert_eq!(open.remove(1).read(&mut [0]).unwrap(), 0, "the client's oldest connection should be closed");
     for tcp in &mut open {
         tcp.write_all(&get(b"/")).unwrap();
         assert_eq!(CurlResponse::read(tcp).status(), 200);

@@ -56,7 +56,7 @@ fn link_serves_custom_error_page_until_service_runs() {
         let headers = ["content-type", "cache-control", "retry-after"].map(|name| response.header(name).concat());
         assert_eq!(headers, ["text/html; charset=utf-8", "no-store", "2"]);
     }
-    eventually("the second request has waited less", || site.hosts.log(0).contains("an earlier request timed out"));
+    eventually("the log reports the earlier timeout", || site.hosts.log(0).contains("an earlier request timed out"));
 
     let _service = serve(&site, port);
     listed(&site, "ok", "");
@@ -93,7 +93,7 @@ fn an_address_moves_from_a_link_to_a_workload_without_a_failed_request() {
     fs::copy(&server, &late).unwrap();
     fs::write(&late, format!("#!/bin/sh\nuntil [ -e {go} ]; do sleep 0.1; done\nexec {server}\n")).unwrap();
     let mut held = site.send(1, "POST /hold HTTP/1.1\r\nHost: wiki.test\r\n\r\n");
-    eventually("the service has the request", || hosts.path("hold").exists());
+    eventually("the service receives the request", || hosts.path("hold").exists());
     let mut ports = Vec::new();
     thread::scope(|scope| {
         let operator = scope.spawn(|| {
@@ -102,7 +102,7 @@ fn an_address_moves_from_a_link_to_a_workload_without_a_failed_request() {
             assert_eq!(listed(&site, "ok", "online (no replica was reached")["kind"], "link");
             assert_eq!(ask(&site, "POST /").json()["port"], old);
             fs::write(&go, "").unwrap();
-            eventually("requests alone move it", || ask(&site, "POST /").json()["port"] == new);
+            eventually("requests move to the new target", || ask(&site, "POST /").json()["port"] == new);
             assert_eq!(listed(&site, "ok", "moved from link wiki")["kind"], "workload");
             fs::remove_file(hosts.path("hold")).unwrap();
             assert_eq!(CurlResponse::read(&mut held).json()["port"], old);

@@ -272,14 +272,14 @@ fn interim_answers_arrive_before_the_final_one(program: &Path, port: u16) {
     tcp.write_all(b"GET /hints HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
     let mut hint = [0; HINT.len()];
     let mut rest = String::new();
-    tcp.read_exact(&mut hint).expect("the hint comes while the replica is still at work");
+    tcp.read_exact(&mut hint).expect("the hint should arrive before the final response");
     assert_eq!(String::from_utf8_lossy(&hint), HINT);
     ask(port, "GET /a.css", "\r\n");
     tcp.read_to_string(&mut rest).unwrap();
     assert!(rest.starts_with("HTTP/1.1 200") && rest.contains(&format!("done{HINT}HTTP/1.1 200")), "{rest}");
 
     let old = curl(program, port, "/hints", &["--http1.0"]);
-    assert!(old.contains(" 200 ok") && !old.contains("a.css"), "HTTP/1.0 has no interim answers: {old}");
+    assert!(old.contains(" 200 ok") && !old.contains("a.css"), "HTTP/1.0 does not support interim responses: {old}");
     let waiting = ["--http2-prior-knowledge", "--header", "Expect: 100-continue", "--data", "ab"];
     let response = curl(program, port, "/hints", &waiting);
     let expected = "http/2 100 \r\n\r\nhttp/2 103 \r\nlink: </a.css>\r\n\r\nhttp/2 200 \r\n";
@@ -292,7 +292,7 @@ fn forwards_early_hints_and_cancelled_responses_from_http2_replica() {
     let (hosts, port) = site(HINTING);
     hosts.cli(0, "workload set api --protocol h2c").done();
     let post = |version| curl(&found[0], port, "/", &[version, "--data", "order"]);
-    eventually("the replica answers", || post("--http1.1").ends_with("order"));
+    eventually("the replica should respond", || post("--http1.1").ends_with("order"));
     for version in ["--http1.1", "--http2-prior-knowledge"] {
         let response = post(version);
         assert!(
@@ -304,11 +304,16 @@ fn forwards_early_hints_and_cancelled_responses_from_http2_replica() {
     assert!(ask(port, "POST /failing", "Content-Length: 4\r\n\r\nfail").contains("http/1.1 502"));
     let is_explained =
         |line: &str| line.contains("/failing") && line.contains("reason") && !line.contains("may not support");
-    eventually("the log does not doubt the replica's protocol", || hosts.log(0).lines().any(is_explained));
+    eventually("the log explains the error without blaming the replica's protocol", || {
+        hosts.log(0).lines().any(is_explained)
+    });
     let cut = ask(port, "POST /", "Content-Length: 3\r\n\r\ncut");
-    assert!(!cut.ends_with("0\r\n\r\n") || !cut.contains("cut\r\n"), "a part does not look like the whole: {cut}");
+    assert!(
+        !cut.ends_with("0\r\n\r\n") || !cut.contains("cut\r\n"),
+        "a truncated response should not look complete: {cut}"
+    );
     let is_logged = |line: &str| line.contains("cut_off=true") && line.contains("the replica");
-    eventually("the log says who ended the response", || hosts.log(0).lines().any(is_logged));
+    eventually("the log shows which side ended the response", || hosts.log(0).lines().any(is_logged));
     hosts.cli(0, "workload stop api");
 }
 
@@ -317,10 +322,10 @@ fn reuses_replica_connections_and_forwards_responses_faithfully() {
     let Some(found) = programs::find(&["curl", "python3"]) else { return };
     let (hosts, port) = site(SERVER);
     let get = |path: &str| ask(port, &format!("GET {path}"), "\r\n");
-    eventually("the replica answers", || get("/").starts_with("http/1.1 200"));
+    eventually("the replica should respond", || get("/").starts_with("http/1.1 200"));
     let is_third = |response: String| response.rsplit('\n').next().unwrap().parse().is_ok_and(|count: u32| count >= 3);
-    eventually("a GET finds an idle connection", || is_third(get("/")));
-    eventually("so does a POST", || is_third(ask(port, "POST /", "Content-Length: 2\r\n\r\nab")));
+    eventually("a GET reuses an idle connection", || is_third(get("/")));
+    eventually("a POST reuses an idle connection", || is_third(ask(port, "POST /", "Content-Length: 2\r\n\r\nab")));
 
     let body = "TE: trailers\r\nTrailer: Sum\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\nSum: 7\r\n\r\n";
     let response = ask(port, "POST /trailers", body);
@@ -330,13 +335,13 @@ fn reuses_replica_connections_and_forwards_responses_faithfully() {
     // The close often reaches the ingress together with the preceding data, but not always.
     for _ in 0..50 {
         let cut = get("/cut");
-        assert!(cut.starts_with("http/1.1 200"), "the client receives the replica's response: {cut}");
-        assert!(cut.ends_with("2\r\nab\r\n"), "a part arrives, and does not look like the whole: {cut}");
+        assert!(cut.starts_with("http/1.1 200"), "the client should receive the replica's response: {cut}");
+        assert!(cut.ends_with("2\r\nab\r\n"), "a truncated response should arrive but not look complete: {cut}");
     }
     let is_logged = |line: &str| line.contains("/cut") && line.contains("the replica");
-    eventually("the log says who ended the response", || hosts.log(0).lines().any(is_logged));
+    eventually("the log shows which side ended the response", || hosts.log(0).lines().any(is_logged));
     let call = ["--http2-prior-knowledge", "--header", "Content-Type: application/grpc"];
-    eventually("the log names a replica's wrong protocol", || {
+    eventually("the log reports the replica's protocol mismatch", || {
         curl(&found[0], port, "/call", &call);
         hosts.log(0).lines().any(|line| line.contains("/call") && line.contains("may not support HTTP/2"))
     });
@@ -346,7 +351,10 @@ fn reuses_replica_connections_and_forwards_responses_faithfully() {
     let mut head = Command::new(&found[0]);
     head.args(["--noproxy", "*", "--http2-prior-knowledge", "--head", "--path-as-is", "--max-time", "40"]);
     let head = head.arg(format!("http://127.0.0.1:{port}/../a")).output().unwrap();
-    assert!(head.status.success() && head.stdout.starts_with(b"HTTP/2 400"), "no answer to HEAD has a body: {head:?}");
+    assert!(
+        head.status.success() && head.stdout.starts_with(b"HTTP/2 400"),
+        "a HEAD response should have no body: {head:?}"
+    );
     // In available mode, a replica outlives its node.
     hosts.cli(0, "workload stop api");
 }
@@ -355,7 +363,7 @@ fn reuses_replica_connections_and_forwards_responses_faithfully() {
 fn grpc_works_by_default_and_other_http2_needs_setting() {
     let Some(found) = programs::find(&["nginx"]) else { return };
     if !Command::new(PYTHON).args(["-c", "import grpc"]).output().is_ok_and(|output| output.status.success()) {
-        return skip("python3-grpcio is not on this machine");
+        return skip("python3-grpcio is not installed");
     }
     let (hosts, port) = site(GRPC);
     hosts.until(0, "workload show api", |shown| shown["status"]["copies"][0]["obstacle"].is_null());
@@ -363,7 +371,7 @@ fn grpc_works_by_default_and_other_http2_needs_setting() {
     let called = Command::new(PYTHON).arg(hosts.path("api")).arg(format!("127.0.0.1:{port}")).output().unwrap();
     assert!(called.status.success(), "{}\n{}", String::from_utf8_lossy(&called.stderr), hosts.log(0));
     let is_logged = |line: &str| line.contains("cut_off=true") && line.contains("http.body_bytes_max");
-    eventually("the log says why a stream was ended", || hosts.log(0).lines().any(is_logged));
+    eventually("the log shows why a stream was closed", || hosts.log(0).lines().any(is_logged));
 
     let own = free_port();
     let config = hosts.path("nginx.conf");
@@ -379,7 +387,7 @@ fn grpc_works_by_default_and_other_http2_needs_setting() {
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
     let flags = format!("--port {own} --on ams-1 --mode available --drain 0 --from ams-1=http://*/page --protocol h2c");
     hosts.cli(0, &format!("workload add page --run {} {flags} --detach", script.display())).done();
-    eventually("a third request over HTTP/2", || ask(port, "GET /page", "\r\n").ends_with("http/2.0 a 3"));
+    eventually("a third request is served over HTTP/2", || ask(port, "GET /page", "\r\n").ends_with("http/2.0 a 3"));
     hosts.cli(0, "workload stop page");
     hosts.cli(0, "workload stop api");
 }

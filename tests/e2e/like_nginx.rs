@@ -153,7 +153,7 @@ fn add(hosts: &Hosts, ingress: u16, flags: &str) -> u16 {
     let program = hosts.path("api");
     let flags = format!("--port {port} --env PORT={port} --from ams-1=http://* --prove-after 1 {flags}");
     hosts.until(0, &format!("workload add api --run {} {flags}", program.display()), |_| true);
-    eventually("the ingress leads to the application", || answers(ingress));
+    eventually("the ingress routes to the application", || answers(ingress));
     port
 }
 
@@ -169,7 +169,7 @@ fn application_and_client_see_same_behavior_as_behind_nginx() {
     let application = add(&hosts, ingress, "--on fra-1 --mode available");
     let other = free_port();
     let _nginx = nginx(&hosts, other, application);
-    eventually("nginx leads to the application", || answers(other));
+    eventually("nginx routes to the application", || answers(other));
     let mut wrong = Vec::new();
     thread::scope(|scope| {
         let ways = [("nginx", other), ("postroad", ingress)];
@@ -240,7 +240,7 @@ fn planned_stop_waits_for_open_requests_in_every_mode_but_not_for_buffering_bodi
     add(&hosts, ingress, "--on ams-1 --mode strict --drain 600");
     for (round, mode) in ["strict", "available"].into_iter().enumerate() {
         hosts.cli(0, &format!("workload set api --mode {mode} --drain 600")).done();
-        eventually("the application answers", || answers(ingress));
+        eventually("the application responds", || answers(ingress));
         let mut upload = begin_upload(ingress, "/open", 20 << 20);
         let deploy = hosts.begin(0, &format!("workload set api --env ROUND={round}"));
         let is_refused = || curl(&["--max-time", "1", &format!("http://127.0.0.1:{ingress}/")]).status() != 200;

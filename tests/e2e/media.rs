@@ -71,7 +71,7 @@ fn lose_relay(site: &MediaSite, viewer: &Process, take: impl FnOnce()) -> usize 
     viewer.watch();
     let last = viewer.objects().last().unwrap().1;
     viewer.watch();
-    assert!(!viewer.has_printed("ended") && !viewer.has_printed("goaway"), "the viewer noticed");
+    assert!(!viewer.has_printed("ended") && !viewer.has_printed("goaway"), "the viewer was interrupted");
     let objects = viewer.objects();
     let numbers: BTreeSet<_> = objects.iter().map(|(_, number)| *number).collect();
     let lost = (objects[before].1..last).filter(|number| !numbers.contains(number)).count();
@@ -132,9 +132,9 @@ fn viewers_of_a_killed_balancer_are_reset_by_the_next_one() {
     let _next = site.start_balancer();
     for viewer in &viewers {
         viewer.wait_for("ended");
-        println!("a viewer has ended after {:?}", killed.elapsed());
+        println!("a viewer exited after {:?}", killed.elapsed());
     }
-    assert!(killed.elapsed() < Duration::from_secs(10), "they waited for their timeouts");
+    assert!(killed.elapsed() < Duration::from_secs(10), "the viewers exited only after their timeouts");
 }
 
 // CA-11: make before break.

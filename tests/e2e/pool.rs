@@ -72,7 +72,7 @@ fn explain(hosts: &Hosts) {
     });
     assert!(rows(&page["assignment"]).all(|row| row["why"].as_str().is_some_and(|why| !why.is_empty())), "{page}");
     assert!(page["price"].as_str().unwrap().starts_with("A spread of 2 costs "), "{page}");
-    eventually("people see the table", || {
+    eventually("the text output shows the table", || {
         let shown = text(hosts, AMS, &["explain", "db"]);
         println!("{shown}");
         shown.contains("Relays for this link") && shown.contains("end to end")
@@ -91,12 +91,12 @@ fn headroom(hosts: &Hosts) {
 // `par-1` has run out of file descriptors, so it rejects the load that the other relays forward.
 fn load(hosts: &Hosts) {
     hosts.cli(AMS, "relay test --load").failed(2, "USAGE");
-    eventually("a node without a link gives no verdict", || {
+    eventually("the test fails on a node without a link", || {
         hosts.cli(PAR, "relay test --from par-1 --load").json["error"]["code"] == "LINK_TEST_FAILED"
     });
     let limit = Rlimit { current: Some(16), ..getrlimit(Resource::Nofile) };
     let before = prlimit(Some(hosts.worker(PAR)), Resource::Nofile, limit).unwrap();
-    eventually("two relays forward the load, and one refuses it", || {
+    eventually("two relays forward the load, and one rejects it", || {
         let response = hosts.cli(AMS, "relay test --from web-1 --load").json;
         println!("{response}");
         let test = &response["data"];
@@ -111,9 +111,9 @@ fn load(hosts: &Hosts) {
 }
 
 fn removal_in_the_console(hosts: &Hosts, console: &str) {
-    eventually("the offline relay is disabled, with its time", || {
+    eventually("the offline relay is disabled and has a timestamp", || {
         let (_, _, page) = request(console, "GET", "/act", "");
-        assert!(!page.contains("ams-1: "), "a local relay is not offered: {page}");
+        assert!(!page.contains("ams-1: "), "a local relay should not be offered: {page}");
         page.contains("disabled>par-1: offline, can be removed in ") && page.contains("disabled>fra-1: drain it first")
     });
     let made = hosts.cli(AMS, "console --make-token ann --role act").done();
@@ -189,6 +189,6 @@ fn pool_commands_explain_test_diagnose_and_safely_remove_relays() {
     hosts.until(AMS, "relay drain fra-1 --yes", |drain| drain["over"] == true);
     hosts.until(AMS, "relay remove fra-1 --yes", |removed| removed["name"] == "fra-1");
     hosts.cli(AMS, "relay show fra-1").failed(3, "RELAY_UNKNOWN");
-    assert!(hosts.path(&format!("data-{FRA}/node.redb")).exists(), "its host keeps its data until it leaves");
+    assert!(hosts.path(&format!("data-{FRA}/node.redb")).exists(), "the host should keep its data until it leaves");
     assert!(echo::works(&flow));
 }

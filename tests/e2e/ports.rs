@@ -31,7 +31,7 @@ const LOOPBACK: &str = "127.0.0.1:0";
 const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("it never came")
+    tokio::time::timeout(PATIENCE, future).await.expect("timed out")
 }
 
 // ---- clock ----
@@ -107,7 +107,7 @@ fn files_keep_written_data_and_have_private_permissions() {
     assert_eq!(&read, b"\0\0\0promise");
     assert_eq!(file.read(1, &mut read).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     file.set_len(4).unwrap();
-    assert_eq!(disk.open("log").unwrap().len().unwrap(), 4, "the same file opens again with its content");
+    assert_eq!(disk.open("log").unwrap().len().unwrap(), 4, "reopening the file should preserve its content");
     for (name, wanted) in [("", 0o700), ("log", 0o600), ("lock", 0o600)] {
         let mode = std::fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode, wanted, "{name}");
@@ -270,7 +270,7 @@ async fn invalid_packet_is_rejected_before_reaching_kernel() {
         let transmit = Transmit { destination, ecn: None, contents: &contents, segment_size, src_ip: None };
         assert_eq!(soon(send(&*socket, &transmit)).await.unwrap_err().kind(), io::ErrorKind::InvalidInput);
     }
-    assert_eq!(socket.send_segments_max(), segments, "segmentation offload stays on after the send error");
+    assert_eq!(socket.send_segments_max(), segments, "segmentation offload should stay on after the send error");
 }
 
 /// Returns a channel with the payloads that future ICMP errors quote.
@@ -291,10 +291,10 @@ async fn a_flood_of_errors_is_ignored() {
             .try_send(&Transmit { destination, ecn: None, contents: b"x", segment_size: None, src_ip: None })
             .unwrap();
         if tokio::time::timeout(Duration::from_secs(1), refused.recv()).await.is_err() {
-            return assert!(sent >= 1_000, "{sent} are no flood");
+            return assert!(sent >= 1_000, "only {sent} packets were sent");
         }
     }
-    panic!("every error was reported");
+    panic!("every send error was reported");
 }
 
 #[tokio::test]
@@ -438,9 +438,9 @@ async fn half_close_leaves_other_direction_open() {
     assert_eq!(soon(read(&mut ours)).await.unwrap(), b"answer");
     peer.shutdown(std::net::Shutdown::Write).unwrap();
     assert!(soon(read(&mut ours)).await.unwrap().is_empty());
-    assert!(!closed_now(&mut ours), "two clean ends are no reset");
+    assert!(!closed_now(&mut ours), "a clean shutdown in both directions should not count as a reset");
     drop(ours);
-    assert_eq!(peer.read(&mut [0]).unwrap(), 0, "nor is the close after them");
+    assert_eq!(peer.read(&mut [0]).unwrap(), 0, "closing after a clean shutdown should not send a reset");
 }
 
 #[tokio::test]
@@ -452,7 +452,7 @@ async fn peer_eof_alone_is_not_a_close() {
     // The same peer then resets the connection, which is detected even though EOF has already been read.
     reset(peer);
     soon(poll_fn(|context| ours.write.poll_closed(context))).await;
-    assert!(closed_now(&mut ours), "it stays closed when asked again");
+    assert!(closed_now(&mut ours), "a second check should also report the socket as closed");
 }
 
 #[tokio::test]

@@ -263,7 +263,7 @@ async fn certificates_are_checked_against_the_hosts_trust_store() {
             }
             let ends = outcome.as_ref().unwrap().certificate_ends.unwrap().0 / 1_000;
             let expected = (OffsetDateTime::now_utc() + time::Duration::days(days)).unix_timestamp() as u64;
-            assert!(expected.abs_diff(ends) < 60, "{protocol}: {ends} is not {expected}");
+            assert!(expected.abs_diff(ends) < 60, "{protocol}: got {ends}, expected {expected}");
             let expected: &[ProbeStep] = match protocol {
                 Protocol::Quic => &[ProbeStep::Name, ProbeStep::Handshake],
                 Protocol::Tls => &[ProbeStep::Name, ProbeStep::Connect, ProbeStep::Handshake],
@@ -315,7 +315,7 @@ async fn most_probes_resume_the_last_session() {
             if (whole, resumed) == (2, 18) {
                 break;
             }
-            assert!(Instant::now() < deadline, "{protocol}: {whole} whole handshakes, {resumed} resumed");
+            assert!(Instant::now() < deadline, "{protocol}: {whole} full handshakes, {resumed} resumed");
         }
     }
 }
@@ -347,7 +347,7 @@ async fn postgresql_probes_are_rarely_logged_and_fail_while_sessions_are_rejecte
             probe_from(&node, &address, spec_for(Protocol::Postgres)).await.unwrap();
         }
         let lines = before + if has_role { 0 } else { 2 };
-        eventually("the refusals are logged", || log().lines().count() >= lines);
+        eventually("the rejections are logged", || log().lines().count() >= lines);
         cluster.ask(0, "SELECT pg_sleep(0.5)");
         assert_eq!(log().lines().count(), lines, "{}", log());
     }
@@ -407,5 +407,9 @@ async fn mariadb_probes_log_in_rarely_and_always_complete_login() {
     probe_from(&node, &address, spec_for(Protocol::Mysql)).await.unwrap();
     cluster.stop(0);
     let stopped = probe_from(&node, &address, spec_for(Protocol::Mysql)).await;
-    assert_eq!(stopped, failed(ProbeStep::Connect, "connection refused"), "it shows between two logins too");
+    assert_eq!(
+        stopped,
+        failed(ProbeStep::Connect, "connection refused"),
+        "a stopped server should also be detected between logins"
+    );
 }

@@ -46,7 +46,7 @@ impl Operator {
 
     /// Returns the host of a line, and its command with all placeholders filled in.
     fn read(&mut self, line: &str) -> (usize, String) {
-        let (name, command) = line.split_once(": ").unwrap_or_else(|| panic!("{line:?} names no host"));
+        let (name, command) = line.split_once(": ").unwrap_or_else(|| panic!("{line:?} does not specify a host"));
         let host = self.names.iter().position(|known| known == name).unwrap_or_else(|| {
             self.names.push(name.to_owned());
             self.names.len() - 1
@@ -149,11 +149,11 @@ impl Operator {
                 assert!(shown.contains(&format!("{needed:?}")), "{hint:?} does not lead to {needed}: {shown}");
             }
             Remedy::With(flag) => {
-                let at = hint.find(flag).unwrap_or_else(|| panic!("{hint:?} does not advise {flag}"));
+                let at = hint.find(flag).unwrap_or_else(|| panic!("{hint:?} does not suggest {flag}"));
                 self.run(&with_flag(case.refused, &case.fill_in(advised::phrase(&hint[at..]))));
             }
             Remedy::ByHand(words, lines) => {
-                assert!(hint.contains(&self.fill(words)), "{hint:?} does not advise {words:?}");
+                assert!(hint.contains(&self.fill(words)), "{hint:?} does not suggest {words:?}");
                 for line in lines {
                     self.run(line);
                 }
@@ -168,7 +168,7 @@ impl Case {
     fn command(&self, hint: &str, line: &str) -> String {
         let (host, beginning) = line.split_once(": ").unwrap();
         let advised = advised::commands(hint).into_iter().find(|command| command.starts_with(beginning));
-        let advised = advised.unwrap_or_else(|| panic!("{}: {hint:?} does not advise {beginning:?}", self.refused));
+        let advised = advised.unwrap_or_else(|| panic!("{}: {hint:?} does not suggest {beginning:?}", self.refused));
         format!("{host}: {}", self.fill_in(&advised))
     }
 
@@ -222,7 +222,7 @@ fn codes_of_the_program() -> BTreeSet<String> {
 #[test]
 fn every_error_hint_is_tested_or_has_documented_exemption() {
     let mut codes = codes_of_the_program();
-    assert!(codes.len() > 30, "the program's refusals are written in another way: {codes:?}");
+    assert!(codes.len() > 30, "too few error codes were found in the source: {codes:?}");
     codes.extend(Code::ALL.iter().map(ToString::to_string));
     let walked: BTreeSet<&str> = NODES.iter().chain(CONTROLS).map(|case| case.code).collect();
     for (test, file) in NOT_WALKED.iter().filter_map(|(reason, _)| reason.split_once(" in ")) {
@@ -231,10 +231,10 @@ fn every_error_hint_is_tested_or_has_documented_exemption() {
     }
     let mut excused = BTreeSet::new();
     for code in NOT_WALKED.iter().flat_map(|(_, codes)| codes.iter().copied()) {
-        assert!(codes.contains(code), "there is no {code} any more");
+        assert!(codes.contains(code), "{code} no longer exists");
         assert!(!walked.contains(code) && excused.insert(code), "{code} is listed twice");
     }
     let missing: Vec<&String> =
         codes.iter().filter(|code| !walked.contains(code.as_str()) && !excused.contains(code.as_str())).collect();
-    assert!(missing.is_empty(), "neither walked nor excused: {missing:?}");
+    assert!(missing.is_empty(), "these codes are neither tested nor exempt: {missing:?}");
 }

@@ -83,7 +83,7 @@ fn only_an_administrator_drains_resumes_or_disconnects_a_relay() {
     assert_socket_is_the_owners(&hosts);
     others_change_nothing();
     assert_eq!((drain(), form("drain", &acts).0), (None, 303));
-    let ends = drain().expect("it drains");
+    let ends = drain().expect("the relay should be draining");
     others_change_nothing();
     hosts.until(AMS, "relay force-disconnect fra-1 --yes", |_| true);
     assert!(drain().is_some_and(|forced| forced < ends));

@@ -68,7 +68,7 @@ impl Connection {
         self.0.get_mut().write_all(format!("{line} HTTP/1.1\r\nHost: a\r\n{headers}\r\n").as_bytes()).unwrap();
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            assert!(self.0.read_line(&mut head).unwrap() > 0, "{line} is answered by {head:?}");
+            assert!(self.0.read_line(&mut head).unwrap() > 0, "{line} got the response {head:?}");
         }
         head.to_lowercase()
     }
@@ -199,8 +199,8 @@ fn requests_finish_and_streams_close_gracefully_across_reloads() {
     let is_over = AtomicBool::new(false);
     idle.post();
     let reloading = site.hosts.begin(INGRESS, "node reload");
-    assert_eq!(idle.rest(), b"", "an idle connection is closed");
-    assert_eq!(Connection::open(site.http).post(), replica, "a slow request keeps no new client waiting");
+    assert_eq!(idle.rest(), b"", "an idle connection should be closed");
+    assert_eq!(Connection::open(site.http).post(), replica, "a slow request should not block new clients");
     site.release(held);
     thread::scope(|scope| {
         let visitor = scope.spawn(|| {
@@ -215,7 +215,7 @@ fn requests_finish_and_streams_close_gracefully_across_reloads() {
         let ends = scope.spawn(move || (socket.rest(), events.rest(), reloading.end())).join();
         is_over.store(true, Ordering::Relaxed);
         let (of_socket, of_events, reloaded) = ends.unwrap();
-        assert_eq!(of_socket, [0x88, 2, 0x03, 0xe9], "a Close frame with the status 1001");
+        assert_eq!(of_socket, [0x88, 2, 0x03, 0xe9], "expected a Close frame with status 1001");
         assert!(of_events.ends_with(b"data: 1\n\n\r\n0\r\n\r\n"), "{:?}", String::from_utf8_lossy(&of_events));
         reloaded.done();
         visitor.join().unwrap();

@@ -82,9 +82,16 @@ fn every_command_is_classified_and_host_commands_require_host_name() {
     }
     for (name, _) in &all {
         let count = listed.iter().filter(|entry| *entry == name).count();
-        assert_eq!(count, 1, "say once in src/cli/reach.rs whether postroad {name} concerns the cluster or one host");
+        assert_eq!(
+            count, 1,
+            "declare once in src/cli/reach.rs whether postroad {name} applies to the cluster or to one host"
+        );
     }
-    assert_eq!(listed.iter().find(|name| !all.iter().any(|(known, _)| known == *name)), None, "this is no command");
+    assert_eq!(
+        listed.iter().find(|name| !all.iter().any(|(known, _)| known == *name)),
+        None,
+        "a listed command does not exist"
+    );
     for (name, id, _) in reach::WITH_ARGUMENT {
         let (_, command) = all.iter().find(|(known, _)| known == name).unwrap();
         assert!(command.get_arguments().any(|argument| argument.get_id() == id), "{name} has no {id}");
@@ -233,7 +240,7 @@ fn host_command_runs_on_selected_host() {
     terminal.shows("On ams-1, changes that only fra-1 had will be lost, and those nodes can never rejoin");
     terminal.types("yes\n");
     terminal.shows("data-0");
-    assert!(!terminal.child.wait().unwrap().success(), "its node runs");
+    assert!(!terminal.child.wait().unwrap().success(), "the command should fail while the node is running");
     laptop.cli("--context ssh://forced --node forced config show").failed(3, "HOST_FORCES_COMMAND");
 
     // The token and the authority are read on the laptop.
@@ -282,7 +289,9 @@ fn remote_commands_use_local_files_terminal_and_browser() {
     for line in ["wait app", "set app --env COLOUR=red", "wait app", "rollback app", "show app"] {
         laptop.cli(&format!("--context ssh://forced workload {line}")).done();
     }
-    eventually("it has a log", || laptop.cli("--context ssh://forced workload logs app").text.contains("began"));
+    eventually("the workload has log output", || {
+        laptop.cli("--context ssh://forced workload logs app").text.contains("began")
+    });
 
     let mut cat = laptop.command("workload exec app -i -- cat");
     let mut cat = cat.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

@@ -83,7 +83,7 @@ fn role_changes_keep_connections_and_replicas_running() {
     let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
     hosts.cli(0, &format!("link add db --from fra-1={link} --to ams-1={target}")).done();
     let open = echo::open(link);
-    eventually("the replica answers", || ask(port).is_some());
+    eventually("the replica should respond", || ask(port).is_some());
     let epoch = ask(port);
 
     hosts.cli(0, "node role ams-1 relay").failed(3, "LAST_CONTROL");
@@ -96,8 +96,8 @@ fn role_changes_keep_connections_and_replicas_running() {
     let changes = [(1, "relay"), (1, "node"), (1, "control"), (1, "relay"), (1, "control"), (1, "control")];
     for (host, role) in changes.into_iter().chain([(0, "node")]) {
         change(&hosts, 0, host, role);
-        assert!(echo::works(&open), "the connection ended when {host} became {role}");
-        assert_eq!(ask(port), epoch, "the replica has restarted when {host} became {role}");
+        assert!(echo::works(&open), "the connection was closed when {host} became {role}");
+        assert_eq!(ask(port), epoch, "the replica restarted when {host} became {role}");
     }
     hosts.cli(0, "node list").failed(3, "NOT_CONTROL");
     hosts.until(1, "control list", |list| list["members"].as_array().is_some_and(|members| members.len() == 1));

@@ -211,11 +211,11 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     );
 
     let data = |host: usize| files(&hosts.path(&format!("data-{host}")));
-    eventually("the node that runs it has stored its snapshot", || ciphertext(&data(RUNS)).is_some());
+    eventually("the workload's node has stored its snapshot", || ciphertext(&data(RUNS)).is_some());
     let ciphertext = ciphertext(&data(RUNS)).unwrap();
     let is_in = |places: &[(String, Vec<u8>)]| places.iter().any(|(_, content)| holds(content, &ciphertext));
-    assert!(is_in(&data(0)), "these bytes are the ciphertext, which the log has too");
-    assert!(!is_in(&data(VOTES)), "a node that may not run the workload has its ciphertext");
+    assert!(is_in(&data(0)), "the ciphertext should be in the control node's log");
+    assert!(!is_in(&data(VOTES)), "a node that cannot run the workload has its ciphertext");
 
     let token = hosts.token("node")["token"].as_str().unwrap().to_owned();
     let traces = [&rotated, &failed].map(|printed| printed.json["trace"].as_str().unwrap());
@@ -229,9 +229,9 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     let output = forms(b"the database has refused");
     let has_output = |(_, content): &&(String, Vec<u8>)| output.iter().any(|form| holds(content, form));
     let found: Vec<_> = places.iter().filter(has_output).map(|(place, _)| place).collect();
-    assert!(!found.is_empty() && found.iter().all(|place| is_for_operators(place)), "{found:?} show the output");
+    assert!(!found.is_empty() && found.iter().all(|place| is_for_operators(place)), "output found in {found:?}");
     let arguments = argument_lists(&hosts);
-    assert!(arguments.iter().any(|(_, line)| holds(line, program.as_bytes())), "the replica is among the processes");
+    assert!(arguments.iter().any(|(_, line)| holds(line, program.as_bytes())), "the replica's process is missing");
     places.extend(arguments);
     places.extend([&rotated, &failed].map(|printed| ("secret set".to_owned(), printed.text.clone().into_bytes())));
     for host in 0..NAMES.len() {
@@ -241,10 +241,10 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     let hashes = [password("second"), key.clone()].map(|value| sha256(&[&value]));
     let wanted: Vec<Vec<u8>> = forms(&marker).into_iter().chain(hashes.iter().flat_map(|hash| forms(hash))).collect();
     let received = fs::read(hosts.path("got")).unwrap();
-    assert!(wanted.iter().any(|form| holds(&received, form)), "the search finds a value where there is one");
+    assert!(wanted.iter().any(|form| holds(&received, form)), "the search missed a known value");
     for (place, content) in &places {
         let found = wanted.iter().find(|form| holds(content, form));
-        assert_eq!(found.map(|form| form.escape_ascii().to_string()), None, "{place} holds a value or its hash");
+        assert_eq!(found.map(|form| form.escape_ascii().to_string()), None, "{place} contains a value or its hash");
     }
     println!("searched {} places, {} bytes", places.len(), places.iter().map(|(_, bytes)| bytes.len()).sum::<usize>());
 

@@ -75,7 +75,7 @@ fn services_of_adopted_project_restart_and_update_independently() {
     let is_side = |service: &&Value| {
         service["name"] == "side" && service["state"] == "is unhealthy" && service["is_original"] == true
     };
-    SHOP.until(env, "names its unhealthy service", |status| {
+    SHOP.until(env, "reports its unhealthy service", |status| {
         let services = status["copies"][0]["services"].as_array();
         status["state"] == "running" && services.is_some_and(|all| all.iter().any(|service| is_side(&service)))
     });
@@ -100,14 +100,14 @@ fn services_of_adopted_project_restart_and_update_independently() {
     SHOP.serves(env, "two");
     assert_eq!((others(), running(env, "worker")), (before, worker));
     let output = || SHOP.cli(env, "logs", "").text;
-    assert!(!output().contains("migrated"), "the migration has not changed, and does not run again");
+    assert!(!output().contains("migrated"), "an unchanged migration should not run again");
 
     let writes = output().matches("last write").count();
     SHOP.cli(env, "stop", "").done();
-    env.eventually("web has ended before db", || output().matches("last write").count() > writes);
+    env.eventually("web has stopped before db", || output().matches("last write").count() > writes);
     SHOP.cli(env, "start", "").done();
     SHOP.serves(env, "two");
-    assert!(!output().contains("migrated"), "nor does it at a start");
+    assert!(!output().contains("migrated"), "the migration should not run again on start");
 
     SHOP.cli(env, "disable", "--on ams-1 --yes").done();
     assert_eq!(engine.running(), ["shop-db-1", "shop-side-1", "shop-web-1", "shop-worker-1"]);

@@ -101,7 +101,7 @@ impl StreamingSite {
         hosts.cli(0, &format!("link add plain --from edge-1={link} --to web-1={target}")).done();
         hosts.cli(0, &format!("link add site --from edge-1=http://localhost --to web-1={target}")).done();
         for address in [link, ingress] {
-            until("the server answers", || request(address, "/messages"));
+            until("the server responds", || request(address, "/messages"));
         }
         Self { hosts, addresses: [link, ingress], written }
     }

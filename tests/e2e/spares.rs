@@ -23,9 +23,9 @@ fn av50_the_ingress_follows_a_spare_while_the_control_plane_is_down() {
     assert_eq!(node_of(&hosts.cli(0, &add).done()), "ams-1");
     hosts.until(0, "workload show api", |workload| workload["status"]["would_step_in"][0] == "fra-1");
     let epoch = || networks.on(2, || ask(8_000));
-    eventually("the replica answers", || epoch().is_some());
+    eventually("the replica should respond", || epoch().is_some());
     let first = epoch().unwrap();
 
     networks.plug(0, false);
-    eventually("the spare answers", || epoch() > Some(first));
+    eventually("the spare responds", || epoch() > Some(first));
 }

@@ -75,7 +75,7 @@ impl Path {
 }
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("it never came")
+    tokio::time::timeout(PATIENCE, future).await.expect("timed out")
 }
 
 /// Closes a socket once its FIN has been acknowledged. `SO_LINGER` would not work, because the close returns
@@ -114,7 +114,7 @@ fn assert_reset(socket: &TcpStream) {
 fn assert_broken(mut socket: &TcpStream) {
     let until = Instant::now() + PATIENCE;
     while socket.write(b".").is_ok() {
-        assert!(Instant::now() < until, "it still takes bytes");
+        assert!(Instant::now() < until, "the socket still accepts writes");
         thread::sleep(Duration::from_millis(1));
     }
 }
@@ -168,9 +168,9 @@ async fn data_and_eof_pass_in_both_directions_independently() {
     path.client.write_all(b"question").unwrap();
     assert_eq!(read_exact(&path.node, 14), b"headerquestion");
     path.client.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(read_to_end(&path.node).unwrap(), b"", "the client's end reaches the node");
+    assert_eq!(read_to_end(&path.node).unwrap(), b"", "the client's EOF should reach the node");
     path.node.write_all(b"answer").unwrap();
-    assert_eq!(read_exact(&path.client, 6), b"answer", "and the other direction continues");
+    assert_eq!(read_exact(&path.client, 6), b"answer", "the other direction should stay open");
     assert!(!path.spliced.is_finished());
     path.node.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_to_end(&path.client).unwrap(), b"");
@@ -294,7 +294,7 @@ async fn half_closed_path_is_reaped_after_idle_timeout_that_any_byte_resets() {
         path.node.write_all(b".").unwrap();
         assert_eq!(read_exact(&path.client, 1), b".");
     }
-    assert!(began.elapsed() > 2 * waits.silent, "it would have been reaped twice");
+    assert!(began.elapsed() > 2 * waits.silent, "the test should outlast two idle timeouts");
     let spliced = soon(path.spliced).await.unwrap();
     assert!(matches!(spliced.end, SpliceEnd::Silent(Side::Node, span) if span >= waits.silent), "{spliced:?}");
     assert_reset(&path.client);
@@ -336,11 +336,14 @@ async fn client_that_stops_reading_is_not_timed_out() {
         (node, row)
     });
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert!(!writer.is_finished() && !spliced.is_finished(), "both ends' buffers are full, and it lives");
+    assert!(
+        !writer.is_finished() && !spliced.is_finished(),
+        "the connection should stay open while both buffers are full"
+    );
     let got = tokio::task::spawn_blocking(move || (read_exact(&client, BYTES), client));
     let (got, client) = soon(got).await.unwrap();
     let (node, row) = writer.join().unwrap();
-    assert!(got == row, "every byte, in order");
+    assert!(got == row, "all bytes should arrive in order");
     client.shutdown(Shutdown::Write).unwrap();
     drop(node);
     assert_eq!(soon(spliced).await.unwrap().node_bytes, BYTES as u64);

@@ -88,7 +88,7 @@ fn crashed_or_stopped_worker_restarts_with_same_sockets_and_configuration() {
 
     // While there is no worker, clients wait and the directory stays locked.
     kill_process(supervisor, Signal::STOP).unwrap();
-    eventually("the supervisor stands still", || status_line(supervisor, "State:") == "T");
+    eventually("the supervisor is paused", || status_line(supervisor, "State:") == "T");
     kill_process(first, Signal::KILL).unwrap();
     eventually("the worker is dead", || status_line(first, "State:") == "Z" && status_line(first, "Threads:") == "1");
     assert!(!echo::works(&before));
@@ -123,7 +123,7 @@ fn crashed_or_stopped_worker_restarts_with_same_sockets_and_configuration() {
     let supervisor = hosts.supervisor(WEB);
     let worker = hosts.worker(WEB);
     kill_process(worker, Signal::STOP).unwrap();
-    eventually("the worker stands still", || status_line(worker, "State:") == "T");
+    eventually("the worker is paused", || status_line(worker, "State:") == "T");
     for (pid, signal) in [(supervisor, Signal::INT), (worker, Signal::INT), (worker, Signal::CONT)] {
         kill_process(pid, signal).unwrap();
     }
@@ -190,7 +190,7 @@ fn failed_reload_keeps_binary_configuration_and_connections() {
     let first = process(&hosts, WEB, |_| true);
     let runs = |program: &Path| {
         let program = program.canonicalize().unwrap();
-        eventually("the supervisor runs its worker's program", || {
+        eventually("the supervisor runs the same binary as its worker", || {
             fs::read_link(format!("/proc/{supervisor}/exe")).is_ok_and(|found| found == program)
         });
     };
@@ -217,7 +217,7 @@ fn failed_reload_keeps_binary_configuration_and_connections() {
     // The other end does not respond, so the current worker keeps running.
     let peer = hosts.worker(AMS);
     kill_process(peer, Signal::STOP).unwrap();
-    eventually("the peer stands still", || status_line(peer, "State:") == "T");
+    eventually("the peer is paused", || status_line(peer, "State:") == "T");
     hosts.cli(WEB, "node reload").failed(1, "RELOAD_DEFERRED");
     kill_process(peer, Signal::CONT).unwrap();
     assert!(echo::works(&flow), "{}", hosts.log(WEB));
@@ -236,7 +236,7 @@ fn failed_reload_keeps_binary_configuration_and_connections() {
     assert_eq!((&done["release"], &done["kept"], &done["reset"]), (&"0.5.1".into(), &1.into(), &0.into()), "{done}");
     assert!(echo::works(&flow), "{}", hosts.log(WEB));
     runs(&newer);
-    eventually("the new program has set its name", || status_line(supervisor, "Name:") == "postroad");
+    eventually("the new binary has set its process name", || status_line(supervisor, "Name:") == "postroad");
 
     // One crash may be a fluke. After three, the previous binary is restored, even though it is no longer at its path.
     for _ in 0..3 {
@@ -253,7 +253,7 @@ fn failed_reload_keeps_binary_configuration_and_connections() {
     // With `--force`, a connection whose other end does not respond is reset instead.
     install(Path::new(paths::program()));
     kill_process(peer, Signal::STOP).unwrap();
-    eventually("the peer stands still", || status_line(peer, "State:") == "T");
+    eventually("the peer is paused", || status_line(peer, "State:") == "T");
     let forced = hosts.cli(WEB, "node reload --force");
     kill_process(peer, Signal::CONT).unwrap();
     let forced = forced.done();

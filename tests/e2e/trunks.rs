@@ -71,7 +71,7 @@ impl Exchange {
         let mut response = Vec::new();
         tcp.read_to_end(&mut response).unwrap_or_else(|error| panic!("{self:?}: {error}"));
         let is_whole = response == if self.is_upload { b"whole".as_slice() } else { self.content() };
-        assert!(is_whole, "{self:?} got a wrong answer of {} bytes", response.len());
+        assert!(is_whole, "{self:?} got a wrong response of {} bytes", response.len());
     }
 }
 

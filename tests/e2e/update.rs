@@ -102,7 +102,7 @@ fn command_tracks_update_across_own_node_reload_and_connection_stays_open() {
     fs::remove_file(&newer_config).unwrap();
     let errors = fs::File::create(hosts.path("errors")).unwrap();
     hosts.nodes[WEB] = Some(hosts.command(WEB, &["node"]).stderr(errors).spawn().unwrap());
-    eventually("the supervisor says why it has no worker", || {
+    eventually("the supervisor reports why it has no worker", || {
         let errors = fs::read_to_string(hosts.path("errors")).unwrap();
         errors
             .lines()

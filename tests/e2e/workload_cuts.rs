@@ -56,14 +56,15 @@ fn stop_keeper(hosts: &Hosts, host: usize) {
 fn two_replicas_never_write_concurrently() {
     let Some(hosts) = Hosts::in_namespaces(NAMES.len()) else { return };
     let networks = hosts.networks();
-    let cuts = std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("a number of cuts"));
+    let cuts =
+        std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("the number of cuts should be an integer"));
     let mut hosts = cluster_on(hosts, WRITER);
     join_relays(&mut hosts);
     let add = format!("workload add api --run {} --on fra-1 --on par-1 --on ams-1", hosts.path("api").display());
     let added = hosts.cli(0, &add).done();
     // The first cut hits the replica's host, so that the replica moves at least once. Its keeper is paused during the
     // cut.
-    let mut host = NAMES.iter().position(|name| *name == node_of(&added)).expect("it runs");
+    let mut host = NAMES.iter().position(|name| *name == node_of(&added)).expect("the replica should be running");
     let mut random = Random(9);
     sleep(Duration::from_secs(5));
     for number in 0..cuts {

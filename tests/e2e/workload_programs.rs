@@ -83,7 +83,9 @@ impl Server {
             let mut response = String::new();
             tcp.read_to_string(&mut response).ok().map(|_| response)
         };
-        eventually(&format!("it answers {body}"), || get().is_some_and(|response| response.ends_with(body)));
+        eventually(&format!("the server responds with {body}"), || {
+            get().is_some_and(|response| response.ends_with(body))
+        });
     }
 
     /// Reloads the workload, which must not restart it.
@@ -97,7 +99,7 @@ impl Server {
     /// Stops the workload, and asserts that its program writes `words` when it stops.
     fn stop(&self, words: &str) {
         self.hosts.cli(0, "workload stop app").done();
-        eventually(&format!("it has stopped with {words}"), || {
+        eventually(&format!("the server has stopped with {words}"), || {
             self.keepers().is_empty() && self.output().contains(words)
         });
     }
@@ -133,12 +135,12 @@ fn redis_is_checked_by_its_client_and_saves_its_data_when_it_stops() {
     server.add(&run, &["--user", &user, "--health-command", &format!("{client} -p {port} -e ping")]).unwrap();
     server.hosts.cli(0, "workload wait app").done();
     let ask = |words: &[&str]| Command::new(&found[1]).args(["-p", &port]).args(words).output().unwrap().stdout;
-    eventually("it takes a key", || ask(&["set", "greeting", "hello"]) == b"OK\n");
+    eventually("the server stores a key", || ask(&["set", "greeting", "hello"]) == b"OK\n");
 
     server.stop("DB saved on disk");
     assert_eq!(fs::metadata(server.path("dump.rdb")).unwrap().uid(), ordinary_user());
     server.hosts.cli(0, "workload start app").done();
-    eventually("it has the key again", || ask(&["get", "greeting"]) == b"hello\n");
+    eventually("the server has the key again", || ask(&["get", "greeting"]) == b"hello\n");
     server.stop("bye bye");
 }
 

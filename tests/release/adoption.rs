@@ -171,13 +171,13 @@ fn clone_keeps_explicit_settings_and_takes_defaults_from_new_image() {
     let address = |name: &str| home.inspect(name)["NetworkSettings"]["Networks"]["bridge"]["MacAddress"].clone();
     assert_ne!(address("shop-9-owner"), address("fixed"));
     let original = home.inspect("web");
-    assert_eq!(inspect(home, &original["Id"].as_str().unwrap()[..4]), None, "the beginning of an id is no name");
+    assert_eq!(inspect(home, &original["Id"].as_str().unwrap()[..4]), None, "an id prefix should not match as a name");
 
     let found = inspect(home, "web").unwrap();
     assert_eq!(found.containers[0].restart_policy, "on-failure:3");
     for _ in 0..2 {
         launch(away, &found, "web:2", 1).unwrap();
-        assert_eq!(away.containers().len(), 1, "a repeated create finds its container");
+        assert_eq!(away.containers().len(), 1, "a repeated create should find the existing container");
     }
     let script = "echo $VERSION $COLOR $POSTROAD_EPOCH $(grep 127.77 /etc/hosts)";
     assert_eq!(away.run(&format!("docker exec shop-1-owner sh -c '{script}'")), "2 blue 1 127.77.0.9 db");
@@ -234,12 +234,16 @@ fn a_running_project_is_compared_with_its_files() {
         ["cache", "web"]
     );
     let (from_files, _) = block(tool(engine).read_project(std::slice::from_ref(&file), &Origin::default()));
-    assert_eq!(from_files.definition, found.definition, "applying the unchanged files begins no rollout");
+    assert_eq!(from_files.definition, found.definition, "applying unchanged files should not start a rollout");
 
     for _ in 0..2 {
         launch(engine, &found, "web:1", 1).unwrap();
     }
-    assert_eq!(engine.run("docker logs shop-1-owner-migrate-1"), "migrated", "a repeated start runs nothing twice");
+    assert_eq!(
+        engine.run("docker logs shop-1-owner-migrate-1"),
+        "migrated",
+        "a repeated start should not run anything twice"
+    );
     let script = "echo $PASSWORD $PRICE $TOKEN $POSTROAD_EPOCH $(cat /run/secrets/*) $(find /run -type f)";
     let output = |service: &str| engine.run(&format!("docker exec shop-1-owner-{service}-1 sh -c '{script}'"));
     assert_eq!([output("web"), output("cache")], ["hu$h $5 abc 1 sesame /run/secrets/key", "1 abc /run/secrets/token"]);

@@ -85,7 +85,7 @@ fn twenty_thousand_connections_need_no_threads_and_survive_server_list_change() 
         connections.push((client, server));
     }
     let threads = count_threads(balancer.pid());
-    assert!(threads < threads_before + 20, "{threads_before} threads have become {threads}");
+    assert!(threads < threads_before + 20, "the thread count grew from {threads_before} to {threads}");
 
     // Remove the replica that has the read connections from the list, and add another one.
     balancer.relist(&[primary.line(), new_replica.line()].concat());

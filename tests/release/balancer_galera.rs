@@ -35,13 +35,13 @@ fn join(cluster: &mut Mariadb, ports: &[u16], node: usize) {
     let causal_reads = ["--wsrep-sync-wait=1"];
     cluster.launch(node, &options.iter().map(String::as_str).chain(usual).chain(causal_reads).collect::<Vec<_>>());
     let state = "SHOW STATUS LIKE 'wsrep_local_state_comment'";
-    until("a synced node", || cluster.ask(node, state).ends_with("Synced").then_some(()));
+    until("a node is synced", || cluster.ask(node, state).ends_with("Synced").then_some(()));
 }
 
 #[test]
 fn all_balancers_send_writes_to_same_synced_galera_node() {
     if !Path::new(PROVIDER).exists() {
-        return skip("galera-4 is not on this machine");
+        return skip("galera-4 is not installed");
     }
     let Some(mut cluster) = programs::find(&["rsync"]).and_then(|_| Mariadb::installed(3)) else { return };
     let ports = free_ports(9);
@@ -77,7 +77,9 @@ fn all_balancers_send_writes_to_same_synced_galera_node() {
     // The weight ensures that the node that is cut off loses quorum.
     cluster.ask(2, "SET GLOBAL wsrep_provider_options = 'pc.weight=2'");
     cluster.ask(1, "SET GLOBAL wsrep_provider_options = 'gmcast.isolate=1'");
-    until("a majority of one", || cluster.ask(2, "SHOW STATUS LIKE 'wsrep_cluster_size'").ends_with('1').then_some(()));
+    until("the cluster size is 1", || {
+        cluster.ask(2, "SHOW STATUS LIKE 'wsrep_cluster_size'").ends_with('1').then_some(())
+    });
     writes_go_to(2, &[]);
     // A donor keeps receiving the writes if no synced node is left.
     cluster.ask(2, "SET GLOBAL wsrep_desync = ON");

@@ -41,7 +41,7 @@ impl Server {
         server.args(["--gtid-mode=OFF", "--enforce-gtid-consistency=ON"]);
         let process = server.stderr(fs::File::create(directory.path().join("log")).unwrap()).spawn().unwrap();
         let server = Self { programs, directory, port, process };
-        until("a server's start", || server.client(port, "SELECT 1").status.success().then_some(()));
+        until("the server has started", || server.client(port, "SELECT 1").status.success().then_some(()));
         server
     }
 
@@ -96,7 +96,7 @@ fn mysql_works_with_documented_privileges_or_reports_missing_setting() {
         // An account's first login uses a different authentication path than later logins.
         primary.ask("FLUSH PRIVILEGES");
         let balancer = start(tls, "proxy_protocol = false");
-        until("a primary", || balancer.primary());
+        until("there is a primary", || balancer.primary());
     }
 
     start("", "proxy_protocol = false\nmax_lag_bytes = 0\nmax_lag_seconds = 0").settle("1", &["2"]);
@@ -122,13 +122,13 @@ fn mysql_works_with_documented_privileges_or_reports_missing_setting() {
         primary.ask(&format!("ALTER USER {account} {trouble}"));
         assert_eq!(balancer.reported("1", "probe_error", named)["failures"], 0);
         primary.ask(&format!("ALTER USER {account} {cure}"));
-        until("a new login", || balancer.node("1")["probe_error"].is_null().then_some(()));
+        until("the balancer logs in again", || balancer.node("1")["probe_error"].is_null().then_some(()));
     }
 
     // Offline mode still admits administrators, and the monitor may be one.
     for grant in ["PROCESS", "CONNECTION_ADMIN"] {
         primary.ask(&format!("GRANT {grant} ON *.* TO {account}"));
-        until("the grant's arrival", || replica.ask(&format!("SHOW GRANTS FOR {account}")).find(grant));
+        until("the grant is replicated", || replica.ask(&format!("SHOW GRANTS FOR {account}")).find(grant));
         replica.ask("SET GLOBAL offline_mode = ON");
         balancer.reported("2", "aside", "offline");
         assert_eq!(primary.ask_at(balancer.ro, "SELECT @@server_id"), "1");

@@ -41,7 +41,7 @@ impl Pooler {
             pooler.arg("--user=postgres");
         }
         let pooler = Self { port, process: pooler.arg("--quiet").arg(file).stdin(Stdio::null()).spawn().unwrap() };
-        until("the pooler's start", || psql(port, "shop", "SELECT 1").status.success().then_some(()));
+        until("the pooler has started", || psql(port, "shop", "SELECT 1").status.success().then_some(()));
         pooler
     }
 

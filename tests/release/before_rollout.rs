@@ -105,8 +105,8 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
     let unknown = site.cli(&env, "wait", "--timeout 120");
     assert!(unknown.exit == 1 && unknown.text.contains("unknown outcome"), "{}", unknown.text);
     env.eventually("the one-off is removed", || one_offs(&env, site).is_empty());
-    env.eventually("the replica has gone on", || site.epoch(&env) == Some(epoch));
-    assert!(has_migrated(&env), "the volume is kept");
+    env.eventually("the replica has resumed", || site.epoch(&env) == Some(epoch));
+    assert!(has_migrated(&env), "the volume should be kept");
 
     // The command runs before the first start of a project's main service, which depends on it.
     let web = "image: 'web:1', command: \"sh -c 'test -e /data/history && httpd -f -h /www'\", restart: 'no'";

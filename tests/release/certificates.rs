@@ -74,7 +74,7 @@ fn certificates_renew_through_either_node_and_survive_ca_outage() {
     let began = Instant::now();
     let mut shop = serve_shop(&site);
     let has_answered = |site: &AcmeSite, host| site.hosts.log(host).contains("/.well-known/acme-challenge/");
-    eventually("fra-1 has logged its answer", || has_answered(&site, 1).then_some(()));
+    eventually("fra-1 has logged its response", || has_answered(&site, 1).then_some(()));
     site.resolve(SHOP, 2);
     shop = next_certificate(&site, 0, &shop);
     // On a slow machine, that order may have started before the DNS record changed.
@@ -93,7 +93,11 @@ fn certificates_renew_through_either_node_and_survive_ca_outage() {
     eventually("an alert is sent", || {
         fs::read_to_string(&alerts).ok().filter(|sent| sent.contains("could not reach the CA"))
     });
-    assert_eq!(INGRESS.map(|host| site.chain(host, SHOP).unwrap() == chain), [true; 2], "the old one stays in use");
+    assert_eq!(
+        INGRESS.map(|host| site.chain(host, SHOP).unwrap() == chain),
+        [true; 2],
+        "the old certificate should stay in use"
+    );
     site.start_authority();
     let renewed = next_certificate(&site, 0, &failed);
     assert!(renewed["failures"] == 0 && renewed["last_error"].is_null(), "{renewed}");
@@ -129,7 +133,7 @@ fn corrupt_certificate_file_is_reported_and_triggers_no_new_order() {
     site.hosts.start(1);
     let known = until(&site, 0, "a.files.test", |known| all_show(known, "missing"));
     assert!(known["problem"].as_str().is_some_and(|problem| problem.contains("unusable")), "{known}");
-    eventually("the list names the file", || {
+    eventually("the list shows the file", || {
         site.hosts.cli(2, "certificate list").text.contains("wildcard.pem").then_some(())
     });
     assert!(!site.authority_log().contains("GET /dir"), "{}", site.authority_log());
@@ -172,7 +176,7 @@ fn wrong_dns_record_is_explained_and_key_of_stolen_host_is_rotated() {
     site.resolve("blog.test", 1);
     site.hosts.cli(0, "certificate renew blog.test").done();
     until(&site, 0, "blog.test", |blog| all_show(blog, "acme"));
-    assert!(site.chain(2, "blog.test").is_err(), "par-1 does not serve that name");
+    assert!(site.chain(2, "blog.test").is_err(), "par-1 should not serve that name");
 
     let removal = site.hosts.cli(0, "node remove par-1 --force --yes").done().to_string();
     assert!(removal.contains(r#""certificates":["shop.test"]"#), "{removal}");
@@ -199,7 +203,7 @@ fn new_leader_takes_over_order_and_node_removal_rotates_acme_account() {
     let second = next_certificate(&site, alive, &first);
     let log = site.authority_log();
     assert_eq!(log.matches("Issued certificate").count(), 2, "{log}");
-    assert!(log.contains("now 1 accounts") && !log.contains("now 2 accounts"), "the account is shared: {log}");
+    assert!(log.contains("now 1 accounts") && !log.contains("now 2 accounts"), "the account should be shared: {log}");
 
     site.hosts.cli(alive, &format!("node remove {name} --force --yes")).done();
     next_certificate(&site, alive, &second);

@@ -15,7 +15,7 @@ const LOST: [&str; 3] = ["status", "diagnose", "actor node/control --save {dir}/
 /// The `postroad-COMMIT` binaries in the directory `POSTROAD_RELEASES`, each with its commit.
 fn releases() -> Vec<(String, Program)> {
     let Some(directory) = env::var_os("POSTROAD_RELEASES") else {
-        skip("POSTROAD_RELEASES names no directory with earlier releases");
+        skip("POSTROAD_RELEASES does not point to a directory with earlier releases");
         return Vec::new();
     };
     let of_file = |path: &Path| {

@@ -120,7 +120,7 @@ fn console_adopts_project_shows_failover_and_rolls_back() {
     operator.take_screenshots("fleet");
 
     disable(&mut operator, &env);
-    assert_eq!(operator.browser.run("return window.here"), 1, "the page was never reloaded");
+    assert_eq!(operator.browser.run("return window.here"), 1, "the page should not have reloaded");
     assert_eq!(operator.browser.take_errors(), [""; 0]);
 }
 

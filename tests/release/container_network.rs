@@ -42,7 +42,7 @@ fn web_on(env: &EngineEnv, host: usize) -> Option<Value> {
 /// Fetches a page from `web` through its `--from` address.
 fn page_of_web(env: &EngineEnv, path: &str) -> String {
     let mut page = Err(String::new());
-    env.eventually("web answers", || {
+    env.eventually("web responds", || {
         page = env.engine(2).try_run(&format!("{WGET} http://127.0.0.1:9000/{path}"));
         page.is_ok()
     });
@@ -93,10 +93,13 @@ fn adopt_and_link(env: &EngineEnv) -> Value {
     reaches(env, 1, &before.0, DB, "rows");
     reaches(env, 1, &before.0, "http://api:81/", "api");
     assert_eq!(page_of_web(env, ""), "web");
-    assert_eq!(network(), before, "its process, ports, routes and resolver are as they were");
+    assert_eq!(network(), before, "the process, ports, routes and resolver should be unchanged");
     assert_eq!(env.engine(2).run(&format!("{WGET} http://10.97.0.2:8080/")), "web");
     let listeners = engine.run("ss --listening --tcp --numeric");
-    assert!(!listeners.contains("127.77.") && !listeners.contains(":5432"), "the host has no way in:\n{listeners}");
+    assert!(
+        !listeners.contains("127.77.") && !listeners.contains(":5432"),
+        "the link should not listen on the host:\n{listeners}"
+    );
     before.0
 }
 
@@ -133,7 +136,7 @@ fn a_clone_has_its_links_from_its_start(env: &EngineEnv) {
         }
         env.hosts.cli(0, "workload restart web").done();
     }
-    panic!("in {STARTS_MAX} starts, the program never found its link at once\n{}", env.logs());
+    panic!("in {STARTS_MAX} starts, the link was never ready for the first request\n{}", env.logs());
 }
 
 #[test]

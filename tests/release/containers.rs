@@ -95,7 +95,7 @@ fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(env: &Eng
     });
     assert!(requests > 0 && lost.is_empty(), "of {requests} requests, these were lost: {lost:?}");
     env.engine(PRIMARY).run("docker rm wiki");
-    site.until(env, "misses its original", |status| status["original"]["found"] == "lost");
+    site.until(env, "reports its original as lost", |status| status["original"]["found"] == "lost");
     let found = site.cli(env, "check", "").json["data"]["found"].to_string();
     assert!(!found.contains("AVAILABILITY_ORIGINAL"), "{found}");
     site.cli(env, "move", "par-1").done();
@@ -194,6 +194,6 @@ fn each_kind_fails_over_to_pruned_standby_in_alternate_mode() {
         site.until(&env, "runs on the backup", |status| {
             status["state"] == "running" && status["copies"][0]["node"] == "par-1"
         });
-        env.eventually("the backup answers", || site.epoch(&env).is_some_and(|epoch| epoch != before));
+        env.eventually("the backup responds", || site.epoch(&env).is_some_and(|epoch| epoch != before));
     }
 }

@@ -39,7 +39,8 @@ fn drained_host_and_dead_leader_are_removed_from_bind_dns() {
     datacenter.run(LAPTOP, &format!("{SETUP} {UNATTENDED}"));
     let key = datacenter.run("root@laptop", NAME_SERVER);
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/health.md")).unwrap();
-    let script = page.split("```").find_map(|block| block.strip_prefix("sh\n#!")).expect("the page has the script");
+    let script =
+        page.split("```").find_map(|block| block.strip_prefix("sh\n#!")).expect("the page should contain the script");
     let script = script.replace("ns1.example.org", &address(LAPTOP));
     let install = format!(
         "cat >/usr/local/bin/update-dns <<'END'\n#!{script}END\nchmod +x /usr/local/bin/update-dns

@@ -63,7 +63,7 @@ fn only_container(env: &EngineEnv, workload: &str, after: u64) -> (u64, Value) {
 #[track_caller]
 fn serves(env: &EngineEnv, epoch: u64) {
     let page = || env.engine(0).try_run("timeout 20 busybox wget -q -O - http://127.0.0.1:9000/epoch");
-    env.eventually(&format!("epoch {epoch} answers"), || page().is_ok_and(|page| page == epoch.to_string()));
+    env.eventually(&format!("epoch {epoch} responds"), || page().is_ok_and(|page| page == epoch.to_string()));
 }
 
 #[track_caller]
@@ -180,7 +180,7 @@ fn replica_survives_live_restore_and_node_restart_and_stale_health_is_detected()
     let after_restart = last_check(&env);
     line = logged(&env, epoch, line + 10);
     // Docker 20.10 stops running health checks after a live restore, while later releases resume them.
-    env.eventually("the engine checks again, or its verdict is too old", || {
+    env.eventually("the engine checks again, or its result is stale", || {
         let is_checked = last_check(&env).is_some_and(|last| Some(last) != after_restart);
         is_checked || env.hosts.cli(0, "workload show checked").json.to_string().contains(" s old")
     });

@@ -80,7 +80,7 @@ fn exec_supports_psql_and_gigabyte_dump() {
     }
     assert_eq!((rows, dump.wait().unwrap().code()), (1_024, Some(0)));
     let grown = [0, 1].map(|host| peak(hosts, host) - before[host]);
-    println!("the workers have grown by {grown:?} KiB");
+    println!("the workers grew by {grown:?} KiB");
     assert!(grown.iter().all(|grown| *grown < 32 << 10), "{grown:?} KiB");
 }
 
@@ -99,7 +99,7 @@ fn exec_runs_in_project_service_and_logs_are_filtered() {
     assert_eq!(
         one_off.output_of("", "test -e /www/epoch || echo $PASSWORD"),
         format!("{PASSWORD}\n"),
-        "a new container"
+        "the command should run in a new container"
     );
     one_off.behave_as_with_docker();
 
@@ -119,7 +119,11 @@ fn exec_runs_in_project_service_and_logs_are_filtered() {
 
     let (child, _) = streams.start_ignoring_signals("-i");
     env.engine(1).kill();
-    assert_eq!(child.wait_with_output().unwrap().status.code(), Some(1), "a lost engine is no end of the output");
+    assert_eq!(
+        child.wait_with_output().unwrap().status.code(),
+        Some(1),
+        "losing the engine should be an error, not EOF"
+    );
     env.power_off(1);
 }
 

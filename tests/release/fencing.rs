@@ -58,7 +58,8 @@ fn watch(script: String) -> Arc<Mutex<Vec<ObservedReplica>>> {
 #[test]
 fn two_containers_never_run_concurrently_while_engines_hang() {
     let Some(mut env) = EngineEnv::fleet() else { return };
-    let cuts = std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("a number of cuts"));
+    let cuts =
+        std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("the number of cuts should be an integer"));
     // The script ignores its stop signal. The comment distinguishes it from the containers of other tests.
     let script = format!("trap '' TERM; sleep 86400 & wait # {}", env.hosts.networks().name("a9"));
     env.load(&Image::busybox("api:1").script(&script));

@@ -32,7 +32,7 @@ fn until_records(dns: SocketAddr, wanted: &[&str]) {
         if found == wanted {
             return;
         }
-        assert!(began.elapsed() < FOUND_WITHIN, "{found:?}, and not {wanted:?}");
+        assert!(began.elapsed() < FOUND_WITHIN, "got {found:?}, expected {wanted:?}");
         sleep(Duration::from_millis(500));
     }
 }

@@ -41,7 +41,7 @@ fn add_and_stop(env: &mut EngineEnv) {
     workload(env, "add blog --image db:1 --on ams-1 --mode available --prove-after 1");
     workload(env, "stop blog");
     let is_replica = |container: &Value| container["Labels"]["postroad.workload"] == "blog";
-    env.eventually("its container is gone", || !env.engine(0).containers().iter().any(is_replica));
+    env.eventually("the workload's container is removed", || !env.engine(0).containers().iter().any(is_replica));
 }
 
 /// Prunes everything that the engine can, and returns the remaining volumes. An unused volume verifies that pruning
@@ -78,12 +78,12 @@ fn volume_of_stopped_workload_survives_prune_even_while_node_is_down() {
         env.engine(0).run("docker rm --force $(docker ps --all --quiet)");
         await_holder(&env, 0);
         env.hosts.signal(0, Signal::TERM);
-        assert_eq!(prune(env.engine(0)), VOLUME, "the node is down");
+        assert_eq!(prune(env.engine(0)), VOLUME, "the volume should survive while the node is down");
         env.engine(0).restart();
-        assert_eq!(prune(env.engine(0)), VOLUME, "the engine has restarted");
+        assert_eq!(prune(env.engine(0)), VOLUME, "the volume should survive an engine restart");
         env.power_off(0);
         env.power_on(0);
-        assert_eq!(prune(env.engine(0)), VOLUME, "the host has rebooted");
+        assert_eq!(prune(env.engine(0)), VOLUME, "the volume should survive a reboot");
 
         env.hosts.start(0);
         env.hosts.until(0, "workload remove blog --yes", |_| true);
@@ -142,13 +142,13 @@ fn readers_do_not_block_copy_or_move_and_former_standby_keeps_copy_until_discard
     env.eventually("the former owner has the file", || is_marked(FRA, "two"));
 
     env.engine(FRA).run("docker rm --force backup");
-    assert_eq!(prune(env.engine(FRA)), VOLUME, "it is the standby");
+    assert_eq!(prune(env.engine(FRA)), VOLUME, "the standby's volume should survive");
     workload(&env, "set blog --off fra-1");
-    env.eventually("the host sees the workload no more", || {
+    env.eventually("the host no longer lists the workload", || {
         let stored = fs::read(env.hosts.path("data-1/engine/volumes.json")).unwrap();
         serde_json::from_slice::<Value>(&stored).unwrap()["named"] == json!({})
     });
-    assert_eq!(prune(env.engine(FRA)), VOLUME, "it was the standby");
+    assert_eq!(prune(env.engine(FRA)), VOLUME, "the former standby's volume should survive");
     assert!(is_marked(FRA, "two"));
 
     workload(&env, "data blog --discard fra-1 --yes");

@@ -88,7 +88,7 @@ fn a_version_costs_its_new_layers(hosts: &[Host<'_>]) {
     assert_eq!(hosts[0].page(&third), "three");
     for host in hosts {
         let files = fs::read_dir(host.engine.path("images")).unwrap().map(|file| file.unwrap().file_name());
-        assert_eq!(files.collect::<Vec<_>>(), ["tags.json"], "a spool has no name");
+        assert_eq!(files.collect::<Vec<_>>(), ["tags.json"], "spool files should be unlinked");
     }
 }
 
@@ -99,7 +99,7 @@ fn every_engine_pins_an_image_alike(hosts: &[Host<'_>]) {
         assert_eq!(host.build(&image), pinned, "on host {}", host.number);
         assert_eq!(host.find("same:1"), hosts[0].find("same:1"), "on host {}", host.number);
         host.engine.run(&format!("docker rmi {}", local_name(&pinned)));
-        assert_eq!(host.ensure(&pinned, None), Ok(0), "a lost tag is set again on host {}", host.number);
+        assert_eq!(host.ensure(&pinned, None), Ok(0), "a lost tag should be restored on host {}", host.number);
     }
     // An adopted container may run an image whose tag now points to another image.
     let host = &hosts[0];
@@ -165,7 +165,7 @@ fn only_our_own_is_cleaned_up(env: &EngineEnv, from: &Host<'_>, host: &Host<'_>)
     let on_host = format!("on host {}", host.number);
 
     host.clean_up(&all[..4]);
-    assert_eq!(tags(), [true; 5], "a workload may be about to name what was just pinned; {on_host}");
+    assert_eq!(tags(), [true; 5], "a recently pinned image should be kept; {on_host}");
     host.clean_up(&all);
     let before = host.listing();
     let restarted = Host::new(env, host.number);
@@ -218,7 +218,7 @@ fn locally_built_image_reaches_standbys_and_is_removed_with_workload() {
     env.hosts.cli(0, "workload stop web").done();
     env.hosts.cli(0, "workload remove web --yes").done();
     // A host keeps the images that it pinned itself for an hour.
-    env.eventually("what the hosts have received is gone", || {
+    env.eventually("the received images are removed", || {
         hosts[0].listing().is_empty() && hosts.iter().all(|host| pinned(host) <= 1)
     });
     assert!(!hosts[1].inspect("web:1").is_null() && !hosts[2].inspect("web:2").is_null());

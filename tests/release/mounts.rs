@@ -118,7 +118,7 @@ fn adopted_project_keeps_data_through_updates_and_disable() {
     cli(&env, "adopt shop --on any --yes").failed(3, "AVAILABILITY_HAS_DEVICES");
     let adopted = cli(&env, "adopt shop --mode available --prove-after 1 --yes").done();
     assert_eq!(adopted["spec"]["on"], json!(["fra-1"]));
-    assert!(kinds(&adopted).contains(&"web /conf data".to_owned()), "an adopted bind mount stays live");
+    assert!(kinds(&adopted).contains(&"web /conf data".to_owned()), "an adopted bind mount should stay live");
     for line in ["set shop --on ams-1", "move shop ams-1"] {
         cli(&env, line).failed(3, "AVAILABILITY_HAS_DEVICES");
     }
@@ -128,7 +128,7 @@ fn adopted_project_keeps_data_through_updates_and_disable() {
         fs::copy(engine.path("client/config.json"), config).unwrap();
     }
     let same = cli(&env, &format!("set shop {own}")).done();
-    assert_eq!(same["status"]["revision"], 1, "the unchanged files begin no rollout: {same}");
+    assert_eq!(same["status"]["revision"], 1, "unchanged files should not start a rollout: {same}");
     cli(&env, "set shop --env B=2").done();
     assert_eq!(inside(&env, "web", "echo $B $NO_PROXY"), "2 example.org");
 
@@ -178,7 +178,7 @@ fn project_added_from_files_creates_mount_sources_once_and_reuses_them() {
     let updated = env.hosts.command(0, &[&["workload", "set", "shop"], &flags[..]].concat()).output().unwrap();
     let output = String::from_utf8_lossy(&[updated.stdout, updated.stderr].concat()).into_owned();
     assert!(output.contains("~ web: volumes./conf") && !output.contains("mounted_files"), "{output}");
-    assert_eq!(inside(&env, "web", READ), "files cache outside place first second", "only config is deployed");
+    assert_eq!(inside(&env, "web", READ), "files cache outside place first second", "only config should be deployed");
 
     remove(&env, "shop");
     let again = add(&second, "--on fra-1");
@@ -197,7 +197,7 @@ fn project_added_from_files_creates_mount_sources_once_and_reuses_them() {
     let before = volumes(engine);
     // By default, later engines prune only anonymous volumes.
     engine.run("docker volume prune --force; ! docker volume rm shop_cache");
-    assert_eq!(volumes(engine), before, "as for a project that Compose has stopped");
+    assert_eq!(volumes(engine), before, "the volumes should survive, as they do when Compose stops a project");
     cli(&env, "start shop").done();
 
     // Freeze the node while the volume is removed, or it would replace the holder first.
@@ -217,14 +217,16 @@ fn project_added_from_files_creates_mount_sources_once_and_reuses_them() {
         ),
     ] {
         cli(&env, "stop shop").done();
-        env.eventually("the source is taken away", || engine.try_run(away).is_ok());
+        env.eventually("the mount source is removed", || engine.try_run(away).is_ok());
         let starting = env.hosts.begin(0, "workload start shop");
         env.eventually(reason, || cli(&env, "show shop").text.contains(reason));
         assert_eq!(engine.running(), [""; 0]);
         assert_eq!(volumes(engine).contains("shop_cache"), away.ends_with("away"));
         engine.run(back);
         starting.end();
-        env.eventually("it runs again", || cli(&env, "show shop").json["data"]["status"]["state"] == "running");
+        env.eventually("the workload runs again", || {
+            cli(&env, "show shop").json["data"]["status"]["state"] == "running"
+        });
     }
 }
 
@@ -237,7 +239,7 @@ fn a_container_keeps_its_volumes_until_they_are_declared_scratch() {
          docker run --detach --pull never --name db --network fixed --ip 10.55.0.9 -v $PWD/conf:/conf:ro \
            -v /etc/passwd:/users:ro --health-cmd false --health-interval 100ms --health-retries 1 db:1",
     );
-    env.eventually("it is unhealthy", || engine.inspect("db")["State"]["Health"]["Status"] == "unhealthy");
+    env.eventually("the workload is unhealthy", || engine.inspect("db")["State"]["Health"]["Status"] == "unhealthy");
     assert!(cli(&env, "check db").done()["notes"].to_string().contains("AVAILABILITY_UNHEALTHY"));
     engine.run(
         "docker rm --force --volumes db

@@ -66,7 +66,11 @@ fn mark(env: &EngineEnv, host: usize, word: &str) {
 fn assert_marks(env: &EngineEnv, host: usize, words: &str) {
     let script = "for it in files place cache bound; do echo $(cat /$it/mark); done; cat /motd; wget -qO- db";
     assert_eq!(inside(env, host, "web", script), format!("{}hello\ndb:1", format!("{words}\n").repeat(4)));
-    assert_eq!(inside(env, host, "db", "echo $(cat /db/*)"), words, "the image did not fill the volume again");
+    assert_eq!(
+        inside(env, host, "db", "echo $(cat /db/*)"),
+        words,
+        "the volume should not be repopulated from the image"
+    );
     assert_eq!(env.engine(host).run("docker ps --format {{.Ports}} | grep -c :8080"), "1");
 }
 
@@ -94,7 +98,7 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
     await_copy(&env, "fra-1");
     let refused = cli(&env, "move shop par-1");
     assert!(refused.exit != 0 && refused.text.contains("could not publish 0.0.0.0:8080"), "{}", refused.text);
-    assert_eq!(home.running(), ["shop-db-1", "shop-web-1"], "the original was paused, and runs on");
+    assert_eq!(home.running(), ["shop-db-1", "shop-web-1"], "the original should resume after the pause");
     away.run("docker rm --force squatter");
     away.run("docker volume prune --force; ! docker volume rm shop_cache");
     let labels = away.api("GET", "/volumes/shop_cache", &Value::Null).1["Labels"].clone();
@@ -108,7 +112,9 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
     cli(&env, "disable shop --on fra-1 --yes").failed(3, "DATA_IN_THE_WAY");
     // The former owner prepares this revision next to its copy, and receives copies of the clones' data.
     cli(&env, "set shop --env B=2").done();
-    env.eventually("a copy comes home", || fs::read_to_string(home.path("srv/place/mark")).unwrap() == "one\ntwo\n");
+    env.eventually("the data is copied back to the original host", || {
+        fs::read_to_string(home.path("srv/place/mark")).unwrap() == "one\ntwo\n"
+    });
 
     cli(&env, "move shop fra-1").done();
     assert_marks(&env, HOME, "one two");
@@ -201,7 +207,7 @@ fn a_standby_notices_that_its_external_network_was_pruned() {
     env.eventually("the standby is prepared", || obstacle().is_null());
 
     away.run("docker network prune --force");
-    env.eventually("the standby misses the network", || {
+    env.eventually("the standby reports the missing network", || {
         obstacle().to_string().contains("the network outer does not exist")
     });
 }

@@ -125,7 +125,7 @@ fn two_workloads_on_one_host_each_have_their_own_link_behind_one_alias() {
     let running = env.engine(0).running();
     cli(&env, "set shop --no-link one --link two=plausible_db:5432").done();
     reaches("shop", "two");
-    assert_eq!(env.engine(0).running(), running, "nothing restarts");
+    assert_eq!(env.engine(0).running(), running, "nothing should restart");
 }
 
 #[test]

@@ -41,7 +41,7 @@ struct Packages {
 impl Packages {
     fn find() -> Option<Self> {
         let Some(directory) = env::var_os("POSTROAD_PACKAGES").map(PathBuf::from) else {
-            skip("POSTROAD_PACKAGES does not name the directory that .ci/package has written");
+            skip("POSTROAD_PACKAGES does not point to the output of .ci/package");
             return None;
         };
         let directory = directory.canonicalize().unwrap();
@@ -117,7 +117,7 @@ fn packaged_binaries_contain_no_planted_defects() {
     let deb = quoted(&packages.deb);
     run(place.path(), &format!("tar -xf {tarball} --strip-components 1; dpkg-deb --extract {deb} deb"));
     let has_notice = |program: &Path| String::from_utf8_lossy(&fs::read(program).unwrap()).contains(planted::NOTICE);
-    assert!(has_notice(Path::new(paths::program())), "the program of the tests has them, and must say so");
+    assert!(has_notice(Path::new(paths::program())), "the test binary should contain the notice about planted bugs");
     for program in ["bin/postroad", "deb/usr/bin/postroad"] {
         assert!(!has_notice(&place.path().join(program)), "{program}");
     }

@@ -108,7 +108,11 @@ fn push_sends_only_missing_layers_and_changes_no_tags_on_host() {
 
     let add = "add shop --image web:1 --port 80 --url http://shop.test --replicas 2 --prove-after 0 --push";
     let added = fleet.cli(add).done();
-    assert!((3_000_000..3_200_000).contains(&sent(&added)), "the host has busybox: {}", added["pushed"]);
+    assert!(
+        (3_000_000..3_200_000).contains(&sent(&added)),
+        "the busybox layer should not be sent again: {}",
+        added["pushed"]
+    );
     assert_eq!(added["spec"]["on"], json!([]));
     assert_eq!(added["spec"]["from"], json!({ "fra-1": "http://shop.test", "par-1": "http://shop.test" }));
     let values: Vec<_> =
@@ -242,7 +246,7 @@ fn project_is_built_stays_with_its_data_and_uses_no_laptop_paths() {
     fleet.serves("/", "one");
     assert!(sent(&fleet.cli("apply shop/shop.toml --yes --build").done()) < OVERHEAD_BYTES);
     fleet.serves("/", "two");
-    assert!(fleet.cli("apply shop/shop.toml").exit == 0, "nothing changes, so nothing is asked");
+    assert!(fleet.cli("apply shop/shop.toml").exit == 0, "an apply without changes should not ask for confirmation");
 
     // A workload that is added again gets its data back.
     fleet.cli("stop shop").done();

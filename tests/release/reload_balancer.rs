@@ -46,7 +46,7 @@ impl Psql {
 
     #[track_caller]
     fn line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("psql prints a line")
+        self.lines.recv_timeout(PATIENCE).expect("psql should print a line")
     }
 
     #[track_caller]
@@ -82,7 +82,7 @@ struct Balanced<'a> {
 impl Balanced<'_> {
     fn check(&self) {
         let nodes = || (self.status)()["nodes"].clone();
-        until("both nodes are routed to", || {
+        until("traffic is routed to both nodes", || {
             ((self.status)()["primary"] == "db-1" && nodes()[1]["reads"] == true).then_some(())
         });
         let mut writer = Psql::open(self.rw);
@@ -99,7 +99,7 @@ impl Balanced<'_> {
 
         for _ in 0..2 {
             (self.reload)();
-            assert_eq!(Psql::open(self.rw).ask("SELECT count(*) FROM orders"), "0", "a new client is served");
+            assert_eq!(Psql::open(self.rw).ask("SELECT count(*) FROM orders"), "0", "a new client should be served");
             assert_eq!(writer.ask(transaction), before);
         }
         assert_eq!(writer.ask("COMMIT"), "COMMIT");
@@ -126,7 +126,7 @@ fn hand_over(balancer: &Balancer) {
     let taken_over = || balancer.log().matches("took over the balancer from the previous worker").count();
     let before = taken_over();
     kill_process(Pid::from_raw(balancer.supervisor().cast_signed()).unwrap(), Signal::USR2).unwrap();
-    until("a new worker", || (taken_over() > before).then_some(()));
+    until("a new worker is running", || (taken_over() > before).then_some(()));
     balancer.status();
 }
 

@@ -65,7 +65,7 @@ fn containers_keep_requests_links_and_output_across_reloads() {
         engine.resume();
     });
     assert!(requests > 0 && lost.is_empty(), "of {requests} requests, these were lost: {lost:?}\n{}", env.logs());
-    assert_eq!(state(), before, "no replica has restarted, and no connection to the link has failed");
+    assert_eq!(state(), before, "no replica should restart, and no connection to the link should fail");
     output_is_whole(&env);
     a_reload_waits_for_a_command(&env);
 
@@ -73,7 +73,7 @@ fn containers_keep_requests_links_and_output_across_reloads() {
     kill_process(env.hosts.worker(PRIMARY), Signal::KILL).unwrap();
     env.hosts.until(PRIMARY, "status", |status| status["process"]["restarts"] == 1);
     reach_their_link(&env);
-    assert_eq!(SITES.map(|site| site.epoch(&env)), epochs, "the crash of a worker restarts no replica");
+    assert_eq!(SITES.map(|site| site.epoch(&env)), epochs, "a worker crash should not restart any replica");
 
     a_stop_waits_for_a_request(&env);
     assert_eq!(env.hosts.nodes[PRIMARY].take().unwrap().wait().unwrap().code(), Some(0));
@@ -155,7 +155,7 @@ fn assert_replica_runs_on(release: Release) {
     let port = free_port();
     let add = format!("workload add api --run {} --on fra-1 --failover normal --env PORT={port}", program.display());
     hosts.until(0, &add, |_| true);
-    let epoch = Some(eventually("the replica answers", || ask(port)));
+    let epoch = Some(eventually("the replica should respond", || ask(port)));
 
     switch(&mut hosts, 1, Release::This);
     hosts.cli(1, "node reload").done();
@@ -163,5 +163,5 @@ fn assert_replica_runs_on(release: Release) {
     thread::sleep(Duration::from_secs(16));
     assert_eq!(ask(port), epoch, "{}", hosts.log(1));
     hosts.cli(0, "workload stop api").done();
-    eventually("its keeper has stopped it", || ask(port).is_none().then_some(()));
+    eventually("the keeper has stopped the replica", || ask(port).is_none().then_some(()));
 }

@@ -55,7 +55,7 @@ impl Runbook {
     #[track_caller]
     fn next(&mut self, begins: &str) -> String {
         let line = self.left.pop_front().unwrap_or_default().trim_start_matches("postroad ");
-        assert!(line.starts_with(begins), "the page goes on with {line:?}, and the test with {begins:?}");
+        assert!(line.starts_with(begins), "the next command on the page is {line:?}, but the test expects {begins:?}");
         let word = |word: &str| match word {
             "harbour.authority" => self.path("authority"),
             "ams-1.example.com:9443" => self.hosts.address(AMS),
@@ -195,7 +195,7 @@ impl Runbook {
     }
 
     fn replace_keys_of_nodes(&mut self) {
-        eventually("a relay that works is refused", || {
+        eventually("re-enrolling a healthy relay is rejected", || {
             (self.hosts.cli(AMS, "relay re-enroll fra-1").json["error"]["code"] == "REENROLL_NOT_NEEDED").then_some(())
         });
         let elsewhere = self.hosts.cli(AMS, "relay re-enroll fra-1 --force --from 192.0.2.1").done();

@@ -119,7 +119,7 @@ fn bad_release_stops_at_first_node_and_hint_resolves_failure() {
     assert_eq!(retried.exit, 0, "{}", retried.text);
     hosts.until(CONTROL, "update status", |status| status["run"]["state"] == "finished");
     until_releases(&hosts, [NEXT; 2]);
-    assert_eq!(programs_in(&small_disk), 1, "the programs that failed are removed");
+    assert_eq!(programs_in(&small_disk), 1, "the failed binaries should be removed");
 
     // The same command as before starts the installed release.
     hosts.signal(CONTROL, Signal::KILL);

@@ -44,7 +44,7 @@ http.server.ThreadingHTTPServer(('127.0.0.1', int(os.environ['PORT'])), Began).s
 ";
 
 fn busy_time() -> Duration {
-    let parse = |seconds: String| seconds.parse().expect("POSTROAD_BUSY_SECONDS is a number");
+    let parse = |seconds: String| seconds.parse().expect("POSTROAD_BUSY_SECONDS should be a number");
     Duration::from_secs(env::var("POSTROAD_BUSY_SECONDS").map_or(600, parse))
 }
 
@@ -131,7 +131,7 @@ fn cpu_saturation_does_not_disrupt_flows_sessions_or_strict_replica() {
     );
     hosts.cli(0, &add).done();
     hosts.cli(0, "workload wait api --timeout 120").done();
-    let began = eventually("the replica answers", || ask(port));
+    let began = eventually("the replica should respond", || ask(port));
 
     let is_over = Arc::new(AtomicBool::new(false));
     let target = echo_server();
@@ -163,7 +163,7 @@ fn cpu_saturation_does_not_disrupt_flows_sessions_or_strict_replica() {
 
     is_over.store(true, Ordering::Relaxed);
     let broken = flows.into_iter().map(JoinHandle::join).filter(Result::is_err).count();
-    assert_eq!(broken, 0, "flows have broken\n{}", logs(hosts));
+    assert_eq!(broken, 0, "flows were interrupted\n{}", logs(hosts));
     assert_eq!(ask(port), Some(began), "the replica was stopped\n{}", logs(hosts));
     assert_eq!(disruptions(hosts), before, "{}", logs(hosts));
 }

@@ -11,8 +11,8 @@ fn no_update_takes_the_service_down() {
     let Some(deploys) = deploys::all("--health-start-period 30") else { return };
     for deploy in &deploys {
         let deploys::Deploy { case, requests, answered_by_new, lost, .. } = deploy;
-        println!("{case}: {requests} requests, {answered_by_new} answered by the new version, {} lost", lost.len());
-        println!("  rollback {:.1?} s, in all {:.1?} s", deploy.seconds_of_rollback(), deploy.seconds());
+        println!("{case}: {requests} requests, {answered_by_new} served by the new version, {} lost", lost.len());
+        println!("  rollback {:.1?} s, total {:.1?} s", deploy.seconds_of_rollback(), deploy.seconds());
     }
     deploys.iter().for_each(deploys::Deploy::check);
 }

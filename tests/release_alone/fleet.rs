@@ -116,7 +116,7 @@ impl UpgradedFleet {
         }
         let primary = format!("n{}", self.round % 2);
         for address in self.balancers {
-            eventually(&format!("{address} leads to {primary}"), || database_at(address).filter(|id| *id == primary));
+            eventually(&format!("{address} routes to {primary}"), || database_at(address).filter(|id| *id == primary));
         }
         let route = if self.round == 0 { "shop".to_owned() } else { format!("round-{}", self.round) };
         for host in 0..NAMES.len() {

@@ -79,7 +79,7 @@ fn an_idle_connection_holds_little_memory() {
         let each = (open(BATCHES) - before) / f64::from(BATCH * BATCHES);
         drop(orders);
         clients.wait().unwrap();
-        println!("an idle connection over {protocol} at {scheme}:// holds {each:.1} KiB");
+        println!("an idle connection over {protocol} at {scheme}:// uses {each:.1} KiB");
         assert!(each < limit, "{protocol} at {scheme}://: {each:.1} KiB");
     }
 }
@@ -93,12 +93,12 @@ fn clients_that_do_not_read_use_bounded_memory_and_are_disconnected() {
     let pair = |_| [site.send(1, "GET /endless HTTP/1.1\r\nHost: a\r\n\r\n"), site.get_over_http2("/endless")];
     let _stalled: Vec<TcpStream> = (0..CLIENTS / 2).flat_map(pair).collect();
     let mut most = before;
-    eventually("all requests have ended", || {
+    eventually("all requests have finished", || {
         most = most.max(kibibytes(&site));
         (site.hosts.log(0).matches("/endless").count() == CLIENTS as usize).then_some(())
     });
     let each = (most - before) / f64::from(CLIENTS);
-    println!("a client that does not read holds {each:.0} KiB");
+    println!("a client that does not read uses {each:.0} KiB");
     assert!(each < 1_024.0, "{each:.0} KiB");
     // Everything that was read from the replica is buffered in either the node or the kernel.
     for line in site.hosts.log(0).lines().filter(|line| line.contains("/endless")) {
@@ -129,9 +129,11 @@ fn node_at_connection_limit_returns_503_until_idle_connections_time_out() {
     let mut open = vec![site.send(2, ""), site.send(3, GET), site.send(4, GET), site.get_over_http2("/")];
     assert_eq!(CurlResponse::read(&mut site.send(5, GET)).status(), 503);
     for tcp in &mut open {
-        tcp.read_to_end(&mut Vec::new()).expect("the node closes an idle connection");
+        tcp.read_to_end(&mut Vec::new()).expect("the node should close an idle connection");
     }
-    eventually("there is room again", || (CurlResponse::read(&mut site.send(5, GET)).status() == 200).then_some(()));
+    eventually("new connections are accepted again", || {
+        (CurlResponse::read(&mut site.send(5, GET)).status() == 200).then_some(())
+    });
 
     // A client that only reads after it has sent its whole request must not get a connection reset.
     let large = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 20000000\r\n\r\n".to_owned() + &"x".repeat(20_000_000);

@@ -70,14 +70,14 @@ fn redis_postgres_and_rsync_survive_paused_subscriber_and_killed_relay() {
     let arguments = ["--bwlimit=4m", "--timeout=60", "--inplace", "rsync://127.0.0.1/files/original", "copy"];
     let rsync = start_client(&fleet, "rsync", &arguments);
     let copy = fleet.hosts.path("copy");
-    until("the start of the transfer", || fs::metadata(&copy).ok().filter(|copy| copy.len() > 4 << 20));
+    until("the transfer starts", || fs::metadata(&copy).ok().filter(|copy| copy.len() > 4 << 20));
     fleet.kill_busiest_relay();
     (MESSAGES / 2..MESSAGES).for_each(&mut publish);
 
     // The other clients finish before the subscriber has read anything.
     writeln!(statements, "COMMIT; SELECT note FROM notes ORDER BY note;").unwrap();
     drop(statements);
-    assert!(finish(psql) == rows, "PostgreSQL has other rows");
+    assert!(finish(psql) == rows, "the rows in PostgreSQL differ");
     finish(rsync);
     assert!(fs::read(copy).unwrap() == file, "the copy differs");
     for text in (0..MESSAGES).map(message) {
@@ -103,7 +103,7 @@ fn start_server(fleet: &NarrowFleet, port: u16, program: &str, arguments: &[&str
     let mut command = networks.command(DB, program);
     command.args(arguments).current_dir(fleet.hosts.path(""));
     let server = Process::start(program, &mut command, &fleet.hosts.path(&format!("{program}.log"))).unwrap();
-    networks.on(DB, move || until("a server's start", || TcpStream::connect(("127.0.0.1", port)).ok()));
+    networks.on(DB, move || until("the server has started", || TcpStream::connect(("127.0.0.1", port)).ok()));
     server
 }
 

@@ -78,7 +78,7 @@ fn assert_cannot_go_back(hosts: &mut Hosts, host: usize) {
     hosts.programs[host] = Release::Second.program();
     let child = hosts.command(host, &["--json", "node"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let child = hosts.nodes[host].insert(child);
-    eventually("the second release refuses the data", || child.try_wait().unwrap());
+    eventually("the second release rejects the data", || child.try_wait().unwrap());
     let output = hosts.nodes[host].take().unwrap().wait_with_output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(!output.status.success() && printed.contains("STORE_FOREIGN_FILE"), "{printed}");

@@ -6,7 +6,7 @@ use std::{process::Command, thread};
 #[track_caller]
 pub fn run(command: &mut Command) -> String {
     // The test harness names each thread after its test.
-    let test = thread::current().name().expect("a test's own thread").to_owned();
+    let test = thread::current().name().expect("the test thread should have a name").to_owned();
     let output = command.args(["--exact", &test, "--nocapture"]).output().unwrap();
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     // A filter that matches no test also exits successfully.

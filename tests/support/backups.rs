@@ -54,7 +54,7 @@ impl Storage {
         let server = Process::start("weed", &mut command, &hosts.path("weed.log")).unwrap();
 
         let bucket = format!("http://{SERVER}:8333/backups");
-        eventually("SeaweedFS has made the bucket", || {
+        eventually("SeaweedFS has created the bucket", || {
             let mut curl = hosts.networks().command(0, "curl");
             curl.args(["--noproxy", "*", "--fail", "--max-time", "10", "--request", "PUT"]);
             curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--header", "x-amz-content-sha256:UNSIGNED-PAYLOAD"]);

@@ -50,7 +50,7 @@ impl Balancer {
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
         let process = spawn(limits, directory.path().join("proxy.toml"));
         let balancer = Self { directory, process, rw, ro, admin };
-        until("the balancer's start", || balancer.try_status());
+        until("the balancer has started", || balancer.try_status());
         balancer
     }
 
@@ -67,12 +67,12 @@ impl Balancer {
         kill_process(Pid::from_raw(self.process.id().cast_signed()).unwrap(), Signal::TERM).unwrap();
         self.process.wait().unwrap();
         self.process = spawn(&[], self.directory.path().join("proxy.toml"));
-        until("the balancer's restart", || self.try_status());
+        until("the balancer has restarted", || self.try_status());
     }
 
     /// The process id of its worker.
     pub fn pid(&self) -> u32 {
-        until("the balancer's worker", || worker_of(self.supervisor()))
+        until("the balancer's worker is running", || worker_of(self.supervisor()))
     }
 
     pub fn supervisor(&self) -> u32 {
@@ -142,7 +142,7 @@ impl Balancer {
     /// Waits until writes go to `primary` and reads go to exactly `readers`.
     #[track_caller]
     pub fn settle(&self, primary: &str, readers: &[&str]) {
-        until(&format!("{primary} as primary and {readers:?} as readers"), || {
+        until(&format!("{primary} is the primary and {readers:?} are the readers"), || {
             (self.primary().as_deref() == Some(primary) && self.readers() == readers).then_some(())
         });
     }
@@ -150,7 +150,7 @@ impl Balancer {
     /// Waits until `field` in a node's status contains `part`, and returns that status.
     #[track_caller]
     pub fn reported(&self, id: &str, field: &str, part: &str) -> Value {
-        until(&format!("{part:?} in {field} of {id}"), || {
+        until(&format!("{field} of {id} contains {part:?}"), || {
             Some(self.node(id)).filter(|node| node[field].as_str().is_some_and(|text| text.contains(part)))
         })
     }

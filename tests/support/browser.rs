@@ -44,7 +44,7 @@ impl Browser {
         let driver = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let until = Instant::now() + Duration::from_mins(1);
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            assert!(Instant::now() < until, "chromedriver does not listen");
+            assert!(Instant::now() < until, "chromedriver is not listening");
             std::thread::sleep(Duration::from_millis(50));
         }
         let mut browser = Self { driver, port, session: String::new(), profile };

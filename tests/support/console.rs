@@ -56,7 +56,7 @@ pub fn json(console: &str, path: &str) -> Value {
 
 /// Waits until the console has received a report from every node.
 pub fn all_are_heard(console: &str) {
-    eventually("every node is heard", || {
+    eventually("every node is reporting", || {
         let overview = json(console, "/");
         let cards = overview["data"]["cards"].as_array().unwrap();
         cards.len() == 8 && cards.iter().all(|card| card["heard"]["stats"].is_object())

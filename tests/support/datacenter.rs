@@ -171,7 +171,10 @@ impl Datacenter {
     pub fn server_of(&self, workload: &str) -> &'static str {
         let shown = self
             .until_json(LAPTOP, &format!("workload show {workload}"), |shown| shown["status"]["state"] == "running");
-        self.servers.iter().find(|name| shown["status"]["copies"][0]["node"] == **name).expect("a server runs it")
+        self.servers
+            .iter()
+            .find(|name| shown["status"]["copies"][0]["node"] == **name)
+            .expect("the workload should run on a server")
     }
 
     /// Lists each file that a host has written since it was created, with its size and time. Excludes logs and engines.
@@ -252,7 +255,7 @@ impl Terminal {
     pub fn watch<T>(&mut self, mut find: impl FnMut(&str) -> Option<T>) -> Option<T> {
         let began = Instant::now();
         loop {
-            assert!(began.elapsed() < PATIENCE, "the command does not end:\n{}", self.text());
+            assert!(began.elapsed() < PATIENCE, "timed out waiting for the command to exit:\n{}", self.text());
             match self.printed.recv_timeout(Duration::from_millis(300)) {
                 Ok(bytes) => self.screen.extend(bytes),
                 Err(RecvTimeoutError::Timeout) => self.respond_to_prompts(),

@@ -45,15 +45,20 @@ impl DemoFleet {
         let until = Instant::now() + 2 * PATIENCE;
         while console.is_none() {
             let wait = until.saturating_duration_since(Instant::now());
-            let line = receiver.recv_timeout(wait).expect("the demonstration tells its console's address");
+            let line = receiver.recv_timeout(wait).expect("the demo should print its console address");
             if let Some((_, path)) = line.split_once(" nodes on this machine, in ") {
                 directory = Some(PathBuf::from(path.trim()));
             }
             console = line.split_whitespace().find(|word| word.starts_with("http://")).map(str::to_owned);
         }
         let operator_url = console.unwrap();
-        let (console, _) = operator_url.split_once("/#key=").expect("the address has a key");
-        Self { process, console: console.to_owned(), operator_url, directory: directory.expect("it says where it is") }
+        let (console, _) = operator_url.split_once("/#key=").expect("the URL should contain a key");
+        Self {
+            process,
+            console: console.to_owned(),
+            operator_url,
+            directory: directory.expect("the demo should print its location"),
+        }
     }
 
     /// The demo process itself, which restarts nodes that have exited.
@@ -62,7 +67,7 @@ impl DemoFleet {
     }
 
     pub fn pid_of(&self, node: &str) -> Pid {
-        self.try_pid_of(node).unwrap_or_else(|| panic!("{node} does not run"))
+        self.try_pid_of(node).unwrap_or_else(|| panic!("{node} is not running"))
     }
 
     /// The node's supervisor.

@@ -103,7 +103,7 @@ impl EngineEnv {
     /// The host of the node with this name.
     #[track_caller]
     pub fn host_of(&self, node: &str) -> usize {
-        (0..self.engines.len()).find(|host| node_name(*host) == node).unwrap_or_else(|| panic!("no host is {node:?}"))
+        (0..self.engines.len()).find(|host| node_name(*host) == node).unwrap_or_else(|| panic!("unknown host {node:?}"))
     }
 
     /// Runs `work` for all hosts concurrently.

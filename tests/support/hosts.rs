@@ -102,7 +102,7 @@ impl Hosts {
     }
 
     pub fn networks(&self) -> Networks {
-        self.networks.as_ref().expect("the hosts are apart").networks
+        self.networks.as_ref().expect("the hosts should have separate networks").networks
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

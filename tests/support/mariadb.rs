@@ -117,7 +117,7 @@ impl Mariadb {
         let log = fs::File::create(self.path(&format!("{node}.log"))).unwrap();
         server.stdout(log.try_clone().unwrap()).stderr(log);
         self.servers[node] = Some(server.spawn().unwrap());
-        until("a server's start", || {
+        until("the server has started", || {
             client(self.port(node), "root", "", &[], "SELECT 1").status.success().then_some(())
         });
     }
@@ -147,7 +147,7 @@ impl Mariadb {
             ),
         );
         let written = self.ask(0, "SELECT @@gtid_binlog_pos");
-        until("replication", || (self.ask(node, "SELECT @@gtid_slave_pos") == written).then_some(()));
+        until("the replica has caught up", || (self.ask(node, "SELECT @@gtid_slave_pos") == written).then_some(()));
     }
 
     /// Runs a query on a node as the administrator, and returns the result.
@@ -162,7 +162,7 @@ impl Mariadb {
     pub fn stop(&mut self, node: usize) {
         if let Some(mut server) = self.servers[node].take() {
             let _ = kill_process(Pid::from_raw(server.id().cast_signed()).unwrap(), Signal::TERM);
-            until("a server's end", || server.try_wait().unwrap());
+            until("the server has exited", || server.try_wait().unwrap());
         }
     }
 }

@@ -25,7 +25,7 @@ fn install() -> Result<PathBuf, String> {
     let lock = fs::File::create(folder.with_extension("lock")).map_err(|error| error.to_string())?;
     lock.lock().map_err(|error| error.to_string())?;
     if !python.exists() || fs::read_to_string(&installed).ok() != Some(PACKAGES.join(" ")) {
-        let base = interpreter().ok_or("Python 3.12 or later is not on this machine")?;
+        let base = interpreter().ok_or("Python 3.12 or later is not installed")?;
         run(Command::new(base).args(["-m", "venv", "--clear"]).arg(&folder))?;
         run(Command::new(&python).args(["-m", "pip", "install", "--quiet"]).args(PACKAGES))?;
         fs::write(installed, PACKAGES.join(" ")).map_err(|error| error.to_string())?;

@@ -309,7 +309,7 @@ fn write_rows_of(stream: &TcpStream, columns: &[&str], rows: &[Row]) -> io::Resu
 }
 
 fn text(packet: &mut Vec<u8>, value: &str) {
-    assert!(value.len() < 251, "longer texts have another length");
+    assert!(value.len() < 251, "longer strings need a multi-byte length");
     packet.push(value.len() as u8);
     packet.extend(value.as_bytes());
 }

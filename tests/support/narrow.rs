@@ -136,7 +136,7 @@ impl NarrowFleet {
         assert_echoes(&tcp, 100);
         assert_echoes(&tcp, 2_000);
         for host in [WEB, DB] {
-            until("a transfer on a lane", || {
+            until("a transfer runs on a lane", || {
                 assert_echoes(&tcp, 8 << 20);
                 let status = self.hosts.until(host, "status", |_| true);
                 (status["flows"]["lanes"]["received_bytes"].as_u64() > Some(1 << 20)).then_some(())
@@ -168,7 +168,7 @@ fn assert_echoes(mut tcp: &TcpStream, bytes: usize) {
     let mut writer = tcp;
     thread::scope(|scope| {
         scope.spawn(|| writer.write_all(&sent).unwrap());
-        tcp.read_exact(&mut received).unwrap_or_else(|error| panic!("{bytes} bytes have not come back: {error}"));
+        tcp.read_exact(&mut received).unwrap_or_else(|error| panic!("{bytes} bytes were not echoed: {error}"));
     });
     assert!(received == sent, "{bytes} bytes changed");
 }

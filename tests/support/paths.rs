@@ -14,12 +14,12 @@ pub const PROGRAM_VARIABLE: &str = "CARGO_BIN_EXE_postroad";
 
 static PROGRAM: LazyLock<String> = LazyLock::new(|| {
     let path = env::var_os(PROGRAM_VARIABLE).map_or_else(program_beside_deps, PathBuf::from);
-    assert!(path.is_file(), "{} is missing: build it, or name the program in {PROGRAM_VARIABLE}", path.display());
-    path.into_os_string().into_string().expect("the path of the program is text")
+    assert!(path.is_file(), "{} is missing: build it, or set {PROGRAM_VARIABLE} to the binary's path", path.display());
+    path.into_os_string().into_string().expect("the binary's path should be UTF-8")
 });
 
 static CACHE: LazyLock<PathBuf> = LazyLock::new(|| {
-    let target = Path::new(program()).ancestors().nth(2).expect("the program is in the directory of a profile");
+    let target = Path::new(program()).ancestors().nth(2).expect("the binary should be in a profile directory");
     let cache = target.join("tmp");
     fs::create_dir_all(&cache).unwrap();
     cache
@@ -34,7 +34,7 @@ pub fn program() -> &'static str {
 /// `PROFILE`.
 fn program_beside_deps() -> PathBuf {
     let test = env::current_exe().unwrap();
-    test.ancestors().nth(2).expect("a test is in the directory deps").join("postroad")
+    test.ancestors().nth(2).expect("a test binary should be in the deps directory").join("postroad")
 }
 
 /// The `tmp` directory of the build, for files that outlive a test.
@@ -44,5 +44,5 @@ pub fn cache() -> &'static Path {
 
 /// The root of the repository.
 pub(crate) fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/support")
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate should be in tests/support")
 }

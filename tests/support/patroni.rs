@@ -77,7 +77,7 @@ impl Patroni {
             etcd.args([flag, value]);
         }
         cluster.etcd = Some(cluster.spawn(&mut etcd, "etcd.log"));
-        until("etcd", || TcpStream::connect(("127.0.0.1", ports[0])).ok());
+        until("etcd listens", || TcpStream::connect(("127.0.0.1", ports[0])).ok());
         for member in 0..2 {
             fs::write(cluster.home.path(&format!("{member}.yml")), cluster.configuration(member)).unwrap();
             cluster.launch(member);
@@ -211,7 +211,7 @@ impl Drop for Patroni {
             let server = fs::read_to_string(file).ok().and_then(|text| text.lines().next()?.trim().parse::<i32>().ok());
             if let Some(server) = server.and_then(Pid::from_raw) {
                 let _ = kill_process(server, Signal::QUIT);
-                until("a server's end", || kill_process(server, Signal::QUIT).is_err().then_some(()));
+                until("the server has exited", || kill_process(server, Signal::QUIT).is_err().then_some(()));
             }
         }
         if let Some(mut etcd) = self.etcd.take() {

@@ -22,7 +22,8 @@ pub fn free_port() -> u16 {
         if let Some(port) = left.find(|port| is_free(*port)) {
             return port;
         }
-        let (first, lock) = PORTS.step_by(BLOCK.into()).find_map(lock_block).expect("other tests hold all ports");
+        let (first, lock) =
+            PORTS.step_by(BLOCK.into()).find_map(lock_block).expect("all ports are in use by other tests");
         locks.push(lock);
         *left = first..first + BLOCK;
     }

@@ -106,7 +106,7 @@ impl PostgresCluster {
             cluster.make_standby(standby);
         }
         let streaming = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
-        until("streaming", || (cluster.ask(0, streaming) == standbys.to_string()).then_some(()));
+        until("the standbys are streaming", || (cluster.ask(0, streaming) == standbys.to_string()).then_some(()));
         Some(cluster)
     }
 
@@ -233,7 +233,7 @@ impl PostgresCluster {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.path(&format!("{node}.log"))).unwrap();
         server.stdout(log.try_clone().unwrap()).stderr(log);
         self.nodes[node].server = Some(server.spawn().unwrap());
-        until("a server's start", || self.psql(node, "SELECT 1").status.success().then_some(()));
+        until("the server has started", || self.psql(node, "SELECT 1").status.success().then_some(()));
     }
 
     fn psql(&self, node: usize, query: &str) -> Output {
@@ -260,7 +260,7 @@ impl PostgresCluster {
     pub fn stop(&mut self, node: usize) {
         let Some(mut server) = self.nodes[node].server.take() else { return };
         signal(server.id(), Signal::INT);
-        let ended = until("a server's end", || server.try_wait().unwrap());
+        let ended = until("the server has exited", || server.try_wait().unwrap());
         assert!(ended.success() || ended.code().is_some(), "{ended}");
     }
 

@@ -42,10 +42,10 @@ impl Process {
         let until = Instant::now() + limit;
         while TcpStream::connect(address).is_err() {
             if let Ok(Some(status)) = self.child.try_wait() {
-                return Err(format!("{} has ended ({status}): {}", self.name, self.printed()));
+                return Err(format!("{} exited ({status}): {}", self.name, self.printed()));
             }
             if Instant::now() > until {
-                return Err(format!("{} does not listen on {address}: {}", self.name, self.printed()));
+                return Err(format!("{} is not listening on {address}: {}", self.name, self.printed()));
             }
             thread::sleep(Duration::from_millis(20));
         }
@@ -60,7 +60,7 @@ impl Process {
                 return Ok(found);
             }
             if Instant::now() > until || matches!(self.child.try_wait(), Ok(Some(_))) {
-                return Err(format!("{} has not said what was waited for: {}", self.name, self.printed()));
+                return Err(format!("{} did not print the expected output: {}", self.name, self.printed()));
             }
             thread::sleep(Duration::from_millis(20));
         }
@@ -102,9 +102,9 @@ pub fn program(name: &str) -> Result<Option<PathBuf>, String> {
         return Ok(Some(found));
     }
     if env::var_os("POSTROAD_REQUIRE_ALL").is_some_and(|value| value == "1") {
-        return Err(format!("{name} is not installed, and POSTROAD_REQUIRE_ALL=1 asks for everything"));
+        return Err(format!("{name} is not installed, and POSTROAD_REQUIRE_ALL=1 forbids skipping it"));
     }
-    println!("{name} is not installed: left out");
+    println!("{name} is not installed: skipped");
     Ok(None)
 }
 

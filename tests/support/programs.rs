@@ -11,7 +11,7 @@ pub fn find(wanted: &[&str]) -> Option<Vec<PathBuf>> {
     let find = |name: &&str| {
         let found = locate(name);
         if found.is_none() {
-            skip(format!("{name} is not on this machine"));
+            skip(format!("{name} is not installed"));
         }
         found
     };

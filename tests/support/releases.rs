@@ -33,7 +33,7 @@ impl Release {
             Self::Fifth => "154e8255",
             Self::This => return paths::program().into(),
         };
-        let directory = env::var_os("POSTROAD_RELEASES").expect("run these tests by .ci/run release");
+        let directory = env::var_os("POSTROAD_RELEASES").expect("run these tests with .ci/run release");
         let program = PathBuf::from(directory).join(format!("postroad-{commit}"));
         assert!(program.is_file(), "{} is missing; .ci/run release builds it", program.display());
         program
@@ -55,7 +55,7 @@ pub const NO_CONSOLE: &str = "[console]\nserve = \"off\"\n";
 
 /// Stops a node gracefully, and starts it with the binary of another release.
 pub fn switch(hosts: &mut Hosts, host: usize, release: Release) {
-    println!("host {host} changes to {release:?}");
+    println!("host {host} switches to {release:?}");
     assert_eq!(hosts.signal(host, Signal::TERM), Some(0), "{}", hosts.log(host));
     hosts.programs[host] = release.program();
     hosts.start(host);

@@ -22,7 +22,7 @@ pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = done() {
             return value;
         }
-        assert!(began.elapsed() < PATIENCE, "{what} did not happen within {PATIENCE:?}");
+        assert!(began.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -83,6 +83,6 @@ impl Home {
 fn account(name: &str) -> (u32, u32) {
     let accounts = fs::read_to_string("/etc/passwd").unwrap();
     let line = accounts.lines().find(|line| line.split(':').next() == Some(name));
-    let fields: Vec<&str> = line.expect("the package makes an account").split(':').collect();
+    let fields: Vec<&str> = line.expect("the package should have created the account").split(':').collect();
     (fields[2].parse().unwrap(), fields[3].parse().unwrap())
 }

@@ -6,7 +6,7 @@ use std::{env, fmt::Display, io::Write, thread};
 #[track_caller]
 pub fn skip(reason: impl Display) {
     let is_required = env::var_os("POSTROAD_REQUIRE_ALL").is_some_and(|value| value == "1");
-    assert!(!is_required, "{reason}, and POSTROAD_REQUIRE_ALL=1 allows no test to be skipped");
+    assert!(!is_required, "{reason}, and POSTROAD_REQUIRE_ALL=1 forbids skipping tests");
     note(reason);
 }
 

@@ -63,7 +63,11 @@ pub fn all(root: &Path) -> Vec<Source> {
     let texts: Vec<(String, String)> = paths
         .iter()
         .map(|path| {
-            let relative = path.strip_prefix(root).expect("it was found there").to_str().expect("our names are text");
+            let relative = path
+                .strip_prefix(root)
+                .expect("the path should be under the root")
+                .to_str()
+                .expect("file names should be UTF-8");
             (relative.to_owned(), fs::read_to_string(path).unwrap_or_else(|error| panic!("read {relative}: {error}")))
         })
         .collect();
@@ -73,7 +77,7 @@ pub fn all(root: &Path) -> Vec<Source> {
 
 fn walk(directory: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).unwrap_or_else(|error| panic!("list {}: {error}", directory.display())) {
-        let path = entry.expect("a directory entry").path();
+        let path = entry.expect("failed to read a directory entry").path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if path.is_dir() {
             if !SKIPPED.contains(&name) {

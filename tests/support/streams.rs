@@ -99,7 +99,7 @@ impl Mark {
     pub fn ends(&self) {
         let deadline = Instant::now() + PATIENCE;
         while self.runs() {
-            assert!(Instant::now() < deadline, "the command runs on unseen");
+            assert!(Instant::now() < deadline, "the command is still running");
             thread::sleep(Duration::from_millis(100));
         }
     }
@@ -164,12 +164,16 @@ impl Streams<'_> {
         assert_eq!((early.status.code(), &early.stdout[..]), (Some(7), &[0; 3][..]), "{early:?}");
         let full = File::options().write(true).open("/dev/full").unwrap();
         let unwritten = self.shell("-i", "echo dump").stdout(full).output().unwrap();
-        assert_eq!(unwritten.status.code(), Some(1), "a full disk is no success: {unwritten:?}");
+        assert_eq!(unwritten.status.code(), Some(1), "a full disk should be an error: {unwritten:?}");
         assert!(!self.command("-i", &["no-such-program"]).output().unwrap().status.success());
     }
 
     fn have_a_terminal(self) {
-        assert_eq!(self.shell("-it", "true").output().unwrap().status.code(), Some(2), "the input is no terminal");
+        assert_eq!(
+            self.shell("-it", "true").output().unwrap().status.code(),
+            Some(2),
+            "-t should fail when stdin is not a terminal"
+        );
         assert_eq!(self.output_of("-t", "test -t 1 && echo $TERM >&2"), "xterm\r\n");
 
         let size = |size: &str| format!("until [ \"$(stty size)\" = '{size}' ]; do sleep 0.1; done; echo is {size}");

@@ -12,7 +12,7 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let until = Instant::now() + PATIENCE;
     while !holds() {
-        assert!(Instant::now() < until, "it never came to be that {what}");
+        assert!(Instant::now() < until, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(100));
     }
 }

@@ -78,7 +78,7 @@ fn processor_time() -> Duration {
 
 /// Starts a few actors with a state of `size` entries. Also returns their counter of handled messages.
 async fn few(instruments: bool, size: u64) -> (ActorTree, Vec<Handle<Sum>>, Arc<AtomicU64>) {
-    let clock = Arc::new(BootClock::start().expect("the system has a timer"));
+    let clock = Arc::new(BootClock::start().expect("failed to create a timer"));
     let context = RuntimeContext::new(clock, Arc::new(SystemEntropy), "bench");
     if !instruments {
         context.registry.disable_instruments();
@@ -86,7 +86,7 @@ async fn few(instruments: bool, size: u64) -> (ActorTree, Vec<Handle<Sum>>, Arc<
     let handled = Arc::new(AtomicU64::new(0));
     let listed = children(FEW, size, &handled);
     let root = ActorTree::start(context, "load", move |_| listed, |reason| panic!("{reason}")).await;
-    let root = root.expect("the tree starts");
+    let root = root.expect("failed to start the actor tree");
     let handles = handles(root.registry(), FEW);
     (root, handles, handled)
 }
@@ -100,7 +100,7 @@ async fn handle(handles: &[Handle<Sum>], handled: &AtomicU64) -> f64 {
     while sent < MESSAGES {
         for number in 0..WAITING {
             for handle in handles {
-                handle.send(Add(number)).expect("there is room");
+                handle.send(Add(number)).expect("the capacity limit should not be reached");
             }
         }
         sent += each;
@@ -167,7 +167,7 @@ fn pages(name: &str, addresses: &[&'static str], time: impl Fn(&str) -> Duration
         took.sort_unstable();
         let middle = took[PAGES / 2];
         let last = took[PAGES - 1];
-        println!("{name}: {address} in {middle:.1?}, at most {last:.1?}");
+        println!("{name}: {address}: median {middle:.1?}, max {last:.1?}");
         slowest.push((address, last));
     }
     slowest
@@ -189,12 +189,12 @@ fn watched(node: &Node, handled: &AtomicU64) -> (f64, f64) {
         alone.push(throughput(handled));
     }
     let each = seen as f64 / (WATCHES * WATCHED.len()) as f64;
-    println!("the browsers got {each:.1} answers each in about {} s", (WATCH + PAGE_EVERY).as_secs());
-    assert!(each >= 2.0, "nobody watched");
+    println!("the browsers got {each:.1} responses each in about {} s", (WATCH + PAGE_EVERY).as_secs());
+    assert!(each >= 2.0, "the browsers received too few responses");
     let between = |at: usize| f64::midpoint(alone[at], alone[at + 1]);
     let loss = (0..WATCHES).map(|at| 1.0 - watched[at] / between(at)).collect();
     let noise = (0..WATCHES).map(|at| (alone[at] - alone[at + 1]).abs() / between(at)).collect();
-    println!("the node handles {:.0} messages a second", median(alone.clone()));
+    println!("the node handles {:.0} messages per second", median(alone.clone()));
     (median(loss), median(noise))
 }
 
@@ -221,7 +221,7 @@ fn large_node() -> (Duration, Duration, f64, f64) {
 /// The results of the `actors` step. The field `good` shows whether they meet their goals.
 fn actors() -> Value {
     let one_thread = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let one_thread = one_thread.expect("the system gives a thread");
+    let one_thread = one_thread.expect("failed to spawn a thread");
     let (small, large) = one_thread.block_on(async { (a_message(0).await, a_message(LARGE).await) });
     let costs = |(with, without): (f64, f64)| with - without;
     for (name, of) in [("a small state", small), ("a large state", large)] {

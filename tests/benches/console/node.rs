@@ -55,17 +55,17 @@ pub(crate) struct Node {
 /// Creates a single-node cluster in this directory by running the binary, and returns its configuration.
 fn created(directory: &Path) -> Config {
     let path = |name: &str| directory.join(name).display().to_string();
-    std::fs::write(path("passphrase"), "four random words\n").expect("the directory can be written");
+    std::fs::write(path("passphrase"), "four random words\n").expect("the directory should be writable");
     let file = format!(
         "[node]\ndata = \"{}\"\nname = \"large\"\n\n[listen]\nrelay = \"127.0.0.1:0\"\noutbound = \"127.0.0.1:0\"\n",
         path("data")
     );
-    std::fs::write(path("postroad.toml"), file).expect("the directory can be written");
+    std::fs::write(path("postroad.toml"), file).expect("the directory should be writable");
     let created = Command::new(paths::program())
         .args(["--config", &path("postroad.toml"), "init", "bench", "--advertise", "127.0.0.1:9"])
         .args(["--authority", &path("authority"), "--passphrase-file", &path("passphrase")])
         .output()
-        .expect("the program runs");
+        .expect("failed to run the binary");
     assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
     let sources = Sources { file: Some(directory.join("postroad.toml")), ..Sources::default() };
     config::load(&sources).unwrap_or_else(|failure| panic!("{failure}")).config
@@ -73,10 +73,10 @@ fn created(directory: &Path) -> Config {
 
 impl Node {
     pub(crate) fn start() -> Self {
-        let directory = tempfile::tempdir().expect("there is room for a directory");
+        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
         let config = created(directory.path());
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build();
-        let runtime = runtime.expect("the system gives threads");
+        let runtime = runtime.expect("failed to spawn threads");
         let (node, serving, listening) = runtime.block_on(async {
             let opened =
                 boot::open(&config, &tokio::runtime::Handle::current()).unwrap_or_else(|failure| panic!("{failure}"));
@@ -104,16 +104,16 @@ impl Node {
         };
         let started = ActorTree::start(context, "load", move |_| children, |reason| panic!("{reason}"));
         // The tree keeps running without its handle.
-        self.runtime.block_on(started).expect("the tree starts");
+        self.runtime.block_on(started).expect("failed to start the actor tree");
         handles(self.actors.registry(), count)
     }
 
     fn connect(&self, address: &str, accept: &str) -> TcpStream {
         let console = self.listening.address;
-        let mut stream = TcpStream::connect(console).expect("the console listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("sockets have timeouts");
+        let mut stream = TcpStream::connect(console).expect("failed to connect to the console");
+        stream.set_read_timeout(Some(PATIENCE)).expect("failed to set the socket timeout");
         write!(stream, "GET {address} HTTP/1.1\r\nHost: {console}\r\n{accept}Connection: close\r\n\r\n")
-            .expect("the console takes a request");
+            .expect("failed to send the request to the console");
         stream
     }
 
@@ -121,7 +121,7 @@ impl Node {
     pub(crate) fn page(&self, address: &str) -> Duration {
         let began = Instant::now();
         let mut page = String::new();
-        self.connect(address, "Accept: text/html\r\n").read_to_string(&mut page).expect("the page comes whole");
+        self.connect(address, "Accept: text/html\r\n").read_to_string(&mut page).expect("failed to read the page");
         let took = began.elapsed();
         assert!(page.starts_with("HTTP/1.1 200") && page.contains("</html>"), "{address}: {page}");
         took

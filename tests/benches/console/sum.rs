@@ -77,5 +77,5 @@ pub(crate) fn children(count: usize, size: u64, handled: &Arc<AtomicU64>) -> Vec
 /// The handles of the first `count` actors.
 pub(crate) fn handles(directory: &ActorRegistry, count: usize) -> Vec<Handle<Sum>> {
     let find = |at: usize| directory.find::<Sum, ()>(&format!("load/sum-{at}"));
-    (0..count).map(|at| find(at).expect("it is there")).collect()
+    (0..count).map(|at| find(at).expect("the actor should be registered")).collect()
 }

@@ -27,7 +27,7 @@ pub(crate) fn measure() -> Vec<(&'static str, Duration)> {
     }
     eventually("all workloads run", || {
         let list = cluster.0.until(0, "workload list", |_| true);
-        let workloads = list["workloads"].as_array().expect("the list has workloads");
+        let workloads = list["workloads"].as_array().expect("the response should list the workloads");
         workloads.iter().filter(|workload| workload["state"] == "running").count() == WORKLOADS
     });
     pages(&format!("{WORKLOADS} workloads"), &ADDRESSES, |address| {

@@ -100,7 +100,7 @@ fn wait(to: std::net::SocketAddr, node: &str) -> Result<(), String> {
     // Retry as an application would, if the connection is refused or routed to an unresponsive node.
     while load::serving_node(to, ATTEMPT).ok().as_deref() != Some(node) {
         if Instant::now() > until {
-            return Err(format!("{node} is not reached"));
+            return Err(format!("{node} is unreachable"));
         }
         thread::sleep(Duration::from_millis(1));
     }

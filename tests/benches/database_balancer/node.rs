@@ -55,7 +55,7 @@ impl Node {
                 let state = Arc::clone(&state);
                 // An error means that the peer closed the connection.
                 let serve = move || drop(serve(&stream, &state));
-                thread::Builder::new().stack_size(STACK_BYTES).spawn(serve).expect("a thread");
+                thread::Builder::new().stack_size(STACK_BYTES).spawn(serve).expect("failed to spawn a thread");
             }
         });
         Ok(node)
@@ -70,12 +70,12 @@ impl Node {
     }
 
     pub(crate) fn set(&self, change: impl FnOnce(&mut NodeState)) {
-        change(&mut self.state.lock().expect("nobody panics with it"));
+        change(&mut self.state.lock().expect("the mutex is poisoned"));
     }
 
     /// The line of `[nodes]`.
     pub(crate) fn line(&self) -> String {
-        format!("{} = \"{}\"\n", self.state.lock().expect("nobody panics with it").id, self.address)
+        format!("{} = \"{}\"\n", self.state.lock().expect("the mutex is poisoned").id, self.address)
     }
 }
 
@@ -83,7 +83,7 @@ fn serve(mut stream: &TcpStream, state: &Mutex<NodeState>) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut first = [0; 1];
     stream.read_exact(&mut first)?;
-    let now = || state.lock().expect("nobody panics with it").clone();
+    let now = || state.lock().expect("the mutex is poisoned").clone();
     while now().silent {
         thread::sleep(Duration::from_millis(5));
     }
@@ -133,7 +133,7 @@ fn probe(mut stream: &TcpStream, state: &Mutex<NodeState>) -> io::Result<()> {
         stream.read_exact(&mut head)?;
         let mut body = vec![0; u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize - 4];
         stream.read_exact(&mut body)?;
-        let state = || state.lock().expect("nobody panics with it").clone();
+        let state = || state.lock().expect("the mutex is poisoned").clone();
         while state().silent {
             thread::sleep(Duration::from_millis(5));
         }

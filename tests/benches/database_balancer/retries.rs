@@ -30,7 +30,7 @@ pub(crate) fn measure(count: u32, report: &mut Report) -> Result<(), String> {
     let until = Instant::now() + Duration::from_secs(20);
     while balancer.readers() != ["n2", "n3"] {
         if Instant::now() > until {
-            return Err("n2 and n3 do not take reads".to_owned());
+            return Err("n2 and n3 are not serving reads".to_owned());
         }
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -67,7 +67,7 @@ impl GrowingCluster {
         let created = answer(init.arg("--authority").arg(authority).arg("--passphrase-file").arg(passphrase))?;
         cluster.fingerprint = text(&created, "fingerprint")?;
         cluster.processes.push(cluster.start(first)?);
-        until("the control node leads", || cluster.token("node").map(drop))?;
+        until("the control node is the leader", || cluster.token("node").map(drop))?;
         Ok(cluster)
     }
 
@@ -204,5 +204,5 @@ fn answer(command: &mut Command) -> Result<Value, String> {
 }
 
 fn text(answer: &Value, key: &str) -> Result<String, String> {
-    answer[key].as_str().map(str::to_owned).ok_or_else(|| format!("an answer has no {key}"))
+    answer[key].as_str().map(str::to_owned).ok_or_else(|| format!("the response has no {key}"))
 }

@@ -56,7 +56,7 @@ pub(crate) fn measure(size: Size, report: &mut Report) -> Result<(), String> {
             return Ok(taken);
         };
         let runtime = crate::runtime()?;
-        until("the link carries connections", || {
+        until("the link forwards connections", || {
             runtime.block_on(load::probe(link)).map_err(|error| error.to_string())
         })?;
         let distance = Distance { runtime, tools: [ssh.address, link], size };

@@ -74,7 +74,7 @@ async fn samples(tool: &mut Tool, count: u32) -> Result<Samples, String> {
         command(fleet, &["relay", "drain", &relay]).await?;
         meter.end_after(AROUND, &mut samples.drained).await;
         if lane_relay(fleet).await? == relay {
-            return Err(format!("{relay} was drained and carries the lane still"));
+            return Err(format!("{relay} was drained but still carries the lane"));
         }
         command(fleet, &["relay", "resume", &relay]).await?;
     }
@@ -85,7 +85,7 @@ async fn samples(tool: &mut Tool, count: u32) -> Result<Samples, String> {
         meter.end_after(AROUND * 2, &mut samples.killed).await;
         restart(fleet, &relay).await?;
     }
-    transfer.try_join_next().map_or(Ok(samples), |ended| Err(format!("the transfer has ended: {ended:?}")))
+    transfer.try_join_next().map_or(Ok(samples), |ended| Err(format!("the transfer ended: {ended:?}")))
 }
 
 /// Restarts a killed relay once both ends have noticed that it is down. Until their next probe they list it as usable.

@@ -228,7 +228,7 @@ pub(crate) fn endless(to: SocketAddr) -> (JoinSet<io::Result<()>>, Arc<AtomicU64
             stream.read_exact(&mut block).await?;
             longest.fetch_max(began.elapsed().as_micros() as u64, Ordering::Relaxed);
             if block[..8] != number.to_be_bytes() {
-                return Err(io::Error::other(format!("block {number} is not at its place")));
+                return Err(io::Error::other(format!("block {number} is out of order")));
             }
         }
         Ok(())

@@ -42,7 +42,7 @@ impl Meter {
         let pause_us = Arc::new(AtomicU64::new(0));
         let allowed = sched_getaffinity(None).unwrap_or_default();
         if !(0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).all(|cpu| watch(cpu, Arc::downgrade(&pause_us))) {
-            println!("no real-time threads (they take root and chrt): pauses of the machine count as gaps");
+            println!("real-time threads need root and chrt; without them, system pauses count as gaps");
         }
         Self { gap_us, pause_us, left_out_max }
     }

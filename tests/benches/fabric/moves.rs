@@ -52,7 +52,7 @@ pub(crate) fn measure(
 /// The longest pauses in milliseconds: before each drain, and during the drain.
 async fn samples(tool: &mut Tool, moves: u32) -> Result<(Gaps, Gaps), String> {
     let (mut flows, longest_us) = load::busy_flows(tool.address, FLOWS);
-    let fleet = tool.fleet().ok_or("nothing that could be drained")?;
+    let fleet = tool.fleet().ok_or("nothing to drain")?;
     let mut usual = Gaps::default();
     let mut gaps = Gaps::default();
     let meter = Meter::new(longest_us, moves as usize);
@@ -67,11 +67,11 @@ async fn samples(tool: &mut Tool, moves: u32) -> Result<(Gaps, Gaps), String> {
         meter.end_after(AROUND, &mut gaps).await;
         let now = fleet.status(CONSUMER).await.map_err(|error| failure_text(&error))?;
         if now.in_use() == Some(&relay) {
-            return Err(format!("{relay} was drained and carries the flows still"));
+            return Err(format!("{relay} was drained but still carries the flows"));
         }
         command(fleet, &["relay", "resume", &relay]).await?;
         if let Some(ended) = flows.try_join_next() {
-            return Err(format!("a flow has ended: {ended:?}"));
+            return Err(format!("a flow ended: {ended:?}"));
         }
     }
     flows.shutdown().await;

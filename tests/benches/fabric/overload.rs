@@ -45,7 +45,7 @@ pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String
     connections_max();
     let mut cluster = GrowingCluster::found(None)?;
     let relays = (1..relay_count).map(|_| cluster.add_relay()).collect::<Result<Vec<Node>, String>>()?;
-    eprintln!("{count} nodes join …");
+    eprintln!("joining {count} nodes …");
     let began = Instant::now();
     let mut open = Vec::new();
     let mut seconds = Vec::new();
@@ -60,11 +60,12 @@ pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String
     let after_joins = until_rest(&cluster, Instant::now())?;
     let closed_by_joins = sessions_closed(&cluster);
 
-    eprintln!("a relay dies …");
+    eprintln!("killing a relay …");
     cluster.kill(relays[0]);
     let killed = Instant::now();
     let answered = rest.runtime.block_on(load::use_each(&mut open));
-    let answered = answered.map_err(|error| format!("a flow did not outlive its relay: {error}"))?.as_secs_f64();
+    let answered =
+        answered.map_err(|error| format!("a flow did not survive the loss of its relay: {error}"))?.as_secs_f64();
     let after_death = until_rest(&cluster, killed)?;
     rest.runtime.block_on(load::use_each(&mut open)).map_err(|error| format!("a flow broke later: {error}"))?;
     // Every other node had a session with the dead relay.
@@ -81,7 +82,7 @@ pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String
         table.row([event, format!("{answered:.1}"), format!("{rest:.0}"), closed.to_string()]);
     }
     report.part("overload", "A fleet at one priority", &table, json!(json));
-    println!("  the slowest node took {slowest:.1} s from its token to its first answer");
+    println!("  the slowest node took {slowest:.1} s from its token to its first response");
     report.goal("until the fleet rests after a relay's death", after_death, 60.0, " s");
     Ok(())
 }
@@ -116,11 +117,11 @@ fn join_all(
             scope.spawn(move || join(place))
         };
         let threads: Vec<_> = (0..count).map(start).collect();
-        threads.into_iter().map(|thread| thread.join().expect("a join does not panic")).collect()
+        threads.into_iter().map(|thread| thread.join().expect("the join thread panicked")).collect()
     });
     let failed = ended.iter().filter(|(_, flow, _)| flow.is_err()).count();
     let all = ended.into_iter().map(|(process, flow, took)| Some((process.ok()?, flow.ok()?, took)));
-    all.collect::<Option<_>>().ok_or_else(|| format!("{failed} of {count} nodes have failed"))
+    all.collect::<Option<_>>().ok_or_else(|| format!("{failed} of {count} nodes failed"))
 }
 
 /// Waits until the fleet is idle, and returns how many seconds after `since` the idle period started.
@@ -137,7 +138,7 @@ fn until_rest(cluster: &GrowingCluster, since: Instant) -> Result<f64, String> {
         }
         (began, cpu, closed) = now;
     }
-    Err(format!("the fleet is not at rest after {} s", GIVE_UP_AFTER.as_secs()))
+    Err(format!("the fleet is not idle after {} s", GIVE_UP_AFTER.as_secs()))
 }
 
 fn sessions_closed(cluster: &GrowingCluster) -> usize {

@@ -139,7 +139,7 @@ impl Rest<'_> {
 
             let mut table = Table::new(HEADINGS);
             names.iter().zip(&usages).for_each(|(name, usage)| table.row(usage.cells((*name).to_owned())));
-            println!("{node_count} nodes and {relay_count} relays at rest\n\n{table}");
+            println!("{node_count} nodes and {relay_count} relays, idle\n\n{table}");
             if node_count == GOAL_NODES {
                 report.goal("CPU of all processes", cores, 1.0, " cores");
             } else {
@@ -158,7 +158,8 @@ impl Rest<'_> {
         relays.iter().take(killed).for_each(|relay| cluster.kill(*relay));
         let flows = open.len();
         let longest = self.runtime.block_on(load::use_each(&mut open));
-        let longest = longest.map_err(|error| format!("a flow did not outlive its relay: {error}"))?.as_secs_f64();
+        let longest =
+            longest.map_err(|error| format!("a flow did not survive the loss of its relay: {error}"))?.as_secs_f64();
         let mut table = Table::new(["flows", "relays killed", "until all have answered, s"]);
         table.row([flows.to_string(), killed.to_string(), format!("{longest:.2}")]);
         report.part("scale", "After relays have died", &table, json!({ "fleets": json, "failover_seconds": longest }));
@@ -169,7 +170,7 @@ impl Rest<'_> {
     /// Opens connections through a link as soon as it carries them.
     pub(crate) fn connect(&self, link: SocketAddr, count: usize) -> Result<Vec<TcpStream>, String> {
         let attempt = || self.runtime.block_on(load::idle(link, count)).map_err(|error| error.to_string());
-        until("a new link carries connections", attempt)
+        until("a new link forwards connections", attempt)
     }
 
     /// Starts `count` ssh tunnels, or none if ssh is not installed.

@@ -114,5 +114,5 @@ pub(crate) fn ratios(ours: &[f64], theirs: &[f64]) -> Vec<f64> {
 pub(crate) fn goal(report: &mut Report, what: &str, ratios: &[f64], at_most: f64) {
     report.goal(what, median(ratios), at_most, " ×");
     let [low, high] = [0.25, 0.75].map(|share| quantile(ratios, share));
-    println!("    half of the {} rounds lie between {low:.2} and {high:.2} ×", ratios.len());
+    println!("    half of the {} rounds are between {low:.2} and {high:.2} ×", ratios.len());
 }

@@ -37,7 +37,7 @@ impl OpenSsh {
         for key in ["host", "user"] {
             let made = Command::new(&keygen).args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(this.file(key)).status();
             if !made.is_ok_and(|status| status.success()) {
-                return Err("ssh-keygen made no key".to_owned());
+                return Err("ssh-keygen did not create a key".to_owned());
             }
         }
         let [host, user, known] = ["host", "user", "known"].map(|name| this.file(name).display().to_string());

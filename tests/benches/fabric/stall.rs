@@ -25,7 +25,7 @@ pub(crate) fn measure(kills: u32, packets: Packets, report: &mut Report) -> Resu
 
 /// The longest stall of each kill in milliseconds, as reported by the demo.
 fn stalls(kills: u32, round_trip_ms: u32) -> Result<Vec<f64>, String> {
-    eprintln!("{kills} kills with {round_trip_ms} ms of round trip …");
+    eprintln!("{kills} kills with a {round_trip_ms} ms round trip …");
     let program = paths::program();
     let kills = kills.to_string();
     let round_trip_ms = round_trip_ms.to_string();
@@ -51,8 +51,8 @@ fn stalls(kills: u32, round_trip_ms: u32) -> Result<Vec<f64>, String> {
         format!("the demonstration told no JSON: {error}\n{}", String::from_utf8_lossy(&output.stderr))
     })?;
     if !output.status.success() {
-        return Err(format!("the demonstration failed: {}", parsed["error"]));
+        return Err(format!("the demo failed: {}", parsed["error"]));
     }
-    let events = parsed["data"]["events"].as_array().ok_or("the demonstration told no events")?;
+    let events = parsed["data"]["events"].as_array().ok_or("the demo reported no events")?;
     Ok(events.iter().filter_map(|event| event["longest_stall_ms"].as_f64()).collect())
 }

@@ -93,7 +93,7 @@ impl Comparison<'_> {
     pub(crate) fn run(&self, chosen: &[&str], report: &mut Report) -> Result<(), String> {
         self.warm_up()?;
         let checks: Vec<String> = self.tools.iter().map(|tool| format!("{}: {}", tool.name, tool.verifies)).collect();
-        println!("What the ends verify of each other: {}\n", checks.join("; "));
+        println!("Peer verification: {}\n", checks.join("; "));
         // Measure memory first, because the heap retains memory from other steps.
         for step in ["idle", "bulk", "exchange", "connections"].into_iter().filter(|step| chosen.contains(step)) {
             eprintln!("{step} …");
@@ -114,7 +114,7 @@ impl Comparison<'_> {
                 load::bulk(tool.address, 20_000_000).await?;
                 load::exchange(tool.address, 4, Duration::from_millis(200)).await
             };
-            self.runtime.block_on(warm).map_err(|error| format!("{} carries nothing: {error}", tool.name))?;
+            self.runtime.block_on(warm).map_err(|error| format!("{} is not forwarding data: {error}", tool.name))?;
         }
         std::thread::sleep(REST);
         Ok(())
@@ -170,7 +170,7 @@ impl Comparison<'_> {
             rounds::goal(report, "the same of 8 flows, as a multiple of one", &ratios, 1.0);
         }
         if let Some(ratios) = eight_to_one(HAPROXY) {
-            println!("    HAProxy's 8 flows: {:.2} × its one", median(&ratios));
+            println!("    HAProxy with 8 flows: {:.2} × a single flow", median(&ratios));
         }
         goals(&all, Series::relay_cpu, "CPU of the relay alone for a byte", 0.45, report);
         for count in SPLITS {

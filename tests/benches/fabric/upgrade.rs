@@ -104,7 +104,7 @@ async fn under_load(
 ) -> Result<Row, String> {
     eprintln!("{name}, with {flows} flows …");
     let applications =
-        Applications::start(address, flows).await.map_err(|error| format!("{name}: no flow opens: {error}"))?;
+        Applications::start(address, flows).await.map_err(|error| format!("{name}: cannot open a flow: {error}"))?;
     sleep(AROUND).await;
     applications.begin();
     let began = Instant::now();
@@ -189,7 +189,7 @@ async fn add_workload(fleet: &Fleet) -> Result<PathBuf, String> {
     let line = format!("workload add api --mode strict --on fra --on ams --port {port} --run");
     let program = program.display().to_string();
     let added = ask(fleet, FIRST, &line.split(' ').chain([program.as_str()]).collect::<Vec<_>>()).await?;
-    if starts.exists() { Ok(starts) } else { Err(format!("the workload does not run: {added}")) }
+    if starts.exists() { Ok(starts) } else { Err(format!("the workload is not running: {added}")) }
 }
 
 async fn update(fleet: &Fleet, archive: &Path) -> Result<(), String> {

@@ -108,7 +108,7 @@ pub(crate) fn watch(groups: &[Group], all: &[u32], duration: Duration) -> Result
 fn nft(commands: &str) -> Result<String, String> {
     let output = Command::new("nft").arg(commands).output().map_err(|error| format!("cannot run nft: {error}"))?;
     if !output.status.success() {
-        return Err(format!("nft refuses {commands}: {}", String::from_utf8_lossy(&output.stderr)));
+        return Err(format!("nft rejected {commands}: {}", String::from_utf8_lossy(&output.stderr)));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

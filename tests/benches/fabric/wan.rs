@@ -100,7 +100,7 @@ fn device(networks: Networks, host: usize) -> Result<File, String> {
     let file = opened.map_err(|error| format!("no TUN device: {error}"))?;
     for line in [format!("addr add {}/24 dev wan", address(host)), "link set wan txqueuelen 4096 up".to_owned()] {
         let status = networks.command(host, "ip").args(line.split(' ')).status();
-        status.ok().filter(std::process::ExitStatus::success).ok_or_else(|| format!("ip {line} has failed"))?;
+        status.ok().filter(std::process::ExitStatus::success).ok_or_else(|| format!("ip {line} failed"))?;
     }
     Ok(file)
 }

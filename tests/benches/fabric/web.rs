@@ -67,7 +67,7 @@ pub(crate) fn measure(runtime: &Runtime, echo: SocketAddr, size: Size, report: &
     let compared = [&between_relays, &ssh, &link];
     for tool in compared {
         let warm_up = || runtime.block_on(LOADS[0].send(tool.address, Duration::from_millis(200)));
-        until("a tool carries requests", || warm_up().map_err(|error| error.to_string()))?;
+        until("the tool forwards requests", || warm_up().map_err(|error| error.to_string()))?;
     }
     std::thread::sleep(REST);
 
@@ -164,7 +164,7 @@ impl Requests {
             let mut response = httparse::Response::new(&mut headers);
             if let httparse::Status::Complete(length) = response.parse(&buffer[..filled]).map_err(io::Error::other)? {
                 if response.code != Some(200) {
-                    return Err(io::Error::other(format!("nginx answers with {:?}", response.code)));
+                    return Err(io::Error::other(format!("nginx responded with {:?}", response.code)));
                 }
                 let is_kept = response.headers.iter().any(|header| header.value == b"keep-alive");
                 load::receive(stream, (length + self.bytes - filled) as u64, buffer).await?;

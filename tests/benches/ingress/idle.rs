@@ -72,9 +72,9 @@ fn connect(tool: &Tool, tls: Option<&Arc<ClientConfig>>, request: &[u8]) -> io::
 
 fn tls_config(site: &ComparedSite, protocol: &str) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
-    roots.add(site.certificate.clone()).expect("the bench has made it");
+    roots.add(site.certificate.clone()).expect("the generated certificate should be valid");
     let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
-    let builder = builder.with_safe_default_protocol_versions().expect("ring has them");
+    let builder = builder.with_safe_default_protocol_versions().expect("ring should support the default TLS versions");
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![protocol.into()];
     Arc::new(config)

@@ -49,7 +49,7 @@ fn round(site: &ComparedSite, tool: &Tool, step: &str, seconds: u32) -> Result<R
     let printed = String::from_utf8_lossy(&output.stdout);
     let took = lines.lines().map(micros).collect::<Option<Vec<_>>>();
     let took = took.filter(|took| !took.is_empty() && printed.contains(" 0 failed, 0 errored"));
-    let took = took.ok_or_else(|| format!("requests through {} have failed: {printed}", tool.name))?;
+    let took = took.ok_or_else(|| format!("requests through {} failed: {printed}", tool.name))?;
     let count = took.len() as f64;
     Ok(Round { cpu_us: cpu * 1e6 / count, per_second: count / f64::from(seconds), p99_ms: quantile(&took, 0.99) / 1e3 })
 }

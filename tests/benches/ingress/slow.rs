@@ -83,7 +83,7 @@ fn beside_crowd(tool: &Tool, count: usize) -> io::Result<(u64, f64)> {
         }
         let rate = fast_rate(tool);
         is_over.store(true, Ordering::Relaxed);
-        crowd.join().expect("it does not panic")?;
+        crowd.join().expect("the client thread panicked")?;
         Ok((peak_bytes, rate?))
     })
 }

@@ -87,7 +87,7 @@ fn start(hosts: &Hosts, name: &str, command: &mut Command, config: &str, port: u
 }
 
 fn start_nginx(hosts: &Hosts, name: &str, http: &str, port: u16) -> Result<Process, String> {
-    let found = program("nginx")?.ok_or("this bench needs nginx")?;
+    let found = program("nginx")?.ok_or("this benchmark needs nginx")?;
     let config = format!(
         "daemon off; worker_processes {}; pid {};
          worker_rlimit_nofile 8192; events {{ worker_connections 8000; }}
@@ -115,7 +115,7 @@ impl ComparedSite {
 
     /// `options` are the `listen` options for both the web server and the nginx proxy.
     pub(crate) fn listening_with(options: &str) -> Result<Self, String> {
-        let h2load = program("h2load")?.ok_or("this bench needs h2load, of nghttp2-client")?;
+        let h2load = program("h2load")?.ok_or("this benchmark needs h2load from nghttp2-client")?;
         let mut hosts = Hosts::new(3);
         let [near, far] = [free_port(), free_port()];
         let directory = hosts.path("").display().to_string();
@@ -180,7 +180,7 @@ impl ComparedSite {
         let until = Instant::now() + PATIENCE;
         while let Some(tool) = self.tools.iter().find(|tool| !answers(tool.ports.plain, tool.path)) {
             if Instant::now() > until {
-                return Err(format!("{} does not answer: {}", tool.name, self.hosts.log(EDGE)));
+                return Err(format!("{} is not responding: {}", tool.name, self.hosts.log(EDGE)));
             }
             sleep(Duration::from_millis(100));
         }

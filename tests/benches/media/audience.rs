@@ -95,7 +95,7 @@ impl Audience {
         accident();
         self.publish(2 * self.load.objects_per_second);
         let later = self.track.newest();
-        self.wait_until("go on", |viewer| viewer.newest() >= later, |all| all.publish(1))?;
+        self.wait_until("continue receiving", |viewer| viewer.newest() >= later, |all| all.publish(1))?;
         Ok(self.viewers.iter().map(|viewer| viewer.silence.window().as_secs_f64()).collect())
     }
 

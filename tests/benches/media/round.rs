@@ -51,7 +51,7 @@ pub(crate) fn run(python: &Path, load: Load) -> Result<Round, String> {
     let temporary = tempfile::tempdir().map_err(|error| error.to_string())?;
     let directory = temporary.path();
     let fingerprint = certificate::create(&certificate::files(directory)).map_err(|failure| failure.message)?;
-    let [alone, first, second, listen, admin] = ports(5)?[..] else { unreachable!("five were asked for") };
+    let [alone, first, second, listen, admin] = ports(5)?[..] else { unreachable!("five ports were requested") };
 
     let (_, [relay_alone]) = costs(&client::server(alone, &fingerprint), load, [&relay(python, directory, alone)?])
         .map_err(|reason| format!("at the relay alone: {reason}"))?;
@@ -64,7 +64,7 @@ pub(crate) fn run(python: &Path, load: Load) -> Result<Round, String> {
     let (mut audience, [relay_behind, balancer]) = measured.map_err(|reason| failed("through the balancer", reason))?;
     // If the relay was wrongly considered lost, its viewers have already moved and would not notice the kill.
     if process.printed().contains("WARN") {
-        eprintln!("the balancer has warned before the kill, so this round is doubtful:\n{}", process.printed());
+        eprintln!("the balancer logged a warning before the kill, so this round is unreliable:\n{}", process.printed());
     }
     let silences = audience.silences(|| in_use.kill()).map_err(|reason| failed("after the kill", reason));
     Ok(Round { relay_alone, relay_behind, balancer, silences })

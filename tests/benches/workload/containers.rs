@@ -24,7 +24,7 @@ const CHANGE_BYTES: usize = MIB;
 const CONTAINERS: usize = 10;
 
 pub(crate) fn run(rounds: usize) {
-    let mut env = EngineEnv::fleet().expect("the benchmark of containers needs root and Docker");
+    let mut env = EngineEnv::fleet().expect("the container benchmark needs root and Docker");
     let image = Image::web("web:1", "one");
     env.load(&image);
     env.load(&image.renamed("web:2").layer(&[("/www/index.html", "two")]));
@@ -42,7 +42,7 @@ pub(crate) fn run(rounds: usize) {
 
 fn accidents(env: &mut EngineEnv, site: ContainerSite, rounds: usize) {
     let until_next = |env: &EngineEnv, before: Option<u64>, began: Instant| {
-        env.eventually("the next replica answers", || site.epoch(env) > before);
+        env.eventually("the next replica responds", || site.epoch(env) > before);
         began.elapsed()
     };
     let mut by_container = Vec::new();
@@ -52,10 +52,13 @@ fn accidents(env: &mut EngineEnv, site: ContainerSite, rounds: usize) {
         sleep(Duration::from_secs(12));
         let engine = env.engine(site.settled(env));
         let before = site.epoch(env);
-        let container =
-            site.containers(engine).into_iter().find(|container| container["State"] == "running").expect("it runs");
+        let container = site
+            .containers(engine)
+            .into_iter()
+            .find(|container| container["State"] == "running")
+            .expect("the replica should be running");
         let pid = engine.inspect(container["Id"].as_str().unwrap())["State"]["Pid"].as_i64().unwrap();
-        kill_process(Pid::from_raw(pid as i32).unwrap(), Signal::KILL).expect("it is ours");
+        kill_process(Pid::from_raw(pid as i32).unwrap(), Signal::KILL).expect("failed to kill the process");
         by_container.push(until_next(env, before, Instant::now()));
 
         let host = site.settled(env);
@@ -77,7 +80,7 @@ fn switches(env: &EngineEnv, site: ContainerSite, rounds: usize) {
             site.cli(env, "set", &format!("--image web:{}", 2 - round % 2)).done();
         }
     });
-    println!("a deployment was switched: {rounds} times; {} of {requests} requests were lost", lost.len());
+    println!("deployment switched {rounds} times; {} of {requests} requests were lost", lost.len());
     assert!(lost.is_empty(), "{lost:?}");
 }
 
@@ -99,7 +102,7 @@ fn transfers(env: &EngineEnv, site: ContainerSite, image: &Image) {
 /// The memory of a host's node and keepers, excluding the shared pages of the binary.
 fn own_bytes(env: &EngineEnv, host: usize) -> usize {
     let inode = |path: String| fs::metadata(path).map(|file| file.ino()).ok();
-    let node = env.hosts.nodes[host].as_ref().expect("the node runs").id();
+    let node = env.hosts.nodes[host].as_ref().expect("the node should be running").id();
     let wanted = (inode(paths::program().to_owned()), inode(format!("/proc/{node}/ns/net")));
     let kibibytes = fs::read_dir("/proc").unwrap().filter_map(|entry| {
         let path = entry.ok()?.path().display().to_string();

@@ -40,7 +40,7 @@ const SETTINGS: &str = "--copy-every 3600 --max-pause 10 --prove-after 1";
 const PATIENCE: Duration = Duration::from_mins(10);
 
 pub(crate) fn run(is_named: impl Fn(&str) -> bool) {
-    programs::find(&["rsync", "ssh", "sshd", "pgbench"]).expect("the benchmark of data needs these programs");
+    programs::find(&["rsync", "ssh", "sshd", "pgbench"]).expect("the data benchmark needs these programs");
     let is_chosen = |step: &str| is_named(step) || !STEPS.iter().any(|step| is_named(step));
     let divisor = if is_named("quick") { 20 } else { 1 };
     let mut report = Report::default();
@@ -75,7 +75,7 @@ struct Rsync {
 
 impl Pair {
     fn start() -> Self {
-        let fleet = DataHosts::start().expect("the benchmark of data needs root and Docker's programs");
+        let fleet = DataHosts::start().expect("the data benchmark needs root and Docker");
         fleet.create_data(OWNER);
         let keys = fleet.hosts().path("ssh");
         let address = Networks::address(STANDBY);
@@ -111,7 +111,7 @@ impl Pair {
             if now["copy"]["counter"].as_u64() > before {
                 return now["copy"].take();
             }
-            assert!(began.elapsed() < PATIENCE, "no copy comes: {now}\n{}", self.fleet.env.logs());
+            assert!(began.elapsed() < PATIENCE, "timed out waiting for a copy: {now}\n{}", self.fleet.env.logs());
             sleep(Duration::from_millis(200));
         }
     }

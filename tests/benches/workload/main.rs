@@ -78,18 +78,18 @@ fn settled(hosts: &Hosts) -> usize {
         };
         workload["status"]["state"] == "running" && all_healthy("candidates") && all_healthy("voters")
     });
-    NAMES.iter().position(|name| *name == node_of(&shown)).expect("it runs on one of the hosts")
+    NAMES.iter().position(|name| *name == node_of(&shown)).expect("the workload should run on one of the hosts")
 }
 
 fn report(what: &str, mut took: Vec<Duration>) {
     took.sort_unstable();
     let at = |part: usize| took[(took.len() * part / 100).min(took.len() - 1)].as_secs_f64();
-    println!("{what}: {} times; median {:.2} s, 99 % {:.2} s, longest {:.2} s", took.len(), at(50), at(99), at(100));
+    println!("{what}: {} times; median {:.2} s, p99 {:.2} s, max {:.2} s", took.len(), at(50), at(99), at(100));
 }
 
 /// Runs every kind of update concurrently, with the default timing settings.
 fn updates() {
-    let deploys = deploys::all("").expect("the hosts need networks of their own, and so the benchmark needs root");
+    let deploys = deploys::all("").expect("the benchmark needs root to create network namespaces");
     let row = |cells: [&str; 8]| {
         let [case, requests, by_new, lost, noticed, begun, recovered, all] = cells;
         println!("{case:<25}{requests:>9}{by_new:>16}{lost:>6}{noticed:>17}{begun:>19}{recovered:>19}{all:>9}");
@@ -165,12 +165,13 @@ fn accidents(kills: usize) {
     let mut by_node = Vec::new();
     for _ in 0..kills {
         settled(&hosts);
-        let before = ask(ingress).expect("it is served");
-        kill_process(server_pid(&program).expect("it runs"), Signal::KILL).expect("it is ours");
+        let before = ask(ingress).expect("the request should succeed");
+        kill_process(server_pid(&program).expect("the replica should be running"), Signal::KILL)
+            .expect("failed to kill the process");
         by_program.push(until_next(ingress, before));
 
         let host = settled(&hosts);
-        let before = ask(ingress).expect("it is served");
+        let before = ask(ingress).expect("the request should succeed");
         hosts.signal(host, Signal::KILL);
         by_node.push(until_next(ingress, before));
         hosts.start(host);

@@ -150,7 +150,7 @@ impl Shop<'_> {
         let file = self.write("1");
         self.cli("add", &format!("--compose {file} --service {service} --url http://{} {SETTINGS}", self.site()));
         self.cli("wait", "--timeout 300");
-        self.env.eventually("the first version answers", || {
+        self.env.eventually("the first version responds", || {
             let site = self.site();
             self.env.hosts.networks().on(0, move || visitors::fetch(&site, "POST")).is_ok()
         });
@@ -219,7 +219,8 @@ fn measure(report: &mut Report, env: &EngineEnv, part: &str, title: &str, starts
         shop.add();
         for (index, change) in CHANGES.iter().enumerate() {
             let (state, visits) = shop.deploy(change);
-            let slowest = visits.iter().max_by_key(|visit| visit.wait).expect("the requests outlast the command");
+            let slowest =
+                visits.iter().max_by_key(|visit| visit.wait).expect("at least one request should have been sent");
             let wait = slowest.wait.as_secs_f64();
             let failures = count_failures(&visits);
             let failed: usize = failures.values().sum();

@@ -34,7 +34,7 @@ fn simple_commands(line: &str) -> Vec<Vec<String>> {
     let mut previous = ' ';
     for letter in line.chars() {
         let is_nested = open.len() > 1;
-        let text = open.last_mut().expect("the outermost one stays");
+        let text = open.last_mut().expect("the stack should never be empty");
         match (quote, letter) {
             (Some(mark), _) => {
                 quote = (letter != mark || previous == '\\').then_some(mark);
@@ -182,7 +182,7 @@ fn every_command_in_the_manual_parses() {
         }
     }
     assert!(checked > 200, "only {checked} commands were found");
-    assert!(bad.is_empty(), "commands that the program refuses:\n{}", bad.join("\n"));
+    assert!(bad.is_empty(), "commands that the CLI rejects:\n{}", bad.join("\n"));
 }
 
 #[test]

@@ -131,7 +131,11 @@ fn media(page: &mut Page) {
     for section in ["[pins]", "[prefix_pins]"] {
         page.heading(3, &format!("`{section}`"));
         page.paragraph(&media_comment(section));
-        let example = table::EXAMPLE.lines().skip_while(|line| *line != section).nth(1).expect("it has an example");
+        let example = table::EXAMPLE
+            .lines()
+            .skip_while(|line| *line != section)
+            .nth(1)
+            .expect("the section should have an example");
         page.code("toml", &format!("{section}\n{}", example.trim_start_matches('#')));
     }
 }

@@ -34,14 +34,14 @@ fn listed() -> Vec<Section> {
             sections.push(Section { title: title.to_owned(), ..Section::default() });
             continue;
         }
-        let section = sections.last_mut().expect("the list begins with a section");
+        let section = sections.last_mut().expect("the list should start with a section");
         match line.split('|').map(str::trim).collect::<Vec<_>>()[..] {
             [text] => section.introduction.extend([text, " "]),
             [code, class, meaning] => {
                 let earlier = section.codes.insert(code.to_owned(), (class.to_owned(), meaning.to_owned()));
                 assert!(
                     earlier.is_none() && meaning.ends_with('.'),
-                    "{LIST}: {code} is duplicated, or has no sentence"
+                    "{LIST}: {code} is duplicated or has no description"
                 );
             }
             _ => panic!("{LIST}: write CODE | CLASS | MEANING, not {line}"),
@@ -61,7 +61,10 @@ pub(super) fn problem_codes() -> BTreeSet<String> {
 
 /// The doc comment of a `Refusal` code.
 fn meaning(code: Code, lines: &[&str]) -> String {
-    let at = lines.iter().position(|line| line.starts_with(&format!("{code}: "))).expect("every code is defined there");
+    let at = lines
+        .iter()
+        .position(|line| line.starts_with(&format!("{code}: ")))
+        .expect("every code should be defined in this file");
     let mut comment: Vec<&str> = lines[..at].iter().rev().map_while(|line| line.strip_prefix("/// ")).collect();
     assert!(!comment.is_empty(), "{code} has no doc comment");
     comment.reverse();
@@ -73,7 +76,8 @@ fn error_reference_is_up_to_date() {
     let mut sections = listed();
     let definition = read("cluster/src/refusal/code.rs");
     let lines: Vec<&str> = definition.lines().map(str::trim).collect();
-    let errors = sections.iter_mut().find(|section| section.title == ERRORS).expect("the list has an Errors section");
+    let errors =
+        sections.iter_mut().find(|section| section.title == ERRORS).expect("the list should have an Errors section");
     for code in Code::ALL {
         let row = (code.kind().exit_status().to_string(), meaning(*code, &lines));
         assert!(errors.codes.insert(code.to_string(), row).is_none(), "{LIST}: {code} already has a doc comment");
@@ -125,8 +129,10 @@ fn every_documented_code_is_used_with_its_severity() {
         let unused = section.codes.keys().filter(|name| !quoted.contains(name.as_str()));
         bad.extend(unused.map(|name| format!("{name} is not in the sources")));
     }
-    let problems =
-        listed().into_iter().find(|section| section.title == PROBLEMS).expect("the list has a Problems section");
+    let problems = listed()
+        .into_iter()
+        .find(|section| section.title == PROBLEMS)
+        .expect("the list should have a Problems section");
     for (variant, severity) in [("Ok", "ok"), ("AtRisk", "at risk"), ("Degraded", "degraded"), ("Failing", "failing")] {
         let before = format!("Severity::{variant}, \"");
         let named = code.split(&before).skip(1).filter_map(|rest| rest.split('"').next());

@@ -66,10 +66,14 @@ impl Constants {
                 let Some((name, _)) = line.split_once(" const ").and_then(|(_, rest)| rest.split_once(':')) else {
                     continue;
                 };
-                let end = at + lines[at..].iter().position(|line| line.ends_with(';')).expect("a constant ends");
+                let end = at
+                    + lines[at..]
+                        .iter()
+                        .position(|line| line.ends_with(';'))
+                        .expect("a constant should end with a semicolon");
                 let item = lines[at..=end].join(" ");
                 let expression =
-                    item.split_once(" = ").expect("a constant has a value").1.trim_end_matches(';').to_owned();
+                    item.split_once(" = ").expect("a constant should have a value").1.trim_end_matches(';').to_owned();
                 let mut comment: Vec<&str> =
                     lines[..at].iter().rev().map_while(|line| line.strip_prefix("/// ")).collect();
                 comment.reverse();
@@ -146,7 +150,9 @@ impl Constants {
         let mut parts = comment[start.map_or(comment.len(), |at| at + 2)..].split("[`");
         let mut text = parts.next().unwrap_or_default().to_owned();
         for (name, rest) in parts.filter_map(|part| part.split_once("`]")) {
-            let other = self.named(constant.family, name).unwrap_or_else(|| panic!("{}: {name}?", constant.id()));
+            let other = self
+                .named(constant.family, name)
+                .unwrap_or_else(|| panic!("{}: unknown constant {name}", constant.id()));
             let label = list.iter().flat_map(|section| &section.rows).find(|(id, _)| *id == other.id());
             text.extend([label.map_or_else(|| self.shown(other), |(_, label)| format!("“{label}”")).as_str(), rest]);
         }
@@ -189,7 +195,11 @@ fn listed() -> Vec<Section> {
         } else {
             let (id, label) =
                 line.split_once(" | ").unwrap_or_else(|| panic!("{LIST}: write NAME | LABEL, not {line}"));
-            sections.last_mut().expect("the list begins with a section").rows.push((id.to_owned(), label.to_owned()));
+            sections
+                .last_mut()
+                .expect("the list should start with a section")
+                .rows
+                .push((id.to_owned(), label.to_owned()));
         }
     }
     sections
@@ -219,7 +229,7 @@ fn limits_reference_is_up_to_date() {
                 .0
                 .iter()
                 .find(|constant| constant.id() == *id)
-                .unwrap_or_else(|| panic!("{LIST}: {id} is gone"));
+                .unwrap_or_else(|| panic!("{LIST}: {id} no longer exists"));
             [label.clone(), constants.shown(constant), constants.reason(constant, &list)]
         };
         page.heading(2, &section.title);

@@ -90,7 +90,7 @@ fn every_page_is_reachable_from_the_readme() {
         }
     }
     let lost: Vec<&str> = pages.iter().map(|page| page.path.as_str()).filter(|path| !reached.contains(*path)).collect();
-    assert!(lost.is_empty(), "no chain of links leads from README.md to {lost:?}");
+    assert!(lost.is_empty(), "{lost:?} cannot be reached by links from README.md");
 }
 
 #[test]

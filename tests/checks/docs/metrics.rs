@@ -216,7 +216,7 @@ fn parse(text: &str) -> Vec<Family> {
             families.push(Family { name, kind: String::new(), labels: Vec::new(), help, has_series: false });
             continue;
         }
-        let family = families.last_mut().expect("a page begins with a help");
+        let family = families.last_mut().expect("the metrics page should start with a HELP line");
         if line.starts_with("# TYPE ") {
             line.rsplit(' ').next().unwrap_or_default().clone_into(&mut family.kind);
         } else {
@@ -273,7 +273,7 @@ fn metrics_reference_is_up_to_date() {
     assert_eq!(
         used,
         LABELS.iter().map(|(label, _)| *label).collect::<BTreeSet<_>>(),
-        "LABELS explains the labels in use"
+        "LABELS should list exactly the labels in use"
     );
     page.heading(2, "Labels");
     page.table(["Label", "Value"], LABELS.iter().map(|(label, meaning)| [format!("`{label}`"), (*meaning).to_owned()]));
@@ -291,5 +291,5 @@ fn the_example_node_has_every_metric_with_its_labels() {
     let texts = lines.filter(|line| !line.test).flat_map(|line| line.raw.split('"').skip(1).step_by(2));
     let names = texts.filter(|text| text.starts_with("postroad_") && text.chars().all(source::in_word));
     missing.extend(names.filter(|name| !families.iter().any(|family| family.name == *name)));
-    assert!(missing.is_empty(), "give the example in this file a series of {missing:?}");
+    assert!(missing.is_empty(), "add a series for {missing:?} to the example in this file");
 }

@@ -30,8 +30,8 @@ struct Query {
 
 fn rules() -> Vec<Query> {
     let query = |rule: &str| {
-        let (_, rest) = rule.split_once("expr:").expect("a rule has an expression");
-        let (expression, rest) = rest.split_once(" for:").expect("a rule says for how long");
+        let (_, rest) = rule.split_once("expr:").expect("a rule should have an expression");
+        let (expression, rest) = rest.split_once(" for:").expect("a rule should have a duration");
         Query { expression: expression.to_owned(), template: rest.split_whitespace().collect::<Vec<_>>().join(" ") }
     };
     let text = read(RULES);
@@ -171,7 +171,7 @@ fn panels_use_dashboard_variables_and_do_not_overlap() {
     let mut cells = BTreeSet::new();
     for panel in items(&dashboard["panels"]) {
         let title = &panel["title"];
-        assert!(ids.insert(panel["id"].as_u64().unwrap()), "{title} has the id of another panel");
+        assert!(ids.insert(panel["id"].as_u64().unwrap()), "{title} has the same id as another panel");
         let [left, top, width, height] = ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().unwrap());
         assert!(left + width <= 24, "{title} is outside Grafana's 24 columns");
         let mut own = (left..left + width).flat_map(|column| (top..top + height).map(move |row| (column, row)));

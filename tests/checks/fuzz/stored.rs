@@ -119,5 +119,5 @@ pub(crate) fn altered_databases_open_or_say_why(count: usize) {
         }
     }
     std::panic::set_hook(output);
-    assert!(opened > 0 && refused > 0, "{opened} opened, {refused} refused");
+    assert!(opened > 0 && refused > 0, "{opened} opened, {refused} rejected");
 }

@@ -50,7 +50,7 @@ impl Pane {
         let mut last = String::new();
         let until = Instant::now() + PATIENCE;
         while !is(&last) {
-            assert!(Instant::now() < until, "the terminal never shows {what:?}:\n{last}");
+            assert!(Instant::now() < until, "timed out waiting for the terminal to show {what:?}:\n{last}");
             thread::sleep(Duration::from_millis(100));
             last = self.tmux(&["capture-pane", "-p", "-t", "console"]);
         }
@@ -101,7 +101,7 @@ pub(crate) fn reads(fleet: &DemoFleet) {
     pane.keys(&["t"]);
     pane.shows("steps on");
     pane.keys(&["Escape"]);
-    pane.until("the actor again", |screen| screen.contains("Messages") && !screen.contains("steps on"));
+    pane.until("the actor page again", |screen| screen.contains("Messages") && !screen.contains("steps on"));
     pane.keys(&["3"]);
     pane.shows("descendants");
     // The selected branch can be collapsed and expanded.
@@ -117,7 +117,7 @@ pub(crate) fn reads(fleet: &DemoFleet) {
     pane.keys(&["5"]);
     pane.shows("if it fails");
     pane.keys(&["q"]);
-    eventually("q leaves", || !pane.tmux(&["list-sessions"]).contains("console"));
+    eventually("q exits the console", || !pane.tmux(&["list-sessions"]).contains("console"));
 }
 
 /// Under `su -c`, the console gets no signal when its terminal closes.
@@ -128,6 +128,10 @@ pub(crate) fn ends_with_its_terminal(fleet: &DemoFleet) {
     let pane = Pane::run("closed", &format!("trap '' HUP; ulimit -t 20; {console}; echo $? > {}", status.display()));
     pane.shows("control-2");
     drop(pane);
-    eventually("the console ends", || fs::read_to_string(&status).is_ok_and(|text| text.ends_with('\n')));
-    assert_eq!(fs::read_to_string(&status).unwrap(), "1\n", "it fails, and neither panics nor is killed");
+    eventually("the console exits", || fs::read_to_string(&status).is_ok_and(|text| text.ends_with('\n')));
+    assert_eq!(
+        fs::read_to_string(&status).unwrap(),
+        "1\n",
+        "the console should exit with an error, not a panic or a signal"
+    );
 }

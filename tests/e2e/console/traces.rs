@@ -25,7 +25,8 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
     let port = ports::free_port();
     let from = format!("web=127.0.0.1:{port}");
     let made = fleet.run("control-2", &["link", "add", "spare", "--from", &from, "--to", "db=127.0.0.1:9"]);
-    let trace = made["trace"].as_str().unwrap_or_else(|| panic!("a change says its trace: {made}")).to_owned();
+    let trace =
+        made["trace"].as_str().unwrap_or_else(|| panic!("a change should return its trace id: {made}")).to_owned();
     let wanted = [
         ("control-2", "api", "POST /api/links"),
         ("web", "node/self", "snapshot"),
@@ -33,7 +34,7 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
         ("web", "node/links/link-2", "listening"),
     ];
     let mut page = Value::Null;
-    eventually("the link is followed to its listener", || {
+    eventually("the trace reaches the link's listener", || {
         page = json(console, &format!("/trace/{trace}"));
         let steps = steps(&page);
         let came = wanted.iter().all(|(node, place, kind)| {
@@ -46,7 +47,10 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
     let steps = page["data"]["steps"].as_array().unwrap();
     let is = |value: &Value, text: &str| value.as_str().is_some_and(|value| value.contains(text));
     assert!(steps.iter().any(|step| step["place"] == "group" && is(&step["kind"], "propose link_add")), "{page}");
-    assert!(steps.iter().any(|step| step["place"] == "node/leader"), "the leader's actor hears of it: {page}");
+    assert!(
+        steps.iter().any(|step| step["place"] == "node/leader"),
+        "the trace should include the leader's actor: {page}"
+    );
     // Steps refer to their cause and are in chronological order.
     let listening = steps.iter().find(|step| step["kind"] == "listening").unwrap();
     assert!(listening["cause"].is_number() && listening["took_us"].is_number(), "{listening}");
@@ -59,7 +63,7 @@ pub(super) fn followed(fleet: &DemoFleet, console: &str) -> String {
         printed["data"]["steps"].as_array().unwrap().len() >= wanted.len()
     });
     // Every message has a trace, and the trace of a ping continues on the relay.
-    eventually("the trace of a ping has both of its nodes", || {
+    eventually("the trace of a ping includes both nodes", || {
         let actor = json(console, "/actor/node/sessions/relay-1?node=web");
         let messages = actor["data"]["messages"].as_array().unwrap();
         let Some(pong) = messages.iter().find(|message| message["kind"] == "pong") else { return false };
@@ -100,7 +104,7 @@ pub(super) fn replayed(fleet: &DemoFleet, console: &str) {
         let (good, text) = replay(&file);
         assert!(good, "{path} of {node}: {text}");
         let last = saved["data"]["last"].as_u64().unwrap();
-        assert!(last == 0 || text.contains(&format!("#{last} ")), "{path} of {node} is played to its end: {text}");
+        assert!(last == 0 || text.contains(&format!("#{last} ")), "{path} of {node} should replay to the end: {text}");
     }
     // The download link in the browser produces the same kind of file, for any state that can be shown.
     let known = json(console, "/actor/node/control?node=web")["data"]["known"].clone();
@@ -115,28 +119,28 @@ pub(super) fn replayed(fleet: &DemoFleet, console: &str) {
     let mut changed: Value = serde_json::from_str(&body).unwrap();
     changed["behavior"] = Value::from("relay");
     std::fs::write(&file, changed.to_string()).unwrap();
-    assert!(!replay(&file).0, "what is no recording of a relay does not play as one");
+    assert!(!replay(&file).0, "another actor's recording should not replay as a relay");
 }
 
 /// Steps through the state after each message, which is recomputed from the journal, using both the keyboard and the
 /// slider.
 pub(super) fn time_travel(browser: &mut Browser, console: &str) {
     browser.open(&format!("{console}/actor/node/control?node=web"));
-    eventually("the slider is there", || {
+    eventually("the slider is shown", || {
         browser.number("return document.querySelectorAll('.time input[type=range]').length") > 0.0
     });
     let last = browser.number("return Number(document.querySelector('.time input[type=range]').max)");
     browser.keys("[");
-    eventually("a message back is in the address", || {
+    eventually("the URL points to the previous message", || {
         browser.text("return location.search").contains(&format!("at={}", last - 1.0))
     });
-    eventually("the state of then is shown", || {
+    eventually("the past state is shown", || {
         browser.text("return document.querySelector('.state-view h2').innerText").contains("recomputed")
     });
     let first = json(console, "/actor/node/control?node=web")["data"]["known"][0].as_u64().unwrap();
     let then = json(console, &format!("/actor/node/control?node=web&at={}", first + 1));
     let now = json(console, "/actor/node/control?node=web");
-    assert_ne!(then["data"]["raw"], now["data"]["raw"], "the past differs from the present");
+    assert_ne!(then["data"]["raw"], now["data"]["raw"], "the past state should differ from the current state");
     let recording = json(console, "/recording/node/control?node=web");
     assert_eq!(
         (&recording["behavior"], &recording["recording"]),
@@ -157,14 +161,14 @@ pub(super) fn timeline(browser: &mut Browser, console: &str, trace: &str) {
         assert!(lanes.split(',').any(|lane| lane == node), "{node} has no lane in {lanes}");
     }
     browser.run("document.querySelector('table.steps td.path a').click()");
-    eventually("a step leads to its actor", || browser.text("return location.pathname").starts_with("/actor/"));
-    eventually("at that message", || browser.text("return location.search").contains("at="));
+    eventually("a step links to its actor", || browser.text("return location.pathname").starts_with("/actor/"));
+    eventually("the URL points to that message", || browser.text("return location.search").contains("at="));
     browser.open(&format!("{console}/actor/node/sessions/relay-1?node=web"));
-    eventually("messages are there", || browser.number("return document.querySelectorAll('a.trace').length") > 0.0);
+    eventually("messages are listed", || browser.number("return document.querySelectorAll('a.trace').length") > 0.0);
     browser.run("window.here = 1");
     browser.keys("jf");
     eventually("f follows the marked message", || browser.text("return location.pathname").starts_with("/trace/"));
-    assert!(browser.number("return window.here || 0") > 0.0, "the page was not reloaded");
+    assert!(browser.number("return window.here || 0") > 0.0, "the page should not have reloaded");
     let id = browser.text("return location.pathname").trim_start_matches("/trace/").to_owned();
     // Do both in one script, because a refresh of the live page clears a field that does not have focus.
     browser.run(&format!(

@@ -113,7 +113,7 @@ impl Traffic {
             assert_eq!((&orders["node"], &orders["state"]), (&json!("ams"), &json!("degraded")), "{orders}");
         }
         // A node that is not a control node states that its own view is limited.
-        eventually("web shows its own end", || {
+        eventually("web shows its end of the link", || {
             let (status, _, body) = request(&fleet.console, "GET", "/links?node=web&q=files", "");
             status == 200 && body.contains("only the links of web") && body.contains("no recent report from db")
         });
@@ -127,7 +127,7 @@ impl Traffic {
         browser.mode(Mode { dark: false, width: 1_400, height: 900 });
         browser.open(&format!("{console}/"));
         browser.keys("gi");
-        eventually("the worst link is the first", || {
+        eventually("the worst link is listed first", || {
             self.fail_again();
             rows(browser).starts_with("link broken,link site,link files")
         });
@@ -137,11 +137,11 @@ impl Traffic {
         });
         browser.run("document.activeElement.blur()");
         browser.keys("j\n");
-        eventually("a link leads to its explanation", || {
+        eventually("selecting a link opens its explanation", || {
             browser.text("return location.pathname + location.search") == "/explain?link=files"
         });
         browser.keys("gb");
-        eventually("the words of a database are text", || {
+        eventually("markup from the database is shown as text", || {
             browser.text("return document.querySelector('main').innerText").contains(MARKUP)
         });
         assert_eq!(browser.run("return document.getElementById('made')"), Value::Null);

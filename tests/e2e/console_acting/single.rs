@@ -75,12 +75,12 @@ impl SingleNode {
             process.kill().unwrap();
             process.wait().unwrap();
             // The worker also holds the listener, and briefly outlives its supervisor.
-            eventually("the old worker has ended", || TcpStream::connect(&address).is_err());
+            eventually("the old worker has exited", || TcpStream::connect(&address).is_err());
         }
         let mut command = self.command("127.0.0.1:0");
         command.env("POSTROAD_CONSOLE_ACT", act).stderr(Stdio::null()).arg("node");
         self.process = Some(command.spawn().unwrap());
-        eventually("the console listens", || TcpStream::connect(&address).is_ok());
+        eventually("failed to connect to the console", || TcpStream::connect(&address).is_ok());
     }
 }
 
@@ -109,7 +109,7 @@ fn actions_need_a_token_and_a_reason() {
     assert_eq!((status, response.contains("TOKEN_WRONG")), (401, true), "{response}");
     let restarts =
         |single: &SingleNode| json(&single.console, "/actor/node/control")["data"]["actor"]["restarts"].as_u64();
-    assert_eq!(restarts(&single), Some(0), "nothing has acted yet");
+    assert_eq!(restarts(&single), Some(0), "no action should have run yet");
     let (status, response) = act(&single.console, &form(&token));
     assert_eq!(status, 303, "{response}");
     eventually("the actor was restarted", || restarts(&single) == Some(1));
@@ -135,7 +135,7 @@ fn actions_need_a_token_and_a_reason() {
         );
         browser.run(&format!("form.token.value = '{token}'"));
         browser.run("form.querySelector('button').click()");
-        eventually("the action is in the displayed audit", || {
+        eventually("the audit page shows the action", || {
             browser.text("return document.querySelector('main').innerText").contains("by a browser")
         });
     }
@@ -167,7 +167,7 @@ fn other_machines_need_a_token_and_tls_to_read() {
         return;
     }
     let Some(outside) = outside_address() else {
-        skip("this host has no address but loopback");
+        skip("this host has only a loopback address");
         return;
     };
     let mut single = SingleNode::found();
@@ -226,7 +226,7 @@ fn other_machines_need_a_token_and_tls_to_read() {
     tls(&mut command);
     command.env("POSTROAD_CONSOLE_ACT", "on").stderr(Stdio::null()).arg("node");
     single.process = Some(command.spawn().unwrap());
-    eventually("the console listens", || TcpStream::connect(format!("127.0.0.1:{port}")).is_ok());
+    eventually("failed to connect to the console", || TcpStream::connect(format!("127.0.0.1:{port}")).is_ok());
     let there = format!("https://{outside}:{port}");
     let here = format!("https://127.0.0.1:{port}/");
     // Only loopback needs no token, and only with its own host names.
@@ -252,10 +252,10 @@ fn other_machines_need_a_token_and_tls_to_read() {
     };
     let (status, body) = action(&reads, &reads);
     assert_eq!((status, body.contains("TOKEN_WRONG")), (401, true), "{body}");
-    assert_eq!(action("", &acts).0, 401, "the form's token opens no door");
+    assert_eq!(action("", &acts).0, 401, "the token in the form should not authenticate the request");
     assert_eq!(action(&reads, &acts).0, 303);
     // The actor may still be restarting.
-    eventually("a token that acts opens the door too", || action(&acts, &acts).0 == 303);
+    eventually("an action token also authenticates the request", || action(&acts, &acts).0 == 303);
     // Without TLS, there is no response at all.
     assert_eq!(curl(&[&format!("http://{outside}:{port}/")]).0, 0);
 }

@@ -131,7 +131,7 @@ fn copies_continue_during_slow_first_upload() {
     hosts.cli(0, &format!("workload add app --run {} --data-in {DATA} {options}", fleet.program("app", APP))).done();
 
     let setting = hosts.begin(0, &storage.set_line());
-    fleet.env.eventually("the upload begins", || standby.path("srv/uploading").exists());
+    fleet.env.eventually("the upload starts", || standby.path("srv/uploading").exists());
     fs::write(&ledger, "second").unwrap();
     fleet.env.eventually("a copy arrives", || texts(&fleet.data(2)).values().eq(["second"]));
     standby.run("touch /srv/fast");
@@ -170,7 +170,7 @@ fn unusable_repository_reports_cause_and_replica_keeps_running() {
     let aside = hosts.path("aside");
     fs::rename(&repository, &aside).unwrap();
     env.assert_backup_fails("absent");
-    assert!(!repository.exists(), "a repository that has had a backup is not made anew");
+    assert!(!repository.exists(), "a previously used repository should not be recreated");
     hosts.until(0, "status", |status| problem(status, "BACKUP_FAILED").is_some());
     fs::rename(&aside, &repository).unwrap();
 

@@ -167,14 +167,14 @@ async fn distrusts_timestamps_that_are_recent_or_predate_clock_jump() {
     };
     env.copy().await;
     let sending = moving(&env);
-    assert!(is_read(&mut env, sending).await, "a move doubts the last hour");
+    assert!(is_read(&mut env, sending).await, "a move should reread files from the last hour");
     env.owner.watched.ahead.store(4000, Relaxed);
     env.copy().await;
     let sending = moving(&env);
-    assert!(!is_read(&mut env, sending).await, "and no more");
+    assert!(!is_read(&mut env, sending).await, "a move should not reread older files");
     env.owner.watched.ahead.store(3990, Relaxed);
     let sending = env.sending();
-    assert!(is_read(&mut env, sending).await, "the clock was set back");
+    assert!(is_read(&mut env, sending).await, "files should be reread after the clock is set back");
 }
 
 #[tokio::test]
@@ -305,7 +305,7 @@ async fn thorough_copy_finds_changes_with_unchanged_timestamps_on_either_host() 
     let copy = env.copy_as(thorough(&env)).await;
     assert_eq!((copy.differences, copy.sent / BLOCK), (1, 1));
     env.standby.watched.is_rotten.store(false, Relaxed);
-    assert_eq!(env.copy().await.differences, 1, "the count stands until the next thorough copy");
+    assert_eq!(env.copy().await.differences, 1, "the count should not change until the next thorough copy");
     env.owner.watched.is_rotten.store(true, Relaxed);
     let copy = env.try_copy(thorough(&env)).await.1.unwrap().copy.unwrap();
     assert_eq!((copy.differences, copy.sent / BLOCK), (1, 1));

@@ -50,7 +50,7 @@ const NO_LEASE: Deadline = Deadline { until: MonotonicTime::NEVER, grace: PATIEN
 fn wait_until(what: &str, done: impl Fn() -> bool) {
     let begun = Instant::now();
     while !done() {
-        assert!(begun.elapsed() < PATIENCE, "never: {what}");
+        assert!(begun.elapsed() < PATIENCE, "timed out waiting until {what}");
         sleep(Duration::from_millis(5));
     }
 }

@@ -74,7 +74,7 @@ fn move_keeps_every_write_and_cancelled_move_leaves_workload_in_place() {
     // A one-off command is frozen for copies. A move waits for it, and survives a reload of the other node.
     let migrate = fleet.program("migrate", MIGRATION);
     let migrating = fleet.hosts().begin(0, &format!("workload run app -- {migrate}"));
-    fleet.env.eventually("a copy is made beside the one-off", || fleet.data(PAR).join("begun").exists());
+    fleet.env.eventually("a copy is made while the one-off command runs", || fleet.data(PAR).join("begun").exists());
     let moving = fleet.hosts().begin(0, "workload move app par-1");
     data(&fleet, |data| data["change"]["step"] == "copying");
     fleet.hosts().cli(PAR, "node reload").done();
@@ -133,7 +133,9 @@ fn promoted_standby_resumes_from_copy_and_old_owner_keeps_data_until_discard() {
 
     fleet.hosts().cli(0, "workload data app --discard fra-1 --yes").done();
     data(&fleet, |data| data["standby"] == "fra-1" && data["copy"].is_object());
-    fleet.env.eventually("it gets the new owner's data", || numbers(&fleet, FRA, "data").len() > left.0.len());
+    fleet.env.eventually("the old owner receives the new owner's data", || {
+        numbers(&fleet, FRA, "data").len() > left.0.len()
+    });
     assert_eq!(numbers(&fleet, FRA, "written"), left.1);
 
     // An owner that returns with an empty directory neither starts the workload nor empties its standby.

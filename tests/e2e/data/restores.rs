@@ -79,7 +79,7 @@ fn emptied_data_raises_alert_and_one_command_restores_held_copy() {
     hosts.until(0, "status", |status| problem(status, "WORKLOAD_DATA_DELETED").is_none());
     let is_held = |copy: &Value| copy["kind"].as_str().unwrap().starts_with("before-");
     hosts.until(0, "workload show app", |shown| !copies(shown).any(is_held));
-    fleet.env.eventually("the owner has freed the room", || {
+    fleet.env.eventually("the owner has freed the disk space", || {
         let mut entries = fs::read_dir(hosts.path("data-1/copies/app")).unwrap().flatten();
         !entries.any(|entry| entry.file_name().to_string_lossy().starts_with("earlier-"))
     });
@@ -145,7 +145,7 @@ fn a_workload_that_is_added_again_after_a_move_starts_on_its_newest_data() {
     let Some(fleet) = running() else { return };
     let hosts = fleet.hosts();
     hosts.cli(0, "workload move app par-1").done();
-    fleet.env.eventually("it starts on the new owner", || starts(&fleet, PAR) == 1);
+    fleet.env.eventually("the workload starts on the new owner", || starts(&fleet, PAR) == 1);
     hosts.cli(0, "workload stop app").done();
     hosts.cli(0, "workload remove app --yes").done();
     fs::write(fleet.data(PAR).join("newest"), "in no copy").unwrap();
@@ -155,6 +155,6 @@ fn a_workload_that_is_added_again_after_a_move_starts_on_its_newest_data() {
     hosts.cli(0, &add_line()).done();
     hosts.until(0, "workload data app", |data| data["owner"] == "par-1" && data["standby"] == "fra-1");
     fleet.env.eventually("the outdated copy is brought up to date", || texts(&fleet.data(FRA)) == newest);
-    fleet.env.eventually("it starts on the last owner", || starts(&fleet, PAR) == 2);
+    fleet.env.eventually("the workload starts on the last owner", || starts(&fleet, PAR) == 2);
     assert_eq!((texts(&fleet.data(PAR)), starts(&fleet, FRA)), (newest, 1));
 }

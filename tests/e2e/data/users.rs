@@ -58,7 +58,7 @@ fn root_owned_files_are_neither_read_nor_discarded() {
 
     chown(fleet.data(PAR), Some(NOBODY), None).unwrap();
     fleet.hosts().cli(PAR, "node reload").done();
-    fleet.env.eventually("what nobody may delete is discarded", || !fleet.data(PAR).join("ledger").exists());
+    fleet.env.eventually("the undeletable files are discarded", || !fleet.data(PAR).join("ledger").exists());
     discarding.end();
 }
 
@@ -106,7 +106,7 @@ fn standby_rejects_changes_it_cannot_apply_but_accepts_empty_lost_and_found() {
     set_mode(&outside, 0o700);
     fs::rename(&outside, data.join("lost+found")).unwrap();
     let is_roots = || fs::metadata(fleet.data(PAR).join("lost+found")).is_ok_and(|found| found.uid() == 0);
-    fleet.env.eventually("lost+found arrives", is_roots);
+    fleet.env.eventually("lost+found is copied", is_roots);
 
     fs::hard_link(data.join("old/file"), data.join("second")).unwrap();
     await_data_problem(&fleet, &["second", "workload.users"]);

@@ -78,7 +78,7 @@ async fn replica_and_checks_run_with_configured_user_directory_and_variables() {
         let entry = outside(&format!("getent passwd {user} | cut -d: -f1,6 | tr : ' '"));
         let ids = outside(&format!("echo $(id -u {user}) $(id -g {user})"));
         let expected = format!("{} {} {workdir} from file kept {}", ids.trim(), entry.trim(), spec.label.epoch.0);
-        wait_until("it has started", || host.output().contains("kept")).await;
+        wait_until("the program has started", || host.output().contains("kept")).await;
         let warning = format!("postroad: ignoring line 4 of {file}, because it is not of the form NAME=VALUE");
         assert_eq!(host.output(), format!("{warning}\n{expected}\n"));
 
@@ -131,9 +131,9 @@ async fn a_replica_of_another_user_stops_with_its_keeper() {
         let replicas = host.replicas.clone();
         let start = move || tokio::runtime::Runtime::new().unwrap().block_on(replicas.start(&spec)).map(drop);
         std::thread::spawn(start).join().unwrap().unwrap();
-        wait_until("all run", || host.running().len() >= STUBBORN_PROCESSES).await;
+        wait_until("all processes are running", || host.running().len() >= STUBBORN_PROCESSES).await;
         kill(host.keeper());
-        wait_until("the kernel has stopped all", || host.running().is_empty()).await;
+        wait_until("the kernel has stopped all processes", || host.running().is_empty()).await;
         assert_eq!(host.replicas.find().await.unwrap()[0].ended().await, ReplicaEnd::KeeperLost);
     }
 }
@@ -156,10 +156,10 @@ async fn the_program_gets_the_reload_signal_and_all_processes_get_the_stop_signa
         let script = format!("trap 'echo reloads' HUP; trap exit USR1; ({child}) & {wait}");
         let settings = ProcessSettings { stop_signal: Some(ProcessSignal::Usr1), ..ordinary() };
         let replica = host.replicas.start(&spec(&host, kind, settings, &script)).await.unwrap();
-        wait_until("it runs", || host.output().contains("started")).await;
+        wait_until("the replica is running", || host.output().contains("started")).await;
         assert_eq!(check(&replica, "grep '^SigIgn.*0000$' /proc/self/status", PATIENCE).await, Ok(()));
         assert_eq!(replica.reload(ProcessSignal::Hup).await, Ok(()));
-        wait_until("it reloads", || host.output().contains("reloads")).await;
+        wait_until("the program reloads", || host.output().contains("reloads")).await;
         for order in [Order::StopTimeout(PATIENCE), Order::Stop] {
             replica.order(order).unwrap();
         }
@@ -185,7 +185,7 @@ async fn check_times_out_reports_failure_reason_and_leaves_no_processes() {
             ("yes ''", ms(300), late),
         ] {
             assert_eq!(check(&replica, script, timeout).await, expected.map_err(str::to_owned), "{script}");
-            assert!(host.running().len() <= 1, "more than the program is left after {script}");
+            assert!(host.running().len() <= 1, "extra processes are left after {script}");
         }
         let missing = replica.check(vec!["/no/such".to_owned()], PATIENCE).await.unwrap_err();
         assert!(missing.starts_with("could not run /no/such: No such file"), "{missing}");
@@ -214,16 +214,19 @@ async fn secrets_reach_the_replica_and_nothing_else() {
         spec.setup.secrets =
             [SecretPlace::File("key".into()), SecretPlace::Variable("KEY".into())].map(secret).to_vec();
         let replica = host.replicas.start(&spec).await.unwrap();
-        wait_until("it has read them", || host.output().ends_with('\n')).await;
+        wait_until("the program has read the files", || host.output().ends_with('\n')).await;
         let output = host.output();
         let directory = output.trim().strip_prefix(&format!("{} 500 400 ramfs ", value.len())).expect(&output);
-        assert_eq!(fs::read_dir(directory).unwrap().count(), 0, "the host sees the files");
+        assert_eq!(fs::read_dir(directory).unwrap().count(), 0, "the files are visible on the host");
 
         let failure = check(&replica, "echo \"bad key $KEY\"; false", PATIENCE).await.unwrap_err();
         assert!(failure.ends_with("contains a secret"), "{failure}");
         let has_value = |path: &Path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(&value);
         assert_eq!(processes(|process| has_value(&process.join("cmdline"))), [0; 0]);
-        assert!(processes(|process| has_value(&process.join("environ"))).len() <= 1, "more than the program has it");
+        assert!(
+            processes(|process| has_value(&process.join("environ"))).len() <= 1,
+            "the value leaked into another process's environment"
+        );
         let record = fs::read_to_string(host.record_file()).unwrap();
         assert!(!record.contains(&value) && !record.contains("secrets"), "{record}");
         end(&host, &replica).await;

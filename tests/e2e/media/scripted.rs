@@ -226,7 +226,7 @@ fn small_objects_are_read_ahead_only_within_the_window_of_their_session() {
         let mut sent = 0;
         while timeout(Duration::from_secs(1), write_packet(connection, &mut sender, vec![9; 450])).await.is_ok() {
             sent += 450;
-            assert!(sent < 3 << 20, "the relay is not held back");
+            assert!(sent < 3 << 20, "there is no backpressure on the relay");
         }
         let writing = async {
             sender.write(&mut [vec![9; 4 << 20].into()]).await.unwrap();
@@ -273,7 +273,7 @@ fn a_move_keeps_updates_and_lets_the_old_relay_finish_its_group() {
         env.asked(1).await.stream.end_with(&refusal).await;
         let new = env.asked(1).await.accept(9).await;
         assert_eq!(new.message.with_number(0), Some(track().raw(&priority).message(kind::SUBSCRIBE)));
-        assert_eq!(next(&mut viewer).await, Message::ok(), "the old relay never answered the update");
+        assert_eq!(next(&mut viewer).await, Message::ok(), "the old relay never responded to the update");
         begin(&new.session, subgroup(9, 4, "new")).await.finish();
         begin(&new.session, subgroup(9, 5, "new")).await.finish();
         assert_eq!(read_all(env.stream().await).await, Ok(subgroup(1, 5, "new")));
@@ -407,7 +407,9 @@ fn incomplete_messages_are_not_buffered_indefinitely() {
         let endless = |kind| Writer::default().integer(kind).raw(&[0xff; 2]).raw(&vec![0; 60_000]).0;
         let mut request = env.client.open_request().await.unwrap();
         request.sender.write(&mut [endless(kind::SUBSCRIBE).into()]).await.unwrap();
-        timeout(Duration::from_secs(8), request.cancelled()).await.expect("before the timeout for silence");
+        timeout(Duration::from_secs(8), request.cancelled())
+            .await
+            .expect("the request should be cancelled before the idle timeout");
         let _second = begin(&env.client, endless(kind::SETUP)[..10].to_vec()).await;
         env.client.connection.closed().await;
         assert_eq!(env.client.close_code(), Some(close::PROTOCOL_VIOLATION));

@@ -139,9 +139,9 @@ fn transfer_resumes_and_completes_only_if_hash_matches() {
 
     assert_eq!(node.wait(append(&node, 0, b"0123")), part(4));
     node.store = worker(node.data(), &node.key, "0.3.0");
-    assert_eq!(node.wait(append(&node, 0, b"0123")), part(4), "a repeated part");
-    assert_eq!(node.wait(append(&node, 6, b"6789")), part(4), "a gap");
-    assert!(node.wait(node.store.read(id, 0, 4)).is_err(), "unchecked bytes are not passed on");
+    assert_eq!(node.wait(append(&node, 0, b"0123")), part(4), "a repeated part should be ignored");
+    assert_eq!(node.wait(append(&node, 6, b"6789")), part(4), "a part after a gap should be ignored");
+    assert!(node.wait(node.store.read(id, 0, 4)).is_err(), "unverified bytes should not be served");
     assert_eq!(node.wait(append(&node, 4, b"456789")), Ok(Held { bytes: 10, is_whole: true }));
     assert_eq!(node.wait(node.store.read(id, 7, 100)).unwrap(), b"789");
 }
@@ -188,14 +188,14 @@ fn control_node_cannot_make_node_run_unverified_binary() {
     refused(old.clone(), code::RELEASE_OLDER);
     refused(claim(&old, "0.4.0"), code::RELEASE_DAMAGED);
     let other = node.receive_script("0.4.0", "pdp11", &telling, &node.key);
-    node.wait(node.store.verify(other.clone())).expect("a control node takes the archives of all architectures");
+    node.wait(node.store.verify(other.clone())).expect("a control node should accept archives for all architectures");
     refused(other.clone(), code::RELEASE_ARCHITECTURE);
     refused(claim(&other, "0.4.0"), code::RELEASE_DAMAGED);
     node.refused(node.store.go_back(attempt(1)), code::RELEASE_NO_PREVIOUS);
     assert_eq!((ran.exists(), node.programs(), node.store.installation()), (false, 0, Installation::default()));
 
     node.wait(node.store.prepare(node.receive_script("0.4.0", ARCH, &telling, &node.key))).unwrap();
-    assert!(ran.exists(), "the trial run of a good archive shows that the test would have noticed");
+    assert!(ran.exists(), "a valid archive should be run, or this test proves nothing");
 }
 
 #[test]
@@ -245,7 +245,11 @@ fn a_reboot_starts_the_last_release_that_was_healthy() {
 
     node.begin("0.4.0", 1);
     assert_eq!(node.store.installation().last, Some((1, Outcome::UnderWay)));
-    assert_eq!(node.reboot().program, node.own_program(), "the power failed during the handover");
+    assert_eq!(
+        node.reboot().program,
+        node.own_program(),
+        "a power failure during the handover should restore the host's binary"
+    );
     assert_eq!(node.failure(), Some((1, code::RELEASE_DEFERRED)));
 
     let (id, program) = node.update("0.4.0", 1);
@@ -293,7 +297,11 @@ fn package_replaces_updated_binary_unless_package_is_older() {
     assert!(reloaded.program == node.own_program() && reloaded.reason.contains("has changed"), "{reloaded:?}");
     let Installation { installed, previous, .. } = node.store.installation();
     assert_eq!((rebooted.program, installed, previous, later("0.3.0")), (node.own_program(), None, None, None));
-    assert_eq!(install("echo postroad 0.3.0").1.program, node.own_program(), "the host follows its packages again");
+    assert_eq!(
+        install("echo postroad 0.3.0").1.program,
+        node.own_program(),
+        "the host should use its packaged binary again"
+    );
 }
 
 #[test]
@@ -322,7 +330,7 @@ fn node_rolls_back_one_release_and_keeps_only_needed_binaries() {
     node.update("0.5.0", 2);
     let (previous, program) = node.update("0.6.0", 3);
     node.update("0.7.0", 4);
-    assert_eq!(node.programs(), 3, "the running one, and the two that ran and could be restored while it was tried");
+    assert_eq!(node.programs(), 3, "expected the running binary and the two rollback candidates");
     node.refused(node.store.install(previous, attempt(5)), code::RELEASE_OLDER);
 
     for _repeated in 0..2 {

@@ -44,7 +44,9 @@ fn selects_and_then_prefers_host_that_can_reach_leader() {
     }
     laptop.cli("context add harbour ams-1 fra-1 par-1").done();
     let await_leader = |hosts: &Hosts, host| {
-        eventually("it has a leader", || hosts.cli(host, "setting list").json["warnings"] == serde_json::json!([]));
+        eventually("the cluster has a leader", || {
+            hosts.cli(host, "setting list").json["warnings"] == serde_json::json!([])
+        });
     };
     let tokens = || laptop.cli("token list").done()["tokens"].as_array().unwrap().len();
     let before = tokens();

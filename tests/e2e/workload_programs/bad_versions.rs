@@ -173,7 +173,7 @@ fn version_that_returns_5xx_gets_traffic_share_and_fails_trial() {
         return;
     };
     let hosts = &three.0;
-    eventually("the ingress answers", || three.count(10, 200) == 10);
+    eventually("the ingress responds", || three.count(10, 200) == 10);
 
     hosts.cli(0, "workload set api --env STATUS=404 --prove-after 600 --detach").done();
     let is_tried = |workload: &Value, revision: u32| {
@@ -181,7 +181,7 @@ fn version_that_returns_5xx_gets_traffic_share_and_fails_trial() {
         replicas(workload).iter().any(|replica| replica["node"] == "ams-1" && serves(replica))
     };
     hosts.until(0, "workload show api", |workload| is_tried(workload, 2));
-    eventually("it gets a request", || three.count(10, 404) > 0);
+    eventually("the new replica gets a request", || three.count(10, 404) > 0);
     let share = three.count(150, 404);
     assert!((10..=100).contains(&share), "the replica on trial got {share} of 150 requests");
 

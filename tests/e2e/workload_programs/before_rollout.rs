@@ -65,7 +65,7 @@ fn migration_runs_once_per_revision_and_failure_keeps_old_revision_running() {
     fs::remove_file(server.path("broken")).unwrap();
     server.write("locked", "");
     server.hosts.cli(0, "workload set app --env VERSION=3 --detach").done();
-    eventually("it runs", || history(&server).ends_with("migrates to 3\n"));
+    eventually("the replica is running", || history(&server).ends_with("migrates to 3\n"));
     server.hosts.signal(0, Signal::KILL);
     server.hosts.start(0);
     server.hosts.until(0, "workload show app", |shown| shown["status"]["rollout"]["state"] == "rolled-back");

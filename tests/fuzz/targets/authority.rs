@@ -13,8 +13,8 @@ const WALL: WallTime = WallTime(1_767_225_600_000);
 fn good() -> &'static (Vec<u8>, Fingerprint) {
     static GOOD: OnceLock<(Vec<u8>, Fingerprint)> = OnceLock::new();
     GOOD.get_or_init(|| {
-        let cluster = "harbour".parse().expect("it is a name");
-        let authority = Authority::create(&cluster, &Repeating(1), WALL).expect("an authority is made");
+        let cluster = "harbour".parse().expect("the name should be valid");
+        let authority = Authority::create(&cluster, &Repeating(1), WALL).expect("failed to create the authority");
         (authority.seal("four random words", NonZeroU32::MIN, &Repeating(2)), authority.fingerprint())
     })
 }

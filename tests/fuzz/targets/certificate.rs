@@ -22,18 +22,18 @@ struct ValidInput {
 fn good() -> &'static ValidInput {
     static GOOD: OnceLock<ValidInput> = OnceLock::new();
     GOOD.get_or_init(|| {
-        let cluster = "harbour".parse().expect("it is a name");
-        let authority = Authority::create(&cluster, &Repeating(1), WALL).expect("an authority is made");
+        let cluster = "harbour".parse().expect("the name should be valid");
+        let authority = Authority::create(&cluster, &Repeating(1), WALL).expect("failed to create the authority");
         let key = SigningKey::generate(&Repeating(2));
         let certificate = authority.certify_issuer(key.public(), NodeId(1), WALL, &Repeating(3));
-        let certificate = certificate.expect("an issuer is certified");
-        let issuer = Issuer::new(cluster.clone(), key, certificate).expect("an issuer is made");
+        let certificate = certificate.expect("failed to certify the issuer");
+        let issuer = Issuer::new(cluster.clone(), key, certificate).expect("failed to create the issuer");
         let roles = [Role::Node, Role::Relay].into();
         let subject = Subject { node: NodeId(7), roles, lifetime: CERTIFICATE_LIFETIME };
         let chain = issuer.issue(&subject, SigningKey::generate(&Repeating(4)).public(), WALL, &Repeating(5));
         ValidInput {
             anchors: Anchors::of_authority(cluster, authority.certificate().to_vec()),
-            chain: chain.expect("a node is certified"),
+            chain: chain.expect("failed to certify the node"),
         }
     })
 }
@@ -49,7 +49,11 @@ pub fn run(data: &[u8]) {
         chain[place] = certificate;
         let known = good.chain[place] == certificate;
         let verified = good.anchors.verify_chain(&chain, WALL);
-        assert_eq!(verified.is_ok(), known, "a certificate that nobody signed was accepted, or a good one was not");
+        assert_eq!(
+            verified.is_ok(),
+            known,
+            "an unsigned certificate was accepted, or a valid certificate was rejected"
+        );
         if let Err(error) = verified {
             assert!(!error.to_string().is_empty());
         }

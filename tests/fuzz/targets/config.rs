@@ -6,9 +6,9 @@ use postroad_host::config::{self, Sources};
 
 /// Loads the data as a configuration file.
 pub fn run(data: &[u8]) {
-    let directory = tempfile::tempdir().expect("a directory for temporary files");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = directory.path().join("postroad.toml");
-    fs::write(&file, data).expect("a file in it");
+    fs::write(&file, data).expect("failed to write the temporary file");
     let sources = Sources { file: Some(file), root: true, ..Sources::default() };
     match config::load(&sources) {
         Ok(loaded) => assert!(loaded.settings.iter().all(|setting| !setting.origin.to_string().is_empty())),

@@ -38,8 +38,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let lengths = [LONG_CUT.len() as u8, 0, 0, 0, 0, 0, 0, 0];
     let mut seeds = Vec::new();
     for (number, side) in RECORDING.sides.iter().enumerate() {
-        assert!(block_on(feed(&RECORDING, side, &side.heard)), "side {number} succeeds as it was recorded");
-        let (last, _) = frames(&side.heard).pop().expect("each host has heard something");
+        assert!(block_on(feed(&RECORDING, side, &side.heard)), "side {number} should succeed with its recorded input");
+        let (last, _) = frames(&side.heard).pop().expect("each host should have received a frame");
         let earlier = &side.heard[..side.heard.len() - last.len()];
         seeds.push([&[number as u8][..], earlier, last].concat());
         seeds.push([&[number as u8][..], earlier, &lengths[..], LONG_CUT, last].concat());
@@ -51,7 +51,7 @@ pub fn run(data: &[u8]) {
     let Some((number, bytes)) = data.split_first() else { return };
     for (_, head) in frames(bytes) {
         if let Some(written) = reencode_frame(head) {
-            assert_eq!(reencode_frame(&written).as_ref(), Some(&written), "what was written is read");
+            assert_eq!(reencode_frame(&written).as_ref(), Some(&written), "the value should round-trip");
         }
     }
     let recording = &*RECORDING;
@@ -66,30 +66,30 @@ async fn feed(recording: &Recording, side: &RecordedSide, bytes: &[u8]) -> bool 
         for (frame, _) in frames(bytes) {
             // The host rejects a frame that arrives too early. The sleep ends once the host has done all that it can.
             sleep(Duration::from_millis(1)).await;
-            far.write_all(frame).await.expect("both ends are open");
+            far.write_all(frame).await.expect("both ends should be open");
         }
         sleep(Duration::from_millis(1)).await;
-        far.shutdown().await.expect("both ends are open");
+        far.shutdown().await.expect("both ends should be open");
     };
     let (result, ()) = tokio::join!(biased; Box::pin(side.call.make(&host, &mut near)), peer);
-    assert!(!host.lock().has_refused_path, "a path through a link is admitted: {result:?}");
+    assert!(!host.lock().has_refused_path, "a path through a symlink was accepted: {result:?}");
 
     let before = file_tree(&side.disk);
     match side.call {
-        Call::Send => assert!(!host.lock().has_written_data, "a sender only reads its files"),
+        Call::Send => assert!(!host.lock().has_written_data, "a sender should not write to its files"),
         // A restore has to trust the standby's data, because the owner has no digest of that restore point.
         Call::Restore if result.is_ok() => {}
         Call::Restore => {
-            undo_restore(&mut host.site(), &host.files()).await.expect("a failed restore is undone");
+            undo_restore(&mut host.site(), &host.files()).await.expect("failed to undo the restore");
             assert_eq!(file_tree(&host.disk()), before, "{result:?}");
         }
         Call::Receive => {
             let had_copy = recording.generations.contains(&before);
-            let has_copy = host.has_copy().await.expect("no peer keeps a standby from starting");
+            let has_copy = host.has_copy().await.expect("a peer should not be able to prevent a standby from starting");
             assert_eq!(has_copy, had_copy || result.is_ok(), "{result:?}");
             // No mutation produces a valid digest, so only the files of a recorded commit may count as a copy.
             let after = file_tree(&host.disk());
-            assert!(!has_copy || recording.generations.contains(&after), "it has accepted {after:?}");
+            assert!(!has_copy || recording.generations.contains(&after), "accepted an invalid copy: {after:?}");
             assert!(!had_copy || result.is_ok() || after == before, "a failed copy left {after:?}");
         }
     }

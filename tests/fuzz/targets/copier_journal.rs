@@ -27,7 +27,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         &[FORGED + 1, 16, 0, b'.', 0, 17, 0, b'.', 0, 18, 0, b'/', 0],
         &[FORGED + 2, 30, 0, 0, 2],
     ];
-    let count = u8::try_from(RECORDING.moments.len()).expect("one byte selects a moment");
+    let count = u8::try_from(RECORDING.moments.len()).expect("the number of crash points should fit in a byte");
     (0..count).flat_map(|moment| damages.map(|damage| [&[moment][..], damage].concat())).collect()
 }
 
@@ -50,7 +50,9 @@ pub fn run(data: &[u8]) {
     let story = &*RECORDING;
     let mut disk = story.moments[usize::from(*moment) % story.moments.len()].clone();
     let name = if damage == BLOCKS { "blocks" } else { "journal" };
-    let file = disk.find(OWN, name.as_bytes()).expect("the journal comes after its blocks, and goes first");
+    let file = disk
+        .find(OWN, name.as_bytes())
+        .expect("the journal should be written after its blocks and removed before them");
     let good = disk.inode(file).body.content.bytes();
     let bad = if is_forged { forged(&good, usize::from(damage - FORGED), edits) } else { edited(&good, edits) };
     disk.resize(file, 0);
@@ -61,15 +63,15 @@ pub fn run(data: &[u8]) {
     let has_copy = block_on(standby.has_copy());
     let after = file_tree(&standby.disk());
     let is_generation = story.generations.contains(&after);
-    assert!(bad != good || has_copy == Ok(true), "a whole journal costs no copy: {has_copy:?}");
-    assert!(has_copy != Ok(true) || is_generation, "it accepted {after:?}");
+    assert!(bad != good || has_copy == Ok(true), "an intact journal should preserve the copy: {has_copy:?}");
+    assert!(has_copy != Ok(true) || is_generation, "accepted a corrupt copy: {after:?}");
     // A forged journal may be applied, or fail halfway. The only requirement is that its files do not count as a copy.
     if is_forged {
         return;
     }
-    assert!(is_generation || after == before, "half of the journal is applied: {after:?}");
-    if !has_copy.expect("damage keeps no standby from starting") {
+    assert!(is_generation || after == before, "the journal was partly applied: {after:?}");
+    if !has_copy.expect("corruption should not prevent a standby from starting") {
         block_on(converse(&SimDataHost::new(story.owner.clone()), Call::Send, &standby));
-        assert_eq!(file_tree(&standby.disk()), story.generations[1], "the next copy repairs the files");
+        assert_eq!(file_tree(&standby.disk()), story.generations[1], "the next copy should repair the files");
     }
 }

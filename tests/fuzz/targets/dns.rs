@@ -10,11 +10,11 @@ use super::services::health::dns::zone::{Room, Server, UDP_BYTES_MAX, Zone};
 
 /// A zone with a route whose addresses do not fit in one packet.
 fn zone() -> Zone {
-    let mut zone = Zone::new("fleet.example").expect("a name");
-    let names = (0..90_u8).map(|number| (number, format!("web-{number}").parse().expect("a name")));
+    let mut zone = Zone::new("fleet.example").expect("the name should be valid");
+    let names = (0..90_u8).map(|number| (number, format!("web-{number}").parse().expect("the name should be valid")));
     let server = |number| Server { addresses: vec![[192, 0, 2, number].into()], port: 443, marked: number > 80 };
     zone.servers = names.map(|(number, name)| (name, server(number))).collect();
-    zone.routes.insert("shop".parse().expect("a name"), zone.servers.keys().cloned().collect());
+    zone.routes.insert("shop".parse().expect("the name should be valid"), zone.servers.keys().cloned().collect());
     zone
 }
 
@@ -26,13 +26,13 @@ pub fn requests() -> Vec<Vec<u8>> {
     let request = |(number, (name, wanted)): (usize, (&&str, RecordType))| {
         let mut request = Message::query();
         request.metadata.id = number as u16;
-        request.add_query(Query::query(Name::from_ascii(name).expect("a name"), wanted));
+        request.add_query(Query::query(Name::from_ascii(name).expect("the name should be valid"), wanted));
         if number % 2 == 0 {
             let mut edns = Edns::new();
             edns.set_max_payload(4_096);
             request.set_edns(edns);
         }
-        request.to_vec().expect("a short message")
+        request.to_vec().expect("the message should be short")
     };
     each.enumerate().map(request).collect()
 }
@@ -43,8 +43,8 @@ pub fn run(data: &[u8]) {
     for (room, bytes_max) in [(Room::Udp, UDP_BYTES_MAX), (Room::Question, UDP_BYTES_MAX), (Room::Tcp, u16::MAX)] {
         let Some(answer) = ZONE.with(|zone| zone.answer(data, room)) else { continue };
         assert!(answer.len() <= usize::from(bytes_max), "{} bytes for {room:?}", answer.len());
-        assert_eq!(answer[..2], data[..2], "the answer has the number of its request");
-        let read = Message::from_vec(&answer).expect("the answer can be read");
+        assert_eq!(answer[..2], data[..2], "the response should have the request's id");
+        let read = Message::from_vec(&answer).expect("the response should parse");
         assert_eq!(read.metadata.message_type, MessageType::Response);
         assert!(room != Room::Question || read.answers.is_empty() && answer.len() <= data.len() + 23);
     }

@@ -44,8 +44,9 @@ pub(crate) fn file_tree(disk: &Disk) -> FileTree {
 
 /// Time only advances while all tasks are waiting, so a hang fails immediately.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
-    runtime.block_on(async { timeout(Duration::from_hours(1), future).await }).expect("it ends")
+    let runtime =
+        Builder::new_current_thread().enable_time().start_paused(true).build().expect("failed to build the runtime");
+    runtime.block_on(async { timeout(Duration::from_hours(1), future).await }).expect("timed out")
 }
 
 #[derive(Debug)]
@@ -68,7 +69,7 @@ impl SimDataHost {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Machine> {
-        self.0.lock().expect("a panic ends the run")
+        self.0.lock().expect("the mutex is poisoned")
     }
 
     pub(crate) fn disk(&self) -> Disk {
@@ -103,7 +104,11 @@ impl SimDataHost {
         let changes = disk.changes;
         let result = call(disk);
         if let Err(error) = &result {
-            assert_ne!(error.to_string(), LEAVES_ROOT, "the copier has left this to the port");
+            assert_ne!(
+                error.to_string(),
+                LEAVES_ROOT,
+                "the copier should have rejected this path before it reached the port"
+            );
             *has_refused_path |= error.kind() == io::ErrorKind::NotADirectory;
         }
         if let Some(moments) = moments

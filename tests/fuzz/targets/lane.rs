@@ -46,7 +46,7 @@ fn greeting(bytes: &[u8], piece: usize) {
     let found = pin!(purpose(&mut read)).poll(&mut Context::from_waker(Waker::noop()));
     let is_lane = matches!(found, Poll::Ready(Some(Purpose::Lane(_))));
     assert_eq!(is_lane, bytes.starts_with(&FOR_LANE) && bytes.len() >= 24);
-    assert!(read.0.position() <= 24, "no record is read with it");
+    assert!(read.0.position() <= 24, "read past the end of the header");
 }
 
 /// Uses the input to flip bits in three records.

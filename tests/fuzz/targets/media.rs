@@ -30,7 +30,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
 pub fn run(data: &[u8]) {
     if let Some(message) = Message::read(&mut Reader(data)) {
         assert!(!message.reason().contains(char::is_control));
-        assert_eq!(Message::read(&mut Reader(&message.encode().expect("it has fitted"))), Some(message));
+        assert_eq!(
+            Message::read(&mut Reader(&message.encode().expect("a decoded message should fit when re-encoded"))),
+            Some(message)
+        );
     }
     if let Some(setup) = Setup::read(data) {
         assert!(setup.message("relay.example:443").encode().is_some());
@@ -52,21 +55,21 @@ fn request(message: &Message, draft: u8) {
     let Some(came) = Request::read(message, draft) else { return };
     assert!(came.message(u64::MAX, came.reference.and(Some(u64::MAX))).encode().is_some());
     let reference = came.reference.and(Some(9));
-    let goes = Request::read(&came.message(8, reference), draft).expect("what was written is read");
+    let goes = Request::read(&came.message(8, reference), draft).expect("the value should round-trip");
     assert_eq!((goes.id, goes.reference, &goes.namespace, &goes.track), (8, reference, &came.namespace, &came.track));
     assert_eq!((goes.priority(), goes.rendezvous_timeout()), (came.priority(), came.rendezvous_timeout()));
 }
 
 fn update(message: &Message, draft: u8) {
     let first = Writer(SUBSCRIBE.to_vec()).message(kind::SUBSCRIBE);
-    let mut request = Request::read(&first, draft).expect("a good request");
+    let mut request = Request::read(&first, draft).expect("the request should be valid");
     let mut priority = request.priority();
     priority.update(message, draft);
-    assert!(priority.of_stream(None, message.number().unwrap_or(0)) < 0, "control messages come first");
+    assert!(priority.of_stream(None, message.number().unwrap_or(0)) < 0, "control messages should come first");
     let taken = request.update(message);
     let merged = request.message(2, None);
-    assert!(taken.is_some() || merged == first, "an update is taken whole or not at all");
-    assert_eq!((request.update(message), request.message(2, None)), (taken, merged), "twice is as once");
+    assert!(taken.is_some() || merged == first, "an update should be atomic");
+    assert_eq!((request.update(message), request.message(2, None)), (taken, merged), "an update should be idempotent");
 }
 
 fn objects(data: &[u8]) {

@@ -143,7 +143,7 @@ fn extent(buffers: &VecDeque<Buffer>) -> (usize, usize) {
 
 fn headers(data: &[u8]) {
     if let Some(header) = Header::parse(data) {
-        let again = Header::parse(&header.encode()).expect("what was written is read");
+        let again = Header::parse(&header.encode()).expect("the value should round-trip");
         assert_eq!(again, header);
         assert!(packet::is_channel_packet(data[0]));
         let present = Generation(u64::from(header.flags) << 40 | 0x8_0000);
@@ -162,7 +162,7 @@ async fn drain(socket: &dyn AsyncUdpSocket, known: &BTreeSet<SocketAddr>) -> (us
         let received = poll_fn(|context| {
             let mut slices: Vec<IoSliceMut<'_>> = data.iter_mut().map(|buffer| IoSliceMut::new(buffer)).collect();
             Poll::Ready(match socket.poll_recv(context, &mut slices, &mut meta) {
-                Poll::Ready(received) => received.expect("a socket returns no error"),
+                Poll::Ready(received) => received.expect("the socket should never return an error"),
                 Poll::Pending => 0,
             })
         })
@@ -180,7 +180,7 @@ async fn drain(socket: &dyn AsyncUdpSocket, known: &BTreeSet<SocketAddr>) -> (us
             }
         }
     }
-    panic!("a socket never stops delivering");
+    panic!("the socket kept delivering packets");
 }
 
 async fn at_a_relay(data: &[u8]) {
@@ -191,7 +191,7 @@ async fn at_a_relay(data: &[u8]) {
     }
     for (token, from, to) in [(12, 1, 2), (21, 2, 1)] {
         let channel = OpenChannel { token, from: SwitchSession(from), token_out: token + 100, to: SwitchSession(to) };
-        switch.open(channel).expect("the table is empty");
+        switch.open(channel).expect("the table should be empty");
     }
     let buffers = buffers(data);
     let (packets, bytes) = extent(&buffers);
@@ -206,7 +206,7 @@ async fn at_a_relay(data: &[u8]) {
     let mut sent_bytes = 0;
     for (to, stride, contents) in &*kernel.sent.lock().unwrap() {
         for segment in contents.chunks(*stride) {
-            let token = packet::token(segment).expect("only whole headers are forwarded");
+            let token = packet::token(segment).expect("only complete headers should be forwarded");
             assert!(matches!((token, *to), (112, to) if to == address(2)) || (token == 121 && *to == address(1)));
             sent_packets += 1;
             sent_bytes += segment.len();
@@ -225,7 +225,7 @@ async fn at_a_node(data: &[u8]) {
     let (socket, _events) = NodeSocket::new(kernel.clone(), Arc::new(FrozenClock));
     let key = CircuitKey { peer: NodeId(2), circuit: CircuitId(5) };
     let spec = CircuitSpec { key, me: NodeId(1), packet_bytes: 1_436 };
-    let constant = socket.circuit_add(spec).expect("there is room");
+    let constant = socket.circuit_add(spec).expect("the capacity limit should not be reached");
     for (relay, token) in [(10, 12), (11, 21)] {
         let spec = ChannelSpec {
             relay: NodeId(relay),
@@ -234,7 +234,7 @@ async fn at_a_node(data: &[u8]) {
             token_in: token,
             shares_domain_with: BTreeSet::new(),
         };
-        socket.channel_add(key, spec).expect("there is room");
+        socket.channel_add(key, spec).expect("the capacity limit should not be reached");
     }
     kernel.sent.lock().unwrap().clear();
     let buffers = buffers(data);
@@ -254,7 +254,8 @@ async fn at_a_node(data: &[u8]) {
 /// Uses the data both as a single packet and as a sequence of kernel buffers.
 pub fn run(data: &[u8]) {
     headers(data);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().build().expect("failed to build the runtime");
     runtime.block_on(async {
         at_a_relay(data).await;
         at_a_node(data).await;

@@ -79,7 +79,7 @@ async fn check_ingress(header: Header, data: &[u8], size: usize) {
         let (visitor, taken) = read_at_ingress(&bytes, size).await;
         assert_eq!((visitor, taken), read_at_ingress(&bytes, usize::MAX).await, "{bytes:02x?}");
         if bytes.starts_with(b"PROXY ") {
-            assert!(taken <= 107, "the protocol allows no longer line");
+            assert!(taken <= 107, "the line exceeds the protocol's maximum length");
             assert!(visitor.is_err() || memchr::memchr(b'\n', &bytes) == Some(taken - 1), "{bytes:02x?}");
         } else {
             let (parsed, length) = read(&bytes, usize::MAX);
@@ -95,7 +95,10 @@ fn read(mut bytes: &[u8], size: usize) -> (Option<Result<Header, ProxyHeaderErro
     let mut taken = 0;
     while !bytes.is_empty() {
         let wanted = parser.wanted();
-        assert!(wanted > 0 && taken + wanted <= PROXY_HEADER_BYTES_MAX, "{wanted} more after {taken}");
+        assert!(
+            wanted > 0 && taken + wanted <= PROXY_HEADER_BYTES_MAX,
+            "the parser wants {wanted} more bytes after {taken}"
+        );
         let (piece, rest) = bytes.split_at(wanted.min(size).min(bytes.len()));
         bytes = rest;
         taken += piece.len();
@@ -129,7 +132,7 @@ pub fn run(data: &[u8]) {
     let header = good(data);
     let bytes = header.encode();
     let back = read(&bytes, usize::MAX);
-    assert_eq!(back.1, bytes.len(), "it is read to its last byte, and not beyond");
+    assert_eq!(back.1, bytes.len(), "the parser should consume exactly the header");
     match (back.0, header) {
         (Some(Ok(Header::Proxied { source, destination })), Header::Proxied { source: from, destination: to }) => {
             let same = |one: SocketAddr, other: SocketAddr| {

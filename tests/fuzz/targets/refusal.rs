@@ -21,7 +21,7 @@ fn refuse(protocol: Protocol, mut bytes: &[u8], size: usize) -> Vec<Step> {
         step => steps.push(step),
     }
     while !bytes.is_empty() && refusal.wanted() > 0 {
-        assert!(refusal.wanted() <= STARTUP_BYTES_MAX, "no message is read beyond its end");
+        assert!(refusal.wanted() <= STARTUP_BYTES_MAX, "the parser asked for more than the maximum message size");
         let (piece, rest) = bytes.split_at(refusal.wanted().min(size).min(bytes.len()));
         bytes = rest;
         match refusal.take(piece) {
@@ -30,7 +30,7 @@ fn refuse(protocol: Protocol, mut bytes: &[u8], size: usize) -> Vec<Step> {
         }
     }
     let ended = matches!(steps.last(), Some(Step::End(_)));
-    assert_eq!(ended, refusal.wanted() == 0, "it ends once, and reads nothing after");
+    assert_eq!(ended, refusal.wanted() == 0, "the parser should stop reading exactly when it ends");
     assert!(steps.len() <= STEPS_MAX, "{steps:?}");
     steps
 }
@@ -49,6 +49,6 @@ pub fn run(data: &[u8]) {
     let size = 1 + usize::from(data.first().copied().unwrap_or_default() % 20);
     for bytes in [data.to_vec(), edited(&good, data), [&good[..16], data].concat()] {
         assert_eq!(refuse(Protocol::Postgres, &bytes, usize::MAX), refuse(Protocol::Postgres, &bytes, size));
-        assert_eq!(refuse(Protocol::Mysql, &bytes, size).len(), 1, "its server speaks first, and then ends");
+        assert_eq!(refuse(Protocol::Mysql, &bytes, size).len(), 1, "a MySQL rejection should take a single step");
     }
 }

@@ -27,8 +27,8 @@ struct ValidInput {
 fn good() -> &'static ValidInput {
     static GOOD: OnceLock<ValidInput> = OnceLock::new();
     GOOD.get_or_init(|| {
-        let cluster: postroad_cluster::id::Name = "harbour".parse().expect("it is a name");
-        let authority = Authority::create(&cluster, &Repeating(1), WALL).expect("an authority is made");
+        let cluster: postroad_cluster::id::Name = "harbour".parse().expect("the name should be valid");
+        let authority = Authority::create(&cluster, &Repeating(1), WALL).expect("failed to create the authority");
         let key = SigningKey::generate(&Repeating(2));
         // Invalid content is detected after its hash was checked.
         let content = b"the content of a snapshot".to_vec();
@@ -68,7 +68,7 @@ pub fn run(data: &[u8]) {
         // The content does not decode, which is detected only after signature and hash were checked.
         let altered = snapshot != good.snapshot;
         assert!(code.is_some_and(|code| altered || code == "CONTENT_MALFORMED"), "{code:?}");
-        assert!(!altered || code != Some("CONTENT_MALFORMED"), "an altered snapshot was believed");
+        assert!(!altered || code != Some("CONTENT_MALFORMED"), "a tampered snapshot was accepted");
     }
     if let Ok(grant) = codec::decode::<SignedGrant>(&edited(&codec::encode(&good.grant), data)) {
         let keys = BTreeMap::from([(NodeId(1), good.key)]);

@@ -104,8 +104,12 @@ pub(crate) async fn converse(owner: &SimDataHost, call: Call, standby: &SimDataH
         tokio::join!(biased; asks, answers, tap(from_standby, to_owner), tap(from_owner, to_standby));
     assert_eq!((asked, answered), (Ok(()), Ok(())));
     [
-        RecordedSide { call, disk: owners_disk, heard: owner_heard.expect("both ends are open") },
-        RecordedSide { call: Call::Receive, disk: standbys_disk, heard: standby_heard.expect("both ends are open") },
+        RecordedSide { call, disk: owners_disk, heard: owner_heard.expect("both ends should be open") },
+        RecordedSide {
+            call: Call::Receive,
+            disk: standbys_disk,
+            heard: standby_heard.expect("both ends should be open"),
+        },
     ]
 }
 
@@ -135,16 +139,16 @@ fn change_files(disk: &mut Disk) -> io::Result<()> {
 
 async fn record_exchanges() -> Recording {
     let mut disk = Disk::new();
-    disk.create(OWN, b"", Kind::Directory, b"").expect("the disk is empty");
+    disk.create(OWN, b"", Kind::Directory, b"").expect("the disk should be empty");
     let standby = SimDataHost::new(disk.clone());
     assert_eq!(standby.has_copy().await, Ok(false));
     let owner = SimDataHost::new(disk);
-    owner.call(add_files).expect("the names are free");
-    owner.site().found(&owner.files(), WORKLOAD, TERM).await.expect("the root is there");
+    owner.call(add_files).expect("the names should be unused");
+    owner.site().found(&owner.files(), WORKLOAD, TERM).await.expect("the root should exist");
 
     let mut sides = Vec::from(converse(&owner, Call::Send, &standby).await);
     let first = file_tree(&owner.disk());
-    owner.call(change_files).expect("the files are there");
+    owner.call(change_files).expect("the files should exist");
     // The restore gets a copy of the owner's disk, so that the changes are left for the later copy.
     let restored = SimDataHost::new(owner.disk());
     sides.extend(converse(&restored, Call::Restore, &standby).await);
@@ -152,6 +156,6 @@ async fn record_exchanges() -> Recording {
 
     standby.lock().moments = Some(Vec::new());
     sides.extend(converse(&owner, Call::Send, &standby).await);
-    let moments = standby.lock().moments.take().expect("it was set");
+    let moments = standby.lock().moments.take().expect("recording was enabled above");
     Recording { sides, generations: [first, file_tree(&owner.disk())], moments, owner: owner.disk() }
 }

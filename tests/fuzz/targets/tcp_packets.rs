@@ -10,7 +10,7 @@ pub fn run(bytes: &[u8]) {
         assert!((1..=TCP_PACKET_BYTES_MAX).contains(&packet.len()));
         assert_eq!(packet, &rest[2..2 + packet.len()]);
         for end in 0..2 + packet.len() {
-            assert_eq!(first_packet(&rest[..end]), Ok(None), "a part of it is no packet");
+            assert_eq!(first_packet(&rest[..end]), Ok(None), "a truncated packet should not parse");
         }
         rest = &rest[2 + packet.len()..];
     }

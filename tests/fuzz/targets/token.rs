@@ -13,7 +13,7 @@ pub fn run(data: &[u8]) {
         match JoinSecret::parse(&text) {
             Ok(secret) => assert_eq!(secret.to_text(), text.trim().to_ascii_lowercase()),
             Err(error) => {
-                assert!(!error.to_string().contains(&good.to_text()), "an error repeats the secret");
+                assert!(!error.to_string().contains(&good.to_text()), "an error message contains the secret");
             }
         }
     }

@@ -27,7 +27,7 @@ fn read<M: Message + Debug>(bytes: &[u8]) -> bool {
         Ok(message) => {
             let again = codec::encode(&message);
             // Compare the encodings, because not every message type supports equality.
-            let message = codec::decode::<M>(&again).expect("what was written is read");
+            let message = codec::decode::<M>(&again).expect("the value should round-trip");
             assert_eq!(codec::encode(&message), again);
             assert!(!format!("{message:?}").is_empty());
             true

@@ -71,7 +71,7 @@ impl StoreRounds {
     #[track_caller]
     pub(super) fn intact_round(&self) -> u64 {
         self.consistent_round()
-            .unwrap_or_else(|| panic!("the stores are damaged, or show different moments: {:#}", self.0))
+            .unwrap_or_else(|| panic!("the stores are corrupt or inconsistent with each other: {:#}", self.0))
     }
 }
 
@@ -121,7 +121,7 @@ impl Bank {
         programs::find(&["losetup", "mariadbd", "mkfs.ext4", "pg_amcheck", "redis-check-aof"]).and(compose_tool())?;
         let modules = Command::new("/usr/bin/python3").args(["-c", "import psycopg2, pymysql, redis"]).output();
         if !modules.is_ok_and(|output| output.status.success()) {
-            skip("python3-psycopg2, python3-pymysql or python3-redis is not on this machine");
+            skip("python3-psycopg2, python3-pymysql or python3-redis is not installed");
             return None;
         }
         let mut env = EngineEnv::with(&[Setup::default(), setup.clone(), setup])?;
@@ -187,7 +187,7 @@ impl Bank {
 
     /// Returns the owner's host and the other host.
     pub(super) fn hosts(&self) -> (usize, usize) {
-        let data = self.until("no change is under way", |data| data["change"].is_null());
+        let data = self.until("no change is in progress", |data| data["change"].is_null());
         if data["owner"] == node_name(FIRST) { (FIRST, SECOND) } else { (SECOND, FIRST) }
     }
 
@@ -226,7 +226,12 @@ impl Bank {
         let before = self.log().len();
         let began = Instant::now();
         while self.log().iter().skip(before).filter(|line| line.is_u64()).count() < 5 {
-            assert!(began.elapsed() < 4 * PATIENCE, "nothing is written: {:#}\n{}", self.status(), self.env.logs());
+            assert!(
+                began.elapsed() < 4 * PATIENCE,
+                "timed out waiting for writes: {:#}\n{}",
+                self.status(),
+                self.env.logs()
+            );
             sleep(Duration::from_millis(100));
         }
     }
@@ -252,7 +257,7 @@ impl Bank {
     pub(super) fn check_standby(&self, host: usize) -> StoreRounds {
         let taken = self.env.hosts.path("taken");
         let is_applied = || !self.copier(host).join(JOURNAL).exists();
-        self.env.eventually("the standby's files stand still", || {
+        self.env.eventually("the standby's files stop changing", || {
             let _ = fs::remove_dir_all(&taken);
             fs::create_dir(&taken).unwrap();
             let before = self.stamps(host);

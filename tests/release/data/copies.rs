@@ -26,7 +26,8 @@ use super::bank::{Bank, FIRST, SECOND, STORES, StoreRounds};
 const FLAGS: &str = "--copy-every 1 --max-pause 10";
 
 fn rounds() -> usize {
-    env::var("POSTROAD_DATA_ROUNDS").map_or(20, |rounds| rounds.parse().expect("POSTROAD_DATA_ROUNDS is a number"))
+    env::var("POSTROAD_DATA_ROUNDS")
+        .map_or(20, |rounds| rounds.parse().expect("POSTROAD_DATA_ROUNDS should be a number"))
 }
 
 #[test]
@@ -34,7 +35,10 @@ fn each_copy_of_five_data_stores_is_intact_and_consistent() {
     let Some(bank) = Bank::adopt(FLAGS) else { return };
     bank.until("there is a copy", |data| {
         let mut troubles = data["troubles"].as_array().unwrap().iter();
-        assert!(troubles.all(|problem| problem["kind"] != "unsound"), "the original is taken for a stranger: {data}");
+        assert!(
+            troubles.all(|problem| problem["kind"] != "unsound"),
+            "the original was reported as an unknown writer: {data}"
+        );
         data["copy"].is_object()
     });
     let mut last = 0;
@@ -48,7 +52,7 @@ fn each_copy_of_five_data_stores_is_intact_and_consistent() {
         checked += usize::from(round > last);
         last = round;
     }
-    assert_eq!(bank.starts().len(), 1, "a copy has restarted the writer");
+    assert_eq!(bank.starts().len(), 1, "a copy restarted the writer");
 }
 
 #[test]
@@ -59,9 +63,13 @@ fn a_move_there_and_back_keeps_every_acknowledged_write() {
         bank.cli(&format!("move bank {}", node_name(to))).done();
         bank.await_progress();
         assert_eq!((bank.hosts(), bank.env.engine(from).running().len()), ((to, from), 0));
-        let [start] = &bank.starts()[starts..] else { panic!("it has not started once: {:#?}", bank.starts()) };
+        let [start] = &bank.starts()[starts..] else { panic!("expected exactly one start: {:#?}", bank.starts()) };
         assert!(start.found.intact_round() >= start.acknowledged && start.acknowledged > 0, "{start:#?}");
-        assert_eq!(bank.check_standby(from).intact_round(), start.found.intact_round(), "the old owner is the standby");
+        assert_eq!(
+            bank.check_standby(from).intact_round(),
+            start.found.intact_round(),
+            "the old owner should be the standby"
+        );
     }
 }
 
@@ -148,11 +156,11 @@ async fn copies_without_a_freeze_fail_the_same_checks() {
                 damaged.extend(STORES.into_iter().filter(|store| found.0[store].is_string()));
                 torn += usize::from(found.consistent_round().is_none());
             }
-            Err(error) => println!("the copier has given up: {error}"),
+            Err(error) => println!("the copier aborted: {error}"),
         }
         if torn > 0 && !damaged.is_empty() {
             return;
         }
     }
-    panic!("{torn} of {} copies show no single moment, and no store failed its own check", rounds());
+    panic!("{torn} of {} copies are inconsistent, and no store failed its own check", rounds());
 }

@@ -77,7 +77,12 @@ fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], be
     let mut looked = Instant::now();
     for step in steps {
         while !holds(*step) {
-            assert!(began.elapsed() < 4 * PATIENCE, "{step:?} does not come: {:#}\n{}", bank.status(), bank.env.logs());
+            assert!(
+                began.elapsed() < 4 * PATIENCE,
+                "timed out waiting for {step:?}: {:#}\n{}",
+                bank.status(),
+                bank.env.logs()
+            );
             if looked.elapsed() > Duration::from_secs(5) {
                 if *step != Step::Started && holds(Step::Started) && holds(Step::Committed) {
                     return false;
@@ -131,7 +136,7 @@ fn cut_copies(victim: usize) {
         }
         let found = bank.check_standby(SECOND).intact_round();
         println!("{step:?}: the standby had round {round}, and has {found} of {}", bank.acknowledged());
-        assert!(found >= round, "{step:?}: the copy has fallen from round {round} to {found}");
+        assert!(found >= round, "{step:?}: the copy regressed from round {round} to {found}");
         if victim == SECOND {
             bank.env.plug(SECOND, true);
         } else {
@@ -168,7 +173,7 @@ fn cut_moves(is_owner_cut: bool) {
             let (owner, standby) = bank.hosts();
             let line = format!("move bank {} --detach", node_name(standby));
             let begin = || {
-                bank.env.eventually("the move begins", || bank.env.hosts.cli(0, &format!("workload {line}")).exit == 0);
+                bank.env.eventually("the move starts", || bank.env.hosts.cli(0, &format!("workload {line}")).exit == 0);
             };
             await_steps(&bank, (owner, standby), steps, begin).then_some((owner, standby))
         });

@@ -31,13 +31,13 @@ fn promote(bank: &Bank, standby: usize) {
 
 fn cut(bank: &mut Bank, owner: usize) {
     disk::cut_power(&mut bank.env, owner);
-    bank.until("the owner is missed", |data| names(&data["unreachable"], owner));
+    bank.until("the owner is reported as unreachable", |data| names(&data["unreachable"], owner));
 }
 
 fn restart_host(bank: &mut Bank, host: usize) {
     bank.env.power_on(host);
     bank.env.hosts.start(host);
-    bank.until("it is back", |data| !names(&data["unreachable"], host));
+    bank.until("the host is reachable again", |data| !names(&data["unreachable"], host));
 }
 
 #[track_caller]
@@ -52,7 +52,7 @@ fn stays_stopped(bank: &Bank, host: usize) {
 fn discard(bank: &Bank, host: usize) {
     let round = bank.acknowledged();
     bank.cli(&format!("data bank --discard {} --yes", node_name(host))).done();
-    bank.until("it has a copy", |data| data["standby"] == node_name(host) && generation(data).is_some());
+    bank.until("the standby has a copy", |data| data["standby"] == node_name(host) && generation(data).is_some());
     assert!(bank.check_standby(host).intact_round() >= round);
 }
 
@@ -75,9 +75,9 @@ fn replaced_owner_never_restarts_with_or_without_its_data() {
     bank.env.hosts.start(FIRST);
     stays_stopped(&bank, FIRST);
     bank.env.plug(FIRST, true);
-    bank.until("it is back", |data| !names(&data["unreachable"], FIRST));
+    bank.until("the host is reachable again", |data| !names(&data["unreachable"], FIRST));
     stays_stopped(&bank, FIRST);
-    assert!(stamps.contains("PG_VERSION") && bank.stamps(FIRST) == stamps, "its data was touched");
+    assert!(stamps.contains("PG_VERSION") && bank.stamps(FIRST) == stamps, "the data was modified");
     assert!(names(&bank.status()["data"]["replaced"], FIRST));
     assert_eq!(bank.cli("move bank fra-1").exit, 3);
     discard(&bank, FIRST);

@@ -120,7 +120,7 @@ impl Owner {
         let begun = begin();
         let began = Instant::now();
         while !has_come() {
-            assert!(began.elapsed() < 2 * PATIENCE, "{step:?} does not come\n{}", self.env.logs());
+            assert!(began.elapsed() < 2 * PATIENCE, "timed out waiting for {step:?}\n{}", self.env.logs());
             sleep(Duration::from_millis(1));
         }
         begun
@@ -164,7 +164,10 @@ fn restore_completes_and_can_be_undone_after_power_loss_at_any_step() {
         assert_eq!(owner.sums(), later, "{step:?}");
         owner.await_start_on(&later);
         let starts = owner.starts();
-        assert!(starts.iter().all(|sums| *sums == earlier || *sums == later), "{step:?}: it ran on a mix: {starts:#?}");
+        assert!(
+            starts.iter().all(|sums| *sums == earlier || *sums == later),
+            "{step:?}: the workload started on a mix of old and new files: {starts:#?}"
+        );
 
         hosts.cli(0, "workload data app --release --yes").done();
         owner.env.eventually("the held copies are deleted", || owner.vault_bytes() == 0);

@@ -43,7 +43,7 @@ impl Shop {
         compose_tool()?;
         let modules = Command::new("/usr/bin/python3").args(["-c", "import django, psycopg2, pymysql, redis"]).output();
         if !modules.is_ok_and(|output| output.status.success()) {
-            skip("python3-django, python3-psycopg2, python3-pymysql or python3-redis is not on this machine");
+            skip("python3-django, python3-psycopg2, python3-pymysql or python3-redis is not installed");
             return None;
         }
         let setup = Setup { at_boot: Some("mkdir -p srv; mount --bind srv /srv"), ..Setup::default() };
@@ -103,7 +103,10 @@ impl Shop {
         self.await_log_growth();
         let found = self.log().swap_remove(lines);
         assert_eq!(found["lacking"], json!([]), "rows are missing their uploads: {found}");
-        assert!(newest.contains(&found["newest"].as_u64().unwrap()), "{found} is not of the orders {newest:?}");
+        assert!(
+            newest.contains(&found["newest"].as_u64().unwrap()),
+            "the newest order in {found} is not in {newest:?}"
+        );
     }
 }
 

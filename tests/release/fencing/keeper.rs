@@ -88,12 +88,12 @@ fn a_stop_closes_the_gate_and_then_signals_and_kills(env: &EngineEnv) {
     assert!(node.wait(keeper.hold(outsider.clone())).unwrap_err().contains("outside the replica's v2 cgroup"));
     assert!(node.wait(keeper.detach()).unwrap_err().contains("only an original"));
     assert_eq!((node.gap(&keeper), is_open()), (None, true));
-    env.eventually("the polite container has set its trap", || !node.shared("ready").is_empty());
+    env.eventually("the cooperative container has set its trap", || !node.shared("ready").is_empty());
 
     node.engine.hang();
     keeper.order(Order::StopTimeout(PATIENCE * 10));
     keeper.order(Order::Stop);
-    env.eventually("the polite container has exited", || !is_alive(polite.pid));
+    env.eventually("the cooperative container has exited", || !is_alive(polite.pid));
     assert_eq!((node.shared("last").as_str(), is_open(), is_alive(stubborn.pid)), ("sesame", false, true));
     keeper.order(Order::Kill);
     assert!(node.ended(&keeper).kill.is_some());
@@ -148,7 +148,10 @@ fn containers_end_with_their_keeper(env: &EngineEnv) {
     let node = kill_node_and_keeper(env, node, &start);
     env.eventually("the kernel has killed the container", || !is_alive(running.pid));
     node.engine.resume();
-    assert!(node.try_start(&waiting).unwrap_err().contains("postroad-gates"), "the gate has closed by itself");
+    assert!(
+        node.try_start(&waiting).unwrap_err().contains("postroad-gates"),
+        "the gate should have closed automatically"
+    );
     expect_lost_keeper(&node);
 }
 
@@ -212,7 +215,7 @@ fn a_crash_ends_a_tied_program(env: &EngineEnv) {
     fs::write(node.engine.path("shared/crash"), "").unwrap();
     assert_eq!(node.ended(&keeper).cause, Cause::Exited);
     let state = || node.engine.inspect(&process.container)["State"].clone();
-    env.eventually("the engine knows of the exit", || state()["Running"] == false);
+    env.eventually("the engine reports the exit", || state()["Running"] == false);
     assert_eq!(state()["ExitCode"], 128 + 11);
 }
 
@@ -309,7 +312,7 @@ fn keeper_holds_releases_kills_and_seals_original_container() {
     node.wait(node.fence.find()).unwrap();
     assert!(!group.exists(), "within one boot, a node seals only what the engine has reported as stopped");
     env.eventually("the original is sealed", || node.wait(node.fence.seal(&workload)).is_ok());
-    env.eventually("the engine knows of the exits", || node.engine.running().is_empty());
+    env.eventually("the engine reports the exits", || node.engine.running().is_empty());
     for process in [&first, &second, &first] {
         assert!(node.try_start(&process.container).unwrap_err().contains("frozen"));
     }
@@ -325,9 +328,11 @@ fn keeper_holds_releases_kills_and_seals_original_container() {
     let seal = format!("/sys/fs/cgroup/docker/{}", second.container);
     let mut waiting = node.engine.command("sh").args(["-c", &format!("echo $$ >{seal}/cgroup.procs")]).spawn().unwrap();
     let events = node.engine.inside(&format!("{seal}/cgroup.events"));
-    env.eventually("it is in the seal", || fs::read_to_string(&events).unwrap().contains("populated 1"));
+    env.eventually("the process is in the sealed cgroup", || {
+        fs::read_to_string(&events).unwrap().contains("populated 1")
+    });
     node.wait(node.fence.unseal(&workload)).unwrap();
-    env.eventually("it has gone on", || waiting.try_wait().unwrap().is_some());
+    env.eventually("the process has resumed", || waiting.try_wait().unwrap().is_some());
     waiting.wait().unwrap();
     assert!(is_alive(node.try_start(&first.container).unwrap().pid) && node.fence.originals().is_empty());
 }

@@ -100,7 +100,7 @@ impl<'a> Node<'a> {
     #[track_caller]
     pub(super) fn wait<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
         let task = self.runtime.spawn(async { tokio::time::timeout(PATIENCE, work).await });
-        self.runtime.block_on(task).unwrap().expect("the fence answers")
+        self.runtime.block_on(task).unwrap().expect("the fence should respond")
     }
 
     #[track_caller]

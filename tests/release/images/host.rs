@@ -111,7 +111,7 @@ impl<'a> Host<'a> {
 
     #[track_caller]
     pub(super) fn id(&self, image: &PinnedImage) -> String {
-        self.inspect(&local_name(image))["Id"].as_str().expect("the image is there").to_owned()
+        self.inspect(&local_name(image))["Id"].as_str().expect("the image should exist").to_owned()
     }
 
     /// Returns the IDs and names of all images.

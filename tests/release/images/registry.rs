@@ -129,7 +129,7 @@ fn an_unchanged_service_with_data_keeps_its_image_when_its_tag_moves() {
     let plan = deploy("set", "green", "missing", "--dry-run");
     let listed = [kept.as_str(), "~ web: environment.COLOR", "~ web: image", "! web has downtime"];
     assert!(listed.iter().all(|line| plan.contains(line)) && !plan.contains("db has downtime"), "{plan}");
-    assert_eq!(page("web"), "one", "a dry run changes nothing");
+    assert_eq!(page("web"), "one", "a dry run should change nothing");
     let output = deploy("set", "green", "missing", "");
     assert!(listed.iter().all(|line| output.contains(line)), "{output}");
     assert_eq!((page("web"), page("db"), process()), ("two".to_owned(), "16.1".to_owned(), first.clone()));
@@ -182,7 +182,7 @@ fn images_come_from_a_private_registry_by_digest() {
         fs::write(standby.engine.path("client/config.json"), r#"{"credsStore": "bed"}"#).unwrap();
         let refusal = standby.ensure(&first, Some(vec![])).unwrap_err();
         assert!(refusal.message.contains("docker-credential-bed is not in the node's PATH"), "{refusal:?}");
-        assert_eq!(standby.listing(), BTreeSet::new(), "a failed pull changes nothing");
+        assert_eq!(standby.listing(), BTreeSet::new(), "a failed pull should change nothing");
         standby.engine.install("docker-credential-bed", HELPER);
         // The tag now points to another image, and the registry is preferred over other hosts.
         assert_eq!(standby.get(&first, builder), 0);

@@ -153,7 +153,11 @@ fn mail_server_loses_only_ingress_port_and_that_warning_comes_first() {
     assert!(binds.contains(":/mail:rw,z") && binds.contains(":/keys:rw,Z"), "{binds}");
     let bindings = env.engine(0).inspect("shop-web-1")["HostConfig"]["PortBindings"].clone();
     assert_eq!(bindings.as_object().unwrap().keys().collect::<Vec<_>>(), ["25/tcp", "993/tcp"]);
-    assert_eq!(workload(&env, &format!("set shop {files}")).done()["status"]["revision"], 1, "its own ports are free");
+    assert_eq!(
+        workload(&env, &format!("set shop {files}")).done()["status"]["revision"],
+        1,
+        "the workload's own ports should not count as a conflict"
+    );
 }
 
 #[test]

@@ -129,21 +129,25 @@ fn a_database_stays_stopped_for_its_backup_and_starts_again() {
         let engine = env.engine(0);
         let id = engine.inspect("blog-db")["Id"].clone();
         engine.run("docker stop blog-db");
-        env.eventually("the status says so", || env.hosts.cli(0, "status").text.contains("was stopped by hand"));
+        env.eventually("the status reports the manual stop", || {
+            env.hosts.cli(0, "status").text.contains("was stopped by hand")
+        });
         env.hosts.cli(0, "node reload").done();
         sleep(Duration::from_secs(10));
         assert_eq!(engine.running(), ["blog-web-1"], "adopted: {is_adopted}");
 
         engine.run("docker start blog-db");
-        env.eventually("the status is well", || !env.hosts.cli(0, "status").text.contains("was stopped by hand"));
+        env.eventually("the warning is cleared", || !env.hosts.cli(0, "status").text.contains("was stopped by hand"));
         let process = || engine.inspect("blog-db")["State"]["Pid"].as_u64().unwrap();
         let first = process();
         engine.run(&format!("kill -KILL {first}"));
-        env.eventually("it returns after a crash", || ![0, first].contains(&process()));
+        env.eventually("the container restarts after a crash", || ![0, first].contains(&process()));
         assert_eq!(engine.inspect("blog-db")["Id"], id);
 
         engine.run("docker stop blog-db");
-        env.eventually("the status says so", || env.hosts.cli(0, "status").text.contains("was stopped by hand"));
+        env.eventually("the status reports the manual stop", || {
+            env.hosts.cli(0, "status").text.contains("was stopped by hand")
+        });
         engine.run("docker container prune --force");
         env.eventually("the hint works after a prune", || engine.try_run("docker start blog-db").is_ok());
         settles(&env, 0);
@@ -195,12 +199,12 @@ fn after_a_move_disable_leaves_an_ordinary_project_with_the_data() {
     env.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
     workload(&env, "move blog par-1");
     settles(&env, AWAY);
-    assert_eq!(rows(&env, AWAY), "seeded", "the record of the seed moved with the data");
+    assert_eq!(rows(&env, AWAY), "seeded", "the record of the seed job should move with the data");
 
     let disabled = env.hosts.command(0, &["workload", "disable", "blog", "--yes"]).output().unwrap();
     let steps = String::from_utf8_lossy(&disabled.stdout);
     let file = steps.split_whitespace().find(|word| word.ends_with("compose.yaml"));
-    let file = file.unwrap_or_else(|| panic!("no file is named: {disabled:?}"));
+    let file = file.unwrap_or_else(|| panic!("no file is listed: {disabled:?}"));
     let away = env.engine(AWAY);
     remove(&env, away);
     away.run(&format!("docker-compose --file {file} up --detach --pull never web"));

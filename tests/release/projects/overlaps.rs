@@ -88,7 +88,7 @@ impl Shop {
 
     fn await_page(&self, expected: &str) {
         let page = || self.env.hosts.networks().on(0, || get(PORT, "/"));
-        self.env.eventually(&format!("version {expected} answers"), || page().as_deref() == Ok(expected));
+        self.env.eventually(&format!("version {expected} responds"), || page().as_deref() == Ok(expected));
     }
 
     /// Runs `work` under load, and asserts that no request fails. Returns the versions that responded.

@@ -186,7 +186,11 @@ impl Plan {
 
     fn compare(&self, before: &Observed, after: &Observed, story: &str) {
         let story = format!("{story}\n{self:#?}\nbefore: {before:#?}\nafter: {after:#?}");
-        assert_eq!(before.len().checked_add_signed(self.growth), Some(after.len()), "replicas, in {story}");
+        assert_eq!(
+            before.len().checked_add_signed(self.growth),
+            Some(after.len()),
+            "wrong number of replicas in {story}"
+        );
         assert!(self.vacated.iter().all(|host| !after.contains_key(host)), "a replica did not move, in {story}");
         let stopped = before.keys().filter(|host| !after.contains_key(host)).count();
         let announced = self.vacated.len().max(self.growth.min(0).unsigned_abs());
@@ -195,7 +199,7 @@ impl Plan {
             let Some(new) = after.get(host) else { continue };
             let has_restarted = |service: &&String| old[*service].identity != new[*service].identity;
             let restarted: BTreeSet<String> = old.keys().filter(has_restarted).cloned().collect();
-            assert_eq!(restarted, self.restarted, "the restarts on host {host}, in {story}");
+            assert_eq!(restarted, self.restarted, "wrong restarts on host {host}, in {story}");
         }
     }
 }
@@ -247,7 +251,7 @@ impl Shop {
         let expected: Vec<String> = (0..SERVICES.len()).map(|index| self.wanted.version(index)).collect();
         for (host, runs) in &after {
             let versions: Vec<String> = runs.values().map(|run| run.version.clone()).collect();
-            assert!(self.wanted.hosts.contains(host), "it runs on host {host}, in {story}");
+            assert!(self.wanted.hosts.contains(host), "a replica runs on host {host}, in {story}");
             assert_eq!(versions, expected, "on host {host}, in {story}");
         }
         plan.compare(&before, &after, story);

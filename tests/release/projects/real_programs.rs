@@ -147,7 +147,7 @@ fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_writ
     cli(&env, "workload adopt shop --service web --port 80 --prove-after 3 --yes").done();
     cli(&env, "node reload").done();
     goes_on(&env);
-    assert_eq!(writes.lock().unwrap().failed, 0, "the adoption or the reload has cost a request");
+    assert_eq!(writes.lock().unwrap().failed, 0, "a request failed during the adoption or the reload");
 
     let deploy =
         |env: &EngineEnv, image| cli(env, &format!("workload set shop --compose {}", write_project(env, image)));
@@ -167,7 +167,11 @@ fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_writ
     env.reboot(0);
     goes_on(&env);
     env.hosts.until(0, "workload show shop", |shown| shown["status"]["state"] == "running");
-    assert_eq!(host_name(&env), before, "some programs find their data by this name");
+    assert_eq!(
+        host_name(&env),
+        before,
+        "the host name should not change, because some programs use it to find their data"
+    );
     cli(&env, "workload disable shop --on ams-1 --yes").done();
     goes_on(&env);
     is_over.store(true, Ordering::Relaxed);

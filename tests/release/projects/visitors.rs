@@ -79,7 +79,7 @@ fn each_address_reaches_its_service_and_port_even_during_main_service_update() {
     let all_answer = || {
         for host in 0..2 {
             let pages = || ["app.test", "api.test", "v2.test"].map(|name| get(&env, host, name, "/"));
-            env.eventually("each address has its page", || pages() == ["app", "api", "api v2"]);
+            env.eventually("each address serves its page", || pages() == ["app", "api", "api v2"]);
         }
     };
     all_answer();
@@ -127,9 +127,12 @@ fn secret_reaches_and_recreates_only_its_target_service() {
 
     env.hosts.until(0, "workload show shop", |shop| shop["status"]["rollout"]["state"] == "done");
     workload(&env, "stop shop");
-    assert!(engine.try_run("docker start shop-app-1").is_err(), "the files of its secrets are its gate");
+    assert!(
+        engine.try_run("docker start shop-app-1").is_err(),
+        "the container should not start without its secret files"
+    );
     workload(&env, "start shop");
-    env.eventually("its files are back", || secrets("app") == "two\ntwoall");
+    env.eventually("the secret files are restored", || secrets("app") == "two\ntwoall");
 }
 
 #[test]
@@ -142,7 +145,7 @@ fn loopback_only_page_is_denied_to_clients_unless_operator_opts_in() {
     for (name, source) in [("project", project.as_str()), ("single", "--image nginx:1")] {
         let host = format!("{name}.test");
         workload(&env, &format!("add {name} {source} {SERVED} --url http://{host}"));
-        env.eventually("the site answers", || get(&env, 0, &host, "/") == "site");
+        env.eventually("the site responds", || get(&env, 0, &host, "/") == "site");
         assert!(get(&env, 0, &host, "/admin").contains("403"), "{name}");
         let checked = env.hosts.cli(0, &format!("workload check {name}"));
         assert!(checked.text.contains("FORWARDED_ALLOW_IPS"), "{}", checked.text);

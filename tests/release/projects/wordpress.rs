@@ -201,7 +201,7 @@ impl Blog {
 
     fn install(&self) {
         let installer = "/wp-admin/install.php";
-        self.env.eventually("the installer answers", || self.request(installer, None, "weblog_title").is_ok());
+        self.env.eventually("the installer responds", || self.request(installer, None, "weblog_title").is_ok());
         self.request(&format!("{installer}?step=2"), Some(INSTALLATION), "Success!").unwrap();
     }
 
@@ -301,14 +301,14 @@ fn wordpress_is_deployed_without_a_failed_request_while_cron_dumps_its_database(
         let before = blog.counts();
         blog.deploy("set", "2", "--timeout 300").done();
         blog.assert_no_failure();
-        assert!(blog.has_worked_since(before), "a step has stood still: {before:?}, then {:?}", blog.counts());
+        assert!(blog.has_worked_since(before), "a step made no progress: {before:?}, then {:?}", blog.counts());
         blog.settle("2");
 
         let php = blog.pid("php");
         let bad = blog.deploy("set", "bad", "--timeout 300");
         assert_eq!(bad.json["data"]["rollout"]["state"], "rolled-back", "{}", bad.text);
         blog.settle("2");
-        assert_eq!(blog.pid("php"), php, "the old container keeps serving alongside one that never starts");
+        assert_eq!(blog.pid("php"), php, "the old container should keep serving while the new one fails to start");
         assert_eq!([blog.pid("db"), blog.pid("nginx")], unchanged);
         drop(senders);
     });

@@ -16,7 +16,7 @@ const NAMES: [&str; 3] = ["ams-1", "ams-2", "ams-3"];
 #[track_caller]
 fn advice(text: &str, beginning: &str) -> String {
     let found = advised::commands(text).into_iter().find(|command| command.starts_with(beginning));
-    found.unwrap_or_else(|| panic!("{text:?} does not advise {beginning:?}"))
+    found.unwrap_or_else(|| panic!("{text:?} does not suggest {beginning:?}"))
 }
 
 /// Waits until the first host reports a problem, and returns its hint.

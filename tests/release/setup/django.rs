@@ -78,7 +78,7 @@ fn recover_after_many_deploys(restic: &str) {
     let Some(found) = programs::find(&[restic, "weed", "initdb"]) else { return };
     let modules = Command::new("/usr/bin/python3").args(["-c", "import django, psycopg2"]).output();
     if !modules.is_ok_and(|output| output.status.success()) {
-        skip("python3-django or python3-psycopg2 is not on this machine");
+        skip("python3-django or python3-psycopg2 is not installed");
         return;
     }
     let Some(datacenter) = Datacenter::start(4) else { return };
@@ -113,7 +113,7 @@ fn recover_after_many_deploys(restic: &str) {
     // The plan may wrap anywhere, and it ends where the first step starts.
     let plan = printed.split("marking as powered off").next().unwrap();
     let words: Vec<&str> = plan.split_whitespace().map(|word| word.trim_end_matches([',', '.', ':', ')'])).collect();
-    assert!(words.windows(2).any(|pair| pair == ["revision", "1"]), "the plan does not name the revision");
+    assert!(words.windows(2).any(|pair| pair == ["revision", "1"]), "the plan does not show the revision");
 }
 
 #[test]

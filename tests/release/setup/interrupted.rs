@@ -48,9 +48,9 @@ fn goes_on_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
         failed += usize::from(ended.exit != Some(0));
     }
     // A step may finish before it is interrupted, and some steps reconnect automatically.
-    assert!(failed >= 3, "only {failed} runs noticed anything");
+    assert!(failed >= 3, "only {failed} runs failed after the interruption");
     for step in STEPS {
-        assert!(cut_at.iter().any(|line| line.ends_with(step)), "it was never cut off at {step:?}: {cut_at:?}");
+        assert!(cut_at.iter().any(|line| line.ends_with(step)), "no run was interrupted at {step:?}: {cut_at:?}");
     }
     datacenter.until_complete(LAPTOP, datacenter.servers());
     for server in datacenter.servers() {

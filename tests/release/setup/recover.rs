@@ -126,7 +126,7 @@ fn recover(datacenter: &Datacenter, flags: &str, server: &str) {
         let ended = began.elapsed();
         let answered = visitor.join().unwrap();
         println!(
-            "{output}\n{flags}: the site has answered after {answered:.0?}, and the command has ended after {ended:.0?}"
+            "{output}\n{flags}: the site responded after {answered:.0?}, and the command finished after {ended:.0?}"
         );
     });
 }
@@ -149,7 +149,7 @@ fn recover_with_interruptions(datacenter: &Datacenter, flags: &str, server: &str
             break;
         }
     }
-    assert!(STEPS.len() - left.len() >= steps, "it was never cut off at {left:?}");
+    assert!(STEPS.len() - left.len() >= steps, "no run was interrupted at {left:?}");
     until_served(datacenter, Some(server), ROWS);
 }
 

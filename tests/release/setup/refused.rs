@@ -83,7 +83,11 @@ fn unsuitable_server_is_rejected_before_any_server_is_changed() {
     let twice = format!("postroad setup harbour root@ams-1 root@{again} --name {again}=other {UNATTENDED}");
     assert_refused(&datacenter, &twice, all, &["HOST_NAME_TAKEN", "the same machine"]);
     assert_refused(&datacenter, SETUP, all, &["NOT_CONFIRMED"]);
-    assert_eq!(datacenter.run(LAPTOP, "find . -path './.config/*' -type f"), "", "no context and no authority");
+    assert_eq!(
+        datacenter.run(LAPTOP, "find . -path './.config/*' -type f"),
+        "",
+        "no context or authority should be created"
+    );
 
     // A running node writes its own files, so compare its process and configuration instead.
     datacenter.run(LAPTOP, &format!("postroad setup other root@par-1 {UNATTENDED}"));

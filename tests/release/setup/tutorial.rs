@@ -71,8 +71,11 @@ fn follow_tutorial(datacenter: &Datacenter) {
     let mut done = Vec::new();
     for (at, (language, text)) in blocks.iter().enumerate().filter(|(_, (language, _))| *language != "text") {
         if *language != "sh" {
-            let name =
-                text.lines().next().and_then(|line| line.strip_prefix("# ")).expect("a file begins with its name");
+            let name = text
+                .lines()
+                .next()
+                .and_then(|line| line.strip_prefix("# "))
+                .expect("a file block should start with its name");
             datacenter.run(LAPTOP, &format!("cat >shop/{name} <<'END'\n{text}END"));
             continue;
         }

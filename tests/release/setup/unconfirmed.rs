@@ -57,7 +57,7 @@ fn lost_hosts_are_replaced_at_format_levels_3_and_4_and_the_update_is_confirmed(
     let advice = lose_and_ask(&datacenter, "fra-1");
     let output = datacenter.run(LAPTOP, &format!("{} {UNATTENDED} 2>&1", advice.replace("TARGET", "root@lon-1")));
     println!("{output}");
-    assert!(output.contains("no longer be able to roll back"), "the plan warns about the new level");
+    assert!(output.contains("no longer be able to roll back"), "the plan should warn about the new level");
     datacenter.until_complete(LAPTOP, &["ams-1", "fra-1", "par-1"]);
     until_served(&datacenter, Some("lon-1"), "version 1");
     assert_level(&datacenter, 4);

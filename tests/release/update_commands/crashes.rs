@@ -72,7 +72,7 @@ fn crash_looping_worker_is_reported_by_problem_alert_and_diagnose() {
         let words = format!("the worker on node {name} restarted 3 times");
         let is_named = |found: &Value| found.to_string().contains(&words);
         for asked in [host, CONTROL] {
-            until("the problem", || is_named(&hosts.cli(asked, "status").json).then_some(()));
+            until("the problem is reported", || is_named(&hosts.cli(asked, "status").json).then_some(()));
         }
         hosts.until(CONTROL, "diagnose", |found| is_named(&found["diagnosis"]["steps"]));
         hosts.until(CONTROL, "alert list", is_named);

@@ -7,7 +7,7 @@ pub fn run(steps: &[&str], measure: impl FnOnce(&[&str], bool) -> Result<(), Str
     // `cargo bench` adds a flag of its own.
     let words: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with("--")).collect();
     if let Some(unknown) = words.iter().find(|word| *word != "quick" && !steps.contains(&word.as_str())) {
-        eprintln!("there is no step {unknown}; there are {} and quick", steps.join(", "));
+        eprintln!("unknown step {unknown}; the steps are {} and quick", steps.join(", "));
         return ExitCode::from(2);
     }
     let is_named = |name: &str| words.iter().any(|word| word == name);

@@ -50,7 +50,7 @@ fn memory(pids: &[u32], field: &str) -> u64 {
 }
 
 fn all() -> BTreeMap<u32, Stat> {
-    let entries = fs::read_dir("/proc").expect("every Linux has /proc");
+    let entries = fs::read_dir("/proc").expect("failed to read /proc");
     let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     pids.filter_map(|pid| Some((pid, parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)?))).collect()
 }

@@ -26,7 +26,7 @@ struct Machine {
 
 impl Machine {
     fn now() -> Self {
-        let stat = fs::read_to_string("/proc/stat").expect("every Linux has /proc/stat");
+        let stat = fs::read_to_string("/proc/stat").expect("failed to read /proc/stat");
         let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
         // Guest time is already included in user time.
         let fields: Vec<u64> = fields.take(8).map(|field| field.parse().unwrap_or(0)).collect();
@@ -45,10 +45,7 @@ pub fn steady<T>(what: &str, mut step: impl FnMut() -> Result<T, String>) -> Res
         let steal = after.steal.saturating_sub(before.steal) as f64 / total;
         if steal <= STEAL_MAX || attempt == ATTEMPTS {
             if steal > STEAL_MAX {
-                eprintln!(
-                    "{what}: {:.0} % of the machine was stolen in every attempt; the result is doubtful",
-                    steal * 100.0
-                );
+                eprintln!("{what}: CPU steal was {:.0} % in every attempt; the result is unreliable", steal * 100.0);
             }
             return Ok(Steady { value, steal });
         }

@@ -41,7 +41,7 @@ impl Operator {
         operator.browser.mode(mode);
         operator.browser.open(operator_url);
         operator.await_text("header .operator", USER);
-        assert_eq!(operator.browser.text("return location.hash"), "", "the key was removed from the URL");
+        assert_eq!(operator.browser.text("return location.hash"), "", "the key should be removed from the URL");
         operator
     }
 
@@ -50,7 +50,7 @@ impl Operator {
     pub fn until(&mut self, expression: &str) {
         let deadline = Instant::now() + PATIENCE;
         while self.browser.run(&format!("return Boolean({expression})")) != true {
-            assert!(Instant::now() < deadline, "never true: {expression}\n{}", self.page_text());
+            assert!(Instant::now() < deadline, "timed out waiting for {expression}\n{}", self.page_text());
             sleep(Duration::from_millis(100));
         }
     }
@@ -191,7 +191,7 @@ impl Operator {
         self.keys_at("dialog[open] .output button[value='copy']", "\n");
         self.await_text("dialog[open] .output button", "Copied");
         let command = self.text_of("dialog[open] .output code");
-        let (join, service) = command.split_once(" && ").expect("the command does more than join");
+        let (join, service) = command.split_once(" && ").expect("the command should have a second part after the join");
         assert!(service.starts_with("postroad service install && ") && !join.contains("--run"), "{command}");
         // The test environment starts the node itself, so that it can stop it later.
         hosts.cli(host, &join.replace(" postroad ", " ")).done();
@@ -205,7 +205,7 @@ impl Operator {
     #[track_caller]
     pub fn assert_fits(&mut self) {
         let over = self.browser.number(OVERFLOW);
-        assert!(over <= 0.0, "this is {over} pixels too wide\n{}", self.page_text());
+        assert!(over <= 0.0, "the page is {over} pixels too wide\n{}", self.page_text());
     }
 
     /// Checks for overflow and saves a screenshot in both themes, at desktop and phone size.

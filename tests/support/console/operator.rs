@@ -33,7 +33,7 @@ impl Caller {
     /// A caller that acts like the console's own page in a browser that has opened this URL.
     #[track_caller]
     pub fn at(operator_url: &str) -> Self {
-        let (console, key) = operator_url.split_once("/#key=").expect("the address has a key");
+        let (console, key) = operator_url.split_once("/#key=").expect("the URL should contain a key");
         Self { console: console.to_owned(), origin: console.to_owned(), key: key.to_owned() }
     }
 
@@ -97,7 +97,7 @@ impl Caller {
         let mut body = BufReader::new(stream);
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            assert_ne!(body.read_line(&mut head).unwrap(), 0, "{method} {address} has no answer");
+            assert_ne!(body.read_line(&mut head).unwrap(), 0, "no response to {method} {address}");
         }
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
         PendingResponse { request: format!("{method} {address}"), status, body, events: String::new() }

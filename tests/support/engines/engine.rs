@@ -99,7 +99,7 @@ pub struct Engine {
 pub fn compose_tool() -> Option<PathBuf> {
     let tool = find_compose();
     if tool.is_none() {
-        skip("POSTROAD_COMPOSE names no Compose tool");
+        skip("POSTROAD_COMPOSE does not point to a Compose binary");
     }
     tool
 }
@@ -170,7 +170,7 @@ impl Engine {
 
     /// The pid of a process that stays in the host's namespaces while the host is powered on.
     pub fn host_pid(&self) -> String {
-        self.processes().host.as_ref().expect("the host has power").1.clone()
+        self.processes().host.as_ref().expect("the host should be powered on").1.clone()
     }
 
     /// Translates a path that exists only inside the host, such as one under `/run` or `/sys/fs/cgroup`, for the test.
@@ -297,7 +297,7 @@ impl Engine {
 
     fn end(&self, signal: Signal) {
         self.resume();
-        let mut engine = self.processes().engine.take().expect("the engine runs");
+        let mut engine = self.processes().engine.take().expect("the engine should be running");
         kill_process(Pid::from_child(&engine), signal).unwrap();
         engine.wait().unwrap();
     }
@@ -328,7 +328,7 @@ impl Engine {
                 command
             }
         };
-        assert!(self.processes().engine.is_none(), "the engine runs already");
+        assert!(self.processes().engine.is_none(), "the engine is already running");
         let _ = fs::remove_file(self.socket());
         self.processes().engine = Some(self.spawn(command.args(&self.setup.arguments)));
         self.wait_for("the engine", || self.send("GET", "/_ping", &[]).and_then(Request::answer).is_ok());
@@ -342,13 +342,13 @@ impl Engine {
     fn wait_for(&self, what: &str, is_ready: impl Fn() -> bool) {
         let began = Instant::now();
         while !is_ready() {
-            assert!(began.elapsed() < 2 * PATIENCE, "{what} of host {} does not start:\n{}", self.host, self.log());
+            assert!(began.elapsed() < 2 * PATIENCE, "{what} of host {} did not start:\n{}", self.host, self.log());
             sleep(Duration::from_millis(20));
         }
     }
 
     pub fn boot(&self) {
-        assert!(self.processes().host.is_none(), "the host has power already");
+        assert!(self.processes().host.is_none(), "the host is already powered on");
         let mut command = Command::new("bash");
         command.arg(paths::repository().join("tests/support/engines/host.sh")).arg(&self.directory);
         command.arg(self.networks.name(self.host)).arg(self.networks.name("bridge")).arg(match self.setup.cgroups {
@@ -360,7 +360,7 @@ impl Engine {
         let mut pid = String::new();
         BufReader::new(script.stdout.take().unwrap()).read_line(&mut pid).unwrap();
         self.processes().host = Some((script, pid.trim().to_owned()));
-        assert!(!pid.is_empty(), "host.sh could not make host {}", self.host);
+        assert!(!pid.is_empty(), "host.sh could not create host {}", self.host);
         if let Some(script) = self.setup.at_boot {
             self.run(script);
         }
@@ -404,7 +404,7 @@ impl Request {
         self.0.read_to_end(&mut bytes)?;
         let text = String::from_utf8_lossy(&bytes);
         let parts = text.split_once("\r\n\r\n").and_then(|(head, body)| Some((head.get(9..12)?.parse().ok()?, body)));
-        let (status, body) = parts.ok_or_else(|| io::Error::other(format!("no HTTP answer: {text:?}")))?;
+        let (status, body) = parts.ok_or_else(|| io::Error::other(format!("not an HTTP response: {text:?}")))?;
         Ok((status, serde_json::from_str(body).unwrap_or_else(|_| body.into())))
     }
 }

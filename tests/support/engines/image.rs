@@ -10,7 +10,7 @@ use super::super::programs;
 
 /// The first layer of every image.
 static BUSYBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let program = programs::find(&["busybox"]).expect("a bed has found it").remove(0);
+    let program = programs::find(&["busybox"]).expect("busybox should be installed").remove(0);
     let mut layer = Builder::new(Vec::new());
     for (directory, mode) in [("bin", 0o755), ("etc", 0o755), ("tmp", 0o1777)] {
         layer.append_data(&mut header(EntryType::Directory, mode, 0), directory, &[][..]).unwrap();

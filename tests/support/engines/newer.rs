@@ -19,7 +19,7 @@ pub enum ImageStore {
 /// The setup of a host with the newer engine. If that is unavailable, prints a skip notice and returns `None`.
 pub fn setup(store: ImageStore) -> Option<Setup> {
     let Some(programs) = programs() else {
-        skip("POSTROAD_NEWER_ENGINE names no directory of .ci/newer-engine");
+        skip("POSTROAD_NEWER_ENGINE does not point to the output of .ci/newer-engine");
         return None;
     };
     Some(with_engine(Setup::default(), programs, store))
@@ -34,7 +34,7 @@ pub(super) fn apply_environment(setup: Setup, host: usize) -> Setup {
     let store = match choice.as_str() {
         "mixed" if host.is_multiple_of(2) => ImageStore::Classic,
         "mixed" | "containerd" => ImageStore::Containerd,
-        _ => panic!("POSTROAD_IMAGE_STORE is {choice:?}, and neither containerd nor mixed"),
+        _ => panic!("POSTROAD_IMAGE_STORE is {choice:?}, expected containerd or mixed"),
     };
     with_engine(setup, programs().expect("POSTROAD_IMAGE_STORE needs POSTROAD_NEWER_ENGINE"), store)
 }

@@ -17,7 +17,7 @@ pub fn lines_under(file: &str, name: &str) -> Vec<String> {
     let lines = text.lines().skip_while(|line| *line != heading).skip(1).take_while(|line| !line.starts_with('['));
     let lines: Vec<String> =
         lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned).collect();
-    assert!(!lines.is_empty(), "{file} has nothing under {heading}");
+    assert!(!lines.is_empty(), "{file} has no content under {heading}");
     lines
 }
 
@@ -68,7 +68,7 @@ impl Step {
                 ["keep", pointer, "as", name] => step.keeps.push((name.to_owned(), pointer.to_owned())),
                 ["aside"] => step.is_aside = true,
                 ["fails"] => step.fails = true,
-                _ => panic!("{text}: {part:?} has no meaning"),
+                _ => panic!("{text}: cannot parse {part:?}"),
             }
         }
         step

@@ -41,7 +41,7 @@ fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
 pub(super) fn run(report: &mut Report, divisor: usize) {
     let pair = Pair::start();
     let hosts = pair.fleet.hosts();
-    let storage = Storage::directory(hosts).expect("the benchmark of backups needs restic");
+    let storage = Storage::directory(hosts).expect("the backup benchmark needs restic");
     // There is no workload yet, so this backs up only the cluster state.
     hosts.cli(0, &storage.set_line()).done();
     install(&pair, SCALE / divisor);

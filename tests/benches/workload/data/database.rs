@@ -51,7 +51,7 @@ pub(super) fn install(pair: &Pair, scale: usize) {
     let port = "--port 5432 --from ams-1=127.0.0.1:5433 --stop-signal INT";
     pair.cli(&format!("add app --run {program} --data-in {DATA} --on fra-1 {port} {SETTINGS}"));
     let create = format!("{PROGRAMS}/psql {CLIENT} -c 'create table probes ()'");
-    pair.fleet.env.eventually("PostgreSQL answers", || pair.fleet.env.engine(0).try_run(&create).is_ok());
+    pair.fleet.env.eventually("PostgreSQL responds", || pair.fleet.env.engine(0).try_run(&create).is_ok());
     pair.shell(0, &format!("{PROGRAMS}/pgbench {CLIENT} --initialize --init-steps dtGvp --scale {scale} postgres"));
     execute(pair, "checkpoint");
     let size = pair.copy_after(|| pair.cli("set app --on par-1 --detach"))["bytes"].as_f64().unwrap() / MB;
@@ -96,7 +96,7 @@ fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
     loop {
         let pause = pair.copy_after(|| ())["pause_ms"].as_f64().unwrap() / 1e3;
         if clients.try_wait().unwrap().is_some() {
-            assert!(!pauses.is_empty(), "no copy ended under the load; the next one paused for {pause} s");
+            assert!(!pauses.is_empty(), "no copy finished under load; the next copy paused the workload for {pause} s");
             break;
         }
         pauses.push(pause);
@@ -125,7 +125,9 @@ fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
 /// Returns the seconds between the last lines in PostgreSQL's log that contain `first` and `second`.
 fn between(pair: &Pair, first: &str, second: &str) -> f64 {
     let log = fs::read_to_string(pair.fleet.hosts().path("postgres.log")).unwrap();
-    let time = |words: &str| number_after(log.lines().rfind(|line| line.contains(words)).expect("it is logged"), "");
+    let time = |words: &str| {
+        number_after(log.lines().rfind(|line| line.contains(words)).expect("the line should be in the log"), "")
+    };
     time(second) - time(first)
 }
 
@@ -160,7 +162,7 @@ fn gap(report: &mut Report, pair: &Pair) {
     let written = written();
     let kept =
         number_after(&pair.shell(0, &format!("{PROGRAMS}/psql {CLIENT} -Atc 'select count(*) from probes'")), "");
-    assert!(kept >= written.len() as f64, "{} writes were acknowledged, and {kept} are there", written.len());
+    assert!(kept >= written.len() as f64, "{} writes were acknowledged, but {kept} were kept", written.len());
 
     let gap = written.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max);
     let stop = between(pair, "received fast shutdown request", "database system is shut down");

@@ -119,7 +119,7 @@ fn measure(report: &mut Report, name: &str, scale: usize, hour: u64, is_busy: bo
     // Wait for any copy in progress to finish, and for the standby to report its copies.
     sleep(Duration::from_secs(hour));
     let status = status(&pair);
-    assert!(status["data"]["sending"].is_null(), "a copy is still under way: {status:#}");
+    assert!(status["data"]["sending"].is_null(), "a copy is still in progress: {status:#}");
 
     let mut newest = Contents::default();
     newest.add_tree(&pair.fleet.data(STANDBY), Path::new(""));

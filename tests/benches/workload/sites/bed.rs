@@ -118,7 +118,11 @@ impl SiteEnv {
     /// again.
     pub(super) fn fail_over(&mut self, ports: &[u16]) -> f64 {
         self.await_all(can_fail_over);
-        assert_eq!(self.processes(0).replicas.len(), ports.len().div_ceil(3), "the host runs a third of the sites");
+        assert_eq!(
+            self.processes(0).replicas.len(),
+            ports.len().div_ceil(3),
+            "the host should run a third of the sites"
+        );
         let others = [1, 2].map(|host| self.processes(host).replicas).concat();
         let began = Instant::now();
         self.end_host(0, Signal::KILL);

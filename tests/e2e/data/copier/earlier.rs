@@ -131,7 +131,7 @@ async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
     let (mut env, moment, earlier) = bed_with_earlier_copy().await;
     let kept = env.standby.kept().await;
     assert!(matches!(&kept.earlier[..], [copy] if copy.taken == moment.taken && copy.hold.is_none()), "{kept:?}");
-    assert!((BLOCK..2 * BLOCK).contains(&kept.bytes), "only what was overwritten takes room: {kept:?}");
+    assert!((BLOCK..2 * BLOCK).contains(&kept.bytes), "only overwritten data should use disk space: {kept:?}");
 
     let replaced = env.owner.file_tree();
     assert_eq!(write_elsewhere(&mut env, moment).await, earlier);
@@ -144,11 +144,11 @@ async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
     restore(&mut env, moment).await.unwrap();
     assert_eq!(env.owner.file_tree(), earlier);
     assert_eq!(outside(&env.owner), outside_before);
-    assert!(metadata(&env.owner, "data/sparse").blocks() * 512 < 2 * BLOCK, "the holes are back");
+    assert!(metadata(&env.owner, "data/sparse").blocks() * 512 < 2 * BLOCK, "the file should be sparse again");
     assert_eq!(
         metadata(&env.owner, "data/same").ctime_nsec(),
         same_before.ctime_nsec(),
-        "an equal file is not written"
+        "an unchanged file should not be rewritten"
     );
     env.copy().await;
 
@@ -164,7 +164,7 @@ async fn restores_earlier_copy_over_unusual_entries_and_undoes_restore() {
     assert_eq!((kept.earlier.len(), kept.bytes), (0, 0), "{kept:?}");
     for entry in fs::read_dir(env.owner.path("own")).unwrap() {
         let name = entry.unwrap().file_name();
-        assert!(!name.to_string_lossy().starts_with("earlier-"), "{} is left", name.display());
+        assert!(!name.to_string_lossy().starts_with("earlier-"), "{} was left behind", name.display());
     }
 }
 
@@ -269,7 +269,7 @@ async fn copy_or_move(env: &mut CopierEnv, random: &mut StdRng) {
     env.standby.watched.unhook();
     env.standby.stand_by(env.term).await.unwrap();
     if let Err(error) = received {
-        assert!(error.to_string().ends_with("it has failed"), "{error}; the owner says {sent:?}");
+        assert!(error.to_string().ends_with("it has failed"), "{error}; the owner reported {sent:?}");
     } else if is_move {
         env.swap(sent.unwrap().copy.unwrap().generation).await;
     }

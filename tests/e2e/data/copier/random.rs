@@ -49,7 +49,7 @@ async fn world(seed: u64) {
         let pauses = env.pauses.clone();
         let mut left = 12;
         env.owner.watched.hook(move |call, place| {
-            assert!(call != "write" || place.root == Root::Own, "the owner's data is only read");
+            assert!(call != "write" || place.root == Root::Own, "the owner's data should not be modified");
             if left > 0 && !pauses.is_frozen.load(Relaxed) && writer.random_ratio(1, 4) {
                 left -= 1;
                 tick();

@@ -201,7 +201,7 @@ impl Pair {
             };
             assert!(
                 is_shutdown && (under_compose, under_postroad) == (0, 1) && self.is_named(kind, service),
-                "{service} has started {under_postroad} times, not {under_compose}, in {}\n{}",
+                "{service} started {under_postroad} times, expected {under_compose}, in {}\n{}",
                 self.story,
                 self.env.logs()
             );
@@ -211,7 +211,7 @@ impl Pair {
         }
         for service in behind {
             self.env.engine(0).run(&format!("docker start {ALONE}-{service}-1"));
-            self.env.eventually("it has started", || self.starts(ALONE).lines().any(|line| line == service));
+            self.env.eventually("the program has started", || self.starts(ALONE).lines().any(|line| line == service));
         }
         assert_eq!(self.running(MANAGED), self.running(ALONE), "the names differ in {}", self.story);
         for project in [ALONE, MANAGED] {
