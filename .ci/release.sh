@@ -13,7 +13,7 @@ e2e_threads=10
 options=(--workspace --locked --profile optimized)
 built=$target/optimized
 
-# Builds an earlier commit's binary, once. Little besides its cryptography is optimized, because the tests mostly wait.
+# Builds and caches an earlier commit's binary. Little but the cryptography is optimized, because the tests mostly wait.
 build_release() {
     local commit=$1 source=$target/releases/source
     [ -x "$POSTROAD_RELEASES/postroad-$commit" ] && return
@@ -76,7 +76,7 @@ run_area_tests() {
     run_tests --test "$program" -- "${@:2}" --exact $names
 }
 
-# These run in virtual time, so it does not matter how little CPU time they get.
+# These run in virtual time, so they tolerate a busy CPU.
 simulate_area() {
     POSTROAD_ALL_CASES=1 RELOAD_SEEDS=3 run_area_tests worlds
     run_area_tests mutations
@@ -186,7 +186,7 @@ release() {
     install_release_packages
     local is_prepared=false
     for part in "${parts[@]}"; do
-        # These four build what they need themselves.
+        # These four build their own prerequisites.
         if ! $is_prepared && [[ ! $part =~ ^(fuzz|interface|newcomer|weigh)$ ]]; then
             prepare_tests
             is_prepared=true

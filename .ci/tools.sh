@@ -159,7 +159,7 @@ provide_compose() {
 # Debian has no S3 server, and its restic is old. This puts SeaweedFS's `weed` and `restic-newest` on the PATH.
 provide_backup_tools() {
     local own=$HOME/.cache/postroad-backup-tools
-    # Not the prefix's own `bin`, where a second `restic` could be taken for the host's.
+    # Avoid the prefix's own `bin`, where a second `restic` could shadow the host's.
     export PATH="$PATH:$own/commands"
     if command -v weed >/dev/null && command -v restic-newest >/dev/null; then
         return

@@ -1,6 +1,6 @@
-"""Compiles the uses of a release's libraries against today's, and reports those that fail: check.py DIRECTORY COMMIT
+"""Compiles uses of a release's API against the current crates, and reports failures: check.py DIRECTORY COMMIT
 
-.ci/interface has put rustdoc's JSON of the release, and cargo's list of today's checked crates, into the directory.
+DIRECTORY contains the release's rustdoc JSON and cargo's list of the current crates, both written by .ci/interface.
 """
 
 import json
@@ -11,10 +11,10 @@ from pathlib import Path
 
 from uses import Release, Use
 
-# Its table of a release names what is known to be gone or changed.
+# This page has a table of the known removals and changes for each release.
 EXCEPTIONS = Path("docs/reference/compatibility.md")
 
-# Other projects' items that no module above their definition exports.
+# Third-party items that no parent module re-exports.
 EXPORTED_ELSEWHERE = {
     "rustls::crypto::signer::CertifiedKey": "rustls::sign::CertifiedKey",
     "tokio::runtime::task::join::JoinHandle": "tokio::task::JoinHandle",
@@ -27,11 +27,11 @@ class Compiler:
         self.source = directory / "uses.rs"
         messages = map(json.loads, (directory / "artifacts.jsonl").read_text().splitlines())
         libraries = [it for it in messages if it["reason"] == "compiler-artifact" and "lib" in it["target"]["kind"]]
-        # Of several versions of a crate, ours use the newest.
+        # If a crate has several versions, our crates use the newest.
         libraries.sort(
             key=lambda it: [int(number) for number in re.findall(r"\d+", re.split("[@#]", it["package_id"])[-1])]
         )
-        # The libraries of build scripts and macros are built, and the others only checked.
+        # Dependencies of build scripts and macros are built. The others are only checked.
         self.crates = {
             it["target"]["name"]: Path(it["filenames"][0]) for it in libraries if it["filenames"][0].endswith(".rmeta")
         }
@@ -39,7 +39,7 @@ class Compiler:
     def errors(self, lines: list[str]) -> dict[int, str]:
         """The first error of each line that does not compile, by its index."""
         found: dict[int, str] = {}
-        # An error in a name keeps the compiler from looking at types, and an error in a type from looking at lifetimes.
+        # Name resolution errors hide type errors, and type errors hide lifetime errors.
         while new := self.run(["" if at in found else f"mod m{at} {{ {line} }}" for at, line in enumerate(lines)]):
             found |= new
         return found
@@ -73,7 +73,7 @@ class Compiler:
 
 
 def foreign_paths(release: Release, compiler: Compiler) -> dict[tuple[str, ...], str]:
-    """The public paths of other projects' items. rustdoc gives the module of the definition, which may be private."""
+    """The public paths of third-party items. rustdoc reports the defining module, which may be private."""
     origins: set[tuple[str, ...]] = set()
 
     def note(origin: tuple[str, ...]) -> str:
@@ -110,13 +110,13 @@ def exceptions(commit: str) -> set[str]:
 
 
 def owners(name: str) -> list[str]:
-    """The path, and those of the type and the modules around it."""
+    """The path, and the paths of its enclosing type and modules."""
     parts = name.split("::")
     return ["::".join(parts[:length]) for length in range(1, len(parts) + 1)]
 
 
 def broken(uses: list[Use], errors: dict[int, str]) -> dict[str, str]:
-    """The errors by name, but for those that follow from a type or module which is gone."""
+    """The errors by name, except those caused by a removed type or module."""
     failed = {uses[at].name: error for at, error in sorted(errors.items(), reverse=True)}
     return {name: error for name, error in sorted(failed.items()) if not failed.keys() & set(owners(name)[:-1])}
 

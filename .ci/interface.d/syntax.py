@@ -1,4 +1,4 @@
-"""Writes the types, bounds and generics of rustdoc's JSON as Rust."""
+"""Renders types, bounds and generics from rustdoc JSON as Rust source."""
 
 from dataclasses import dataclass, field, replace
 from typing import Any, Callable, Iterable
@@ -7,16 +7,16 @@ Json = dict[str, Any]
 
 
 class Unnameable(Exception):
-    """A type or trait that has no public path, so that another crate cannot write it."""
+    """A type or trait that has no public path, so another crate cannot name it."""
 
 
 def variant(value: Json | str) -> tuple[str, Any]:
-    """The name and the content of a value of one of rustdoc's enums."""
+    """The variant name and payload of a rustdoc enum value."""
     return (value, None) if isinstance(value, str) else next(iter(value.items()))
 
 
 def listed(before: str, parts: Iterable[str], after: str = "") -> str:
-    """The parts with commas between them, or nothing if there is none."""
+    """Joins the parts with commas. Returns an empty string if there are none."""
     text = ", ".join(parts)
     return before + text + after if text else ""
 
@@ -27,9 +27,9 @@ class Syntax:
     path_of: Callable[[int], str]
     # What `Self` stands for.
     own_type: str = "Self"
-    # The name of a lifetime that was left out.
+    # The name to use for an elided lifetime.
     elided: str = "'_"
-    # The associated types of the impl that is being written, by name.
+    # The associated types of the current impl, by name.
     associated: Json = field(default_factory=dict)
 
     def lifetime(self, name: str | None) -> str:
@@ -118,7 +118,7 @@ class Syntax:
         return listed("for<", (parameter["name"] for parameter in parameters), "> ")
 
     def generics(self, *scopes: Json) -> "Generics":
-        """The generics of a function that stands for an item within these scopes, the outermost first."""
+        """The generics of a function that represents an item nested in these scopes, outermost first."""
         found = Generics()
         for scope in scopes:
             for parameter in scope["params"]:
@@ -155,6 +155,6 @@ class Generics:
         return listed("<", self.lifetimes + self.names, ">")
 
     def head(self, name: str, inputs: str = "", output: str = "") -> str:
-        """A function with these generics, up to its body."""
+        """The signature of a function with these generics."""
         parameters = listed("<", self.lifetimes + self.declarations, ">")
         return f"fn {name}{parameters}({inputs}){output and ' -> ' + output}{listed(' where ', self.predicates)}"

@@ -1,4 +1,4 @@
-"""Writes a line of Rust for each thing that another crate can do with the libraries of a release."""
+"""Generates a line of Rust for each way that another crate can use a release's public API."""
 
 import json
 from collections import deque
@@ -8,7 +8,7 @@ from typing import Callable, Iterator
 
 from syntax import Json, Syntax, Unnameable, listed, variant
 
-# The other automatic traits follow private fields, and are not promised.
+# The other auto traits depend on private fields, and are not guaranteed.
 AUTOMATIC_TRAITS = {"Send", "Sync"}
 # Derives implement these, and no stable code can name them.
 UNSTABLE_TRAITS = {"StructuralPartialEq", "TrivialClone"}
@@ -39,7 +39,7 @@ Origin = tuple[tuple[str, ...], str]
 class Use:
     # As `crate::module::Type::member`, where a member may also be a trait that the type implements.
     name: str
-    # An item that is called `it`.
+    # An item named `it`.
     code: str
 
 
@@ -63,7 +63,7 @@ class Release:
             for item in crate["index"].values()
             if item["crate_id"] == 0 and origin(crate, item["id"])
         }
-        # Every public path, with the item behind it. A re-export of another project's item has none.
+        # Maps each public path to its item. Re-exports of third-party items have no item.
         self.paths: dict[tuple[str, str], tuple[Json, Json] | None] = {}
         # The shortest public path of each item, in its own crate if it has one there.
         self.shortest: dict[Origin | None, str] = {}
@@ -106,7 +106,7 @@ class Release:
                 yield from self.children(*found)
 
     def uses(self, foreign_path: Callable[[tuple[str, ...]], str]) -> Iterator[Use]:
-        """All uses. `foreign_path` finds the public path of another project's item."""
+        """Returns all uses. `foreign_path` finds the public path of a third-party item."""
         for (path, kind), found in self.paths.items():
             if found is None or kind in ("module", "macro", "trait", "variant"):
                 yield Use(path, f"use {path} as it;")
@@ -137,7 +137,7 @@ class Writer:
         return item
 
     def item(self, path: str, item: Json, shortest: str) -> Iterator[Use]:
-        """The uses of an item by one of its paths. Members are used by the shortest, and the others must lead to the same type."""
+        """The uses of an item via one path. The shortest path covers its members; others must name the same type."""
         kind, it = variant(item["inner"])
         if kind == "function":
             yield attempt(path, lambda: self.call(self.syntax, path, it, []), f"use {path} as it;")
@@ -200,7 +200,7 @@ class Writer:
             generics = syntax.generics(it["generics"])
             bound = trait and replace(syntax, elided="'static").path(trait)
             if it["is_synthetic"]:
-                # rustdoc leaves out the bounds that the type itself has.
+                # rustdoc omits the type's own bounds.
                 own = syntax.generics(of_type)
                 generics = replace(own, predicates=own.predicates + generics.predicates)
         except Unnameable:
@@ -213,7 +213,7 @@ class Writer:
             call = f"needs::<{', '.join([*generics.names, syntax.own_type])}>()"
             yield Use(f"{path}::{name}", f"{generics.head('it')} {{ {needs} {{}} {call} }}")
         else:
-            # The compiler proves a bound without parameters where it stands.
+            # The compiler checks a bound without generic parameters where it is declared.
             yield Use(f"{path}::{name}", f"fn it() where {syntax.own_type}: {bound} {{}}")
         for member, value in types.items():
             projected = f"<{syntax.own_type} as {bound}>::{member}"
@@ -258,11 +258,11 @@ class Writer:
         return f"{syntax.generics(*scopes).head('it')} {{ let _: &{syntax.type(type)} = &{path}; }}"
 
     def call(self, syntax: Syntax, callee: str, it: Json, scopes: list[Json]) -> str:
-        """A function with the released signature, which passes its arguments on."""
+        """A function with the released signature that forwards its arguments."""
         generics, inputs, result = syntax.generics(*scopes, it["generics"]), it["sig"]["inputs"], syntax
         types = [syntax.type(type) for _, type in inputs]
         if inputs and inputs[0][0] == "self" and types[0].startswith("&'_ "):
-            # The result of a method borrows from `self`, which has to be said once that is an argument like the others.
+            # A method's result borrows from `self`. The lifetime must be explicit when `self` is a normal argument.
             result = replace(syntax, elided="'own")
             generics.lifetimes.append("'own")
             types[0] = result.type(inputs[0][1])
@@ -276,7 +276,7 @@ class Writer:
 
 
 def attempt(name: str, write: Callable[[], str], weaker: str) -> Use:
-    """The use that `write` gives, or a weaker one if that needs a type which another crate cannot name."""
+    """The use that `write` returns, or a weaker use if it needs a type that another crate cannot name."""
     try:
         return Use(name, write())
     except Unnameable:

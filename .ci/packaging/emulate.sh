@@ -9,8 +9,8 @@ emulator=$HOME/.cache/postroad-qemu-aarch64
 if [ ! -x "$emulator" ]; then
     work=$(mktemp --directory /var/tmp/postroad-qemu.XXXXXX)
     trap 'rm -rf "$work"' EXIT
-    # The mirror is this machine's, and so are the settings for reaching it.
-    # shellcheck disable=SC2016 # apt fills the variable in.
+    # Use this machine's mirror and apt settings.
+    # shellcheck disable=SC2016 # apt expands the variable.
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | awk 'NR == 1')
     apt-config dump Acquire >"$work/apt.conf"
     mmdebstrap --quiet --variant=extract --aptopt="$work/apt.conf" --include=qemu-user trixie "$work/system" \
@@ -18,7 +18,7 @@ if [ ! -x "$emulator" ]; then
     install -D "$work/system/usr/bin/qemu-aarch64" "$emulator"
 fi
 
-# The processor of common arm64 servers. QEMU's default has every extension, and takes longer to emulate.
+# Emulate a common arm64 server CPU. QEMU's default has every extension and is slower.
 export QEMU_CPU=neoverse-n1
 
 # The kernel recognizes such a program by the machine type at byte 18. The rule applies only in this user namespace, so

@@ -1,4 +1,4 @@
-"""Prints the licences and copyright notices of the crates that are linked into the program for a target."""
+"""Prints the licences and copyright notices of the crates that are linked into the binary for a target."""
 
 import json
 import os
@@ -21,7 +21,7 @@ def output(*command: str) -> str:
 
 
 def linked_crates(target: str) -> list[Crate]:
-    """`cargo metadata` alone would add what only tests, macros and unused features need."""
+    """`cargo metadata` alone would include crates that only tests, macros and unused features need."""
     selection = ["--package", "postroad", "--target", target, "--edges", "normal,no-proc-macro"]
     tree = output("cargo", "tree", "--locked", *selection, "--prefix", "none")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
@@ -31,7 +31,7 @@ def linked_crates(target: str) -> list[Crate]:
 
 
 def notices(crate: Crate) -> list[str]:
-    """Also those in subdirectories, where crates keep the C code of other authors."""
+    """Includes subdirectories, where crates vendor third-party C code."""
     texts = []
     for folder, folders, files in os.walk(Path(crate["manifest_path"]).parent):
         folders[:] = sorted(set(folders) - UNLINKED)

@@ -4,13 +4,13 @@ set -e
 
 config=/etc/postroad/postroad.toml
 
-# It only asks. Whatever acts on a unit goes through deb-systemd-invoke, which obeys the host's policy.
+# Only for queries. Changes to a unit go through deb-systemd-invoke, which respects the host's policy.
 property_of() { systemctl show --value --property "$2" "$1"; }
 
 # Only a supervisor sets this text.
 status_of() { property_of "$1" StatusText; }
 
-# A reload is a signal, so its outcome must be waited for. The host's policy may also have kept it from being sent.
+# A reload is only a signal, so wait for the result. The host's policy may also have blocked the signal.
 reload() {
     before=$(status_of "$1")
     deb-systemd-invoke reload "$1" >/dev/null || true
@@ -31,7 +31,7 @@ reload() {
 if [ "$1" = configure ]; then
     getent passwd postroad >/dev/null ||
         adduser --system --group --quiet --home /nonexistent --no-create-home postroad
-    # The file may get passwords. An override of the administrator's stays.
+    # Passwords may be added to the file. Keep any override that the administrator set.
     if ! dpkg-statoverride --list "$config" >/dev/null; then
         dpkg-statoverride --update --add root "$(id -gn postroad)" 0640 "$config"
     fi
@@ -44,9 +44,9 @@ if [ -z "${DPKG_ROOT:-}" ] && [ -d /run/systemd/system ]; then
     systemctl --system daemon-reload >/dev/null || true
     for unit in $(systemctl list-units --plain --no-legend --full 'postroad*.service' | cut -d ' ' -f 1); do
         [ "$1" = configure ] || break
-        # The administrator's own unit may run another copy of the program.
+        # A custom unit may run a different copy of the binary.
         property_of "$unit" ExecStart | grep -Eq 'path=(/usr)?/bin/postroad ' || continue
-        # Only a supervisor can change the program without closing connections.
+        # Only a supervisor can switch binaries without closing connections.
         if systemctl is-active --quiet "$unit" && status_of "$unit" | grep -q '^Worker '; then
             reload "$unit"
         elif [ "$unit" = postroad.service ]; then

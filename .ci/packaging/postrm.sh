@@ -1,5 +1,5 @@
 #!/bin/sh
-# A purge keeps the data: a node's keys and a control node's log cannot be recreated. So it also keeps their owner.
+# A purge keeps the data and the user that owns it, because a node's keys and a control node's log cannot be recreated.
 set -e
 
 if [ "$1" = purge ]; then

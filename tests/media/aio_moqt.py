@@ -1,6 +1,6 @@
-"""The peers of aiomoqt, with the commands and lines of moq_net.py, and `ask` and `join` for the other requests.
+"""Test peers based on aiomoqt. Same commands and output as moq_net.py, plus `ask` and `join` for other requests.
 
-The relay takes further options of its own, and sends GOAWAY at SIGUSR2.
+The relay accepts additional options, and sends GOAWAY on SIGUSR2.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from aiomoqt.types import MOQTRequestError
 
 
 def go_away():
-    # The relay's program hands out neither its server nor its sessions.
+    # The relay does not expose its server or its sessions.
     for server in [it for it in gc.get_objects() if isinstance(it, MOQTServer)]:
         for session in list(server._live):
             with contextlib.suppress(Exception):

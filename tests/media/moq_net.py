@@ -1,7 +1,7 @@
-"""The peers of moq-net, which is the engine of moq-relay: `relay PORT CERTIFICATE KEY [--upstream URL]`,
+"""Test peers based on moq-net, the library behind moq-relay: `relay PORT CERTIFICATE KEY [--upstream URL]`,
 `crowd URL PREFIX`, `publish URL NAMESPACE`, `view URL NAMESPACE`.
 
-Each prints what happens to it, a line at a time. An object holds its number; there are 20 a second, and 5 in a group.
+Each peer prints one line per event. An object contains its number. There are 20 objects per second, and 5 per group.
 """
 
 import asyncio

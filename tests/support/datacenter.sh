@@ -16,7 +16,7 @@
 #
 #     DIRECTORY/ctl on [USER@]HOST [COMMAND...]    as root on a server, and as alex on the laptop
 #     DIRECTORY/ctl off HOST                       cuts the power
-#     DIRECTORY/ctl silence HOST                   the same, and packets to it vanish as on the internet
+#     DIRECTORY/ctl silence HOST                   cuts the power, and silently drops packets to the host
 #     DIRECTORY/ctl boot HOST                      boots from the same disk, and waits for sshd and Docker
 #     DIRECTORY/ctl cable HOST up|down
 #     DIRECTORY/ctl dns NAME [HOST...]             sets the A records of a name

@@ -1,9 +1,10 @@
 #!/bin/bash
-# A host with a real systemd, for tests of units: systemd.sh PROGRAM, as root.
+# Boots a host with a real systemd, for testing systemd units. Run it as root: systemd.sh PROGRAM
 #
-# It has namespaces of its own, and its files are a temporary overlay of this machine's. Of this machine it changes one
-# cgroup and one empty directory, which it makes and removes. It prints the pid of systemd, for nsenter, and runs until its
-# standard input ends, so it also ends with a test that was killed. datacenter.sh reads this file for its functions.
+# The host has its own namespaces, and its files are a temporary overlay on this machine's. The only changes to this
+# machine are one cgroup and one empty directory, and both are removed on exit. The script prints systemd's PID for
+# nsenter. It runs until stdin is closed, so it also exits if the test is killed. datacenter.sh sources this file for
+# its functions.
 set -euo pipefail
 
 outside() {
@@ -37,7 +38,7 @@ clean() {
     remove_group "$group"
 }
 
-# Kills all processes of a cgroup, and removes it.
+# Kills all processes in a cgroup, and removes it.
 remove_group() {
     [ -d "$1" ] || return 0
     for _ in $(seq 600); do
@@ -81,8 +82,8 @@ mount_kernel() {
     mkdir "$root/dev/pts" "$root/dev/shm" "$root/run/whole-proc"
     mount -t devpts -o newinstance,ptmxmode=666,mode=620,gid=5 terminals "$root/dev/pts"
     ln -s pts/ptmx "$root/dev/ptmx"
-    # Settings of the kernel are this machine's, so they are read-only. An ordinary user may mount a /proc only where
-    # one without such a cover exists.
+    # Kernel settings are shared with this machine, so they are read-only. An unprivileged user can only mount /proc if
+    # an unmasked /proc mount exists.
     mount -t proc proc "$root/proc"
     mount --bind -o ro "$root/proc/sys" "$root/proc/sys"
     mount -t proc proc "$root/run/whole-proc"
@@ -90,7 +91,7 @@ mount_kernel() {
     mount -t cgroup2 groups "$root/sys/fs/cgroup"
 }
 
-# After this, no path leads to this machine.
+# After this, this machine's file system is unreachable.
 enter_root() {
     cd "$1"
     pivot_root . mnt
@@ -99,7 +100,7 @@ enter_root() {
     mount --make-rshared /
 }
 
-# Keeps the services of this machine from starting. Only after `enter_root`.
+# Prevents this machine's services from starting. Call it only after `enter_root`.
 remove_services() {
     rm -rf /etc/systemd/system/* /usr/lib/systemd/system/*.wants /usr/lib/systemd/system-generators /etc/fstab \
         /etc/postroad /var/lib/postroad*
@@ -107,7 +108,7 @@ remove_services() {
     ln -s /dev/null /etc/systemd/system/systemd-journald-audit.socket
 }
 
-# What runs on a host must not reach the kernel's clock, modules, log or power.
+# Processes on a host must not be able to access the kernel's clock, modules, log or power controls.
 confined=(setpriv --bounding-set '-audit_control,-audit_read,-sys_boot,-sys_module,-sys_rawio,-sys_time,-syslog')
 
 become_systemd() {

@@ -4,9 +4,9 @@
     bank.py write                         commits one round of transfers after another, to each store in turn
     bank.py check                         starts all stores on a copy, and prints what each one has as JSON
 
-The transfers follow from the round's number. So a store that claims round N must have exactly the balances of round N,
-and at any one moment the stores are at most one round apart. The writer appends to /log/writes what it finds when it
-starts, each round that all stores have acknowledged, and its stop.
+The transfers are derived from the round number, so a store that reports round N must have exactly round N's balances.
+The stores are never more than one round apart. The writer logs three things to /log/writes: the state that it finds
+at startup, each round that all stores have acknowledged, and its shutdown.
 """
 
 import json
@@ -172,7 +172,7 @@ class Redis:
 
 
 class Mapped:
-    """Writes only through `mmap`. Two slots at the file's start hold the last two rounds, to be applied again."""
+    """Writes only through `mmap`. Two slots at the start of the file hold the last two rounds for replay."""
 
     path = "/data/mapped/synced"
     slot = 4096
@@ -222,7 +222,7 @@ class Mapped:
 
 
 class Unsynced(Mapped):
-    """Its pages stay dirty, so its stores change no time of the file. It survives a kill, but not a power cut."""
+    """Its pages stay dirty, so writes do not update the file's timestamps. Survives a kill, but not a power cut."""
 
     path = "/data/mapped/unsynced"
     width = 8

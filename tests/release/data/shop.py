@@ -1,10 +1,10 @@
-"""A Django application whose rows name uploaded files.
+"""A Django application whose rows refer to uploaded files.
 
     shop.py write    adds orders with their uploads, and deletes all but the newest
     shop.py drop     drops its table
 
-An upload is stored before its row and deleted after it. So each row has its upload only if the database and the files
-are those of one moment. The writer appends to /log/orders what it finds when it starts, and the number of each order.
+An upload is stored before its row and deleted after it, so every row has its upload only if the database and the files
+are consistent. The writer logs the state that it finds at startup, and the number of each order, to /log/orders.
 """
 
 import json

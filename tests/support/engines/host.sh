@@ -1,9 +1,9 @@
 #!/bin/bash
-# One boot of a host for a container engine, as root: host.sh DIRECTORY NETWORK SWITCH unified|machine
+# Boots a host for a container engine. Run it as root: host.sh DIRECTORY NETWORK SWITCH unified|machine
 #
-# The host lives in the network namespace NETWORK, and has a /run, a boot id and a tree of cgroups of its own.
-# DIRECTORY/enter runs a program on it. This script prints the pid of a process of the host, and waits for a line. Then
-# it kills all that runs on the host. If its input ends without a line, the test was killed, and the script also removes
+# The host runs in the network namespace NETWORK, and has its own /run, boot id and cgroup tree. DIRECTORY/enter runs a
+# program on it. This script prints the PID of a process on the host, waits for a line on stdin, and then kills
+# everything on the host. EOF without a line means that the test was killed. In that case, the script also removes
 # DIRECTORY and the namespaces NETWORK and SWITCH.
 set -euo pipefail
 
@@ -33,7 +33,7 @@ outside() {
     if read -r; then is_abandoned=; fi
 }
 
-# The variables keep every client on this host's engine.
+# These variables point every client at this host's engine.
 write_enter() {
     cat >"$directory/enter" <<END
 #!/bin/sh
@@ -52,7 +52,7 @@ clean() {
         for _ in $(seq 600); do
             [ -d "$group" ] || break
             [ ! -e "$group/cgroup.kill" ] || echo 1 >"$group/cgroup.kill"
-            # A container that version 1 has paused does not die.
+            # A container that is frozen under cgroup v1 cannot be killed.
             find "${groups[@]}" -name freezer.state -exec sh -c 'echo THAWED >"$0"' {} \; 2>/dev/null || true
             find "$group" -depth -type d -delete 2>/dev/null || sleep 0.05
         done
@@ -79,7 +79,7 @@ inside() {
         mount -t cgroup -o "$controllers" groups "/sys/fs/cgroup/$controllers"
         echo "$$" >"/sys/fs/cgroup/$controllers/host/cgroup.procs"
     done
-    # A cgroup that has processes cannot give controllers to the cgroups below it.
+    # A cgroup that contains processes cannot delegate controllers to its children.
     echo "$$" >"$unified/host/cgroup.procs"
     sed -E 's/\w+/+&/g' "$unified/cgroup.controllers" >"$unified/cgroup.subtree_control"
 
